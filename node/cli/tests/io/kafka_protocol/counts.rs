@@ -3,11 +3,15 @@
 use std::fmt::Write;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use futures_util::future::join_all;
+
 use super::Rig;
 use super::records::{batch, records};
 use super::topics::create;
 use crate::harness::in_time;
 use crate::http::metrics;
+
+const TRIES: u64 = 8;
 
 /// Allocations and their bytes. Each is the least of several tries, as timers only add to them.
 async fn allocated(rig: &Rig, mut work: impl AsyncFnMut()) -> [f64; 2] {
@@ -16,7 +20,7 @@ async fn allocated(rig: &Rig, mut work: impl AsyncFnMut()) -> [f64; 2] {
         [all["starling_allocations_total"], all["starling_allocated_bytes_total"]]
     };
     let (mut idle, mut busy) = ([f64::MAX; 2], [f64::MAX; 2]);
-    for _ in 0..8 {
+    for _ in 0..TRIES {
         let (first, second) = (totals().await, totals().await);
         work().await;
         let third = totals().await;
@@ -24,6 +28,12 @@ async fn allocated(rig: &Rig, mut work: impl AsyncFnMut()) -> [f64; 2] {
         busy = [0, 1].map(|it| busy[it].min(third[it] - second[it]));
     }
     [0, 1].map(|it| busy[it] - idle[it])
+}
+
+/// The same for one of many requests, each about another key.
+async fn allocated_for_each(rig: &Rig, request: impl AsyncFn(String)) -> [f64; 2] {
+    let all = async || _ = join_all((0..500).map(|key| request(format!("{key:03}")))).await;
+    allocated(rig, all).await.map(|total| total / 500.0)
 }
 
 /// 256 bytes that do not compress.
@@ -45,17 +55,20 @@ async fn a_batch_is_copied_a_few_times_and_its_records_need_no_allocations() {
     let values: Vec<_> = (0..3000).map(value).collect();
     let batch = batch(None, &values.iter().map(|it| (None, it.as_str())).collect::<Vec<_>>());
     let size = f64::from(u32::try_from(batch.len()).unwrap());
-    for (format, copies) in [("original", 0.5), ("stamped", 2.0)] {
+    for (format, copies) in [("original", 1.8), ("stamped", 3.0)] {
         create(&mut broker, format, 1, &[("starling.fetch.format", format)]).await;
         let produced =
             allocated(&rig, async || assert_eq!(broker.produce(format, 0, &batch).await.0, 0))
                 .await;
-        let fetch =
-            async || assert_eq!(records(broker.fetch(format, 0, 0).await.unwrap()).len(), 3000);
+        let fetch = async || {
+            assert_eq!(
+                records(broker.fetch(format, 0, (TRIES - 1) * 3000).await.unwrap()).len(),
+                3000
+            )
+        };
         let fetched = allocated(&rig, fetch).await;
-        eprintln!("COUNT {format}: {produced:?} {fetched:?} {size}");
-        assert!(produced[0] < 1000.0 && produced[1] < 6.0 * size, "{format}: {produced:?}");
-        assert!(fetched[0] < 1000.0 && fetched[1] < 10.0 * copies * size, "{format}: {fetched:?}");
+        assert!(produced[0] < 1000.0 && produced[1] < 4.5 * size, "{format}: {produced:?}");
+        assert!(fetched[0] < 1000.0 && fetched[1] < copies * size, "{format}: {fetched:?}");
     }
 }
 
@@ -63,22 +76,16 @@ async fn a_batch_is_copied_a_few_times_and_its_records_need_no_allocations() {
 async fn puts_gets_and_short_scans_allocate_little() {
     let (rig, _) = Rig::start(&[]).await;
     let keyspace = rig.client().await.keyspace("default");
-    let put =
-        async |key: u32| _ = in_time(keyspace.put(format!("{key:04}"), value(key))).await.unwrap();
-    futures_util::future::join_all((0..2000).map(&put)).await;
-    let put = allocated(&rig, async || put(7).await).await;
-    let get =
-        allocated(&rig, async || _ = in_time(keyspace.get("0007")).await.unwrap().unwrap()).await;
-    let scan = async || {
-        assert_eq!(
-            in_time(keyspace.scan("").from("0100").page_size(10).pages().next())
-                .await
-                .unwrap()
-                .unwrap()
-                .len(),
-            10
-        );
+    let put = async |key| _ = in_time(keyspace.put(key, value(0))).await.unwrap();
+    let get = async |key| _ = in_time(keyspace.get(key)).await.unwrap().unwrap();
+    let scan = async |key| {
+        let mut pages = keyspace.scan("").from(key).page_size(10).pages();
+        in_time(pages.next()).await.unwrap().unwrap();
     };
-    let scan = allocated(&rig, scan).await;
-    eprintln!("COUNT {put:?} {get:?} {scan:?}");
+    let put = allocated_for_each(&rig, put).await;
+    let get = allocated_for_each(&rig, get).await;
+    let scan = allocated_for_each(&rig, scan).await;
+    assert!(put[0] < 27.0 && put[1] < 10_000.0, "{put:?}");
+    assert!(get[0] < 24.0 && get[1] < 4_500.0, "{get:?}");
+    assert!(scan[0] < 150.0 && scan[1] < 60_000.0, "{scan:?}");
 }
