@@ -32,8 +32,8 @@ const RETRY_MS: u64 = 50;
 const STAMP_WINDOW_MS: u64 = 500;
 /// How far a try may push the clock of the next node that is asked, in milliseconds.
 const PUSH_MS_MAX: u64 = 50;
-/// How long the first home replica may take to decide, in milliseconds; each further one twice as
-/// long.
+/// How long the first home replica may take to decide, in milliseconds; twice as long after each
+/// that has used up its time.
 const PROPOSER_TIMEOUT_MS: u64 = 1_000;
 /// How often that time doubles.
 const DOUBLINGS_MAX: usize = 3;
@@ -102,6 +102,8 @@ pub(super) struct Coordinator {
     near_limit_at: Instant,
     /// How many home replicas could not decide, or took too long.
     refusals: usize,
+    /// How many of those took too long.
+    timeouts: usize,
     /// How often another event was between its stamps.
     pub(super) interleaved: u8,
     /// When to ask another home replica, if there is one.
@@ -134,6 +136,7 @@ impl Coordinator {
             until: bounds.until,
             near_limit_at: Instant::default(),
             refusals: 0,
+            timeouts: 0,
             interleaved: 0,
             proposer_deadline: deadline,
             may_happen: false,
@@ -155,6 +158,7 @@ impl Coordinator {
             self.result.get_or_insert(Err(refusal));
         } else if is_under_way && self.proposer_deadline <= now {
             self.refusals += 1;
+            self.timeouts += 1;
             self.move_on(now);
         }
     }
@@ -202,7 +206,7 @@ impl Coordinator {
         }
         if 1 < proposers.len() && self.is_own {
             let wait_ms = PROPOSER_TIMEOUT_MS + extra_ms(&self.write);
-            self.proposer_deadline = now.plus_ms(wait_ms << self.refusals.min(DOUBLINGS_MAX));
+            self.proposer_deadline = now.plus_ms(wait_ms << self.timeouts.min(DOUBLINGS_MAX));
         }
         let proposer = proposers[self.refusals % proposers.len()];
         let is_local = proposer == own || (!self.is_own && homes.contains(own));

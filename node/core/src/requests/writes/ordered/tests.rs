@@ -167,3 +167,13 @@ fn a_node_without_disk_space_leaves_the_write_to_others() {
     assert_eq!(forwarded.begin(at(0), full()), None);
     assert_eq!(forwarded.poll_result(), Some(Err(Refusal::DiskFull)));
 }
+
+#[test]
+fn a_quick_refusal_gives_the_next_replica_no_more_time() {
+    let mut machine = put_if_absent(BOUNDS, true);
+    assert_eq!(forward(&mut machine, 0), 1);
+    machine.handle_answer(at(1), ConditionAnswer::Refused);
+    assert_eq!(forward(&mut machine, 100), 2);
+    machine.handle_timeout(at(1100));
+    assert_eq!(forward(&mut machine, 1200), 3);
+}
