@@ -92,6 +92,7 @@ pub(crate) struct Table<F> {
     sections: Index<SectionHandle>,
     /// One per section.
     filters: Box<[Slot<Bloom>]>,
+    indexes: Box<[Slot<Index<Handle>>]>,
     /// The least key above all keys.
     upper: Box<[u8]>,
     /// The place of the list of sections, which follows the data.
@@ -145,6 +146,7 @@ impl<F: DiskFile> Table<F> {
             file,
             bounds: footer.bounds,
             filters: Slot::list(sections.len()),
+            indexes: Slot::list(sections.len()),
             sections,
             upper,
             sections_at: footer.sections,
@@ -187,6 +189,7 @@ impl<F: DiskFile> Table<F> {
     pub(crate) fn pinned_bytes(&self) -> usize {
         self.sections.size()
             + size_of_val(&*self.filters)
+            + size_of_val(&*self.indexes)
             + self.upper.len()
             + self.path.len()
             + size_of::<Self>()
@@ -390,9 +393,16 @@ impl<F: DiskFile> Table<F> {
     }
 
     fn cached_index(&self, section: usize) -> Result<Option<Arc<Index<Handle>>>, Error> {
+        let slot = &self.indexes[section];
+        if let Some(index) = slot.get() {
+            return Ok(Some(index));
+        }
         let at = self.sections.value(section).index;
         match self.cache.get(self.number, at.offset) {
-            Some(CachedBlock::Index(index)) => Ok(Some(index)),
+            Some(CachedBlock::Index(index)) => {
+                slot.found(&index);
+                Ok(Some(index))
+            }
             Some(_) => Err(self.damaged(at)),
             None => Ok(None),
         }
@@ -404,6 +414,7 @@ impl<F: DiskFile> Table<F> {
         let index = Arc::new(index.map_err(|_| self.damaged(at))?);
         if keep {
             self.cache.insert(self.number, at.offset, CachedBlock::Index(Arc::clone(&index)));
+            self.indexes[section].read(&index);
         }
         Ok(index)
     }
