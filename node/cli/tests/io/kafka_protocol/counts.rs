@@ -64,7 +64,7 @@ async fn a_batch_is_copied_a_few_times_and_its_records_need_no_allocations() {
             assert_eq!(
                 records(broker.fetch(format, 0, (TRIES - 1) * 3000).await.unwrap()).len(),
                 3000
-            )
+            );
         };
         let fetched = allocated(&rig, fetch).await;
         assert!(produced[0] < 1000.0 && produced[1] < 4.5 * size, "{format}: {produced:?}");
