@@ -72,7 +72,7 @@ mutations! {
     ForgetRecords: "topics", "power_after_batch",
         "a restart does not index the records of the batches in the write-ahead log";
     RecordsAgain: "topics", "repaired_record",
-        "a record that a repair has copied waits for a cut";
+        "a record that a repair has copied waits for a cut, and is never withdrawn";
     ReadHomeOnly: "topics", "key_away_from_home",
         "a read of a topic's key asks only the partition that the key hashes to";
     JudgeHomeOnly: "topics", "key_away_from_home",

@@ -422,7 +422,7 @@ impl LogState {
                 cx.reminders.note_owed(cx.now, node, cx.log, cut);
             }
         }
-        if !attempt.repeated().is_empty() {
+        if !attempt.repeated().is_empty() && !mutation::is(Mutation::RecordsAgain) {
             let request = LogRequest::Withdraw { log: cx.log, stamps: attempt.repeated().to_vec() };
             cx.ask(Requester::Nobody, Ask::new(cx.own, request));
         }
