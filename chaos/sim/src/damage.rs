@@ -97,7 +97,7 @@ impl World {
         let oldest = members.filter_map(|it| Some(it.running.as_ref()?.epoch)).min();
         let rings = self.history.rings.range(oldest.unwrap_or(0)..).map(|(_, it)| it);
         let is_small =
-            rings.chain([ring]).any(|it| it.layout.len().min(it.target.len()) < NODES_MIN);
+            rings.chain([ring]).any(|it| it.voters().len().min(it.target.len()) < NODES_MIN);
         let counts = |it: &Node| !it.is_gone || ring.layout.contains(&it.id);
         if self.ring_operator.is_planned && is_small
             || self.nodes.iter().any(|it| it.is_given_up && (counts(it) || !self.has_left(it.id)))
