@@ -9,6 +9,7 @@
 //! storage-scan:  reads of many keys, the change log
 //! storage-sync:  syncs that no commit has to wait for
 //! storage-jobs:  flushes, merges, writes of logs
+//! storage-merge: one merge at a time, at a low priority
 //! storage-scrub: reads the disk to find damage
 //! ```
 //!
@@ -36,6 +37,7 @@ mod mailbox;
 pub(crate) mod peer;
 mod peer_table;
 pub(crate) mod storage;
+mod storage_jobs;
 mod storage_queue;
 
 use std::cell::{Ref, RefCell};

@@ -1,4 +1,4 @@
-//! The storage threads: one for writes, one for syncs, others for reads, one for flushes and merges, and
+//! The storage threads: one for writes, one for syncs, others for reads, two for flushes and merges, and
 //! one that scrubs the disk. Requests and answers are passed in batches.
 //!
 //! Invariants:
@@ -7,8 +7,7 @@
 //! - Commits go on beside slow syncs of votes and earlier writes, and their plain writes are answered at
 //!   once. Otherwise the answers of each lane are in the order of its requests.
 //! - A write with durability `interval` gets a sync at most the interval after its commit.
-//! - Flushes and merges run on their own thread in steps, flushes first; the writer starts and
-//!   completes them.
+//! - The writer starts and completes the jobs of other threads (`storage_jobs.rs`).
 //! - Other background work runs when there are no requests, and after commits in proportion to
 //!   their size, so that load cannot postpone it forever.
 //! - Failed work is retried with increasing delays, whatever the error.
@@ -22,7 +21,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -30,6 +28,7 @@ use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, LogId, OsDisk,
 use tokio::sync::Notify;
 
 use super::mailbox::{Mailbox, Taken};
+use super::storage_jobs::Jobs;
 use super::storage_queue::weight;
 use crate::io::repeats::Repeats;
 use crate::io::time::Clock;
@@ -47,9 +46,6 @@ const COMMIT_BYTES_PER_STEP: usize = 256 << 10;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Longest wait of writes for a flush that makes room; then they are refused.
 const HOLD_MAX: Duration = Duration::from_secs(2);
-/// While syncs usually take less than this many microseconds, the writer runs them itself. On busy cores, the way to
-/// another thread and back costs about as much.
-const SLOW_SYNC_US: u64 = 1500;
 /// Time between steps of the scrub.
 const SCRUB_STEP: Duration = Duration::from_millis(250);
 /// Time between two rounds of the scrub.
@@ -128,8 +124,7 @@ impl StorageThreads {
         let writes = Arc::new(Mailbox::new());
         let (points, ranges) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
         let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
-        let (begun, syncs, ended) = (Mailbox::new(), Mailbox::new(), Mailbox::new());
-        let jobs = Arc::new(Jobs { begun, syncs, ended, usual_sync_us: AtomicU64::new(0) });
+        let jobs = Arc::new(Jobs::new(writes.clone(), clock));
         let (reader, damage) = (writer.reader(), writer.storage().damage_log());
         let lane = WriteLane {
             writer,
@@ -144,13 +139,13 @@ impl StorageThreads {
             jobs: jobs.clone(),
             events: events.clone(),
         };
-        let (lane_jobs, mailbox) = (jobs.clone(), writes.clone());
-        let work = spawn("storage-jobs", &events, move || work_lane(&lane_jobs, &mailbox))?;
-        let (lane_jobs, mailbox) = (jobs.clone(), writes.clone());
-        let sync = spawn("storage-sync", &events, move || sync_lane(&lane_jobs, clock, &mailbox))?;
         let mailbox = writes.clone();
         let write = spawn("storage-write", &events, move || lane.run(&mailbox))?;
-        let mut threads = vec![write, work, sync];
+        let mut threads = vec![write];
+        for (name, run) in Jobs::THREADS {
+            let jobs = jobs.clone();
+            threads.push(spawn(name, &events, move || run(&jobs))?);
+        }
         for (name, mailbox) in [("storage-read", &points), ("storage-scan", &ranges)] {
             let (reader, mailbox, back) = (reader.clone(), mailbox.clone(), events.clone());
             threads.push(spawn(name, &events, move || read_lane(&reader, &mailbox, &back))?);
@@ -186,34 +181,13 @@ impl StorageThreads {
         self.points.close();
         self.ranges.close();
         // The next start begins unfinished jobs again.
-        self.jobs.begun.close();
-        self.jobs.syncs.close();
+        self.jobs.close();
         self.scrub.close();
         for thread in self.threads {
             if thread.join().is_err() {
                 tracing::error!("a storage thread panicked");
             }
         }
-    }
-}
-
-/// The queues between the writing thread and those that run jobs.
-#[derive(Debug)]
-struct Jobs {
-    begun: Mailbox<Job<OsDisk>>,
-    syncs: Mailbox<Job<OsDisk>>,
-    ended: Mailbox<Job<OsDisk>>,
-    usual_sync_us: AtomicU64,
-}
-
-impl Jobs {
-    /// Runs a sync on this thread. There is only one at a time.
-    fn sync(&self, clock: Clock, job: &mut Job<OsDisk>) {
-        let began = clock.mono();
-        job.step();
-        let us = (clock.mono().0 - began.0).min(4 * SLOW_SYNC_US);
-        let usual = self.usual_sync_us.load(Ordering::Relaxed);
-        self.usual_sync_us.store((7 * usual + us) / 8, Ordering::Relaxed);
     }
 }
 
@@ -334,8 +308,7 @@ impl WriteLane {
 
     /// Completes finished jobs, waiting up to `wait` for the first, and starts new ones.
     fn exchange_jobs(&mut self, wait: Duration) {
-        let mut ended = Vec::new();
-        self.jobs.ended.take(&mut ended, Some(wait));
+        let ended = self.jobs.take_ended(wait);
         let view_is_old = !ended.iter().all(Job::is_sync);
         for job in ended {
             if job.is_sync() {
@@ -362,21 +335,18 @@ impl WriteLane {
     fn begin(&mut self, job: Job<OsDisk>) {
         if job.is_sync() {
             (self.is_syncing, self.sync_due) = (true, None);
-            self.jobs.syncs.send(&mut vec![job]);
-        } else {
-            self.jobs.begun.send(&mut vec![job]);
         }
+        self.jobs.begin(job);
     }
 
     /// Sends the answers that are ready, and begins the sync that others wait for.
     fn answer(&mut self) {
         self.send_answers();
         let Some(mut sync) = self.due_sync() else { return };
-        let is_quick = self.jobs.usual_sync_us.load(Ordering::Relaxed) < SLOW_SYNC_US;
-        if !is_quick || !self.writer.storage().owes_sync() {
+        if !self.jobs.are_syncs_quick() || !self.writer.storage().owes_sync() {
             return self.begin(sync);
         }
-        self.jobs.sync(self.clock, &mut sync);
+        self.jobs.sync(&mut sync);
         tell_sync(self.writer.storage_mut().finish_job(sync));
         self.send_answers();
     }
@@ -478,38 +448,6 @@ fn scrub_lane(mut scrub: Scrub<OsDisk>, bytes_per_second: u64, log: &DamageLog, 
                 "the disk was read"
             );
         }
-    }
-}
-
-/// Runs the jobs by rank, alternating between those of equal rank, and wakes the writer when one
-/// ends.
-fn work_lane(jobs: &Jobs, writer: &Mailbox<Ticketed>) {
-    let mut out = Vec::new();
-    loop {
-        let wait = if out.is_empty() { None } else { Some(Duration::ZERO) };
-        if jobs.begun.take(&mut out, wait) == Taken::Closed {
-            return;
-        }
-        let Some(next) = (0..out.len()).min_by_key(|&index| out[index].rank()) else { continue };
-        let mut job: Job<OsDisk> = out.remove(next);
-        match job.step() {
-            Progress::Did => out.push(job),
-            Progress::Idle => {
-                jobs.ended.send(&mut vec![job]);
-                writer.nudge();
-            }
-        }
-    }
-}
-
-fn sync_lane(jobs: &Jobs, clock: Clock, writer: &Mailbox<Ticketed>) {
-    let mut syncs = Vec::new();
-    while jobs.syncs.take(&mut syncs, None) == Taken::Items {
-        for sync in &mut syncs {
-            jobs.sync(clock, sync);
-        }
-        jobs.ended.send(&mut syncs);
-        writer.nudge();
     }
 }
 

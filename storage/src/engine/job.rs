@@ -52,6 +52,11 @@ impl<D: Disk> Job<D> {
         matches!(&self.task, Task::Tree(job) if job.is_flush())
     }
 
+    /// Whether it merges tables.
+    pub fn is_merge(&self) -> bool {
+        matches!(&self.task, Task::Tree(job) if job.is_merge())
+    }
+
     /// Whether it syncs the write-ahead log.
     pub fn is_sync(&self) -> bool {
         matches!(self.task, Task::Sync(_))

@@ -60,6 +60,10 @@ impl<D: Disk> TreeJob<D> {
         matches!(self.task, Task::Flush(_))
     }
 
+    pub(crate) fn is_merge(&self) -> bool {
+        matches!(self.task, Task::Merge(_))
+    }
+
     /// Does a bounded part of the work. [`Progress::Idle`]: the job has ended;
     /// [`crate::Storage::finish_job`] returns its error, if it failed.
     pub(crate) fn step(&mut self) -> Progress {
