@@ -20,7 +20,11 @@ use crate::{
 };
 
 /// Most entries of the schedule that one call looks at. Writes wait meanwhile.
-const STEPS_MAX: usize = if cfg!(test) { 8 } else { 1024 };
+const STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
+
+/// The same for a log whose expiries are overdue. It gets one write of them at a time, so only larger ones catch up.
+const OVERDUE_STEPS_MAX: usize = if cfg!(test) { 8 } else { 1024 };
+const OVERDUE_MS: u64 = 400;
 
 /// Bytes of keys at which the expiries of one log end.
 const KEY_BYTES_MAX: usize = 256 << 10;
@@ -104,7 +108,9 @@ impl<D: Disk> Storage<D> {
         let (mut events, mut expected) = (Vec::new(), Vec::new());
         if !self.retentions.is_dropped(log.keyspace) {
             view.visit_schedule(log, from, |slot, key| {
-                if now_ms < slot.deadline_ms || STEPS_MAX <= *steps || KEY_BYTES_MAX <= bytes {
+                let is_overdue = next.is_some_and(|it: Slot| OVERDUE_MS < now_ms - it.deadline_ms);
+                let steps_max = if is_overdue { OVERDUE_STEPS_MAX } else { STEPS_MAX };
+                if now_ms < slot.deadline_ms || steps_max <= *steps || KEY_BYTES_MAX <= bytes {
                     next.get_or_insert(slot);
                     return Ok(false);
                 }

@@ -170,3 +170,13 @@ fn the_schedule_goes_with_its_log() {
     assert!(due(&mut storage, 50).is_none());
     assert!(storage.log_sizes().unwrap().is_empty());
 }
+
+#[test]
+fn expiries_come_in_small_writes_until_they_are_overdue() {
+    let mut storage = open(&SimDisk::new(1));
+    for ms in 1..=20 {
+        apply(&mut storage, Mode::Direct, &expiring(&format!("k{ms}"), ms, 100));
+    }
+    let sizes = [100, 1_000].map(|now_ms| due(&mut storage, now_ms).unwrap().events().len());
+    assert_eq!(sizes, [4, 8]);
+}
