@@ -521,6 +521,10 @@ impl LogSubscription {
     /// What has become of parts without events for the consumer.
     fn tell(&mut self, parts: impl IntoIterator<Item = usize>) -> Vec<LogBatch> {
         let tell = |index: usize| {
+            // A consumer that may need only one page may need only the starts.
+            if self.parts[index].is_found && self.turns.is_empty() {
+                self.sent_bytes = self.sent_bytes.map(|_| LOG_READY_BYTES_MAX);
+            }
             let batch = self.parts[index].batch(Vec::new());
             self.queue(index);
             batch

@@ -586,3 +586,14 @@ fn partitions_that_a_topic_has_gained_are_followed() {
         assert!(sent.contains(&format!("{at}: [0] next 1")), "{at}: {sent}");
     }
 }
+
+#[test]
+fn a_fetch_that_has_found_its_start_reads_on_only_when_asked() {
+    let logs = Logs::new(&[3], 10);
+    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Earliest], true));
+    subscription.stop_reading_ahead();
+    assert_eq!(serve(&mut subscription, START, &logs).unwrap(), "0: [] next 0 end 3 up to 0");
+    assert!(subscription.ready.is_empty());
+    subscription.handle_ready(START);
+    assert_eq!(serve(&mut subscription, START, &logs).unwrap(), "0: [0 1 2] next 3 end 3 up to 3");
+}
