@@ -75,7 +75,8 @@ impl Core {
                 self.subscriptions.handle_subscribe_logs(kernel, subscription, request, true);
             }
             Input::SubscriptionReady { subscription } => {
-                self.subscriptions.handle_ready(kernel, subscription);
+                let is_strained = self.writes.latency.is_strained(kernel.now.mono);
+                self.subscriptions.handle_ready(kernel, subscription, is_strained);
             }
             Input::Unsubscribe { subscription } => {
                 self.subscriptions.handle_unsubscribe(subscription);

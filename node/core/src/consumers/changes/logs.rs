@@ -16,8 +16,8 @@ use starling_storage::{KeyspaceId, LogPosition};
 use starling_wire::codec::List;
 use starling_wire::{LogFrom, LogItem, LogRequest, WireError};
 
-use super::Subscriptions;
 use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
+use super::{Subscriptions, backup_pace};
 use crate::base::error::Refusal;
 use crate::base::limits::{FETCHES_MAX, LOG_READS_MAX};
 use crate::base::types::{Instant, Output, SubscriptionId};
@@ -36,6 +36,10 @@ const WATERMARKS_MAX: usize = 256;
 pub(crate) struct LogSubscriptionWork {
     reader: LogReader,
     pub(super) machine: LogSubscription,
+    /// If a backup reads: the size of the last item.
+    pub(super) backup_bytes: Option<usize>,
+    /// The stream has taken that item, and the machine is told so then.
+    pub(super) paused_until: Option<Instant>,
 }
 
 /// Who reads the logs of partitions.
@@ -53,6 +57,9 @@ impl Work for LogSubscriptionWork {
     }
 
     fn handle_timeout(&mut self, kernel: &Kernel) {
+        if self.paused_until.take_if(|at| *at <= kernel.now.mono).is_some() {
+            self.machine.handle_ready(kernel.now.mono);
+        }
         self.machine.handle_timeout(kernel.now.mono);
     }
 }
@@ -163,6 +170,7 @@ impl Subscriptions {
         request: LogRequest,
         is_fetch: bool,
     ) {
+        let is_stored = wants_stored(&request.partitions);
         match self.plan_logs(kernel, request, is_fetch) {
             Ok(plan) => {
                 let mut machine = LogSubscription::new(kernel.now.mono, plan);
@@ -173,6 +181,8 @@ impl Subscriptions {
                 self.open.insert(id, flight);
                 if is_fetch {
                     self.fetches.insert(id);
+                } else if is_stored && let Some(work) = self.logs.tell(flight) {
+                    work.backup_bytes = Some(0);
                 }
             }
             Err(refusal) => {
@@ -185,7 +195,8 @@ impl Subscriptions {
     /// Starts to read, and to wait for more.
     fn launch(&mut self, kernel: &mut Kernel, reader: LogReader, machine: LogSubscription) -> u64 {
         let now = kernel.now.mono;
-        let flight = self.logs.launch(LogSubscriptionWork { reader, machine });
+        let work = LogSubscriptionWork { reader, machine, backup_bytes: None, paused_until: None };
+        let flight = self.logs.launch(work);
         let Some(work) = self.logs.get(flight) else { return flight };
         if !work.machine.can_be_filtered() {
             self.followers.add(now, flight, &work.machine);
@@ -269,8 +280,7 @@ impl Subscriptions {
         }
         let partitioning = kernel.cluster.partitioning(&keyspace);
         let partitions = in_order(partitions, partitioning.count())?;
-        let unpacks = keyspace.is_topic()
-            && !partitions.iter().any(|(_, from)| matches!(from, LogFrom::Stored { .. }));
+        let unpacks = keyspace.is_topic() && !wants_stored(&partitions);
         let (mut served, mut refused) = (Vec::new(), Vec::new());
         for (partition, from) in partitions {
             let ring_partition = partitioning.ring_partition(partition);
@@ -312,7 +322,7 @@ impl Subscriptions {
     /// the filters, which lack those that it has gained.
     pub(crate) fn handle_layout(&mut self, kernel: &Kernel) {
         self.logs.tell_all(|flight| {
-            let LogSubscriptionWork { reader, machine } = &mut flight.work;
+            let LogSubscriptionWork { reader, machine, .. } = &mut flight.work;
             let (id, _) = machine.filter();
             let Some(keyspace) = kernel.keyspaces.get_id(id) else { return false };
             let partitioning = kernel.cluster.partitioning(keyspace);
@@ -368,7 +378,7 @@ impl Subscriptions {
         asker: &mut Asker<'_>,
         work: &mut LogSubscriptionWork,
     ) -> Next {
-        let LogSubscriptionWork { reader, machine } = work;
+        let LogSubscriptionWork { reader, machine, backup_bytes, paused_until } = work;
         let mut done = false;
         let mut is_its_turn = machine.is_postponed() && self.reads.open.contains(&asker.id);
         if is_its_turn {
@@ -388,6 +398,7 @@ impl Subscriptions {
                     asker.ask_storage(Purpose::Local, request);
                 }
                 (LogOutput::Item(item), LogReader::Client(subscription)) => {
+                    *backup_bytes = backup_bytes.map(|_| backup_pace::size_of(&item));
                     asker.kernel.outputs.push_back(Output::LogItem { subscription, item });
                 }
                 (LogOutput::Item(item), LogReader::Filter(keyspace)) => {
@@ -416,7 +427,7 @@ impl Subscriptions {
                 self.fetches.remove(&subscription);
                 None
             }
-            LogReader::Client(_) => None,
+            LogReader::Client(_) => *paused_until,
             LogReader::Filter(keyspace) => {
                 self.filters.tell_moved(asker.kernel.now.mono, &mut self.logs, keyspace)
             }
@@ -426,6 +437,11 @@ impl Subscriptions {
         }
         Next::new(done, machine.poll_timeout().into_iter().chain(tell_at).min())
     }
+}
+
+/// Whether batches are wanted as they are stored, as by backups and Kafka's consumers.
+fn wants_stored(partitions: &[(u32, LogFrom)]) -> bool {
+    partitions.iter().any(|(_, from)| matches!(from, LogFrom::Stored { .. }))
 }
 
 /// The partitions in ascending order, if they exist and each is there once.

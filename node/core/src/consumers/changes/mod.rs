@@ -7,6 +7,7 @@
 //!   flight. Fetches are counted apart.
 //! - A subscription is in the table exactly as long as its flight.
 
+mod backup_pace;
 mod filters;
 pub mod log_subscription;
 mod logs;
@@ -30,6 +31,7 @@ use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::{Kernel, check_prefix};
 use crate::runtime::work::{Mismatch, Replied, Work};
 use crate::topology::cluster::Cluster;
+use backup_pace::BackupPace;
 use filters::PrefixFilters;
 use logs::{Followers, LogSubscriptionWork, Reads};
 use tail::Tail;
@@ -48,6 +50,7 @@ pub(crate) struct Subscriptions {
     fetches: BTreeSet<SubscriptionId>,
     followers: Followers,
     reads: Reads,
+    backup_pace: BackupPace,
     filters: PrefixFilters,
     pub(crate) tail: Tail,
 }
@@ -76,6 +79,7 @@ impl Subscriptions {
             fetches: BTreeSet::new(),
             followers: Followers::default(),
             reads: Reads::default(),
+            backup_pace: BackupPace::default(),
             filters: PrefixFilters::default(),
             tail: Tail::new(ids),
         }
@@ -134,10 +138,16 @@ impl Subscriptions {
         Ok(ChangesPlan { log, keyspace, prefix: prefix.0, partitions, from, follow })
     }
 
-    pub(crate) fn handle_ready(&mut self, kernel: &Kernel, id: SubscriptionId) {
+    /// `is_strained`: writes take much longer than usual.
+    pub(crate) fn handle_ready(&mut self, kernel: &Kernel, id: SubscriptionId, is_strained: bool) {
         let Some(&flight) = self.open.get(&id) else { return };
         if let Some(work) = self.logs.tell(flight) {
-            work.machine.handle_ready(kernel.now.mono);
+            let now = kernel.now.mono;
+            work.paused_until =
+                work.backup_bytes.and_then(|it| self.backup_pace.pause(now, it, is_strained));
+            if work.paused_until.is_none() {
+                work.machine.handle_ready(now);
+            }
         } else if let Some(work) = self.flights.tell(flight) {
             work.machine.handle_ready();
         }
