@@ -4,6 +4,7 @@
 mod cpu;
 mod engine;
 mod expiry;
+mod fields;
 mod hot;
 mod load;
 mod report;
@@ -33,6 +34,8 @@ enum Command {
     /// Let many keys of a running cluster expire, and print how soon the log has that, and what it does
     /// to other requests.
     Expiry(Box<expiry::ExpiryArgs>),
+    /// Update one counter of a running cluster, and build and query secondary indexes.
+    Fields(Box<fields::FieldsArgs>),
     /// Grow, heal and shrink a cluster of `scripts/cluster` under load, and print what clients notice.
     /// Needs kcat.
     Ring(Box<ring::RingArgs>),
@@ -45,6 +48,7 @@ fn main() -> ExitCode {
     let text = match Cli::parse().command {
         Command::Load(args) => load(&args),
         Command::Expiry(args) => expiry::run(&args),
+        Command::Fields(args) => block_on(Box::pin(fields::run(&args))),
         Command::Hot(args) => hot::run(&args),
         Command::Ring(args) => block_on(ring::run(&args)),
         Command::Engine(args) => engine::run(&args).map_err(|error| error.to_string()),

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use starling_wire::Action;
 
 use crate::changes::Changes;
+use crate::error::ClientError;
 use crate::group::Group;
 use crate::inner::Inner;
-use crate::requests::{Append, Get, Handle, History, Scan, Write};
+use crate::requests::{Append, Get, Handle, History, Index, IndexInfo, Scan, Update, Write};
 
 /// A keyspace of a cluster: reads and writes its keys. Clones are cheap.
 ///
@@ -68,6 +69,19 @@ impl Keyspace {
         Append::new(self.handle.clone(), key.into())
     }
 
+    /// Changes fields of the JSON object of `key`, atomically and once. Needs data format 4.
+    ///
+    /// ```no_run
+    /// # async fn example(items: starling_client::Keyspace) -> Result<(), starling_client::ClientError> {
+    /// let sold = items.update("item/7").add("stock", -1).min("stock", 0).await?;
+    /// println!("{:?}", sold.payload);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn update(&self, key: impl Into<Bytes>) -> Update {
+        Update::new(self.handle.clone(), key.into())
+    }
+
     /// Reads the newest value of `key`.
     pub fn get(&self, key: impl Into<Bytes>) -> Get {
         Get::new(self.handle.clone(), key.into())
@@ -83,6 +97,19 @@ impl Keyspace {
     /// [`Scan::before`] or [`Scan::descending`].
     pub fn scan(&self, prefix: impl Into<Bytes>) -> Scan {
         Scan::new(self.handle.clone(), prefix.into())
+    }
+
+    /// The secondary index of this name, to create, query or drop.
+    pub fn index(&self, name: impl Into<String>) -> Index {
+        Index::new(self.handle.clone(), name.into())
+    }
+
+    /// Its secondary indexes, by name.
+    ///
+    /// # Errors
+    /// As for a read.
+    pub async fn indexes(&self) -> Result<Vec<IndexInfo>, ClientError> {
+        self.handle.indexes().await
     }
 
     /// Follows the events of the keyspace. Each arrives once, those of a partition in the order of

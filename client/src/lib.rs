@@ -29,6 +29,7 @@
 //! - [`Keyspace`] reads and writes: [`put`](Keyspace::put), [`get`](Keyspace::get),
 //!   [`delete`](Keyspace::delete), [`history`](Keyspace::history) and [`scan`](Keyspace::scan).
 //!   Each request can set its own [`Level`] and timeout.
+//! - [`Keyspace::update`] changes fields of a JSON value atomically, and [`Keyspace::index`] finds values by one.
 //! - [`Keyspace::changes`] streams all events of a keyspace, each once, in the order of its
 //!   partition's log.
 //! - [`Keyspace::group`] joins a consumer group, which shares the partitions of a keyspace.
@@ -92,7 +93,8 @@ pub use life::DroppedKeyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
 pub use requests::{
-    Append, Appended, Get, History, HistoryPages, KeyConflict, Scan, ScanPages, Write,
+    Append, Appended, FieldValue, Get, History, HistoryPages, Index, IndexInfo, KeyConflict, Query,
+    QueryCursor, QueryPages, Rejection, Scan, ScanPages, Update, UpdateError, Updated, Write,
 };
 pub use ring::{
     NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,
@@ -103,7 +105,7 @@ pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
     ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, KeyspaceInfo, KeyspaceSetting,
     KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeStatus,
-    NodeUsage, Provenance, RequestId, Topology, WireError,
+    NodeUsage, Provenance, RejectionReason, RequestId, Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;
@@ -124,3 +126,11 @@ struct Manual;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/event-sourcing.md")]
 struct EventSourcing;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/updates.md")]
+struct Updates;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/indexes.md")]
+struct Indexes;

@@ -144,6 +144,11 @@ impl Routing {
         self.topology.epoch_digest == epoch_digest && keyspaces.iter().all(has)
     }
 
+    /// The node of this process, if it is to be asked first.
+    pub(crate) fn local(&self) -> Option<NodeId> {
+        self.local.as_ref().filter(|local| local.is_preferred()).map(|local| local.id())
+    }
+
     pub(crate) fn topology(&self) -> &Topology {
         &self.topology
     }
@@ -217,8 +222,12 @@ impl Routing {
         let others = in_turn(self.standing.len(), turn)
             .filter_map(|at| self.topology.members.get(at).map(|member| member.node.0));
         let home_turn = if is_write { 0 } else { favourite(homes, turn / READS_PER_TURN) };
-        let local = self.local.iter().filter(|local| local.is_preferred()).map(|local| local.id());
-        for node in local.chain(in_turn(homes.len(), home_turn).map(|at| homes[at])).chain(others) {
+        for node in self
+            .local()
+            .into_iter()
+            .chain(in_turn(homes.len(), home_turn).map(|at| homes[at]))
+            .chain(others)
+        {
             if tried.contains(&node) {
                 continue;
             }

@@ -1,5 +1,6 @@
 //! Events as JSON, the same in the output of commands and over HTTP.
 
+pub mod fields;
 pub mod ring;
 
 use std::fmt;

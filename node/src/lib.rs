@@ -18,6 +18,7 @@ mod error;
 pub mod groups;
 mod handle;
 pub mod hot;
+mod indexes;
 pub mod io;
 pub mod json;
 mod listeners;

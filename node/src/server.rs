@@ -26,7 +26,7 @@ use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
 use starling_clock::{DiskId, NodeId};
 use starling_core::types::Input;
 use starling_storage::OsDisk;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{LocalSet, spawn_local};
 
 use crate::access::exposure::{self, Listeners};
@@ -35,7 +35,7 @@ use crate::data_dir::{DataDir, DataDirError, LockedDir, draw_seed};
 use crate::driver::certificates::{self, CertificateFiles};
 use crate::driver::{Driver, DriverConfig, healing};
 use crate::error::NodeError;
-use crate::handle::{Handle, Parts};
+use crate::handle::{Handle, Parts, Submission};
 use crate::io::CloseCode;
 use crate::io::time::wall_s;
 use crate::io::workers::Workers;
@@ -43,7 +43,7 @@ use crate::listeners::http::{self, HttpListener};
 use crate::listeners::kafka::{self, KafkaListener};
 use crate::listeners::quic::QuicListener;
 use crate::listeners::{Budgets, Context};
-use crate::tls;
+use crate::{indexes, tls};
 use recovery::Recovered;
 
 /// Memory for large frames of peers, in bytes.
@@ -200,6 +200,7 @@ struct Server {
     quic: Arc<QuicListener>,
     http: Option<HttpListener>,
     kafka: Option<KafkaListener>,
+    index_requests: mpsc::Receiver<Submission>,
 }
 
 impl Server {
@@ -250,7 +251,9 @@ impl Server {
             peer_budget: LargeFrameBudget::new(PEER_FRAMES_BYTES),
         };
         let driver = Driver::new(core, storage, clock, driver_config);
+        let (indexes, index_requests) = mpsc::channel(indexes::WAITING_MAX);
         let handle = Handle::new(Parts {
+            indexes,
             inbox: Arc::clone(driver.inbox()),
             snapshots: driver.snapshots(),
             access: settings::access(config)?,
@@ -261,7 +264,7 @@ impl Server {
         let credentials = driver.config().credentials.subscribe();
         let context = Context { handle, credentials, resolver, workers, budgets: Budgets::new() };
         let quic = Arc::new(QuicListener::new(context.clone(), config.limits.client_queue_bytes));
-        Ok(Self { address, driver, context, quic, http, kafka })
+        Ok(Self { address, driver, context, quic, http, kafka, index_requests })
     }
 
     async fn serve(
@@ -270,7 +273,9 @@ impl Server {
         announced: impl Future<Output = NodeError>,
         stop: impl Future<Output = ()>,
     ) -> Result<(), NodeError> {
-        let Self { driver, context, quic, http, kafka, .. } = self;
+        let Self { driver, context, quic, http, kafka, index_requests, .. } = self;
+        let _indexes =
+            indexes::start(context.clone(), index_requests).map_err(NodeError::System)?;
         spawn_local(driver.clone().run_commands());
         let accepting = spawn_local(accept::accept(driver.clone(), Arc::clone(&quic)));
         if let Some(listener) = http {

@@ -29,6 +29,7 @@ mod format;
 pub mod fuzzing;
 mod hints;
 mod identity;
+pub mod json;
 mod log;
 mod lsn;
 mod lz4;
@@ -63,8 +64,9 @@ pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
 pub use partition_log::{
-    ConditionOutcome, Draft, Expected, FloorRequest, Lack, LogAnswer, LogEnd, LogPage, LogPosition,
-    LogReport, LogRequest, LogSlice, Logged, OrderedWrite, StampedWrite, TombstoneFloor,
+    Check, ConditionOutcome, Draft, Expected, FloorRequest, Lack, LogAnswer, LogEnd, LogPage,
+    LogPosition, LogReport, LogRequest, LogSlice, Logged, OrderedWrite, StampedWrite,
+    TombstoneFloor,
 };
 pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, Scrubbed};

@@ -148,6 +148,7 @@ fn message_mark(message: &PeerMessage) -> u64 {
         PeerMessage::DisksKept { time, .. } => time ^ 1 << 59,
         PeerMessage::Judge { op, .. }
         | PeerMessage::Append { op, .. }
+        | PeerMessage::Ordered { op, .. }
         | PeerMessage::Judged { op, .. } => op ^ 1 << 58,
         PeerMessage::Logs { op, requests, .. } => op ^ (requests.len() as u64) << 43,
         PeerMessage::LogsDone { op, answers, .. } => op ^ (answers.len() as u64) << 44,

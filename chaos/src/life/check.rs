@@ -15,6 +15,8 @@ impl Space {
     /// Compares its logs, values, histories and commits with the model.
     pub(super) async fn check(&mut self, access: &Access) -> Outcome {
         let checked = async {
+            // First, while the index may still be behind.
+            self.check_index(access).await?;
             self.check_changes(access).await?;
             self.check_fetches(access).await?;
             self.check_keys(access).await?;

@@ -38,6 +38,8 @@ pub enum Kind {
     Capped,
     /// A quiet topic with records without keys, which is trimmed.
     Scratch,
+    /// Busy, with JSON values that updates change, and an index.
+    Stock,
 }
 
 impl Kind {
@@ -52,7 +54,12 @@ impl Kind {
             ..KeyspaceSettings::default()
         });
         match self {
-            Self::Orders | Self::Metrics | Self::Photos | Self::Ledger | Self::Streams => plain,
+            Self::Orders
+            | Self::Metrics
+            | Self::Photos
+            | Self::Ledger
+            | Self::Streams
+            | Self::Stock => plain,
             Self::Sessions => plain.with_ttl(self.ttl_ms().map(Duration::from_millis)),
             Self::Payments | Self::Brief | Self::Scratch => plain.topic(),
             Self::Audit | Self::Clicks | Self::Capped => plain.without_key_index(),
@@ -82,7 +89,7 @@ impl Kind {
     /// Its share of a flood; 0 if it is quiet.
     pub(super) fn share(self) -> usize {
         match self {
-            Self::Profiles | Self::Capped => 1,
+            Self::Profiles | Self::Capped | Self::Stock => 1,
             Self::Metrics | Self::Photos | Self::Ledger | Self::Clicks => 2,
             _ => 0,
         }

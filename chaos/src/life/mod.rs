@@ -10,6 +10,7 @@
 //! | `write.rs`, `read.rs` | requests through the library and Kafka's protocol |
 //! | `check.rs`, `judge/` | what is read after a step; whether it is what was promised |
 //! | `cluster.rs`, `files.rs` | the processes; the size of their files, and damage to them |
+//! | `stock.rs` | updates, and queries of an index |
 //! | `wait.rs` | waits for conditions |
 //!
 //! Invariants:
@@ -33,6 +34,7 @@ mod retention;
 mod run;
 mod settings;
 mod steps;
+mod stock;
 mod wait;
 mod write;
 

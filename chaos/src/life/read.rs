@@ -94,5 +94,6 @@ fn of_version(key: Bytes, version: &Version) -> Event {
 
 fn event(key: Option<Bytes>, value: Option<Bytes>, header: Option<&[u8]>) -> Event {
     let serial = value.as_deref().or(header).and_then(<[u8]>::first_chunk);
-    Event { serial: serial.copied().map(usize::from_be_bytes), key, value }
+    let of_json = value.as_deref().and_then(|value| super::stock::number(value, "serial"));
+    Event { serial: of_json.or(serial.copied().map(usize::from_be_bytes)), key, value }
 }

@@ -10,11 +10,11 @@ use rskafka::chrono::DateTime;
 use rskafka::client::partition::Compression;
 use starling_client::{Keyspace, LogCursor};
 
-use super::Kind;
 use super::cluster::Access;
 use super::failure::{Outcome, Problem};
 use super::model::{Record, Space};
 use super::wait::insist;
+use super::{Kind, stock};
 use crate::processes::PATIENCE;
 use crate::real::kafka;
 
@@ -99,6 +99,9 @@ impl Space {
             let mut value = serial.to_be_bytes().to_vec();
             value.resize(self.random.random_range(sizes.clone()), 0);
             self.random.fill_bytes(&mut value[size_of::<usize>()..]);
+            if self.kind == Kind::Stock {
+                value = self.next_stock(key, serial, &value);
+            }
             wave.push(Record {
                 serial,
                 partition: self.definition.partition_of(key),
@@ -125,6 +128,9 @@ impl Space {
             let sent_ms = access.clock.now_ms();
             let sent = match records {
                 _ if is_topic => produce(access, keyspace.name(), records).await,
+                [record] if self.kind == Kind::Stock && record.value.is_some() => {
+                    stock::update(&keyspace, record).await
+                }
                 [record] => put(&keyspace, record).await,
                 _ => append(&keyspace, records).await,
             };

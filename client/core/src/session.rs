@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use starling_clock::{HybridTime, SLOWER, Stamp};
-use starling_wire::{APPEND_EVENTS_MAX, Response};
+use starling_wire::{APPEND_EVENTS_MAX, IndexResponse, Response};
 
 use crate::time::Instant;
 
@@ -51,7 +51,9 @@ impl Session {
     /// Orders later writes after the stamps in a response.
     pub fn observe_response(&self, response: &Response) {
         match response {
-            Response::Written { stamp, .. } | Response::Conflict { newest: Some(stamp) } => {
+            Response::Written { stamp, .. }
+            | Response::Updated { stamp, .. }
+            | Response::Conflict { newest: Some(stamp) } => {
                 self.observe(stamp.0.time.packed());
             }
             // It does not say how many events follow the first.
@@ -64,7 +66,7 @@ impl Session {
             Response::History { versions, .. } => {
                 self.observe_newest(versions.iter().map(|version| version.stamp.0));
             }
-            Response::Page { rows, .. } => {
+            Response::Page { rows, .. } | Response::Index(IndexResponse::Page { rows, .. }) => {
                 self.observe_newest(rows.iter().map(|row| row.version.stamp.0));
             }
             Response::Topology(_)
@@ -77,6 +79,8 @@ impl Session {
             | Response::Group(_)
             | Response::Release(_)
             | Response::Usage(_)
+            | Response::Rejected(_)
+            | Response::Index(_)
             | Response::Import { .. }
             | Response::Ring(_)
             | Response::KeyspaceStates { .. }

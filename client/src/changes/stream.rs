@@ -148,6 +148,10 @@ impl ChangeStream {
         for (partition, newest) in &stream.newest {
             stream.plan.set_newest(*partition, *newest);
         }
+        // A node's indexers have more such streams than its connections take.
+        if let Some(local) = stream.client.routing().local().filter(|_| stream.places.len() == 1) {
+            stream.plan.prefer(local);
+        }
         while !stream.is_placed() {
             stream.step().await?;
         }

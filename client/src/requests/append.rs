@@ -34,6 +34,7 @@ pub struct Append {
     /// The keys before the last one.
     earlier: Vec<OfKey>,
     last: OfKey,
+    checks: Vec<(Blob, Expectation)>,
     ttl: Option<Ttl>,
     name: Option<RequestId>,
     /// An earlier request used this id.
@@ -103,6 +104,7 @@ impl Append {
             keyspace,
             earlier: Vec::new(),
             last: OfKey::new(key),
+            checks: Vec::new(),
             ttl: None,
             name: None,
             repeated: false,
@@ -136,6 +138,28 @@ impl Append {
     /// in a conditional-only keyspace. Once a value has expired, its revision no longer holds.
     pub fn expect_revision(mut self, revision: impl Into<Option<u64>>) -> Self {
         self.last.expected = revision.into().map_or(Expectation::Absent, Expectation::Revision);
+        self
+    }
+
+    /// As [`Self::expect`], for another key of the same partition key, which the append does not write. Each check
+    /// counts as an event towards the limits. Needs data format 4.
+    pub fn check(mut self, key: impl Into<Bytes>, version: impl Into<Option<Stamp>>) -> Self {
+        let expected =
+            version.into().map_or(Expectation::Absent, |it| Expectation::Version(it.into()));
+        self.checks.push((Blob(key.into()), expected));
+        self
+    }
+
+    /// As [`Self::check`], by [revision](Self::expect_revision).
+    pub fn check_revision(
+        mut self,
+        key: impl Into<Bytes>,
+        revision: impl Into<Option<u64>>,
+    ) -> Self {
+        self.checks.push((
+            Blob(key.into()),
+            revision.into().map_or(Expectation::Absent, Expectation::Revision),
+        ));
         self
     }
 
@@ -246,8 +270,9 @@ impl Append {
     /// # Errors
     /// [`ClientError`] of a read that failed.
     pub async fn conflict(self) -> Result<Option<KeyConflict>, ClientError> {
-        let Self { keyspace, earlier, last, .. } = self;
-        for OfKey { key, expected, .. } in earlier.into_iter().chain([last]) {
+        let Self { keyspace, earlier, last, checks, .. } = self;
+        let written = earlier.into_iter().chain([last]).map(|it| (it.key, it.expected));
+        for (key, expected) in written.chain(checks) {
             if let Some(found) = KeyConflict::find(keyspace.clone(), key.0, expected).await? {
                 return Ok(Some(found));
             }
@@ -265,12 +290,16 @@ impl Append {
 
     /// The request, unless no node would take it.
     fn request(&self) -> Result<Request, ClientError> {
-        let count = self.count();
+        let count = self.count() + self.checks.len();
         if !(1..=APPEND_EVENTS_MAX).contains(&count) {
             let problem = format!("an append has 1 to {APPEND_EVENTS_MAX} events, not {count}");
             return refuse(ErrorCode::OutOfBounds, problem);
         }
-        let keys = self.keys().map(|it| it.to_wire(self.ttl)).collect::<Result<Vec<_>, _>>()?;
+        let mut keys = self.keys().map(|it| it.to_wire(self.ttl)).collect::<Result<Vec<_>, _>>()?;
+        for (key, expected) in self.checks.iter().cloned() {
+            check_key(&key)?;
+            keys.push(KeyEvents { key, expected, events: Vec::new().into() });
+        }
         let size: usize = keys.iter().map(KeyEvents::size).sum();
         if APPEND_BYTES_MAX < size {
             let problem = format!(

@@ -9,7 +9,11 @@ mod append;
 mod conflict;
 mod get;
 mod history;
+mod index;
+mod query;
+mod rejection;
 mod scan;
+mod update;
 mod write;
 
 use std::future::Future;
@@ -23,12 +27,17 @@ use starling_wire::{Attributes, ErrorCode, KEY_SIZE_MAX, Level, PAGE_ROWS_MAX, R
 
 use crate::call::{Call, Target};
 use crate::error::ClientError;
+use crate::event::{EventInfo, Row};
 use crate::inner::Inner;
 pub use append::{Append, Appended};
 pub use conflict::KeyConflict;
 pub use get::Get;
 pub use history::{History, HistoryPages};
+pub use index::{Index, IndexInfo};
+pub use query::{FieldValue, Query, QueryCursor, QueryPages};
+pub use rejection::{Rejection, UpdateError};
 pub use scan::{Scan, ScanPages};
+pub use update::{Update, Updated};
 pub use write::Write;
 
 /// Default rows or versions per page.
@@ -83,6 +92,16 @@ pub(crate) struct Handle {
 impl Handle {
     pub(crate) fn new(client: Arc<Inner>, name: String) -> Self {
         Self { client, name: Text(name) }
+    }
+
+    /// Rows that were just read.
+    fn with_info(&self, rows: Vec<starling_wire::Row>) -> Vec<(Row, EventInfo)> {
+        let now_ms = self.client.time_ms();
+        let with_info = |row: starling_wire::Row| {
+            let info = EventInfo::of_read(&row.version, now_ms);
+            (row.into(), info)
+        };
+        rows.into_iter().map(with_info).collect()
     }
 
     fn call<'a>(

@@ -166,12 +166,7 @@ impl ScanPages {
     /// # Errors
     /// As [`Self::next`].
     pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
-        let (page, now_ms) = (self.page().await?, self.scan.keyspace.client.time_ms());
-        let with_info = |row: starling_wire::Row| {
-            let info = EventInfo::of_read(&row.version, now_ms);
-            (row.into(), info)
-        };
-        Ok(page.map(|rows| rows.into_iter().map(with_info).collect()))
+        Ok(self.page().await?.map(|rows| self.scan.keyspace.with_info(rows)))
     }
 
     async fn page(&mut self) -> Result<Option<Vec<starling_wire::Row>>, ClientError> {

@@ -44,13 +44,15 @@ pub struct KeyEvents {
     pub key: Blob,
     /// What must hold for it.
     pub expected: Expectation,
-    /// At least one, in order.
+    /// In order. Without any, the key is only checked: that needs protocol 3 and data format 4.
     pub events: List<NewEvent>,
 }
 
 impl KeyEvents {
     /// Its share of [`APPEND_BYTES_MAX`].
     pub fn size(&self) -> usize {
-        self.events.iter().map(|it| self.key.len() + it.attributes.len() + it.payload.len()).sum()
+        let events =
+            self.events.iter().map(|it| self.key.len() + it.attributes.len() + it.payload.len());
+        self.key.len().max(events.sum())
     }
 }

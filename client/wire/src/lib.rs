@@ -19,6 +19,7 @@ mod error;
 pub mod frame;
 mod group;
 mod import;
+mod index;
 mod layout;
 mod life;
 mod load;
@@ -27,6 +28,7 @@ mod release;
 mod request;
 mod ring;
 mod topology;
+mod update;
 mod usage;
 mod users;
 
@@ -43,6 +45,7 @@ pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
 pub use import::{ImportRequest, ImportState};
+pub use index::{Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState, Scalar};
 pub use layout::{Layout, Topic};
 pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
@@ -60,13 +63,15 @@ pub use ring::{
     RingRequest, RingResponse, RingRole, RingStatus,
 };
 pub use starling_event::{
-    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT,
-    ParseTtlError, Provenance, RequestId, Role, TTL_HEADER, TTL_MS_MAX, Ttl, sibling,
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, KEY_SIZE_MAX, Operator,
+    PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance, Rejected, RejectionReason, RequestId, Role,
+    TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
 };
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,
     FoundBy, Liveness, MemberInfo, NodeStatus, PeerHints, RingTable, StorageStatus, Topology,
 };
+pub use update::{UpdateRequest, UpdateStep};
 pub use usage::{KeyspaceUsage, NodeUsage};
 pub use users::UsersStatus;
 

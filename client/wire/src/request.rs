@@ -438,6 +438,22 @@ pub enum Request {
     },
     /// What this node's disk holds.
     Usage,
+    /// Changes a JSON value. Answered with [`Response::Updated`], [`Response::Rejected`] or [`Response::Conflict`].
+    Update {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// The key.
+        key: Blob,
+        /// What changes.
+        update: crate::UpdateRequest,
+    },
+    /// About secondary indexes.
+    Index {
+        /// The name of their keyspace.
+        keyspace: Text,
+        /// What is wanted.
+        request: crate::IndexRequest,
+    },
 }
 
 impl Request {
@@ -446,6 +462,7 @@ impl Request {
         match self {
             Self::Write { attributes, payload, .. } => attributes.len() + payload.len(),
             Self::Append { keys, .. } => keys.iter().map(KeyEvents::size).sum(),
+            Self::Update { update, .. } => update.size(),
             Self::Import { request: ImportRequest::Events { events, .. }, .. } => {
                 events.iter().map(Row::size).sum()
             }
@@ -474,7 +491,10 @@ impl Request {
             | Self::KeyspaceAlter { .. }
             | Self::KeyspaceDrop { .. }
             | Self::Group { .. } => 1,
+            Self::Append { keys, .. } if keys.iter().any(|it| it.events.is_empty()) => 3,
             Self::Usage
+            | Self::Update { .. }
+            | Self::Index { .. }
             | Self::KeyspaceStep { step: KeyspaceStep::CompactWithin(_), .. }
             | Self::Backup { request: BackupRequest::Describe, .. } => 3,
             Self::Release
@@ -659,6 +679,17 @@ pub enum Response {
     },
     /// What the node's disk holds.
     Usage(crate::NodeUsage),
+    /// The update has happened.
+    Updated {
+        /// The stamp of its event.
+        stamp: WireStamp,
+        /// The new value; `None` if an earlier attempt has made it.
+        payload: Option<Blob>,
+    },
+    /// The update does not apply to the value. This is as final as a conflict.
+    Rejected(crate::Rejected),
+    /// To [`Request::Index`].
+    Index(crate::IndexResponse),
 }
 
 impl Response {
@@ -667,8 +698,11 @@ impl Response {
         let size = |version: &Version| version.attributes.len() + version.payload.len();
         match self {
             Self::Value { version } => version.as_ref().map_or(0, size),
+            Self::Updated { payload, .. } => payload.as_ref().map_or(0, |it| it.len()),
             Self::History { versions, .. } => versions.iter().map(size).sum(),
-            Self::Page { rows, .. } | Self::Backup(BackupResponse::Versions { rows, .. }) => {
+            Self::Page { rows, .. }
+            | Self::Index(crate::IndexResponse::Page { rows, .. })
+            | Self::Backup(BackupResponse::Versions { rows, .. }) => {
                 rows.iter().map(|row| size(&row.version)).sum()
             }
             _ => 0,

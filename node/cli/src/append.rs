@@ -41,8 +41,31 @@ pub struct AppendArgs {
     /// count revisions.
     #[arg(long, group = "condition", value_name = "NUMBER")]
     if_revision: Option<u64>,
+    /// Append only if another key of the same partition key is `absent`, or at this stamp or revision. That key is
+    /// not written. Can be repeated.
+    #[arg(long = "check", value_name = "KEY=STATE", value_parser = parse_check)]
+    checks: Vec<(String, State)>,
     #[arg(skip)]
     payloads: Vec<Bytes>,
+}
+
+/// What a check expects.
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Absent,
+    Version(Stamp),
+    Revision(u64),
+}
+
+fn parse_check(text: &str) -> Result<(String, State), &'static str> {
+    const EXPECTED: &str = "expected KEY=absent, KEY=STAMP or KEY=REVISION";
+    let (key, state) = text.rsplit_once('=').ok_or(EXPECTED)?;
+    let state = match state.parse() {
+        Ok(revision) => State::Revision(revision),
+        Err(_) if state == "absent" => State::Absent,
+        Err(_) => State::Version(state.parse().map_err(|_| EXPECTED)?),
+    };
+    Ok((key.to_owned(), state))
 }
 
 impl AppendArgs {
@@ -66,6 +89,13 @@ pub(super) async fn run(client: &Client, out: Out, args: AppendArgs) -> Result<(
         append = append.expect(args.if_version);
     } else if let Some(revision) = args.if_revision {
         append = append.expect_revision(revision);
+    }
+    for (key, state) in args.checks {
+        append = match state {
+            State::Absent => append.check(key, None),
+            State::Version(stamp) => append.check(key, stamp),
+            State::Revision(revision) => append.check_revision(key, revision),
+        };
     }
     let headers = args.headers.into_iter().map(|(name, value)| (name, Some(Bytes::from(value))));
     let mut attributes = Attributes { headers: headers.collect(), produced_ms: None };

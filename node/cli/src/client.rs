@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::Out;
 use super::{
-    Failure, append, certificates, changes, data, export, groups, hot, import, keyspace, ring,
-    status, user,
+    Failure, append, certificates, changes, data, export, groups, hot, import, index, keyspace,
+    ring, status, update, user,
 };
 use starling_node::config::Address;
 
@@ -135,6 +135,10 @@ pub(crate) enum ClientCommand {
     /// They get consecutive offsets in the log of their partition, and no read shows only some of
     /// them. The last one is the value of the key, and its stamp is printed.
     Append(append::AppendArgs),
+    /// Change fields of a JSON value, and print the new value.
+    ///
+    /// All changes happen together and once, whatever other updates do meanwhile. The value keeps its headers.
+    Update(update::UpdateArgs),
     /// Read the newest value of a key.
     Get(data::GetArgs),
     /// Delete a key; its history is kept.
@@ -144,6 +148,11 @@ pub(crate) enum ClientCommand {
     History(data::HistoryArgs),
     /// List keys and their values, partition by partition.
     Scan(data::ScanArgs),
+    /// Find keys by a field of their values, with an index.
+    Query(index::QueryArgs),
+    /// Create, list and drop secondary indexes.
+    #[command(subcommand)]
+    Index(index::Command),
     /// Import an export, JSON, CSV or the dump of another database, also compressed.
     ///
     /// An export needs no options: it restores every value byte for byte, into the keyspace it came
@@ -215,10 +224,13 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
     let run = async |client: &Client| match command {
         ClientCommand::Put(args) => data::put(client, out, args).await,
         ClientCommand::Append(args) => append::run(client, out, args).await,
+        ClientCommand::Update(args) => update::run(client, out, args).await,
         ClientCommand::Get(args) => data::get(client, out, args).await,
         ClientCommand::Del(args) => data::del(client, out, args).await,
         ClientCommand::History(args) => data::history(client, out, args).await,
         ClientCommand::Scan(args) => data::scan(client, out, args).await,
+        ClientCommand::Query(args) => index::query(client, out, args).await,
+        ClientCommand::Index(args) => index::run(client, out, args).await,
         ClientCommand::Import(args) => import::run(client, out, *args).await,
         ClientCommand::Export(args) => export::run(client, out, args).await,
         ClientCommand::Changes(args) => changes::run(client, out, args).await,

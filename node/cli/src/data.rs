@@ -305,24 +305,26 @@ pub(super) async fn scan(client: &Client, out: Out, args: ScanArgs) -> Result<()
     let mut pages = scan.pages();
     while let Some(rows) = pages.next_with_info().await? {
         for read in rows {
-            let (row, _) = &read;
             if left == 0 {
                 return Ok(());
             }
             left -= 1;
-            if args.keys {
-                out.value(&json::bytes(&row.key), || format!("{}\n", printable(&row.key)))?;
-                continue;
-            }
-            let json = json::read_row(&read).into();
-            let line = || format!("{}\t{}\n", printable(&row.key), printable(&row.version.payload));
-            out.value(&json, line)?;
+            print_row(out, &read, args.keys)?;
         }
     }
     Ok(())
 }
 
-fn page_size(left: u64) -> u32 {
+pub(super) fn print_row(out: Out, read: &(Row, EventInfo), only_key: bool) -> Result<(), Failure> {
+    let (row, _) = read;
+    if only_key {
+        return out.value(&json::bytes(&row.key), || format!("{}\n", printable(&row.key)));
+    }
+    let line = || format!("{}\t{}\n", printable(&row.key), printable(&row.version.payload));
+    out.value(&json::read_row(read).into(), line)
+}
+
+pub(super) fn page_size(left: u64) -> u32 {
     u32::try_from(left).unwrap_or(PAGE_ROWS_MAX).clamp(1, 1000.min(PAGE_ROWS_MAX))
 }
 

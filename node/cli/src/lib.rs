@@ -30,6 +30,7 @@ pub mod fuzzing;
 pub mod groups;
 pub mod hot;
 pub mod import;
+mod index;
 pub mod input;
 pub mod keyspace;
 pub mod node;
@@ -47,6 +48,7 @@ pub mod rows;
 pub mod status;
 pub mod storage;
 pub mod table;
+mod update;
 pub mod user;
 
 mod failure;

@@ -23,9 +23,10 @@ use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 use ring::hmac;
 use starling_clock::NodeId;
 use starling_core::Instant;
-use starling_core::groups::records::GROUPS;
+use starling_core::keyspaces::is_internal;
 use starling_wire::{
-    BackupRequest, ErrorCode, GroupRequest, Request, RingEdit, RingRequest, UsersStatus, WireError,
+    BackupRequest, ErrorCode, GroupRequest, IndexRequest, Request, RingEdit, RingRequest,
+    UsersStatus, WireError,
 };
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
@@ -72,16 +73,17 @@ pub(crate) enum Need<'a> {
 }
 
 impl<'a> Need<'a> {
-    /// What this request needs. Those of groups about offsets need more: see [`Access::check`].
+    /// What this request needs. Updates, and those of groups about offsets, need more: see [`Access::check`].
     pub(crate) fn of(request: &'a Request) -> Self {
         match request {
-            Request::Write { keyspace, .. } | Request::Append { keyspace, .. } => {
-                Self::In(Right::Write, keyspace)
-            }
+            Request::Write { keyspace, .. }
+            | Request::Append { keyspace, .. }
+            | Request::Update { keyspace, .. } => Self::In(Right::Write, keyspace),
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }
             | Request::Range { keyspace, .. }
             | Request::Scan { keyspace, .. }
+            | Request::Index { keyspace, request: IndexRequest::List | IndexRequest::Query(_) }
             | Request::Backup {
                 keyspace,
                 request: BackupRequest::Versions { .. } | BackupRequest::Describe,
@@ -96,6 +98,7 @@ impl<'a> Need<'a> {
             | Request::KeyspaceDrop { name, .. }
             | Request::KeyspaceStep { name, .. }
             | Request::Backup { keyspace: name, .. }
+            | Request::Index { keyspace: name, .. }
             | Request::Import { keyspace: name, .. } => Self::In(Right::Admin, name),
             Request::Group { request: GroupRequest::List, .. } => Self::GroupList,
             Request::Group { group, request: GroupRequest::Delete } => {
@@ -220,6 +223,10 @@ impl Access {
                 self.check_need(who, Need::In(Right::Read, keyspace_of(topic).unwrap_or(topic)))?;
             }
         }
+        if let Request::Update { keyspace, .. } = request {
+            // Its answer has the value.
+            self.check_need(who, Need::In(Right::Read, keyspace))?;
+        }
         if let Request::Ring(request) = request {
             check_certificate(who, request)?;
         }
@@ -231,7 +238,7 @@ impl Access {
     /// # Errors
     /// Why not.
     pub(crate) fn check_need(&self, who: &Principal, need: Need<'_>) -> Result<(), WireError> {
-        if let (Principal::Anonymous, Need::In(_, USERS | GROUPS)) = (who, need) {
+        if matches!((who, need), (Principal::Anonymous, Need::In(_, name)) if is_internal(name)) {
             // Who can write there can give itself any right.
             let text = "keyspaces of the system can only be used with a certificate";
             return Err(WireError::new(ErrorCode::Forbidden, text));
@@ -254,7 +261,7 @@ impl Access {
         }
         let user = known.users.get(name);
         let is_allowed = |right, keyspace: &str| {
-            let is_system = [USERS, GROUPS].contains(&keyspace);
+            let is_system = is_internal(keyspace);
             let right = if is_system { Right::Admin } else { right };
             user.is_some_and(|user| user.has(right, (!is_system).then_some(keyspace)))
         };

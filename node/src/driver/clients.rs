@@ -194,7 +194,9 @@ fn count(batch: &Batch, action: Action) -> u64 {
 
 fn kind_of(request: &Request) -> Option<Kind> {
     match request {
-        Request::Write { .. } | Request::Append { .. } => Some(Kind::Write),
+        Request::Write { .. } | Request::Append { .. } | Request::Update { .. } => {
+            Some(Kind::Write)
+        }
         Request::Get { .. }
         | Request::History { .. }
         | Request::Scan { .. }
@@ -207,6 +209,7 @@ fn kind_of(request: &Request) -> Option<Kind> {
 fn touch_of<'a>(core: &Core, request: &'a Request) -> Option<Touch<'a>> {
     let (keyspace, key) = match request {
         Request::Write { keyspace, key, .. }
+        | Request::Update { keyspace, key, .. }
         | Request::Get { keyspace, key, .. }
         | Request::History { keyspace, key, .. } => (keyspace, key),
         Request::Append { keyspace, keys } => (keyspace, &keys.first()?.key),
@@ -229,6 +232,10 @@ impl State {
         match command {
             Command::Request { connection, submission } => {
                 clients.accept_request(&self.core, connection, submission, now)
+            }
+            Command::Answered { asked, outcome, took_us } => {
+                clients.metrics.count(asked, outcome, took_us, 1);
+                None
             }
             Command::Refused(code) => {
                 clients.metrics.refused(code);

@@ -21,7 +21,7 @@ use starling_event::LogId;
 use starling_wire::{ErrorCode, GroupOffset, Header, Request, Response, WireError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::metrics::Metrics;
+use super::metrics::{Asked, Metrics};
 use super::subscription::{Item, Wanted};
 
 /// Listeners wait while this many bytes are queued.
@@ -57,6 +57,12 @@ pub(crate) enum Command {
     },
     /// Count a request that was refused before it reached the core.
     Refused(ErrorCode),
+    /// Counts a request that was answered outside the core.
+    Answered {
+        asked: Asked,
+        outcome: &'static str,
+        took_us: u64,
+    },
     Closed(ConnectionId),
     Produce {
         batch: Box<Batch>,

@@ -51,11 +51,16 @@ impl Asked {
                 ("delete", keyspace, level)
             }
             Request::Append { .. } => return Self { kind: "append", level: "quorum" },
+            Request::Update { .. } => return Self { kind: "update", level: "quorum" },
             Request::Get { keyspace, level, .. } => ("get", keyspace, level),
             Request::History { keyspace, level, .. } => ("history", keyspace, level),
             Request::Scan { keyspace, level, .. } | Request::Range { keyspace, level, .. } => {
                 ("scan", keyspace, level)
             }
+            Request::Index { request: starling_wire::IndexRequest::Query(_), .. } => {
+                return Self { kind: "query", level: "quorum" };
+            }
+            Request::Index { .. } => return Self { kind: "index", level: "" },
             Request::Topology { .. } => return Self { kind: "topology", level: "" },
             Request::Status => return Self { kind: "status", level: "" },
             Request::KeyspaceCreate { .. }
@@ -102,11 +107,13 @@ fn level_name(level: Level) -> &'static str {
 }
 
 /// `ok`, or the error's code.
-fn outcome(response: &Response) -> &'static str {
+pub(super) fn outcome(response: &Response) -> &'static str {
     match response {
         Response::Error(error) => error_name(error.code),
         Response::NotKept { .. } => "not_kept",
         Response::Conflict { .. } => "conflict",
+        Response::Rejected(_) => "rejected",
+        Response::Index(starling_wire::IndexResponse::Behind { .. }) => "behind",
         _ => "ok",
     }
 }
@@ -193,7 +200,7 @@ impl RequestMetrics {
         }
     }
 
-    fn count(&mut self, asked: Asked, outcome: &'static str, took_us: u64, count: u64) {
+    pub(crate) fn count(&mut self, asked: Asked, outcome: &'static str, took_us: u64, count: u64) {
         *self.counts.entry((asked, outcome)).or_default() += count;
         self.durations.entry(asked.kind).or_default().observe(took_us, count);
     }

@@ -39,7 +39,7 @@ use starling_wire::{
     ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, Request, RequestId, Response,
     RingRequest, RingResponse, WireError,
 };
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use connections::{Admitted, Protocol};
@@ -51,11 +51,13 @@ pub(crate) use subscription::{Item, Subscription, Wanted};
 use crate::access::{Access, Need, Principal, Right};
 use crate::io::time::Clock;
 use connections::Connections;
-use metrics::Metrics;
+use metrics::{Asked, Metrics};
 use missing_topics::MissingTopics;
 
 /// The connection of requests that belong to no [`Session`]. It is never closed.
 const SHARED_CONNECTION: ConnectionId = ConnectionId(1);
+/// Bounds the memory of the queries that wait.
+const INDEX_REQUEST_BYTES_MAX: usize = 128 << 10;
 
 /// The settings of the node that listeners observe or report.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +75,8 @@ pub(crate) struct Limits {
 #[derive(Debug)]
 pub(crate) struct Parts {
     pub(crate) inbox: Arc<Inbox>,
+    /// Where requests about indexes go.
+    pub(crate) indexes: mpsc::Sender<Submission>,
     pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(crate) access: Access,
     pub(crate) limits: Limits,
@@ -161,6 +165,9 @@ impl Handle {
             Ok(()) if submission.request == Request::Users => {
                 (submission.reply)(Response::Users(self.access().users_status(self.mono())));
                 None
+            }
+            Ok(()) if matches!(submission.request, Request::Index { .. }) => {
+                self.pass_to_indexes(submission)
             }
             Ok(()) if is_list(&submission.request) => {
                 let reply = self.only_readable(who.clone(), submission.reply);
@@ -265,6 +272,29 @@ impl Handle {
     /// Waits until the node has room for large writes, too.
     pub(crate) async fn room_for_writes(&self) {
         self.inbox().until(Inbox::has_room_for_writes).await;
+    }
+
+    fn pass_to_indexes(
+        &self,
+        Submission { header, request, reply }: Submission,
+    ) -> Option<Command> {
+        if matches!(&request, Request::Index { keyspace, request } if INDEX_REQUEST_BYTES_MAX < keyspace.len() + request.size())
+        {
+            let error = WireError::new(ErrorCode::OutOfBounds, "a query has at most 128 KiB");
+            return Some(Command::refuse(reply, error));
+        }
+        let (handle, asked, since) =
+            (self.clone(), Asked::of(&request, &self.snapshot().keyspaces), self.mono());
+        let reply = Box::new(move |response| {
+            let (outcome, took_us) = (metrics::outcome(&response), handle.mono().0 - since.0);
+            handle.inbox().push([Command::Answered { asked, outcome, took_us }]);
+            reply(response);
+        });
+        if let Err(full) = self.0.parts.indexes.try_send(Submission { header, request, reply }) {
+            let error = WireError::new(ErrorCode::Overloaded, "the node has too many queries");
+            (full.into_inner().reply)(Response::Error(error));
+        }
+        None
     }
 
     fn inbox(&self) -> &Inbox {

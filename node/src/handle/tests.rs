@@ -55,7 +55,9 @@ impl Rig {
         access.learn_all([("ann".to_owned(), User { grants, ..User::default() })].into());
         let limits = Limits { payload_size_max: 1, changes_age_ms_max: 1, connections_max: [1, 2] };
         let (inbox, snapshots) = (Arc::default(), publisher.subscribe());
-        let handle = Handle::new(Parts { inbox, snapshots, access, limits, clock, seed: 7 });
+        let (indexes, _) = mpsc::channel(1);
+        let handle =
+            Handle::new(Parts { inbox, indexes, snapshots, access, limits, clock, seed: 7 });
         Self { core, publisher, handle }
     }
 

@@ -8,6 +8,7 @@ mod close_code;
 pub(crate) mod files;
 pub(crate) mod process;
 pub(crate) mod repeats;
+pub(crate) mod runtime_thread;
 pub(crate) mod tasks;
 pub mod time;
 pub(crate) mod trust;

@@ -19,6 +19,7 @@
 
 pub(crate) mod http;
 pub(crate) mod kafka;
+pub(crate) mod local;
 pub(crate) mod quic;
 mod relay;
 mod shortage;

@@ -18,6 +18,7 @@ mod expiry;
 mod kind;
 mod partitioning;
 mod reader;
+mod update;
 pub mod varint;
 
 use std::str::FromStr;
@@ -33,6 +34,7 @@ pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};
 pub use kind::Kind;
 pub use partitioning::Partitioning;
 pub use reader::Reader;
+pub use update::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
 
 /// The longest key, in bytes. The shortest is one byte.
 pub const KEY_SIZE_MAX: usize = 4096;

@@ -6,20 +6,22 @@ use starling_mutation::{self as mutation, Mutation};
 use super::CutBuilder;
 use super::conditions::Verdict;
 use super::writes::{Evaluation, Taken, repetition};
-use crate::{Annotation, ConditionOutcome, Error, Event, Expected, Part, Role, sibling};
+use crate::{
+    Annotation, Check, ConditionOutcome, Error, Event, Expected, Part, RequestId, Role, sibling,
+};
 
 fn part(event: &Event) -> Part {
     Annotation::of(&event.attributes).part
 }
 
 impl CutBuilder<'_> {
-    pub(super) fn evaluate_append<'a>(
+    pub(super) fn evaluate_append(
         &self,
-        events: &'a [Event],
+        events: &[Event],
         expected: &[Expected],
         now_ms: u64,
-        taken: &Taken<'_>,
-    ) -> Result<Evaluation<'a>, Error> {
+        taken: &Taken,
+    ) -> Result<Evaluation, Error> {
         // The first event of the append whose `event` was made before, with this stamp.
         let first_of = |event: &Event, stamp| sibling(stamp, -i64::from(part(event).before));
         // If the change log has dropped an earlier try, its last event is found for longest.
@@ -32,11 +34,11 @@ impl CutBuilder<'_> {
         let (mut new, mut conflicting) = (Vec::new(), None);
         for (event, &expected) in events.iter().zip(expected) {
             if 0 < part(event).key_before {
-                new.push((event, None));
+                new.push((event.clone(), None));
                 continue;
             }
             match self.evaluate_event(event, expected, now_ms, taken)? {
-                Verdict::New(followed) => new.push((event, followed)),
+                Verdict::New(followed) => new.push((event.clone(), followed)),
                 Verdict::Repeated(stamp) => return Ok(repetition(first_of(event, stamp))),
                 Verdict::Conflict(newest) => conflicting = conflicting.max(Some(newest)),
             }
@@ -45,6 +47,28 @@ impl CutBuilder<'_> {
             new.clear();
         }
         Ok((conflicting.map_or(ConditionOutcome::Taken, ConditionOutcome::Conflict), new))
+    }
+
+    /// The stored events that the checks of an append have seen, or the newest event of a key that is not as expected.
+    pub(super) fn evaluate_checks(
+        &self,
+        first: &Event,
+        checks: &[Check],
+        now_ms: u64,
+        taken: &Taken,
+    ) -> Result<Result<Vec<Stamp>, Option<Stamp>>, Error> {
+        let mut seen = Vec::new();
+        for (key, expected) in checks {
+            // It holds if a write of that key could happen now, by a request that has made nothing.
+            let request = RequestId { client: 0, sequence: u64::MAX };
+            let write = Event { key: key.clone(), request, ..first.clone() };
+            match self.evaluate_event(&write, *expected, now_ms, taken)? {
+                Verdict::New(followed) => seen.extend(followed),
+                Verdict::Conflict(newest) => return Ok(Err(newest)),
+                Verdict::Repeated(newest) => return Ok(Err(Some(newest))),
+            }
+        }
+        Ok(Ok(seen))
     }
 
     /// Whether the append that begins at `first` is known to have other keys, or other numbers of

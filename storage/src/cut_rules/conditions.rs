@@ -20,32 +20,32 @@ pub(super) enum Verdict {
 }
 
 impl CutBuilder<'_> {
-    pub(super) fn evaluate_conditional<'a>(
+    pub(super) fn evaluate_conditional(
         &self,
-        event: &'a Event,
+        event: &Event,
         expected: Expected,
         now_ms: u64,
-        taken: &Taken<'_>,
-    ) -> Result<Evaluation<'a>, Error> {
+        taken: &Taken,
+    ) -> Result<Evaluation, Error> {
         Ok(match self.evaluate_event(event, expected, now_ms, taken)? {
-            Verdict::New(followed) => (ConditionOutcome::Taken, vec![(event, followed)]),
+            Verdict::New(followed) => (ConditionOutcome::Taken, vec![(event.clone(), followed)]),
             Verdict::Repeated(stamp) => repetition(stamp),
             Verdict::Conflict(newest) => conflict(newest),
         })
     }
 
     /// Takes the records that the log does not have, unless any has a conflict.
-    pub(super) fn evaluate_records<'a>(
+    pub(super) fn evaluate_records(
         &self,
-        events: &'a [Event],
+        events: &[Event],
         expected: &[Expected],
         now_ms: u64,
-        taken: &Taken<'_>,
-    ) -> Result<Evaluation<'a>, Error> {
+        taken: &Taken,
+    ) -> Result<Evaluation, Error> {
         let (mut new, mut repeated, mut conflicting) = (Vec::new(), None, None);
         for (event, &expected) in events.iter().zip(expected) {
             match self.evaluate_event(event, expected, now_ms, taken)? {
-                Verdict::New(followed) => new.push((event, followed)),
+                Verdict::New(followed) => new.push((event.clone(), followed)),
                 Verdict::Repeated(stamp) => repeated = repeated.or(Some(stamp)),
                 Verdict::Conflict(newest) => conflicting = conflicting.max(Some(newest)),
             }
@@ -62,7 +62,7 @@ impl CutBuilder<'_> {
         event: &Event,
         expected: Expected,
         now_ms: u64,
-        taken: &Taken<'_>,
+        taken: &Taken,
     ) -> Result<Verdict, Error> {
         let (log, key) = (event.log(), &event.key[..]);
         let in_cut = taken.newest.get(key).filter(|_| !mutation::is(Mutation::IgnoreSameCut));
@@ -110,7 +110,7 @@ impl CutBuilder<'_> {
     }
 
     /// The revision of the newest event of the key that `event` is for, if it has one.
-    pub(super) fn revision(&self, event: &Event, taken: &Taken<'_>) -> Result<Option<u64>, Error> {
+    pub(super) fn revision(&self, event: &Event, taken: &Taken) -> Result<Option<u64>, Error> {
         let in_cut = taken.newest.get(&event.key[..]);
         if let Some((_, revision)) = in_cut.filter(|_| !mutation::is(Mutation::RevisionOfTree)) {
             return Ok(*revision);
@@ -120,17 +120,13 @@ impl CutBuilder<'_> {
     }
 
     /// The stamp of the event that the same request has made, in this cut or an earlier one.
-    pub(super) fn made_before(
-        &self,
-        event: &Event,
-        taken: &Taken<'_>,
-    ) -> Result<Option<Stamp>, Error> {
+    pub(super) fn made_before(&self, event: &Event, taken: &Taken) -> Result<Option<Stamp>, Error> {
         let is_forgotten =
             mutation::is(Mutation::AppendAgain) && Annotation::is_in(&event.attributes);
         if is_forgotten || mutation::is(Mutation::ForgetInflight) {
             return Ok(None);
         }
-        let made = taken.made.get(&(event.request, &event.key[..])).copied();
+        let made = taken.made.get(&(event.request, event.key.clone())).copied();
         Ok(made.max(self.earlier_try(event)?))
     }
 

@@ -14,12 +14,12 @@ use crate::{Annotation, ConditionOutcome, Error, Event, Role};
 impl CutBuilder<'_> {
     /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
     /// tells the keys that the cut has other conditional events of.
-    pub(super) fn evaluate_expiries<'a>(
+    pub(super) fn evaluate_expiries(
         &self,
-        events: &'a [Event],
+        events: &[Event],
         now_ms: u64,
         is_changed: impl Fn(&[u8]) -> bool,
-    ) -> Result<Evaluation<'a>, Error> {
+    ) -> Result<Evaluation, Error> {
         let mut taken = Vec::new();
         for event in events {
             let Annotation { deadline_ms, role: Role::Expiry { of }, .. } =
@@ -31,7 +31,7 @@ impl CutBuilder<'_> {
                 && !is_changed(&event.key);
             if deadline_ms <= Some(now_ms) && (is_newest || mutation::is(Mutation::ExpireOverNewer))
             {
-                taken.push((event, Some(of)));
+                taken.push((event.clone(), Some(of)));
             }
         }
         Ok(if taken.is_empty() { conflict(None) } else { (ConditionOutcome::Taken, taken) })

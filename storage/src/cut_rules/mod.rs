@@ -4,6 +4,7 @@
 //! writes       the ordered writes of a cut, each by the rule of its kind:
 //! conditions   conditional writes and producers' records
 //! appends      appends
+//! updates      patches of values
 //! sequences    producers' batches
 //! expiries     values whose time is over
 //! marks        late, repeated and hidden events
@@ -22,6 +23,7 @@ mod marks;
 mod offers;
 mod replica_view;
 mod sequences;
+mod updates;
 mod writes;
 
 #[cfg(test)]

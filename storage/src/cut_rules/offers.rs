@@ -18,8 +18,7 @@ impl CutBuilder<'_> {
     ) -> Option<Vec<Stamp>> {
         let before = self.replica.logged_up_to(self.log);
         // Each conditional event may bring along the one that it follows.
-        let room =
-            CUT_EVENTS_MAX - writes.iter().map(|it| 2 * it.write.events().len()).sum::<usize>();
+        let room = CUT_EVENTS_MAX - writes.iter().map(|it| 2 * it.write.count()).sum::<usize>();
         let events = self.replica.pending_up_to(self.log, up_to_max, room);
         events.filter(|events| events.first().is_none_or(|it| before < *it))
     }
@@ -29,7 +28,7 @@ impl CutBuilder<'_> {
         &self,
         writes: &[StampedWrite],
     ) -> Result<Vec<(Bytes, Option<Stamp>)>, Error> {
-        let keys = writes.iter().flat_map(|it| it.write.expecting()).map(|(_, it)| &it.key);
+        let keys = writes.iter().flat_map(|it| it.write.expecting()).map(|(_, key)| key);
         keys.map(|key| Ok((key.clone(), self.replica.newest_stamp(self.log, key)?))).collect()
     }
 

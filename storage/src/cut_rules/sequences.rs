@@ -16,12 +16,12 @@ fn is_numbered(batch: &Event) -> bool {
 
 impl CutBuilder<'_> {
     /// Whether the batches of a write may enter a cut that has the events `taken` so far.
-    pub(super) fn evaluate_batches<'a>(
+    pub(super) fn evaluate_batches(
         &mut self,
-        batches: &'a [Event],
+        batches: &[Event],
         may_begin: bool,
         taken: &[Event],
-    ) -> Result<Evaluation<'a>, Error> {
+    ) -> Result<Evaluation, Error> {
         for (at, batch) in batches.iter().enumerate() {
             let is_own = |it: &&Event| it.request.client == batch.request.client && it.is_batch();
             let mut in_cut = taken.iter().chain(&batches[..at]).filter(is_own);
@@ -55,6 +55,6 @@ impl CutBuilder<'_> {
                 return Ok(conflict(None));
             }
         }
-        Ok((ConditionOutcome::Taken, batches.iter().map(|batch| (batch, None)).collect()))
+        Ok((ConditionOutcome::Taken, batches.iter().map(|batch| (batch.clone(), None)).collect()))
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
 
@@ -26,20 +27,22 @@ pub(crate) struct Evaluated {
 
 /// The events that are in the cut so far.
 #[derive(Default)]
-pub(super) struct Taken<'a> {
+pub(super) struct Taken {
     /// The newest one of each key, and its revision.
-    pub(super) newest: BTreeMap<&'a [u8], (&'a Event, Option<u64>)>,
-    pub(super) made: BTreeMap<(RequestId, &'a [u8]), Stamp>,
+    pub(super) newest: BTreeMap<Bytes, (Event, Option<u64>)>,
+    pub(super) made: BTreeMap<(RequestId, Bytes), Stamp>,
+    /// The size of the values that updates have read.
+    pub(super) updated_bytes: usize,
 }
 
 /// The outcome of a write, and the events that it makes, each with the stored event that it follows.
-pub(super) type Evaluation<'a> = (ConditionOutcome, Vec<(&'a Event, Option<Stamp>)>);
+pub(super) type Evaluation = (ConditionOutcome, Vec<(Event, Option<Stamp>)>);
 
-pub(super) fn repetition(stamp: Stamp) -> Evaluation<'static> {
+pub(super) fn repetition(stamp: Stamp) -> Evaluation {
     (ConditionOutcome::Repeated { stamp, offset: None, revision: None }, Vec::new())
 }
 
-pub(super) fn conflict(newest: Option<Stamp>) -> Evaluation<'static> {
+pub(super) fn conflict(newest: Option<Stamp>) -> Evaluation {
     (ConditionOutcome::Conflict(newest), Vec::new())
 }
 
@@ -95,8 +98,18 @@ impl CutBuilder<'_> {
                 OrderedWrite::Conditional(event, expected) => {
                     self.evaluate_conditional(event, *expected, now_ms, &taken)?
                 }
-                OrderedWrite::Append(events, expected) => {
-                    self.evaluate_append(events, expected, now_ms, &taken)?
+                OrderedWrite::Append(events, expected, checks) => {
+                    let evaluation = self.evaluate_append(events, expected, now_ms, &taken)?;
+                    match self.evaluate_checks(&events[0], checks, now_ms, &taken)? {
+                        Err(newest) if evaluation.0 == ConditionOutcome::Taken => conflict(newest),
+                        seen => {
+                            evaluated.followed.extend(seen.unwrap_or_default());
+                            evaluation
+                        }
+                    }
+                }
+                OrderedWrite::Update(event, expected) => {
+                    self.evaluate_update(event, *expected, now_ms, &mut taken)?
                 }
                 OrderedWrite::Records(events, expected) => {
                     self.evaluate_records(events, expected, now_ms, &taken)?
@@ -117,7 +130,7 @@ impl CutBuilder<'_> {
             for (event, followed) in new {
                 let (mut made, mut revision) = (event.clone(), None);
                 if stamped.has_revisions {
-                    let before = self.revision(event, &taken)?;
+                    let before = self.revision(&event, &taken)?;
                     // An expiry takes no number: a write may come before the log has it.
                     let next = if matches!(write, OrderedWrite::Expiries(..)) {
                         before
@@ -131,8 +144,8 @@ impl CutBuilder<'_> {
                         (made.attributes, revision) = (attributes, next);
                     }
                 }
-                taken.newest.insert(&event.key, (event, revision));
-                taken.made.insert((event.request, &event.key), event.stamp);
+                taken.made.insert((event.request, event.key.clone()), event.stamp);
+                taken.newest.insert(event.key.clone(), (event, revision));
                 evaluated.followed.extend(followed);
                 evaluated.taken.push(made);
             }
@@ -151,7 +164,7 @@ impl CutBuilder<'_> {
         let writes = writes.iter().map(|it| &it.write).zip(outcomes);
         for (write, outcome) in writes.filter(|(write, _)| write.is_contiguous()) {
             if let ConditionOutcome::Repeated { stamp, .. } = *outcome
-                && let OrderedWrite::Append(events, _) = write
+                && let OrderedWrite::Append(events, ..) = write
                 && self.differs_from(events, stamp, taken)?
             {
                 *outcome = ConditionOutcome::Reused;

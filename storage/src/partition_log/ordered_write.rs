@@ -3,8 +3,9 @@
 
 use std::slice;
 
+use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Event, LogId};
+use starling_event::{Event, LogId, Rejected};
 
 /// Events that are stored only if a cut takes them: at least one, of one log, in stamp order. A
 /// list of [`Expected`] has an entry for each event.
@@ -14,7 +15,9 @@ pub enum OrderedWrite {
     Conditional(Event, Expected),
     /// The events of one request, with [annotations](crate::Annotation) that give their places. If
     /// any was made before, all were. Only the first event of each key expects something.
-    Append(Vec<Event>, Vec<Expected>),
+    Append(Vec<Event>, Vec<Expected>, Vec<Check>),
+    /// A put whose payload is a [patch](crate::json::Patch). The cut gets the value that results.
+    Update(Event, Expected),
     /// A producer's records, each with its own request. The cut leaves out those that the log has.
     Records(Vec<Event>, Vec<Expected>),
     /// A producer's batches for a topic. If it numbers them, each must follow the one before.
@@ -28,14 +31,17 @@ pub enum OrderedWrite {
     Expiries(Vec<Event>, Vec<Expected>),
 }
 
+/// A condition on a key that an append does not write.
+pub type Check = (Bytes, Expected);
+
 impl OrderedWrite {
     /// Its events, and what they expect of their keys. Batches expect nothing of keys.
     pub fn parts(&self) -> (&[Event], &[Expected]) {
         match self {
-            Self::Conditional(event, expected) => {
+            Self::Conditional(event, expected) | Self::Update(event, expected) => {
                 (slice::from_ref(event), slice::from_ref(expected))
             }
-            Self::Append(events, expected)
+            Self::Append(events, expected, _)
             | Self::Records(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &[]),
@@ -45,10 +51,10 @@ impl OrderedWrite {
     /// See [`Self::parts`].
     pub fn parts_mut(&mut self) -> (&mut [Event], &mut [Expected]) {
         match self {
-            Self::Conditional(event, expected) => {
+            Self::Conditional(event, expected) | Self::Update(event, expected) => {
                 (slice::from_mut(event), slice::from_mut(expected))
             }
-            Self::Append(events, expected)
+            Self::Append(events, expected, _)
             | Self::Records(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &mut []),
@@ -60,11 +66,23 @@ impl OrderedWrite {
         self.parts().0
     }
 
+    /// Its conditions on other keys.
+    pub fn checks(&self) -> &[Check] {
+        if let Self::Append(_, _, checks) = self { checks } else { &[] }
+    }
+
+    /// The number of its events and checks. Each may bring another event into the cut.
+    pub fn count(&self) -> usize {
+        self.events().len() + self.checks().len()
+    }
+
     /// Whether its events need consecutive stamps, and get consecutive offsets.
     pub fn is_contiguous(&self) -> bool {
         match self {
             Self::Append(..) | Self::Batches { .. } => true,
-            Self::Conditional(..) | Self::Records(..) | Self::Expiries(..) => false,
+            Self::Conditional(..) | Self::Update(..) | Self::Records(..) | Self::Expiries(..) => {
+                false
+            }
         }
     }
 
@@ -72,25 +90,31 @@ impl OrderedWrite {
     pub fn has_condition(&self) -> bool {
         match self {
             Self::Conditional(..) | Self::Batches { .. } | Self::Expiries(..) => true,
-            Self::Append(_, expected) => expected.iter().any(|it| it.is_condition()),
+            Self::Append(_, expected, checks) => {
+                !checks.is_empty() || expected.iter().any(|it| it.is_condition())
+            }
+            Self::Update(_, expected) => expected.is_condition(),
             Self::Records(..) => false,
         }
     }
 
-    /// The events whose keys must be compared with a majority, with their places. Expiries need
+    /// The keys that must be compared with a majority, each with the place of an event that depends on it. Expiries need
     /// not be: they hide no write that the proposer does not know of.
-    pub fn expecting(&self) -> impl Iterator<Item = (usize, &Event)> {
+    pub fn expecting(&self) -> impl Iterator<Item = (usize, &Bytes)> {
         let (events, expected) = self.parts();
         let compared = if matches!(self, Self::Expiries(..)) { 0 } else { expected.len() };
         events[..compared]
             .iter()
             .enumerate()
             .filter(move |(at, _)| expected[*at] != Expected::Anything)
+            .map(|(at, event)| (at, &event.key))
+            .chain(self.checks().iter().map(|(key, _)| (0, key)))
     }
 
     /// The versions that it expects.
     pub fn versions(&self) -> impl Iterator<Item = Stamp> {
-        self.parts().1.iter().filter_map(|expected| match expected {
+        let checked = self.checks().iter().map(|(_, expected)| expected);
+        self.parts().1.iter().chain(checked).filter_map(|expected| match expected {
             Expected::Version(stamp) => Some(*stamp),
             _ => None,
         })
@@ -118,7 +142,8 @@ impl OrderedWrite {
 
     /// Bytes of its keys, attributes and payloads.
     pub fn size(&self) -> usize {
-        self.events().iter().map(Event::data_size).sum()
+        let checked = self.checks().iter().map(|(key, _)| key.len());
+        self.events().iter().map(Event::data_size).chain(checked).sum()
     }
 }
 
@@ -179,4 +204,8 @@ pub enum ConditionOutcome {
     Interleaved,
     /// It is an append, and its request has made one with other keys or other numbers of events.
     Reused,
+    /// It is an update that does not apply to the value.
+    Rejected(Rejected),
+    /// It is an update, and the cut has no room for another value. It needs a new stamp.
+    Postponed,
 }

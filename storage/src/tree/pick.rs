@@ -337,16 +337,16 @@ mod tests {
             picker.pick(&runs, true, &config, retentions, 0).runs
         };
         retentions.set_tombstone_floor(3, stamp(100));
-        assert_eq!(pick(picker, &retentions), [], "not all are below");
+        assert_eq!(pick(picker, &retentions), [0_u64; 0], "not all are below");
         retentions.set_tombstone_floor(3, stamp(101));
         assert_eq!(pick(picker, &retentions), [1, 2]);
         // Other merges are using some runs.
-        assert_eq!(picker.pick(&runs, false, &config, &retentions, 0).runs, []);
+        assert_eq!(picker.pick(&runs, false, &config, &retentions, 0).runs, [0_u64; 0]);
         let whole = Picker::whole(&runs, &retentions, 0);
         picker.handle_merged(&whole, 70 * MIB, Some((3, 69 * MIB)));
         let left = [Run { number: 3, ..dense }];
         let again = picker.pick(&left, true, &config, &retentions, 0);
-        assert_eq!(again.runs, [], "what is left has something to hide");
+        assert_eq!(again.runs, [0_u64; 0], "what is left has something to hide");
     }
 
     #[test]
@@ -358,10 +358,14 @@ mod tests {
         let pick = |picker: &Picker, run: Run, now_ms: u64| {
             picker.pick(&[run], true, &config, &retentions, now_ms)
         };
-        assert_eq!(pick(picker, old, 1100).runs, []);
+        assert_eq!(pick(picker, old, 1100).runs, [0_u64; 0]);
         let due = pick(picker, old, 1101);
         assert_eq!(due.runs, [1]);
         picker.handle_merged(&due, 50 * MIB, Some((2, 40 * MIB)));
-        assert_eq!(pick(picker, Run { number: 2, ..old }, 9999).runs, [], "nothing more goes");
+        assert_eq!(
+            pick(picker, Run { number: 2, ..old }, 9999).runs,
+            [0_u64; 0],
+            "nothing more goes"
+        );
     }
 }

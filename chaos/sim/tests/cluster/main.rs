@@ -19,3 +19,4 @@ mod ring;
 mod runs;
 mod simulation;
 mod support;
+mod updates;

@@ -22,7 +22,9 @@ impl Life<'_> {
                 let create =
                     async || Ok(self.access.client.define_keyspace(kind.definition()).await?);
                 insist("a new keyspace", create).await?;
-                self.spaces.push(Space::new(kind, self.random.next_u64()));
+                let space = Space::new(kind, self.random.next_u64());
+                space.create_index(&self.access).await?;
+                self.spaces.push(space);
             }
         }
         Ok(())

@@ -263,6 +263,11 @@ impl Plan {
         self.parts[&partition].is_done
     }
 
+    /// Begins at this node, for the partitions that it has.
+    pub fn prefer(&mut self, node: NodeId) {
+        self.parts.values_mut().for_each(|part| part.prefer = Some(node));
+    }
+
     /// Stops reading these partitions, and reads all others.
     pub fn pause(&mut self, now: Instant, paused: &BTreeSet<u32>) {
         while let Some((&stream, &Stream { node, .. })) = self.streams.first_key_value() {

@@ -257,7 +257,9 @@ impl Retry {
                         context.session.note_time(now, round.asked_at, topology.time_ms);
                     }
                     // A repetition may be answered with an old stamp.
-                    Response::Written { stamp, .. } | Response::Appended { stamp, .. }
+                    Response::Written { stamp, .. }
+                    | Response::Appended { stamp, .. }
+                    | Response::Updated { stamp, .. }
                         if round.header.attempt == 0 =>
                     {
                         context.session.note_stamp(round.asked_at, stamp.0);
@@ -314,7 +316,10 @@ impl Retry {
         // What comes next is newer than all attempts. Those of a conditional write that has happened
         // can make no event, and their limits may be too far ahead for nodes to accept.
         if self.terms.is_plain_write
-            || !matches!(answer, Response::Written { .. } | Response::Appended { .. })
+            || !matches!(
+                answer,
+                Response::Written { .. } | Response::Appended { .. } | Response::Updated { .. }
+            )
         {
             context.session.observe(self.until);
         }

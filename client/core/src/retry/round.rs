@@ -172,7 +172,7 @@ impl Round {
 
     fn first_answered(&mut self, context: Context<'_>, terms: &Terms, first: Response) -> Next {
         let Hedge::Waiting { until } = self.hedge else { return self.end_with(first) };
-        let wait = if matches!(first, Response::Conflict { .. }) {
+        let wait = if matches!(first, Response::Conflict { .. } | Response::Rejected(_)) {
             // The hedge is judged later, when the condition may hold.
             terms.silence()
         } else if terms.may_be_replaced(&first, until) {
@@ -202,7 +202,9 @@ impl Round {
 
     /// Ends with the answer to the first attempt, unless it is a conflict that may not last.
     fn end_with(&self, first: Response) -> Next {
-        if matches!(first, Response::Conflict { .. }) && self.open_hedge().is_some() {
+        if matches!(first, Response::Conflict { .. } | Response::Rejected(_))
+            && self.open_hedge().is_some()
+        {
             return self.end(Outcome::NoAnswer);
         }
         self.end(Outcome::Answer(Role::First, first))

@@ -71,6 +71,9 @@ pub(super) struct Keyspace {
     /// The keyspace that it was restored from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) former: Option<Hex>,
+    /// The name and the field of each secondary index.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) indexes: Vec<(String, String)>,
 }
 
 impl Keyspace {

@@ -185,6 +185,9 @@ async fn restore(
     // Also those that an earlier attempt has restored.
     let all: Vec<&str> =
         with_logs(points).map(|it| args.name.as_deref().unwrap_or(&it.keyspace.name)).collect();
+    for (point, keyspace) in with_logs(points).zip(&all) {
+        create_indexes(client, out, keyspace, &point.keyspace.indexes).await?;
+    }
     await_whole_logs(client, &all).await?;
     let ((events, bytes), at) = (progress.done(), utc(at_ms));
     let names: Vec<&str> = plans.iter().map(|plan| plan.name).collect();
@@ -196,6 +199,23 @@ async fn restore(
         let (groups, users) = (count(groups, "group"), count(users, "user"));
         format!("restored {keyspaces} ({written}), {groups} and {users} as of {at}\n")
     })
+}
+
+async fn create_indexes(
+    client: &Client,
+    out: Out,
+    keyspace: &str,
+    indexes: &[(String, String)],
+) -> Result<(), Failure> {
+    for (name, field) in indexes {
+        let fate = match client.keyspace(keyspace).index(name).create(field).await {
+            Ok(()) => "being built: see `starling index list`".to_owned(),
+            Err(ClientError::Refused(error)) => format!("left out: {error}"),
+            Err(error) => return Err(error.into()),
+        };
+        out.complain(&format!("index {name} of keyspace {keyspace} is {fate}"));
+    }
+    Ok(())
 }
 
 /// Lets the logs begin where they did. Earlier backups have the records that were deleted after them.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 use starling_client::{Client, ClientError, ErrorCode};
-use starling_core::keyspaces::GROUPS;
+use starling_core::keyspaces::{GROUPS, IndexSpec};
 use starling_wire::{KeyspaceStage, KeyspaceState};
 use tokio::sync::mpsc::Sender;
 
@@ -31,6 +31,8 @@ pub(super) struct Round<'a> {
     /// The manifest that records its progress.
     pub(super) unfinished: Manifest,
     pub(super) keyspaces: Vec<KeyspaceState>,
+    /// A restore builds them anew, so their entries are left out.
+    pub(super) indexes: Vec<IndexSpec>,
     /// The other keyspaces of the cluster.
     pub(super) omitted: Vec<Identity>,
     /// The names of those that could not be read, and why.
@@ -50,6 +52,8 @@ impl<'a> Round<'a> {
         let (mut keyspaces, until_ms) = client.keyspace_states().await?;
         let is_named = |name: &String| names.is_empty() || name == GROUPS || names.contains(name);
         keyspaces.retain(KeyspaceState::is_in_use);
+        let indexes = keyspaces.iter().filter_map(|it| IndexSpec::of(&it.name)).collect();
+        keyspaces.retain(|it| IndexSpec::of(&it.name).is_none());
         let mut omitted: Vec<Identity> =
             keyspaces.extract_if(.., |it| !is_named(&it.name)).map(|it| identity(&it)).collect();
         if let Some(name) = names.iter().find(|name| keyspaces.iter().all(|it| it.name.0 != **name))
@@ -70,7 +74,7 @@ impl<'a> Round<'a> {
         let cluster = client.last_topology().cluster.0;
         let unfinished = Manifest { cluster, began_ms: until_ms, ..Manifest::default() };
         let (at_gap, failed) = (AtGap::TakeWhole, Vec::new());
-        Ok(Self { client, out, at_gap, unfinished, keyspaces, omitted, failed, until_ms })
+        Ok(Self { client, out, at_gap, unfinished, keyspaces, indexes, omitted, failed, until_ms })
     }
 
     /// The round that continues the logs of these keyspaces up to the same time in an earlier series.
@@ -79,7 +83,15 @@ impl<'a> Round<'a> {
             self.keyspaces.iter().cloned().partition(|it| ids.contains(&it.id));
         let omitted = self.omitted.iter().cloned().chain(others.iter().map(identity)).collect();
         let (unfinished, failed) = (self.unfinished.clone(), Vec::new());
-        Self { at_gap: AtGap::Fail, unfinished, keyspaces, omitted, failed, ..*self }
+        Self {
+            at_gap: AtGap::Fail,
+            unfinished,
+            keyspaces,
+            indexes: self.indexes.clone(),
+            omitted,
+            failed,
+            ..*self
+        }
     }
 
     /// Reads until all partitions can be restored to the same time.

@@ -27,7 +27,7 @@ pub(super) fn then(pick: &Pick, last_used: u32) -> (Keyspace, Option<String>) {
     let doubt = format!(
         "keyspace {name} gets its settings and log starts of {known}: no backup tells whether they were the same at {at}"
     );
-    (keyspace, Some(doubt))
+    (Keyspace { indexes: later.indexes.clone(), ..keyspace }, Some(doubt))
 }
 
 /// The `earlier` topic with the partitions of the `later` one, if its own do not hold all events.

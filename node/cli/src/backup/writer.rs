@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rand::TryRng;
 use rand::rngs::SysRng;
-use starling_client::Client;
 use starling_wire::KeyspaceState;
 use tokio::sync::mpsc::channel;
 
@@ -129,7 +128,7 @@ impl<'a> Writer<'a> {
             return self.journal.record(unfinished).await.map(|()| false);
         }
         let keyspaces: Vec<Keyspace> = stream::iter(&round.keyspaces)
-            .map(|state| self.describe(round.client, state))
+            .map(|state| self.describe(round, state))
             .buffered(QUESTIONS)
             .try_collect()
             .await?;
@@ -154,7 +153,12 @@ impl<'a> Writer<'a> {
         self.keyspaces.extend(manifest.keyspaces.iter().map(|it| (it.id.0, it.clone())));
     }
 
-    async fn describe(&self, client: &Client, state: &KeyspaceState) -> Result<Keyspace, Failure> {
+    async fn describe(
+        &self,
+        round: &Round<'_>,
+        state: &KeyspaceState,
+    ) -> Result<Keyspace, Failure> {
+        let indexes = round.indexes.iter().filter(|it| it.source.0 == state.id);
         let tips = self.journal.tips.range((state.id, 0)..=(state.id, u32::MAX));
         let keyspace = Keyspace {
             id: Hex(state.id),
@@ -167,11 +171,12 @@ impl<'a> Writer<'a> {
             since_ms: tips.map(|(_, tip)| tip.since_ms).fold(state.created_ms, u64::max),
             changed_ms: None,
             former: state.former.map(Hex),
+            indexes: indexes.map(|it| (it.name.clone(), it.field.clone())).collect(),
         };
         let changed_ms = match self.keyspaces.get(&state.id) {
             // To the cluster, the note of a backup is a change too.
             Some(known) if known.has_settings_of(&keyspace) => known.changed_ms,
-            _ => client.unchanged_since(state).await?,
+            _ => round.client.unchanged_since(state).await?,
         };
         Ok(Keyspace { changed_ms, ..keyspace })
     }

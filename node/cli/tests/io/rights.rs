@@ -1,7 +1,6 @@
 //! Clients may do what they were granted, at every listener.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +9,7 @@ use starling_node::access::{Password, Right, TokenDigest, USERS, User};
 use starling_node::io::time::wall_s;
 use starling_node::tls::Authority;
 
-use crate::harness::{Node, in_time};
+use crate::harness::{Node, in_time, until};
 use crate::http_data::{ask, refused};
 
 const KEY: &str = "/v1/keyspaces/default/keys/a";
@@ -28,6 +27,26 @@ async fn add_writer(admin: &Client) -> String {
 async fn check_load_is_of_default(reader: &Client) {
     let load = reader.load(reader.nodes()[0]).await.unwrap();
     assert_eq!(load.keyspaces.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["default"]);
+}
+
+/// An update takes both rights, and a query only that to read its keyspace.
+async fn check_fields(node: &Node, admin: &Client, reader: &str, writer: &str) {
+    const INDEX: &str = "/v1/keyspaces/default/indexes/by-n";
+    admin.keyspace("default").index("by-n").create("n").await.unwrap();
+    let mut names = admin.keyspaces().await.unwrap().into_iter().map(|it| it.settings.name.0);
+    let entries = names.find(|name| name.starts_with("_index.")).unwrap();
+    for (request, expected) in [
+        (format!("GET {INDEX}/keys"), [200, 403]),
+        (format!("DELETE {INDEX}"), [403, 403]),
+        (format!("PATCH {KEY}?add=n=1"), [403, 403]),
+        (format!("GET /v1/keyspaces/{entries}/keys"), [403, 403]),
+    ] {
+        let found = [
+            ask(node, &request, &[reader], "").await.0,
+            ask(node, &request, &[writer], "").await.0,
+        ];
+        assert_eq!(found, expected, "{request}");
+    }
 }
 
 #[tokio::test]
@@ -55,12 +74,7 @@ async fn a_client_may_do_what_it_was_granted() {
         format!("Authorization: Basic {}", STANDARD.encode(format!("reader:{password}")))
     };
     let right = given("pencil");
-    in_time(async {
-        while ask(&node, &format!("GET {KEY}"), &[&right], "").await.0 != 200 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
+    until(async || ask(&node, &format!("GET {KEY}"), &[&right], "").await.0 == 200).await;
     let token = format!("Authorization: Bearer {token}");
     assert_eq!(ask(&node, &format!("GET {KEY}"), &[&token], "").await.0, 200);
     let denied = (403, "Forbidden".to_owned());
@@ -81,6 +95,7 @@ async fn a_client_may_do_what_it_was_granted() {
     // The node reads the key to check this condition, which the writer itself may not.
     assert_eq!(ask(&node, &format!("PUT {KEY}"), &[&writer, "If-Match: *"], "two").await.0, 200);
     assert_eq!(refused(&node, &format!("GET {KEY}"), &[&writer], "").await, denied);
+    check_fields(&node, &admin, &right, &writer).await;
     let unidentified = (401, "Unauthorized".to_owned());
     for headers in [&[][..], &[&*given("pencils")], &["Authorization: Bearer pencil"]] {
         assert_eq!(refused(&node, &format!("GET {KEY}"), headers, "").await, unidentified);

@@ -53,7 +53,8 @@ impl Core {
             | PeerMessage::Read { .. }
             | PeerMessage::Logs { .. }
             | PeerMessage::Judge { .. }
-            | PeerMessage::Append { .. } => return self.serve_data(from, message),
+            | PeerMessage::Append { .. }
+            | PeerMessage::Ordered { .. } => return self.serve_data(from, message),
             PeerMessage::Propose { .. }
             | PeerMessage::Keyspaces { .. }
             | PeerMessage::Time { .. }
@@ -90,7 +91,9 @@ impl Core {
                 serving_logs.serve(kernel, comparisons, hints, sender, &copies, requests);
                 stamps.renew_bound_if_due(kernel);
             }
-            PeerMessage::Judge { .. } | PeerMessage::Append { .. } => {
+            PeerMessage::Judge { .. }
+            | PeerMessage::Append { .. }
+            | PeerMessage::Ordered { .. } => {
                 if kernel.cluster.is_member(node) {
                     ordered::serve(writes, kernel, node, message);
                 }

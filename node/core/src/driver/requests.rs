@@ -11,7 +11,7 @@ use crate::admin::status;
 use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::local::storage::StorageRequest;
-use crate::requests::writes::{WriteRequest, append, import};
+use crate::requests::writes::{WriteRequest, append, import, update};
 use crate::runtime::kernel::Kernel;
 
 impl Core {
@@ -75,6 +75,7 @@ impl Core {
                 kernel.answer(client, Response::Load(NodeLoad::default()));
                 Ok(())
             }
+            Request::Index { .. } => Err(Refusal::Malformed("indexes are served outside the core")),
             Request::Import { keyspace, id, request } => {
                 // By name, because rights are.
                 let keyspace = kernel.keyspace(&keyspace)?;
@@ -85,6 +86,7 @@ impl Core {
             }
             Request::Write { .. }
             | Request::Append { .. }
+            | Request::Update { .. }
             | Request::Get { .. }
             | Request::History { .. }
             | Request::Range { .. }
@@ -126,6 +128,9 @@ impl Core {
             }
             Request::Append { keyspace, keys } => {
                 append::handle(writes, kernel, client, &header, &keyspace, &keys)
+            }
+            Request::Update { keyspace, key, update } => {
+                update::handle(writes, kernel, client, &header, (&keyspace, key.0), update)
             }
             read => reads.handle(kernel, client, &header, read),
         }

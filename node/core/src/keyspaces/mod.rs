@@ -15,6 +15,7 @@
 mod alteration;
 mod codec;
 mod import;
+mod index;
 mod life;
 mod retention;
 mod ring;
@@ -39,6 +40,7 @@ pub use alteration::Alteration;
 pub use codec::Capacity;
 pub(crate) use codec::has_ring;
 pub use import::Import;
+pub use index::{IndexSpec, is_internal};
 pub use life::{Life, LifeStep, Stage};
 pub use retention::{Retention, Retentions};
 pub use ring::{RingChange, Step};
@@ -316,7 +318,8 @@ impl Keyspaces {
             }
             Change::Drop { name, id, is_kept } => match self.by_name.get(name).cloned() {
                 Some(known) if id.is_none_or(|id| id == known.id) => {
-                    self.drop_live(&known, *is_kept, stamp)?;
+                    // An index can be built again.
+                    self.drop_live(&known, *is_kept && IndexSpec::of(name).is_none(), stamp)?;
                 }
                 // Dropped earlier, and perhaps created again since.
                 _ if id.is_some() => {}
@@ -364,6 +367,7 @@ impl Keyspaces {
             spec.replication = known.map_or(most, |it| it.replication);
         }
         let Some(known) = known else {
+            IndexSpec::of(&spec.name).map_or(Ok(()), |index| self.check_index(&index))?;
             return self.add(capacity, Keyspace::new(spec, stamp, stamp));
         };
         match known.difference(&spec) {
@@ -428,6 +432,9 @@ impl Keyspaces {
     fn remove(&mut self, id: KeyspaceId) {
         if let Some(removed) = self.by_id.remove(&id) {
             self.free_name(&removed);
+            for index in self.indexes(id).map(|(_, it)| it.id).collect::<Vec<_>>() {
+                self.remove(index);
+            }
         }
     }
 

@@ -14,7 +14,9 @@ use starling_ring::Epoch;
 use starling_storage::KeyspaceId;
 use starling_wire::RingEdit;
 
-use super::{DEFAULT_KEYSPACE, Keyspace, KeyspaceSpec, Keyspaces, default_replication, is_system};
+use super::{
+    DEFAULT_KEYSPACE, IndexSpec, Keyspace, KeyspaceSpec, Keyspaces, default_replication, is_system,
+};
 use crate::base::error::Refusal;
 use crate::topology::ring::{Member, Ring, Target};
 
@@ -177,6 +179,11 @@ impl Draft {
         let n =
             if follows { asked.min(now).max(default_replication(self.nodes.len())) } else { asked };
         let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
+        if let Some(index) = IndexSpec::of(name) {
+            let source =
+                keyspaces.get_id(index.source).filter(|it| !super::is_internal(&it.settings.name));
+            return source.map_or(n, |it| self.replicas(keyspaces, ring, it)).min(nodes).max(1);
+        }
         if !keyspace.is_live() {
             // What was dropped keeps no node in the ring.
             return n.min(nodes).max(1);

@@ -26,6 +26,7 @@ use crate::topology::format::NodeFormats;
 pub use events::{WireExpected, decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
 use logs::{LogQuery, LogReply};
+pub use ordered::OrderedKind;
 pub use range::{GetAcross, KeyRange, RangeAcross, RangeQuery};
 pub use ring::{Duty, MemberReport, RingMessage, Standing};
 use starling_storage::KeyspaceId;
@@ -250,6 +251,25 @@ pub enum PeerMessage {
         /// The time by which it expires values; 0 if unknown.
         ttl_ms: u64,
     },
+    /// As `Append`, for the writes of data format 4.
+    Ordered {
+        /// Pairs the answer with this message.
+        op: u64,
+        /// The sender's ring epoch.
+        epoch: u64,
+        /// As in `Append`.
+        events: List<Blob>,
+        /// As in `Append`.
+        expected: List<WireExpected>,
+        /// What the write is.
+        kind: OrderedKind,
+        /// As in `Judge`.
+        seen: u64,
+        /// As in `Judge`.
+        until: u64,
+        /// As in `Judge`.
+        timeout_ms: u32,
+    },
 }
 
 /// A member's disk.
@@ -276,6 +296,8 @@ impl PeerMessage {
             Self::Write { events: written, .. } | Self::Append { events: written, .. } => {
                 events(written)
             }
+            Self::Ordered { events: written, kind, .. } => events(written) + kind.size(),
+            Self::Judged { answer: ConditionAnswer::Updated { payload, .. }, .. } => payload.len(),
             Self::Written { outcomes, .. } => outcomes.len(),
             Self::ReadDone { answer, .. } => match answer {
                 ReadAnswer::Event { event, .. } => event.as_ref().map_or(0, |event| event.len()),
@@ -317,6 +339,7 @@ impl PeerMessage {
             | Self::Logs { epoch, .. }
             | Self::Judge { epoch, .. }
             | Self::Append { epoch, .. }
+            | Self::Ordered { epoch, .. }
             | Self::Ring(
                 RingMessage::Propose { epoch, .. }
                 | RingMessage::DisksKept { epoch, .. }
@@ -337,6 +360,7 @@ impl PeerMessage {
             | Self::Logs { op, .. }
             | Self::Judge { op, .. }
             | Self::Append { op, .. }
+            | Self::Ordered { op, .. }
             | Self::Keyspaces { op, .. } => Some(*op),
             Self::Ring(message) => message.question(),
             Self::Written { .. }
@@ -355,7 +379,7 @@ impl PeerMessage {
 }
 
 /// What became of a conditional write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum ConditionAnswer {
     /// It happened, with this stamp.
@@ -377,6 +401,15 @@ pub enum ConditionAnswer {
     },
     /// To `Append`, from data format 4 on: its request id is that of another append.
     Reused,
+    /// To an update: it happened.
+    Updated {
+        /// The stamp of its event.
+        stamp: WireStamp,
+        /// The new value.
+        payload: Blob,
+    },
+    /// To an update: it does not apply to the value.
+    Rejected(starling_event::Rejected),
 }
 
 /// The outcome of one event at a replica.

@@ -1,13 +1,63 @@
-//! An [`OrderedWrite`] as the message `Judge` or `Append`. Neither names the kind of its write, so
+//! An [`OrderedWrite`] as the message `Judge`, `Append` or `Ordered`. The first two do not name the kind of its write, so
 //! this is the one place that infers it from the contents.
 
-use starling_storage::{Event, Expected, OrderedWrite};
-use starling_wire::codec::{Blob, WireStamp};
+use starling_storage::{Event, Expected, KEY_SIZE_MAX, OrderedWrite};
+use starling_wire::codec::bincode::{BorrowDecode, Encode};
+use starling_wire::codec::{Blob, List, WireStamp};
 
 use super::{PeerMessage, WireExpected, encode_event, encode_events};
 use crate::base::limits::APPEND_EVENTS_MAX;
 
-/// What both messages have beside the write: see [`PeerMessage::Judge`].
+/// The writes of [`PeerMessage::Ordered`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub enum OrderedKind {
+    /// An update.
+    Update,
+    /// An append that checks these keys.
+    Checked(List<(Blob, WireExpected)>),
+}
+
+impl OrderedKind {
+    fn of(write: &OrderedWrite) -> Option<Self> {
+        let checks = write.checks().iter().map(|(key, it)| (Blob(key.clone()), (*it).into()));
+        match write {
+            OrderedWrite::Update(..) => Some(Self::Update),
+            _ if write.checks().is_empty() => None,
+            _ => Some(Self::Checked(checks.collect())),
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Update => 0,
+            Self::Checked(checks) => checks.iter().map(|(key, _)| key.len()).sum(),
+        }
+    }
+
+    /// The write of this kind with the events of an append.
+    fn complete(self, write: OrderedWrite) -> Option<OrderedWrite> {
+        let OrderedWrite::Append(mut events, expected, _) = write else { return None };
+        let is_compared = expected[0] != Expected::Anything;
+        let check = |(key, expected): (Blob, WireExpected)| {
+            (1..=KEY_SIZE_MAX).contains(&key.len()).then_some(key.0).zip(expected.of_key())
+        };
+        let write = match self {
+            Self::Update if events.len() == 1 => {
+                OrderedWrite::Update(events.remove(0), expected[0])
+            }
+            Self::Update => return None,
+            Self::Checked(checks) => OrderedWrite::Append(
+                events,
+                expected,
+                checks.0.into_iter().map(check).collect::<Option<_>>()?,
+            ),
+        };
+        (is_compared && write.count() <= APPEND_EVENTS_MAX).then_some(write)
+    }
+}
+
+/// What these messages have beside the write: see [`PeerMessage::Judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) op: u64,
@@ -20,6 +70,7 @@ pub(crate) struct Envelope {
 /// Whether `Judge`, which all releases know, cannot express the write.
 pub(crate) fn needs_append(write: &OrderedWrite) -> bool {
     write.is_contiguous()
+        || matches!(write, OrderedWrite::Update(..))
         || !matches!(write.parts(), (_, [Expected::Absent | Expected::Version(_)]))
 }
 
@@ -36,10 +87,17 @@ pub(crate) fn encode(write: &OrderedWrite, envelope: Envelope) -> PeerMessage {
         expected.iter().copied().map(WireExpected::from).collect()
     };
     let (events, is_atomic) = (encode_events(events), write.is_contiguous());
-    PeerMessage::Append { op, epoch, events, expected, is_atomic, seen, until, timeout_ms }
+    match OrderedKind::of(write) {
+        Some(kind) => {
+            PeerMessage::Ordered { op, epoch, events, expected, kind, seen, until, timeout_ms }
+        }
+        None => {
+            PeerMessage::Append { op, epoch, events, expected, is_atomic, seen, until, timeout_ms }
+        }
+    }
 }
 
-/// Decodes a `Judge` or an `Append`. There is no write if it is malformed, or `check` refuses an
+/// Decodes one of these messages. There is no write if it is malformed, or `check` refuses an
 /// event.
 pub(crate) fn decode(
     message: PeerMessage,
@@ -53,6 +111,11 @@ pub(crate) fn decode(
         }
         PeerMessage::Append { op, epoch, events, expected, is_atomic, seen, until, timeout_ms } => {
             let write = decode_write(&events, &expected, is_atomic, check);
+            (Envelope { op, epoch, seen, until, timeout_ms }, write)
+        }
+        PeerMessage::Ordered { op, epoch, events, expected, kind, seen, until, timeout_ms } => {
+            let write =
+                decode_write(&events, &expected, true, check).and_then(|it| kind.complete(it));
             (Envelope { op, epoch, seen, until, timeout_ms }, write)
         }
         _ => unreachable!("no other message carries an ordered write"),
@@ -83,7 +146,7 @@ fn decode_write(
     if first.role().is_expiry() {
         (!is_atomic).then_some(OrderedWrite::Expiries(events, expected))
     } else if is_atomic {
-        Some(OrderedWrite::Append(events, expected))
+        Some(OrderedWrite::Append(events, expected, Vec::new()))
     } else if expected.iter().any(|it| it.is_condition()) {
         (events.len() == 1).then(|| OrderedWrite::Conditional(events.remove(0), expected[0]))
     } else {
@@ -125,7 +188,16 @@ mod tests {
             (OrderedWrite::Conditional(put.clone(), version), true),
             (OrderedWrite::Conditional(put.clone(), Expected::NotAfter(Stamp::ZERO)), false),
             (OrderedWrite::Conditional(put.clone(), Expected::Never), false),
-            (OrderedWrite::Append(vec![put.clone()], vec![Expected::Absent]), false),
+            (OrderedWrite::Append(vec![put.clone()], vec![Expected::Absent], Vec::new()), false),
+            (
+                OrderedWrite::Append(
+                    vec![put.clone()],
+                    vec![Expected::Older],
+                    vec![("other".into(), Expected::Absent)],
+                ),
+                false,
+            ),
+            (OrderedWrite::Update(put.clone(), Expected::Older), false),
             (OrderedWrite::Records(vec![put.clone()], vec![Expected::Older]), false),
             (OrderedWrite::Records(vec![put; 2], vec![Expected::Anything; 2]), false),
             (OrderedWrite::Batches { events: vec![batch; 2], may_begin: true }, false),

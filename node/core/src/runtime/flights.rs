@@ -543,7 +543,7 @@ mod tests {
             driven
         };
         assert_eq!(drive(&mut flights), [10, 20, 30]);
-        assert_eq!(drive(&mut flights), []);
+        assert_eq!(drive(&mut flights), [0_u32; 0]);
         *flights.tell(ids[1]).unwrap() += 1;
         assert_eq!(drive(&mut flights), [21]);
         flights.tell_all(|flight| {

@@ -128,7 +128,7 @@ fn a_write_in_flight_needs_both_sides_of_a_joint_epoch_and_forgets_its_acks() {
     (4..=5).for_each(|node| rig.connect(node));
     let id = rig.send(rig.header(), put("key", "value"));
     let before = writes(&mut rig, 2);
-    assert_eq!(writes(&mut rig, 4), [], "a learner gets no writes");
+    assert_eq!(writes(&mut rig, 4), [0_u64; 0], "a learner gets no writes");
 
     let joint = step(&rig, Step::BeginJoint);
     install(&mut rig, &[joint]);

@@ -80,7 +80,7 @@ impl Fence {
 fn outdated(mut message: PeerMessage, own: u64) -> Option<PeerMessage> {
     match &mut message {
         // A conditional write is not passed on again until it is refused, as it could happen twice.
-        PeerMessage::Judge { .. } | PeerMessage::Append { .. } => {}
+        PeerMessage::Judge { .. } | PeerMessage::Append { .. } | PeerMessage::Ordered { .. } => {}
         PeerMessage::Write { epoch, .. } if mutation::is(Mutation::WriteOfOldEpoch) => *epoch = own,
         PeerMessage::Logs { epoch, .. } if mutation::is(Mutation::VoteOfOldEpoch) => *epoch = own,
         PeerMessage::Ring(RingMessage::Propose { epoch, .. })

@@ -59,6 +59,10 @@ pub const MANY_KEYSPACES: u32 = 4;
 pub const RECORD_KEYS: u32 = 4;
 /// The format in which one question to a replica can be about several partitions.
 pub const READS_ACROSS: u32 = 4;
+/// The format that has updates, and appends that check keys.
+pub const UPDATES: u32 = 4;
+/// The format in which all nodes keep secondary indexes up to date.
+pub const INDEXES: u32 = 4;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 

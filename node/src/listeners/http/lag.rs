@@ -18,10 +18,10 @@ use starling_wire::GroupOffset;
 use tokio::sync::{Mutex, watch};
 
 use super::data::Data;
-use super::local::acting_as;
 use super::observe::Observed;
 use crate::access::Principal;
 use crate::envelopes::keyspace_of;
+use crate::listeners::local::acting_as;
 
 /// Longest time for finding out where logs begin and end. Keyspaces whose ends take longer are left
 /// out.

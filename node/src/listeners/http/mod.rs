@@ -11,16 +11,14 @@ mod connections;
 mod console;
 mod data;
 mod exposition;
+mod indexes;
 mod lag;
-mod local;
 mod metrics;
 mod observe;
 mod tls;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::thread::JoinHandle;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -28,17 +26,15 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
 
 use crate::config::{Address, HttpConfig};
+use crate::handle::Handle;
+use crate::io::runtime_thread::RuntimeThread;
 use crate::listeners::{Context, tcp};
 use data::Data;
 use lag::GroupLags;
 use observe::Observer;
 pub(crate) use tls::Tls;
-
-/// How long the system may still look up names when the node ends.
-const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Where clients of HTTP connect.
 #[derive(Debug)]
@@ -92,72 +88,49 @@ impl HttpListener {
 
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
-        match Server::start(self, context) {
+        match self.start(context) {
             Ok(_server) => std::future::pending().await,
             Err(error) => tracing::error!(%error, "HTTP is not served"),
         }
     }
-}
 
-/// The thread that serves connections. It ends when this is dropped.
-struct Server {
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Server {
-    fn start(listener: HttpListener, context: Context) -> io::Result<Self> {
-        let HttpListener { listener, config, mut tls } = listener;
+    fn start(self, context: Context) -> io::Result<RuntimeThread> {
+        let Self { listener, config, mut tls } = self;
         let listener = listener.into_std()?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (stop, stopped) = oneshot::channel();
-        let serve = move || {
-            runtime.block_on(async {
-                // It was registered with the runtime of the node.
-                let listener = TcpListener::from_std(listener).expect("it was one");
-                let connections_max = config.connections_max;
-                let observer = Observer::start(context.handle.clone(), connections_max);
-                let mut credentials = context.credentials.clone();
-                let acceptor = || tls.as_mut().map(|tls| tls.acceptor(&mut credentials));
-                let workers = context.workers.clone();
-                let data = Data::new(config, context);
-                let lags = GroupLags::new(data.clone());
-                let routes =
-                    monitoring(observer, lags).merge(console::routes()).merge(data::routes(data));
-                tokio::select! {
-                    _ = stopped => {}
-                    () = connections::serve(listener, routes, connections_max, workers, acceptor) => {}
-                }
-            });
-            runtime.shutdown_timeout(LOOK_UP_TIMEOUT);
-        };
-        let thread = std::thread::Builder::new().name("http".to_owned()).spawn(serve)?;
-        Ok(Self { stop: Some(stop), thread: Some(thread) })
+        RuntimeThread::start("http", async move || {
+            // It was registered with the runtime of the node.
+            let listener = TcpListener::from_std(listener).expect("it was one");
+            let connections_max = config.connections_max;
+            let observer = Observer::start(context.handle.clone(), connections_max);
+            let mut credentials = context.credentials.clone();
+            let acceptor = || tls.as_mut().map(|tls| tls.acceptor(&mut credentials));
+            let workers = context.workers.clone();
+            let data = Data::new(config, context);
+            let lags = GroupLags::new(data.clone());
+            let routes = monitoring(observer, lags, data.handle().clone())
+                .merge(console::routes())
+                .merge(data::routes(data));
+            connections::serve(listener, routes, connections_max, workers, acceptor).await;
+        })
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        drop(self.stop.take());
-        // If it has panicked, it was reported.
-        let _ = self.thread.take().map(JoinHandle::join);
-    }
-}
-
-fn monitoring(observer: Observer, lags: GroupLags) -> Router {
+fn monitoring(observer: Observer, lags: GroupLags, handle: Handle) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
-        .with_state((observer.clone(), lags))
+        .with_state((observer.clone(), lags, handle))
         .route("/health/live", get(async || "ok\n"))
         .route("/health/ready", get(ready))
         .with_state(observer)
 }
 
-async fn metrics(State((observer, lags)): State<(Observer, GroupLags)>) -> Response {
+async fn metrics(
+    State((observer, lags, handle)): State<(Observer, GroupLags, Handle)>,
+) -> Response {
     let Some(observed) = observer.observe(true).await else { return stopped() };
-    let (lags, expiring) = lags.read(&observed).await;
+    let ((lags, expiring), indexes) = tokio::join!(lags.read(&observed), indexes::metrics(&handle));
     let content_type = [(header::CONTENT_TYPE, exposition::CONTENT_TYPE)];
-    (content_type, metrics::render(&observed, &lags, &expiring)).into_response()
+    (content_type, metrics::render(&observed, &lags, &expiring) + &indexes).into_response()
 }
 
 async fn ready(State(observer): State<Observer>) -> Response {

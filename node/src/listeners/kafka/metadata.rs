@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use starling_clock::NodeId;
 use starling_core::Keyspace;
-use starling_core::groups::records::GROUPS;
+use starling_core::keyspaces::is_internal;
 use starling_core::keyspaces::settings::check_name;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -23,7 +23,7 @@ use super::messages::{
     MetadataResponse, PartitionMetadata, TopicMetadata,
 };
 use super::topic_ids::TopicId;
-use crate::access::{Right, USERS};
+use crate::access::Right;
 use crate::handle::{Handle, Member, Snapshot};
 
 /// What clients are told about their rights if they did not ask, or nobody knows.
@@ -89,7 +89,7 @@ fn topic(kafka: &Kafka, snapshot: &Snapshot, name: &str, keyspace: &Keyspace) ->
         error: Code::None,
         name: Some(name.to_owned()),
         id: kafka.topic_id(name),
-        is_internal: [GROUPS, USERS].contains(&&*keyspace.settings.name.0),
+        is_internal: is_internal(&keyspace.settings.name),
         partitions: (0..keyspace.partitions()).map(partition).collect(),
         rights: RIGHTS_UNKNOWN,
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use starling_core::Keyspace;
-use starling_core::keyspaces::{GROUPS, USERS};
+use starling_core::keyspaces::is_internal;
 use starling_wire::{KeyspaceStep, LogRetention};
 
 use super::logs::Found;
@@ -107,7 +107,7 @@ fn trimmable(kafka: &Kafka, name: &str) -> Result<Arc<Keyspace>, Code> {
     let settings = &keyspace.settings;
     let is_unbounded =
         (settings.log_retention, settings.log_bytes) == (LogRetention::Forever, None);
-    if [GROUPS, USERS].contains(&name) {
+    if is_internal(name) {
         Err(Code::InvalidTopic)
     } else if is_compacted && is_unbounded {
         // As in Kafka, a topic without the policy `delete` loses no key.

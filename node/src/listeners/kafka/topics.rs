@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::keyspaces::settings::check_name;
-use starling_core::keyspaces::{Capacity, GROUPS, KeyspaceSpec, Kind};
+use starling_core::keyspaces::{Capacity, KeyspaceSpec, Kind, is_internal};
 use starling_core::limits::REPLICATION_MAX;
 use starling_core::{Keyspace, Refusal, format};
 use starling_wire::codec::Text;
@@ -21,7 +21,7 @@ use super::messages::{
 };
 use super::topic_ids::TopicId;
 use super::{Kafka, settings};
-use crate::access::{Right, USERS};
+use crate::access::Right;
 use crate::envelopes;
 use crate::io::repeats::Repeats;
 
@@ -106,7 +106,7 @@ pub(super) async fn create_used(kafka: &Kafka, request: &MetadataRequest, versio
     let names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
     let is_missing = |name: &&str| {
         // The cluster creates its own keyspaces, and envelopes come with theirs.
-        let is_special = [GROUPS, USERS].contains(name) || envelopes::keyspace_of(name).is_some();
+        let is_special = is_internal(name) || envelopes::keyspace_of(name).is_some();
         !is_special
             && matches!(kafka.keyspace(name), Err(Code::UnknownTopicOrPartition))
             && check_name(name).is_ok()

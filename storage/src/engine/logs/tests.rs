@@ -467,7 +467,7 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
         storage.work(ms).unwrap();
     }
     while storage.work(200).unwrap() == crate::Progress::Did {}
-    assert_eq!(storage.pending_changes(LOG, &[stamp(12)]).unwrap(), []);
+    assert_eq!(storage.pending_changes(LOG, &[stamp(12)]).unwrap(), [0_u64; 0]);
     let event = Event { request, repeated: true, ..event("k", 300) };
     let writes = [conditional(event, Expected::Version(stamp(10)))];
     let outcomes = CutBuilder::new(&mut storage, LOG)
@@ -492,7 +492,7 @@ fn a_late_event_is_hidden_though_its_change_is_gone() {
         storage.work(ms).unwrap();
     }
     while storage.work(200).unwrap() == crate::Progress::Did {}
-    assert_eq!(storage.pending_changes(LOG, &[stamp(10), stamp(12)]).unwrap(), []);
+    assert_eq!(storage.pending_changes(LOG, &[stamp(10), stamp(12)]).unwrap(), [0_u64; 0]);
     storage.close(stamp(300));
     cut(&mut storage, 150, &(100..=150).collect::<Vec<_>>());
     let late = cut(&mut storage, 150, &[10, 12]);
@@ -625,7 +625,7 @@ fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> StampedWrit
     };
     let mut expectations = vec![expected];
     expectations.resize(count.into(), Expected::Anything);
-    let write = OrderedWrite::Append((0..count).map(one).collect(), expectations);
+    let write = OrderedWrite::Append((0..count).map(one).collect(), expectations, Vec::new());
     StampedWrite { has_revisions: true, ..stamped(write) }
 }
 

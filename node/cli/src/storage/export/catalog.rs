@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_client::KeyspaceDefinition;
 use starling_clock::Stamp;
 use starling_core::groups::records::GROUPS;
-use starling_core::keyspaces::{KEYSPACES, KeyspaceSpec, Keyspaces, split_stamp};
+use starling_core::keyspaces::{IndexSpec, KEYSPACES, KeyspaceSpec, Keyspaces, split_stamp};
 use starling_storage::offline::Layout;
 use starling_storage::offline::export::Replica;
 use starling_storage::{KeyspaceId, OsDisk};
@@ -24,6 +24,8 @@ pub(super) struct Catalog {
     /// The keyspace of consumer groups. Their offsets are places in logs that an import numbers
     /// anew, so they would make consumers skip events.
     groups: Option<KeyspaceId>,
+    /// Those of secondary indexes, which name the ids and offsets of this cluster.
+    indexes: BTreeMap<KeyspaceId, IndexSpec>,
     /// Of the keyspaces that an import has filled with old stamps.
     floor_starts: BTreeMap<KeyspaceId, Stamp>,
     /// Whether all other keyspaces were dropped.
@@ -50,13 +52,18 @@ impl Catalog {
         }
         let merged = merged.unwrap_or_else(|| Keyspaces::new(members));
         let groups = merged.get(GROUPS).map(|keyspace| keyspace.id);
-        let others = merged.iter().filter(|keyspace| Some(keyspace.id) != groups);
+        let indexes: BTreeMap<_, _> = merged
+            .iter()
+            .filter_map(|it| Some((it.id, IndexSpec::of(&it.settings.name)?)))
+            .collect();
+        let others =
+            merged.iter().filter(|it| Some(it.id) != groups && !indexes.contains_key(&it.id));
         let define =
             |it: &KeyspaceSpec| KeyspaceDefinition::with_layout(it.to_settings(), it.to_layout());
         let keyspaces = others.map(|it| (it.id, define(&it.settings))).collect();
         let imported = merged.iter().filter_map(|it| Some((it.id, it.import?.floor_start())));
         let floor_starts = imported.collect();
-        Self { keyspaces, groups, floor_starts, is_whole }
+        Self { keyspaces, groups, indexes, floor_starts, is_whole }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceDefinition)> {
@@ -79,7 +86,8 @@ impl Catalog {
 
     /// Whether the events of a keyspace are exported.
     pub(super) fn wants(&self, id: KeyspaceId) -> bool {
-        self.keyspaces.contains_key(&id) || (!self.is_whole && Some(id) != self.groups)
+        self.keyspaces.contains_key(&id)
+            || (!self.is_whole && Some(id) != self.groups && !self.indexes.contains_key(&id))
     }
 
     /// What the user has to know about keyspaces that are left out or have no name.
@@ -100,6 +108,10 @@ impl Catalog {
                 file.name
             )
         });
-        groups.into_iter().chain(unnamed).chain(logs).collect()
+        let indexes = self.indexes.values().filter_map(|IndexSpec { source, name, field }| {
+            let keyspace = self.get(*source)?.settings().name.as_str();
+            Some(format!("index {name} of keyspace {keyspace} is not exported: create it again, on the field {field:?}"))
+        });
+        groups.into_iter().chain(indexes).chain(unnamed).chain(logs).collect()
     }
 }

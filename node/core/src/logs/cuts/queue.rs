@@ -7,7 +7,9 @@
 //! - A write whose flight has ended stays until the next attempt is planned: the current one may
 //!   still put it into a cut.
 
+use bytes::Bytes;
 use starling_clock::Stamp;
+use starling_event::Rejected;
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{ConditionOutcome, LogReport, OrderedWrite, StampedWrite};
 
@@ -21,7 +23,7 @@ const EVENTS_MAX: usize = 1536;
 const _: () = assert!(APPEND_EVENTS_MAX <= EVENTS_MAX && 2 * EVENTS_MAX < CUT_EVENTS_MAX);
 
 /// What a decided cut has made of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Settled {
     /// It is in the log, now or from an earlier try.
     Written {
@@ -36,10 +38,13 @@ pub(crate) enum Settled {
     Conflict(Option<Stamp>),
     /// Its request id is that of another append.
     Reused,
+    /// It is an update, and has made this value with this stamp.
+    Updated(Stamp, Bytes),
+    Rejected(Rejected),
 }
 
 /// Why a write has left the queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// A decided cut has evaluated it.
     Settled(Settled),
@@ -56,6 +61,10 @@ impl Verdict {
     fn of(outcome: ConditionOutcome, write: &OrderedWrite, attempt: &Attempt) -> Self {
         let in_cut = |stamp| attempt.place_of(stamp, write.events().len());
         Self::Settled(match outcome {
+            ConditionOutcome::Taken if matches!(write, OrderedWrite::Update(..)) => {
+                let made = attempt.made(write.first()).expect("the cut has what it has taken");
+                Settled::Updated(made.stamp, made.payload.clone())
+            }
             ConditionOutcome::Taken => {
                 let (stamp, place) = (write.first(), in_cut(write.first()));
                 let (offset, revision) = place.map_or((None, None), |(at, it)| (Some(at), it));
@@ -70,13 +79,15 @@ impl Verdict {
             }
             ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
             ConditionOutcome::Reused => Settled::Reused,
+            ConditionOutcome::Rejected(rejected) => Settled::Rejected(rejected),
+            ConditionOutcome::Postponed => return Self::Passed,
             ConditionOutcome::Interleaved => return Self::Interleaved,
         })
     }
 }
 
 /// The verdict on one try of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Dequeued {
     pub(crate) flight: u64,
     /// The stamp of the try.
@@ -152,7 +163,7 @@ impl Queue {
         let is_batches = |it: &StampedWrite| matches!(it.write, OrderedWrite::Batches { .. });
         for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {
             let write = &stamped.write;
-            (events, bytes) = (events + write.events().len(), bytes + write.size());
+            (events, bytes) = (events + write.count(), bytes + write.size());
             // Conditions are evaluated by the key index, which gets a batch once its cut is decided.
             let follows_batch = !is_batches(stamped) && writes.last().is_some_and(is_batches);
             if !writes.is_empty()

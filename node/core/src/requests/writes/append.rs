@@ -31,9 +31,13 @@ pub(crate) fn handle(
 ) -> Result<(), Refusal> {
     keys.iter().try_for_each(|of_key| check_key(&of_key.key))?;
     let count: usize = keys.iter().map(|of_key| of_key.events.len()).sum();
-    if !(1..=APPEND_EVENTS_MAX).contains(&count) || keys.iter().any(|it| it.events.is_empty()) {
+    let (checked, written): (Vec<_>, Vec<_>) = keys.iter().partition(|it| it.events.is_empty());
+    if count == 0
+        || APPEND_EVENTS_MAX < count + checked.len()
+        || checked.iter().any(|it| it.expected == Expectation::Any)
+    {
         return Err(Refusal::OutOfBounds(
-            "an append has 1 to 1,024 events, and at least one for each key",
+            "an append has 1 to 1,024 events and checks, and an event or a condition for each key",
         ));
     }
     if CONDITIONAL_BYTES_MAX < keys.iter().map(KeyEvents::size).sum() {
@@ -45,15 +49,18 @@ pub(crate) fn handle(
         return Err(Refusal::Malformed("an append needs a request id whose client is not 0"));
     }
     let keyspace = kernel.keyspace(keyspace)?;
-    kernel.check_format(format::APPENDS)?;
+    kernel.check_format(if checked.is_empty() { format::APPENDS } else { format::UPDATES })?;
     check_keys(kernel, &keyspace, keys)?;
     let (mut events, mut expected) = (Vec::with_capacity(count), Vec::with_capacity(count));
-    for of_key in keys {
+    for of_key in written {
         add_events(kernel, &keyspace, header, of_key, count, &mut events)?;
         expected.push(expectation(&keyspace, of_key.expected)?);
         expected.resize(events.len(), Expected::Anything);
     }
-    ordered::admit(writes, kernel, client, header, OrderedWrite::Append(events, expected))
+    let checks =
+        checked.iter().map(|it| Ok((it.key.0.clone(), expectation(&keyspace, it.expected)?)));
+    let checks = checks.collect::<Result<_, Refusal>>()?;
+    ordered::admit(writes, kernel, client, header, OrderedWrite::Append(events, expected, checks))
 }
 
 /// Checks that one append may change these keys, of which there is at least one.

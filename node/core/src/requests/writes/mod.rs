@@ -20,6 +20,7 @@ mod lookup;
 pub(crate) mod ordered;
 pub mod put;
 mod put_work;
+pub(crate) mod update;
 
 use std::collections::{BTreeSet, VecDeque};
 

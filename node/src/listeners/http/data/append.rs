@@ -18,7 +18,7 @@ use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::access::{Principal, Right};
 use crate::json::{self, JsonBytes, JsonStamp, JsonTtl};
-use crate::listeners::http::local::acting_as;
+use crate::listeners::local::acting_as;
 
 /// Longest body: as JSON, a byte may take six.
 const BYTES_MAX: usize = 7 * APPEND_BYTES_MAX;
@@ -34,6 +34,42 @@ struct Wanted {
     if_revision: Option<NoText<u64>>,
     #[serde(default)]
     more_keys: NoText<List<OfKey>>,
+    #[serde(default)]
+    checks: NoText<List<Check>>,
+}
+
+/// A condition on a key that is not written.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Check {
+    key: JsonBytes,
+    #[serde(default)]
+    if_absent: NoText<bool>,
+    if_version: Option<JsonStamp>,
+    if_revision: Option<NoText<u64>>,
+}
+
+impl Element for Check {
+    const COUNT_MAX: usize = APPEND_EVENTS_MAX;
+
+    fn headers(&self) -> usize {
+        0
+    }
+}
+
+impl Check {
+    fn add_to(self, target: &Target, append: Append) -> Result<Append, Problem> {
+        match (self.if_absent.0, self.if_version, self.if_revision) {
+            (true, None, None) => Ok(append.check(self.key.0, None)),
+            (false, Some(JsonStamp(stamp)), None) => Ok(append.check(self.key.0, stamp)),
+            (false, None, Some(NoText(revision))) => {
+                check_revisions(target).map(|()| append.check_revision(self.key.0, revision))
+            }
+            _ => {
+                Err(Problem::malformed("a check has one of if_absent, if_version and if_revision"))
+            }
+        }
+    }
 }
 
 /// What an append does to one key.
@@ -101,16 +137,27 @@ pub(super) async fn run(
     let body = target.data.0.room.read(body, BYTES_MAX).await?;
     let NoText(wanted): NoText<Wanted> = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected a key and events: {error}")))?;
-    let Wanted { key, events, if_absent, if_version, if_revision, more_keys: NoText(more) } =
-        wanted;
-    if more.is_cut {
+    let Wanted {
+        key,
+        events,
+        if_absent,
+        if_version,
+        if_revision,
+        more_keys: NoText(more),
+        checks: NoText(checks),
+    } = wanted;
+    if more.is_cut || checks.is_cut {
         return Err(too_many());
     }
     target.key = key.0.clone();
-    check_keys(&target, &more.elements)?;
+    let checked = checks.elements.iter().map(|it| &it.key.0);
+    check_keys(&target, more.elements.iter().map(|it| &it.key.0).chain(checked))?;
     let first = OfKey { key, events, if_absent, if_version, if_revision };
     let mut append = first.add_to(&target, target.keyspace.append(target.key.clone())).await?;
-    let has_more_keys = !more.elements.is_empty();
+    let has_more_keys = !more.elements.is_empty() || !checks.elements.is_empty();
+    for check in checks.elements {
+        append = check.add_to(&target, append)?;
+    }
     for of_key in more.elements {
         let next = append.key(of_key.key.0.clone());
         append = of_key.add_to(&target, next).await?;
@@ -143,15 +190,18 @@ async fn conflict(append: Append) -> Problem {
 }
 
 /// The request is well-formed even if its keys do not go together: that depends on the keyspace.
-fn check_keys(target: &Target, more: &[OfKey]) -> Result<(), Problem> {
+fn check_keys<'a>(
+    target: &Target,
+    mut more: impl Iterator<Item = &'a Bytes>,
+) -> Result<(), Problem> {
     let snapshot = target.data.handle().snapshot();
     let Some(keyspace) = snapshot.keyspaces.get(target.keyspace.name()) else { return Ok(()) };
     let is_separator = |byte: &u8| Some(*byte) == keyspace.settings.kind.separator();
     let shared = target.key[..].split(is_separator).next();
     let mut seen = BTreeSet::from([target.key.clone()]);
-    let mut fits =
+    let fits =
         |key: &Bytes| seen.insert(key.clone()) && key[..].split(is_separator).next() == shared;
-    if more.iter().all(|it| fits(&it.key.0)) {
+    if more.all(fits) {
         return Ok(());
     }
     let detail =

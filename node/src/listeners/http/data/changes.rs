@@ -20,7 +20,7 @@ use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::access::Right;
 use crate::listeners::http::connections::Connection;
-use crate::listeners::http::local::{acting_as, principal};
+use crate::listeners::local::{acting_as, principal};
 use crate::when::When;
 
 const EVENT_STREAM: &str = "text/event-stream";

@@ -14,7 +14,7 @@ use super::problem::Problem;
 use crate::access::Principal;
 use crate::hot::{self, Hot, per_second};
 use crate::io::time::wall_s;
-use crate::listeners::http::local::principal;
+use crate::listeners::local::principal;
 use crate::status::{self, Seen};
 
 /// Entries in each list of what is hot, unless the client chooses.

@@ -92,6 +92,11 @@ impl Conditions {
         Ok(conditions)
     }
 
+    /// Whether it is just `If-Match: *`.
+    pub(super) fn is_only_present(&self) -> bool {
+        self.if_match == Some(Tags::Any) && self.if_none_match.is_none()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()
     }

@@ -20,7 +20,7 @@ use super::conditions::{Conditions, Current, NO_VERSION};
 use super::parameters::Target;
 use super::problem::Problem;
 use crate::access::Principal;
-use crate::listeners::http::local::acting_as;
+use crate::listeners::local::acting_as;
 
 /// An attempt takes some tens of milliseconds.
 const LOSSES_MAX: u64 = 16;

@@ -26,7 +26,7 @@ use super::problem::Problem;
 use crate::access::{Access, Principal};
 use crate::config::{HttpConfig, HttpData};
 use crate::listeners::http::connections::Connection;
-use crate::listeners::http::local::acting_as;
+use crate::listeners::local::acting_as;
 
 /// On every answer.
 const PROTECTION: [(HeaderName, &str); 3] = [
@@ -55,7 +55,7 @@ pub(super) async fn guard(
     let asks_first = headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
     let mut response = if origin.is_some() && request.method() == Method::OPTIONS && asks_first {
         let allowed = [
-            (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, POST, DELETE"),
+            (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, POST, DELETE, PATCH"),
             (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
             (header::ACCESS_CONTROL_MAX_AGE, "600"),
         ];

@@ -118,7 +118,7 @@ fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
 }
 
 /// The time to live that a put asks for.
-fn ttl(headers: &HeaderMap) -> Result<Option<Ttl>, Problem> {
+pub(super) fn ttl(headers: &HeaderMap) -> Result<Option<Ttl>, Problem> {
     // Join repeated headers, so that parsing rejects them.
     let lines = headers.get_all(TTL).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
     let text = headers.contains_key(TTL).then(|| lines.collect::<Vec<_>>().join(";"));
@@ -327,7 +327,7 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
 }
 
 /// As a whole tree, rows with many headers would take 70 times their size.
-fn texts(rows: impl Iterator<Item = Map<String, Value>>) -> Vec<String> {
+pub(super) fn texts(rows: impl Iterator<Item = Map<String, Value>>) -> Vec<String> {
     rows.map(|row| Value::from(row).to_string()).collect()
 }
 

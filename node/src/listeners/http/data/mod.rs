@@ -1,7 +1,7 @@
 //! Data over HTTP: everything below `/v1/`. `openapi.json` describes it.
 //!
 //! It uses the client library, so requests are retried safely, and consumers go on when a node fails.
-//! The library reaches this node within the process (`local.rs`), and only others over QUIC.
+//! The library reaches this node within the process (`listeners/local.rs`), and only others over QUIC.
 //!
 //! Invariants:
 //!
@@ -22,6 +22,7 @@ mod follower;
 mod groups;
 mod guard;
 mod idempotency;
+mod indexes;
 mod keys;
 mod keyspaces;
 mod operations;
@@ -32,6 +33,7 @@ mod problem;
 mod receipts;
 mod ring;
 mod room;
+mod update;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +45,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use serde_json::Value;
 use starling_client::transport::LargeFrameBudget;
-use starling_client::{Bytes, Client, ClientConfig, ClientError};
+use starling_client::{Bytes, Client, ClientError};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use self::contention::Queues;
@@ -51,11 +53,11 @@ use self::pace::Turns;
 use self::problem::Problem;
 use self::receipts::Receipts;
 use self::room::Room;
-use super::local::{Local, principal};
-use crate::access::{Need, Right};
+use crate::access::{Need, Principal, Right};
 use crate::config::HttpConfig;
 use crate::handle::Handle;
 use crate::listeners::Context;
+use crate::listeners::local::{self, principal};
 
 const OPENAPI: &str = include_str!("openapi.json");
 /// How long to look for a node that answers.
@@ -65,9 +67,6 @@ const STREAMS_MAX: usize = 48;
 
 /// Pages that are read from the cluster at once.
 const PAGES_MAX: usize = 32;
-
-/// What all nodes may send on a stream before its client reads it, in bytes.
-const STREAM_WINDOW: u32 = 128 << 10;
 
 /// The state that requests share.
 #[derive(Clone, Debug)]
@@ -84,6 +83,8 @@ struct Shared {
     queues: Queues,
     receipts: Receipts,
     pages: Semaphore,
+    /// Apart from other pages, since they may wait long for their index.
+    queries: Semaphore,
     /// The first one also serves requests, the others connect when there are many streams.
     clients: Vec<LazyClient>,
 }
@@ -114,6 +115,7 @@ impl Data {
             queues,
             receipts,
             pages,
+            queries: Semaphore::new(PAGES_MAX),
             clients,
         }))
     }
@@ -163,29 +165,9 @@ impl Data {
     }
 
     async fn connect(&self) -> Result<Client, Problem> {
-        let Context { handle, resolver, credentials, .. } = &self.0.context;
-        let mut credentials = credentials.clone();
-        let current = credentials.borrow_and_update().clone();
-        // They only tell the library which kind of socket it needs: it asks this node for the members.
-        let addresses: Vec<_> =
-            handle.snapshot().members.iter().map(|it| it.address.clone()).collect();
-        let mut config = ClientConfig::new(addresses, current);
-        config.resolver = resolver.clone();
-        config.large_bytes_max = room::ROOM_BYTES;
-        config.changes_budget = Some(self.0.received.clone());
-        config.transport.stream_window = STREAM_WINDOW;
-        let client =
-            Client::connect_local(config, Arc::new(Local::new(self.0.context.clone()))).await?;
-        let renewed = client.clone();
-        tokio::spawn(async move {
-            while credentials.changed().await.is_ok() {
-                let current = credentials.borrow_and_update().clone();
-                if let Err(error) = renewed.use_credentials(&current) {
-                    tracing::error!(%error, "HTTP cannot use the new certificates");
-                }
-            }
-        });
-        Ok(client)
+        let Shared { context, received, .. } = &*self.0;
+        Ok(local::connect(context, Principal::Anonymous, room::ROOM_BYTES, received.clone())
+            .await?)
     }
 
     /// An answer in JSON.
@@ -212,11 +194,13 @@ fn json_response(body: Bytes) -> Response {
 
 pub(super) fn routes(data: Data) -> Router {
     let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
-    let key = get(keys::get).put(keys::put).delete(keys::delete);
-    let keys = get(keys::list_or_get).put(keys::put).delete(keys::delete);
+    let key = get(keys::get).put(keys::put).patch(update::run).delete(keys::delete);
+    let keys = get(keys::list_or_get).put(keys::put).patch(update::run).delete(keys::delete);
     let keyspace = get(keyspaces::show).put(keyspaces::set).delete(keyspaces::drop);
+    let index = get(indexes::show).put(indexes::create).delete(indexes::drop);
     Router::new()
         .route("/v1/keyspaces/{keyspace}", keyspace)
+        .route("/v1/keyspaces/{keyspace}/indexes/{index}", index)
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
         .route("/v1/groups/{group}/reset", post(groups::reset))
         .route("/v1/ring/changes", post(ring::change))
@@ -234,6 +218,8 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
         .route("/v1/keyspaces/{keyspace}/partitions", get(placement::of_keyspace))
         .route("/v1/keyspaces/{keyspace}/usage", get(keyspaces::usage))
+        .route("/v1/keyspaces/{keyspace}/indexes", get(indexes::list))
+        .route("/v1/keyspaces/{keyspace}/indexes/{index}/keys", get(indexes::query))
         .route("/v1/groups", get(groups::list))
         .route("/v1/status", get(cluster::status))
         .route("/v1/load", get(cluster::load))

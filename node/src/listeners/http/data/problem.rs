@@ -63,6 +63,11 @@ impl Problem {
         Self { key, ..self }
     }
 
+    /// It came after this write had happened, which must only be repeated under its id.
+    pub(super) fn after(self, write: RequestId) -> Self {
+        Self { status: StatusCode::GATEWAY_TIMEOUT, unknown: Some(write), ..self }
+    }
+
     /// With the newest version of the key.
     pub(super) fn newest(self, newest: Option<Stamp>) -> Self {
         Self { newest, ..self }

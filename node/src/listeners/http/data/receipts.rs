@@ -22,7 +22,7 @@ use super::Data;
 use super::idempotency::IdempotencyKey;
 use super::problem::Problem;
 use crate::access::Principal;
-use crate::listeners::http::local::{acting_as, principal};
+use crate::listeners::local::{acting_as, principal};
 
 /// As long as replicas recognize a write.
 const KEPT_MS: u64 = 3_600_000;

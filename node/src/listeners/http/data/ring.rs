@@ -24,7 +24,7 @@ use super::{Data, content};
 use crate::access::{Need, Right};
 use crate::handle::header;
 use crate::json;
-use crate::listeners::http::local::principal;
+use crate::listeners::local::principal;
 
 /// Longest request, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;

@@ -135,7 +135,7 @@ fn the_default_age_counts_from_a_restore() {
     work_all(&mut storage, 4 * week_ms - HOUR_MS);
     assert_eq!(stamps(&storage).len(), 100);
     work_all(&mut storage, 4 * week_ms + HOUR_MS);
-    assert_eq!(stamps(&storage), []);
+    assert_eq!(stamps(&storage), [0_u64; 0]);
 }
 
 #[test]
@@ -428,7 +428,7 @@ fn a_short_age_holds_while_the_time_of_ages_is_behind_the_stamps() {
     (0..60).for_each(|seconds| work_all(&mut storage, HOUR_MS + seconds * 1000));
     assert_eq!(stamps(&storage).len(), 1);
     (60..120).for_each(|seconds| work_all(&mut storage, HOUR_MS + seconds * 1000));
-    assert_eq!(stamps(&storage), []);
+    assert_eq!(stamps(&storage), [0_u64; 0]);
 }
 
 /// Found by the simulator: the event was pending again, and stopped the log.

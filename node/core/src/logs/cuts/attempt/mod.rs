@@ -300,6 +300,12 @@ impl Attempt {
         &self.outcomes
     }
 
+    /// The conditional event with this stamp, if the cut has it.
+    pub fn made(&self, stamp: Stamp) -> Option<&Event> {
+        let conditional = &self.cut.conditional;
+        conditional.binary_search_by_key(&stamp, |it| it.stamp).ok().map(|at| &conditional[at])
+    }
+
     /// The offset and the revision of the conditional event with this stamp, if it is the first of
     /// `count` in a row that the cut has from one tick of a clock to the next.
     pub fn place_of(&self, first: Stamp, count: usize) -> Option<(u64, Option<u64>)> {

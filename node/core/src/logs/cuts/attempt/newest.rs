@@ -28,7 +28,7 @@ impl Attempt {
 
     /// The keys that ordered writes depend on.
     fn condition_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.inputs.writes.iter().flat_map(|it| it.write.expecting()).map(|(_, event)| &event.key)
+        self.inputs.writes.iter().flat_map(|it| it.write.expecting()).map(|(_, key)| key)
     }
 
     /// A replica has told its newest events of the keys.

@@ -96,7 +96,7 @@ pub(crate) fn submit(
     launch(writes, kernel, origin, write, bounds);
 }
 
-/// A write that another node forwards, as `Judge` or `Append`.
+/// A write that another node forwards.
 pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, message: PeerMessage) {
     let (envelope, write) = decode(message, |event| kernel.check_event(node, event).ok());
     let Envelope { op, epoch, seen, until, timeout_ms } = envelope;

@@ -12,7 +12,7 @@
 //!   write that was refused does not happen afterwards.
 //! - A write without a condition that finds a newer event of one of its keys is stamped again: it
 //!   wins over what was acknowledged before it began. Plain writes at the same time cannot starve
-//!   it, because that happens once.
+//!   it, because that happens once. Only an update must never pass an event that it has not seen.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Expected, OrderedWrite, StampedWrite};
@@ -283,6 +283,10 @@ impl Coordinator {
                 self.finish(Settled::Conflict(newest.map(|it| it.0)));
             }
             ConditionAnswer::Reused => self.finish(Settled::Reused),
+            ConditionAnswer::Updated { stamp, payload } => {
+                self.finish(Settled::Updated(stamp.0, payload.0));
+            }
+            ConditionAnswer::Rejected(rejected) => self.finish(Settled::Rejected(rejected)),
             ConditionAnswer::Refused => {
                 self.refusals += 1;
                 self.stage = Stage::New(now.plus_ms(RETRY_MS));
@@ -343,8 +347,8 @@ impl Coordinator {
         match settled {
             Settled::Conflict(newest) if self.is_own && !self.write.has_condition() => {
                 self.seen = self.seen.max(newest.unwrap_or_default().time);
-                // A revision follows that of the newest event, so a majority is asked for it again.
-                if !self.has_revisions {
+                // A revision or an update follows from the newest event, so a majority is asked for it again.
+                if !self.has_revisions && !matches!(self.write, OrderedWrite::Update(..)) {
                     let (_, expected) = self.write.parts_mut();
                     expected.fill(Expected::Anything);
                 }

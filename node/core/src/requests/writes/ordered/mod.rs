@@ -222,6 +222,10 @@ impl OrderedWork {
                     Ok(Settled::Reused) if format::REUSED_IDS <= kernel.formats.cluster() => {
                         ConditionAnswer::Reused
                     }
+                    Ok(Settled::Updated(stamp, payload)) => {
+                        ConditionAnswer::Updated { stamp: stamp.into(), payload: payload.into() }
+                    }
+                    Ok(Settled::Rejected(rejected)) => ConditionAnswer::Rejected(rejected),
                     Err(_) if self.machine.may_happen => ConditionAnswer::Unknown,
                     Ok(Settled::Reused) | Err(_) => ConditionAnswer::Refused,
                 };
@@ -235,7 +239,10 @@ impl OrderedWork {
             Origin::Batch(piece) => {
                 let placed = result.map(|settled| match settled {
                     Settled::Written { stamp, offset, .. } => Some(Placed { stamp, offset }),
-                    Settled::Conflict(_) | Settled::Reused => None,
+                    Settled::Conflict(_)
+                    | Settled::Reused
+                    | Settled::Updated(..)
+                    | Settled::Rejected(_) => None,
                 });
                 writes.appended.push_back((piece, placed));
             }
@@ -252,6 +259,13 @@ impl OrderedWork {
                 let partition = partitioning.partition_at(log.partition).ok_or(LOST)?;
                 Ok(Response::Appended { partition, stamp: stamp.into(), offset, revision })
             }
+            (Settled::Updated(stamp, payload), _) => {
+                Ok(Response::Updated { stamp: stamp.into(), payload: Some(payload.into()) })
+            }
+            (Settled::Written { stamp, .. }, OrderedWrite::Update(..)) => {
+                Ok(Response::Updated { stamp: stamp.into(), payload: None })
+            }
+            (Settled::Rejected(rejected), _) => Ok(Response::Rejected(rejected)),
             (Settled::Written { stamp, .. }, _) => {
                 let acks = u8::try_from(self.machine.acks).expect("a key has at most 16 homes");
                 Ok(Response::Written { stamp: stamp.into(), superseded: false, acks, late: false })

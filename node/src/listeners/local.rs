@@ -1,19 +1,20 @@
-//! [`Local`]: joins the client library, with which HTTP retries requests and follows changes, to the
+//! [`Local`]: joins the client library, with which HTTP and indexes retry requests and follow changes, to the
 //! [`Handle`](crate::handle::Handle) of its own node.
 //!
 //! Invariants:
 //!
-//! - A request is made for the principal of the enclosing [`acting_as`], and for nobody in particular
+//! - A request is made for the principal of the enclosing [`acting_as`], and for that of its client
 //!   outside of one. The handle checks it, also if it then goes to another node.
 //! - Subscriptions are the node's own: the library starts them in tasks of their own, at any node.
-//!   `data/changes.rs` asks the handle for the user's right, at the start and when users change.
+//!   `http/data/changes.rs` asks the handle for the user's right, at the start and when users change.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use starling_client::transport::{FrameKind, LocalNode, SHARED_FRAME_SIZE_MAX};
+use starling_client::transport::{FrameKind, LargeFrameBudget, LocalNode, SHARED_FRAME_SIZE_MAX};
+use starling_client::{Client, ClientConfig, ClientError};
 use starling_clock::NodeId;
 use starling_wire::{Header, Request, Response, WireError};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -26,6 +27,9 @@ use crate::listeners::window::Window;
 
 /// Pieces of a subscription that may wait for the library.
 const PIECES_MAX: usize = 2;
+
+/// What all nodes may send on a stream before its client reads it, in bytes.
+const STREAM_WINDOW: u32 = 128 << 10;
 
 tokio::task_local! {
     static PRINCIPAL: Principal;
@@ -41,9 +45,41 @@ pub(super) fn principal() -> Principal {
     PRINCIPAL.try_with(Principal::clone).unwrap_or(Principal::Anonymous)
 }
 
+/// A client that acts for `who`, and keeps its certificates up to date. Its large answers take at most
+/// `large_bytes_max`, and its changes the budget `changes`.
+pub(crate) async fn connect(
+    context: &Context,
+    who: Principal,
+    large_bytes_max: usize,
+    changes: LargeFrameBudget,
+) -> Result<Client, ClientError> {
+    let mut credentials = context.credentials.clone();
+    let current = credentials.borrow_and_update().clone();
+    // They only tell the library which kind of socket it needs: it asks this node for the members.
+    let addresses: Vec<_> =
+        context.handle.snapshot().members.iter().map(|it| it.address.clone()).collect();
+    let mut config = ClientConfig::new(addresses, current);
+    config.resolver = context.resolver.clone();
+    config.large_bytes_max = large_bytes_max;
+    config.changes_budget = Some(changes);
+    config.transport.stream_window = STREAM_WINDOW;
+    let client = Client::connect_local(config, Arc::new(Local::new(context.clone(), who))).await?;
+    let renewed = client.clone();
+    tokio::spawn(async move {
+        while credentials.changed().await.is_ok() {
+            let current = credentials.borrow_and_update().clone();
+            if let Err(error) = renewed.use_credentials(&current) {
+                tracing::error!(%error, "HTTP or indexes cannot use the new certificates");
+            }
+        }
+    });
+    Ok(client)
+}
+
 /// This node, as the client library reaches it within the process.
 #[derive(Debug)]
-pub(super) struct Local {
+struct Local {
+    who: Principal,
     context: Context,
     window: Arc<Window>,
     /// Its holder waits for the window, and all others behind it.
@@ -51,9 +87,13 @@ pub(super) struct Local {
 }
 
 impl Local {
-    pub(super) fn new(context: Context) -> Self {
+    fn new(context: Context, who: Principal) -> Self {
         let window = Arc::new(Window::new(context.handle.limits().payload_size_max));
-        Self { context, window, turn: Mutex::default() }
+        Self { who, context, window, turn: Mutex::default() }
+    }
+
+    fn principal(&self) -> Principal {
+        PRINCIPAL.try_with(Principal::clone).unwrap_or_else(|_| self.who.clone())
     }
 
     async fn carry_out(&self, header: Header, mut request: Request) -> Option<Response> {
@@ -77,7 +117,7 @@ impl Local {
             // The client may have left.
             let _ = sender.send(response);
         });
-        handle.submit(&principal(), Submission { header, request, reply });
+        handle.submit(&self.principal(), Submission { header, request, reply });
         answer.await.ok()
     }
 }
@@ -93,7 +133,7 @@ impl LocalNode for Local {
     }
 
     fn authorize(&self, request: &Request) -> Result<(), WireError> {
-        self.context.handle.authorize(&principal(), request)
+        self.context.handle.authorize(&self.principal(), request)
     }
 
     fn request(&self, header: Header, request: Request) -> BoxFuture<'_, Option<Response>> {

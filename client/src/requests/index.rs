@@ -1,0 +1,116 @@
+//! [`Index`]: a secondary index of a keyspace.
+
+use starling_wire::{ErrorCode, IndexRequest, IndexResponse, IndexState, Request, Response};
+
+use super::{Handle, Options, Query};
+use crate::error::ClientError;
+
+/// A secondary index, which finds the keys of a keyspace by a field of their JSON values (G24 in `GUARANTEES.md`).
+#[derive(Clone, Debug)]
+pub struct Index {
+    keyspace: Handle,
+    name: String,
+}
+
+/// An index, and how far it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IndexInfo {
+    /// Its name.
+    pub name: String,
+    /// Its field, as it was given.
+    pub field: String,
+    /// The number of partitions that are still being built.
+    pub building: u32,
+    /// The number of keys that it has.
+    pub indexed: u64,
+    /// The number of keys whose values are not JSON, or have no string, number or boolean in the field.
+    pub skipped: u64,
+    /// The number of events that it has yet to process.
+    pub lag: u64,
+}
+
+impl IndexInfo {
+    /// Whether it answers queries.
+    pub fn is_ready(&self) -> bool {
+        self.building == 0
+    }
+}
+
+impl Index {
+    pub(crate) fn new(keyspace: Handle, name: String) -> Self {
+        Self { keyspace, name }
+    }
+
+    /// Creates it on a field, such as `city` or `address.city`, unless it exists with that field. The nodes build it
+    /// afterwards, and queries wait for that. Needs data format 4, and the right `admin`.
+    ///
+    /// # Errors
+    /// As for a write.
+    pub async fn create(&self, field: &str) -> Result<(), ClientError> {
+        let request = IndexRequest::Create { name: self.name.as_str().into(), field: field.into() };
+        self.keyspace.ask_index(request, Options::default()).await.map(drop)
+    }
+
+    /// Drops it, if it exists. Needs the right `admin`.
+    ///
+    /// # Errors
+    /// As for a write.
+    pub async fn remove(&self) -> Result<(), ClientError> {
+        let request = IndexRequest::Drop { name: self.name.as_str().into() };
+        self.keyspace.ask_index(request, Options::default()).await.map(drop)
+    }
+
+    /// How far it is.
+    ///
+    /// # Errors
+    /// As for a read; the code is [`ErrorCode::KeyspaceUnknown`] if there is no such index.
+    pub async fn info(&self) -> Result<IndexInfo, ClientError> {
+        let found = self.keyspace.indexes().await?.into_iter().find(|it| it.name == self.name);
+        found.ok_or_else(|| {
+            ClientError::refused(
+                ErrorCode::KeyspaceUnknown,
+                format!("no such index: {:?}", self.name),
+            )
+        })
+    }
+
+    /// Reads rows in the order of their fields.
+    pub fn query(&self) -> Query {
+        Query::new(self.keyspace.clone(), &self.name)
+    }
+}
+
+impl Handle {
+    pub(crate) async fn indexes(&self) -> Result<Vec<IndexInfo>, ClientError> {
+        let IndexResponse::Indexes(states) =
+            self.ask_index(IndexRequest::List, Options::default()).await?
+        else {
+            return Err(ClientError::unexpected());
+        };
+        let info = |IndexState { name, field, building, indexed, skipped, lag }| IndexInfo {
+            name: name.0,
+            field: field.0,
+            building,
+            indexed,
+            skipped,
+            lag,
+        };
+        Ok(states.0.into_iter().map(info).collect())
+    }
+
+    pub(super) async fn ask_index(
+        &self,
+        request: IndexRequest,
+        options: Options,
+    ) -> Result<IndexResponse, ClientError> {
+        let is_change = request.is_change();
+        let request = Request::Index { keyspace: self.name.clone(), request };
+        let call = self.call(&request, None, options);
+        let mut call = if is_change { call.changes_something() } else { call };
+        match call.run().await? {
+            Response::Index(response) => Ok(response),
+            other => Err(call.unexpected_response(&other)),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! [`Query`]: a read of rows by a secondary index, page by page.
+
+use std::fmt::{self, Display};
+use std::str::FromStr;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use starling_clock::NodeId;
+use starling_wire::codec::Blob;
+use starling_wire::{ErrorCode, Freshness, IndexQuery, IndexRequest, IndexResponse, Scalar};
+
+use super::{Handle, Options, PAGE_SIZE_DEFAULT, check_page_size, shared_options};
+use crate::error::ClientError;
+use crate::event::{EventInfo, Row};
+use crate::time::Deadline;
+
+const BUILDING: &str = "the index is still being built (starling index list)";
+const BEHIND: &str = "the index is behind its keyspace: try again, or query without waiting";
+
+/// A string, a number or a boolean to look for. The number 1 equals 1.0, but not the string "1".
+#[derive(Clone, Debug)]
+pub struct FieldValue(Scalar);
+
+impl FieldValue {
+    /// A number of any type that prints as JSON does.
+    pub fn number(number: impl Display) -> Self {
+        Self(Scalar::Number(number.to_string().into()))
+    }
+}
+
+macro_rules! field_values {
+    ($make:expr => $($from:ty),+) => {$(
+        impl From<$from> for FieldValue {
+            fn from(value: $from) -> Self {
+                $make(value)
+            }
+        }
+    )+};
+}
+
+field_values!(|flag| Self(Scalar::Bool(flag)) => bool);
+field_values!(|text| Self(Scalar::String(From::from(text))) => &str, String);
+field_values!(Self::number => i32, i64, u32, u64, f64);
+
+/// Where a query goes on. It can be printed and parsed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueryCursor(Blob);
+
+impl Display for QueryCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&BASE64_URL_SAFE_NO_PAD.encode(&self.0.0))
+    }
+}
+
+impl FromStr for QueryCursor {
+    type Err = ClientError;
+
+    fn from_str(text: &str) -> Result<Self, ClientError> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text);
+        bytes.map(|it| Self(it.into())).map_err(|_| {
+            ClientError::refused(ErrorCode::Malformed, "expected the cursor of a query")
+        })
+    }
+}
+
+/// A read of the rows whose field is in a range, in the order of the field, then of the key: page by page with
+/// [`Query::pages`], or at once with [`Query::collect`]. A range has only values of the type of its bounds.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is read until pages are asked for"]
+pub struct Query {
+    keyspace: Handle,
+    wanted: IndexQuery,
+    options: Options,
+}
+
+impl Query {
+    pub(super) fn new(keyspace: Handle, index: &str) -> Self {
+        let (name, limit, freshness) = (index.into(), PAGE_SIZE_DEFAULT, Freshness::Now);
+        let wanted = IndexQuery {
+            name,
+            lower: None,
+            upper: None,
+            descending: false,
+            cursor: None,
+            limit,
+            freshness,
+        };
+        Self { keyspace, wanted, options: Options::default() }
+    }
+
+    shared_options!(without_level);
+
+    /// Only this value.
+    pub fn equal_to(self, value: impl Into<FieldValue>) -> Self {
+        let value = value.into();
+        self.from(value.clone()).to(value)
+    }
+
+    /// Only this value and greater ones.
+    pub fn from(mut self, value: impl Into<FieldValue>) -> Self {
+        self.wanted.lower = Some((value.into().0, true));
+        self
+    }
+
+    /// Only greater values.
+    pub fn after(mut self, value: impl Into<FieldValue>) -> Self {
+        self.wanted.lower = Some((value.into().0, false));
+        self
+    }
+
+    /// Only this value and lesser ones.
+    pub fn to(mut self, value: impl Into<FieldValue>) -> Self {
+        self.wanted.upper = Some((value.into().0, true));
+        self
+    }
+
+    /// Only lesser values.
+    pub fn before(mut self, value: impl Into<FieldValue>) -> Self {
+        self.wanted.upper = Some((value.into().0, false));
+        self
+    }
+
+    /// Greatest value first.
+    pub fn descending(mut self) -> Self {
+        self.wanted.descending = true;
+        self
+    }
+
+    /// Whether to wait until the index has the writes that were acknowledged before. Default: yes. If not, recent rows
+    /// may be missing, but none is wrong.
+    pub fn wait(mut self, wait: bool) -> Self {
+        self.wanted.freshness = if wait { Freshness::Now } else { Freshness::Any };
+        self
+    }
+
+    /// Most rows per page, from 1. A page also ends at 1,000 rows, which is the default, and at about 1 MiB.
+    pub fn page_size(mut self, rows: u32) -> Self {
+        self.wanted.limit = rows;
+        self
+    }
+
+    /// Continues an earlier query of the same range and order from its [`QueryPages::cursor`].
+    pub fn resume(mut self, cursor: QueryCursor) -> Self {
+        self.wanted.cursor = Some(cursor.0);
+        self
+    }
+
+    /// Reads page by page.
+    pub fn pages(self) -> QueryPages {
+        QueryPages { query: self, done: false }
+    }
+
+    /// Reads all rows into memory.
+    ///
+    /// # Errors
+    /// [`ClientError`] of the first page that fails.
+    pub async fn collect(self) -> Result<Vec<Row>, ClientError> {
+        let (mut pages, mut all) = (self.pages(), Vec::new());
+        while let Some(page) = pages.next().await? {
+            all.extend(page);
+        }
+        Ok(all)
+    }
+}
+
+/// The pages of a [`Query`].
+#[derive(Clone, Debug)]
+pub struct QueryPages {
+    query: Query,
+    done: bool,
+}
+
+impl QueryPages {
+    /// Reads the next page, which may be empty; `None` after the last one.
+    ///
+    /// # Errors
+    /// [`ClientError::NothingHappened`] if the index is still being built or behind at the timeout, or any other
+    /// [`ClientError`]. Another call retries the same page.
+    pub async fn next(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
+        Ok(self.next_with_info().await?.map(|rows| rows.into_iter().map(|(row, _)| row).collect()))
+    }
+
+    /// As [`Self::next`], with the revision of each version, and when it expires.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
+        if self.done {
+            return Ok(None);
+        }
+        let Query { keyspace, wanted, options } = &mut self.query;
+        check_page_size(wanted.limit)?;
+        let timeout = options.timeout.unwrap_or(keyspace.client.config.request_timeout);
+        let (deadline, mut delay) = (Deadline::after(timeout), None);
+        loop {
+            let options = Options { timeout: Some(deadline.remaining()), ..*options };
+            match keyspace.ask_index(IndexRequest::Query(Box::new(wanted.clone())), options).await {
+                Ok(IndexResponse::Page { rows, cursor }) => {
+                    self.done = cursor.is_none();
+                    (wanted.cursor, wanted.freshness) = (cursor, Freshness::Any);
+                    return Ok(Some(keyspace.with_info(rows.0)));
+                }
+                Ok(IndexResponse::Behind { freshness, is_building })
+                    if !deadline.remaining().is_zero() =>
+                {
+                    wanted.freshness = freshness;
+                    delay = Some(if is_building { BUILDING } else { BEHIND });
+                }
+                Ok(IndexResponse::Behind { is_building, .. }) => {
+                    let problem = if is_building { BUILDING } else { BEHIND }.to_owned();
+                    return Err(ClientError::NothingHappened { timeout, problem, last: None });
+                }
+                Ok(_) => return Err(ClientError::unexpected()),
+                Err(ClientError::NothingHappened { problem, last, .. }) => {
+                    let problem = delay.map_or(problem, str::to_owned);
+                    return Err(ClientError::NothingHappened { timeout, problem, last });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Where the next page begins; `None` before the first page and after the last.
+    pub fn cursor(&self) -> Option<QueryCursor> {
+        self.query.wanted.cursor.clone().map(QueryCursor)
+    }
+}

@@ -1,0 +1,60 @@
+//! [`UpdateError`] and [`Rejection`]: why an update has failed.
+
+use starling_wire::{ErrorCode, Rejected, RejectionReason, UpdateStep};
+
+use crate::error::ClientError;
+
+/// Why an [`Update`](crate::Update) failed. `?` turns it into a [`ClientError`].
+#[derive(Debug, thiserror::Error)]
+pub enum UpdateError {
+    /// It does not apply to the value. Nothing was written, and nothing will be.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// As for any write.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// Why an update does not apply to a value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}; nothing was changed")]
+pub struct Rejection {
+    /// The cause.
+    pub reason: RejectionReason,
+    /// The field, as the update has named it; `None` if the cause is the whole value.
+    pub field: Option<String>,
+    problem: String,
+}
+
+impl Rejection {
+    pub(super) fn new(Rejected { reason, step }: Rejected, steps: &[UpdateStep]) -> Self {
+        let step = step.and_then(|at| steps.get(usize::from(at))).filter(|it| !it.field.is_empty());
+        let field = step.map(|it| it.field.0.clone());
+        let subject = field.as_ref().map_or("the value".to_owned(), |it| format!("field {it:?}"));
+        let bound = step.map(|it| String::from_utf8_lossy(&it.operand)).unwrap_or_default();
+        let problem = match reason {
+            RejectionReason::NoValue => "the key has no value".to_owned(),
+            RejectionReason::NotJson => "the value is not JSON".to_owned(),
+            RejectionReason::NotObject if field.is_some() => format!("{subject} is not within an object"),
+            RejectionReason::NotObject => "the value is not a JSON object".to_owned(),
+            RejectionReason::NotNumber => format!("{subject} is not a number"),
+            RejectionReason::Overflow => format!("{subject} would have more than 38 digits"),
+            RejectionReason::BelowMinimum => format!("{subject} would be less than {bound}"),
+            RejectionReason::AboveMaximum => format!("{subject} would be greater than {bound}"),
+            RejectionReason::TooLarge => "the value is too large for an update, or would be: the limit is 1 MiB, or limits.payload_size_max, and 65,502 bytes of headers".to_owned(),
+            _ => format!("{subject} cannot be updated"),
+        };
+        Self { reason, field, problem }
+    }
+}
+
+impl From<UpdateError> for ClientError {
+    fn from(error: UpdateError) -> Self {
+        match error {
+            UpdateError::Rejected(rejection) => {
+                Self::refused(ErrorCode::OutOfBounds, rejection.to_string())
+            }
+            UpdateError::Client(error) => error,
+        }
+    }
+}

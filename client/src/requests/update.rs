@@ -1,0 +1,212 @@
+//! [`Update`]: an atomic change to a JSON value.
+
+use std::fmt::Display;
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
+use starling_wire::codec::Blob;
+use starling_wire::{
+    APPEND_BYTES_MAX, Attributes, ErrorCode, KEY_SIZE_MAX, Level, Operator, Request, RequestId,
+    Response, Ttl, UPDATE_STEPS_MAX, UpdateRequest, UpdateStep,
+};
+
+use super::{
+    Get, Handle, Options, Rejection, UpdateError, check_key, encode_attributes, refuse,
+    shared_options,
+};
+use crate::error::ClientError;
+use crate::ttl;
+
+/// Changes to the JSON object of a key, which happen together and once (G23 in `GUARANTEES.md`). Await it to send it.
+///
+/// A key without a value has the empty object. The value keeps its headers and its deadline, and has at most 1 MiB.
+/// A field is written `stock`, `stock.oslo`, or as a JSON pointer: `/stock/oslo`.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is written until it is awaited"]
+pub struct Update {
+    keyspace: Handle,
+    key: Blob,
+    steps: Vec<UpdateStep>,
+    ttl: Option<Ttl>,
+    version: Option<Stamp>,
+    name: Option<RequestId>,
+    /// An earlier request used this id.
+    repeated: bool,
+    options: Options,
+}
+
+/// The result of a successful [`Update`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Updated {
+    /// The stamp of its event.
+    pub stamp: Stamp,
+    /// The new value. `None` only if an earlier attempt has made it, and the key's history has dropped it since.
+    pub payload: Option<Bytes>,
+    /// The id of the request.
+    pub request: RequestId,
+    /// How many times the client sent it.
+    pub attempts: u32,
+}
+
+impl Update {
+    pub(crate) fn new(keyspace: Handle, key: Bytes) -> Self {
+        let (steps, ttl, version, name, options) = Default::default();
+        Self { keyspace, key: key.into(), steps, ttl, version, name, repeated: false, options }
+    }
+
+    fn step(mut self, operator: Operator, field: &str, operand: impl Into<Bytes>) -> Self {
+        self.steps.push(UpdateStep {
+            operator,
+            field: field.into(),
+            operand: Blob(operand.into()),
+        });
+        self
+    }
+
+    /// Sets the members that this JSON object has, and removes those that are `null` in it (RFC 7396).
+    pub fn merge(self, patch: impl Into<Bytes>) -> Self {
+        self.step(Operator::Merge, "", patch)
+    }
+
+    /// Adds a number to a field, which counts as 0 if it is missing. The sum is exact, with up to 38 digits.
+    pub fn add(self, field: &str, amount: impl Display) -> Self {
+        self.step(Operator::Add, field, amount.to_string())
+    }
+
+    /// Changes nothing if the field would be less than this afterwards.
+    pub fn min(self, field: &str, least: impl Display) -> Self {
+        self.step(Operator::Min, field, least.to_string())
+    }
+
+    /// Changes nothing if the field would be greater than this afterwards.
+    pub fn max(self, field: &str, most: impl Display) -> Self {
+        self.step(Operator::Max, field, most.to_string())
+    }
+
+    /// Changes nothing if the key has no value.
+    pub fn if_exists(self) -> Self {
+        self.step(Operator::Exists, "", "")
+    }
+
+    /// Changes nothing unless the newest version of the key has this stamp. The error is then [`ClientError::Conflict`].
+    pub fn if_version(mut self, stamp: Stamp) -> Self {
+        self.version = Some(stamp);
+        self
+    }
+
+    /// The value expires after this time from now: see [`Write::ttl`](crate::Write::ttl).
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(Ttl::Ms(ttl::milliseconds(ttl)));
+        self
+    }
+
+    /// The value no longer expires.
+    pub fn forever(mut self) -> Self {
+        self.ttl = Some(Ttl::Forever);
+        self
+    }
+
+    /// Repeats an update that failed with [`ClientError::Unknown`]. If the first attempt did happen, this one gets its result.
+    pub fn repeating(mut self, request: RequestId) -> Self {
+        (self.name, self.repeated) = (Some(request), true);
+        self
+    }
+
+    /// Sets the request id: see [`Write::named`](crate::Write::named).
+    pub fn named(mut self, request: RequestId) -> Self {
+        (self.name, self.repeated) = (Some(request), false);
+        self
+    }
+
+    shared_options!(without_level);
+
+    /// Sends the update.
+    ///
+    /// # Errors
+    /// [`UpdateError`].
+    pub async fn send(self) -> Result<Updated, UpdateError> {
+        let request = self.request()?;
+        let call = self.keyspace.call(&request, Some(&self.key), self.options);
+        let mut call = call.changes_something().named(self.name, self.repeated);
+        match call.run().await? {
+            Response::Updated { stamp, payload } => {
+                let payload = match payload {
+                    Some(payload) => Some(payload.0),
+                    None => Box::pin(self.value_at(stamp.0, call.id())).await?,
+                };
+                Ok(Updated {
+                    stamp: stamp.0,
+                    payload,
+                    request: call.id(),
+                    attempts: call.attempts(),
+                })
+            }
+            Response::Rejected(rejected) => Err(Rejection::new(rejected, &self.steps).into()),
+            Response::Conflict { newest } => {
+                Err(ClientError::Conflict { newest: newest.map(|stamp| stamp.0) }.into())
+            }
+            other => Err(call.unexpected_response(&other).into()),
+        }
+    }
+
+    /// What an earlier attempt has made.
+    async fn value_at(
+        &self,
+        stamp: Stamp,
+        request: RequestId,
+    ) -> Result<Option<Bytes>, ClientError> {
+        let timeout = self.options.timeout.unwrap_or(self.keyspace.client.config.request_timeout);
+        let get = Get::new(self.keyspace.clone(), self.key.0.clone());
+        match get.at(stamp).level(Level::Quorum).timeout(timeout).await {
+            Ok(found) => Ok(found.filter(|it| it.stamp == stamp).map(|it| it.payload)),
+            Err(ClientError::NotKept { .. }) => Ok(None),
+            // The error of the read would say that nothing happened.
+            Err(error) => Err(ClientError::Unknown {
+                request,
+                timeout,
+                problem: error.to_string(),
+                last: None,
+            }),
+        }
+    }
+
+    /// The request, unless no node would take it.
+    fn request(&self) -> Result<Request, ClientError> {
+        check_key(&self.key)?;
+        let headers = vec![("content-type".to_owned(), Some("application/json".into()))];
+        let mut attributes = Attributes { headers, produced_ms: None };
+        if let Some(ttl) = self.ttl {
+            ttl::set(&mut attributes, ttl)?;
+        }
+        let update = UpdateRequest {
+            steps: self.steps.clone().into(),
+            attributes: encode_attributes(&attributes)?,
+            version: self.version.map(Into::into),
+        };
+        if UPDATE_STEPS_MAX < self.steps.len()
+            || self.steps.iter().any(|it| KEY_SIZE_MAX < it.field.len())
+        {
+            let problem = format!(
+                "an update has at most {UPDATE_STEPS_MAX} steps, and a field {KEY_SIZE_MAX} bytes"
+            );
+            return refuse(ErrorCode::OutOfBounds, problem);
+        }
+        if APPEND_BYTES_MAX < update.size() {
+            return refuse(ErrorCode::PayloadTooLarge, "an update has at most 1 MiB");
+        }
+        Ok(Request::Update { keyspace: self.keyspace.name.clone(), key: self.key.clone(), update })
+    }
+}
+
+impl IntoFuture for Update {
+    type Output = Result<Updated, UpdateError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}

@@ -1,0 +1,134 @@
+//! Secondary indexes: their definitions, their progress, and queries.
+
+use bincode::{BorrowDecode, Encode};
+
+use crate::Row;
+use crate::codec::{Blob, List, Text};
+
+/// A request about the indexes of a keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum IndexRequest {
+    /// Creates one, unless it exists with this field.
+    Create {
+        /// Its name.
+        name: Text,
+        /// Names with dots between them, or a JSON pointer.
+        field: Text,
+    },
+    /// Drops one, if it exists.
+    Drop {
+        /// Its name.
+        name: Text,
+    },
+    /// Lists them.
+    List,
+    /// Reads a page of rows.
+    Query(Box<IndexQuery>),
+}
+
+impl IndexRequest {
+    /// Whether it creates or drops an index.
+    pub fn is_change(&self) -> bool {
+        matches!(self, Self::Create { .. } | Self::Drop { .. })
+    }
+
+    /// The bytes of its parts whose sizes vary.
+    pub fn size(&self) -> usize {
+        let query = match self {
+            Self::Create { name, field } => return name.len() + field.len(),
+            Self::Drop { name } => return name.len(),
+            Self::List => return 0,
+            Self::Query(query) => query,
+        };
+        let bounds = query.lower.iter().chain(&query.upper).map(|(bound, _)| match bound {
+            Scalar::Bool(_) => 0,
+            Scalar::Number(text) | Scalar::String(text) => text.len(),
+        });
+        let offsets = if let Freshness::Offsets(it) = &query.freshness { it.len() } else { 0 };
+        query.name.len()
+            + bounds.sum::<usize>()
+            + query.cursor.as_ref().map_or(0, |it| it.len())
+            + 8 * offsets
+    }
+}
+
+/// A page of the rows whose field is in a range.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct IndexQuery {
+    /// The name of the index.
+    pub name: Text,
+    /// The lower bound, and whether it is included.
+    pub lower: Option<(Scalar, bool)>,
+    /// The upper bound, and whether it is included.
+    pub upper: Option<(Scalar, bool)>,
+    /// Greatest value first.
+    pub descending: bool,
+    /// That of the page before.
+    pub cursor: Option<Blob>,
+    /// Most rows.
+    pub limit: u32,
+    /// What the index must have.
+    pub freshness: Freshness,
+}
+
+/// A value that an index can have.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum Scalar {
+    /// `true` or `false`.
+    Bool(bool),
+    /// As JSON writes it.
+    Number(Text),
+    /// Without quotes or escapes.
+    String(Text),
+}
+
+/// Which writes a query waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum Freshness {
+    /// None.
+    Any,
+    /// Those that were acknowledged before it.
+    Now,
+    /// Those before these offsets, by partition.
+    Offsets(List<u64>),
+}
+
+/// An index, and how far it is.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct IndexState {
+    /// Its name.
+    pub name: Text,
+    /// As it was given.
+    pub field: Text,
+    /// The partitions that are still being built.
+    pub building: u32,
+    /// Keys that it has.
+    pub indexed: u64,
+    /// Keys whose values lack the field.
+    pub skipped: u64,
+    /// Events that it has yet to process.
+    pub lag: u64,
+}
+
+/// The answer to an [`IndexRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum IndexResponse {
+    /// It is created or dropped.
+    Done,
+    /// By name.
+    Indexes(List<IndexState>),
+    /// A page of a query.
+    Page {
+        /// In the order of their fields, then of their keys.
+        rows: List<Row>,
+        /// `None` after the last page.
+        cursor: Option<Blob>,
+    },
+    /// The node has waited a while for the index in vain.
+    Behind {
+        /// To ask again with, so that later writes do not count.
+        freshness: Freshness,
+        /// The index is being built.
+        is_building: bool,
+    },
+}

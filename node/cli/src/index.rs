@@ -1,0 +1,176 @@
+//! `starling index` and `starling query`: secondary indexes.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use starling_client::{Client, ErrorCode, ErrorKind, Index, IndexInfo, QueryCursor};
+use starling_node::json::fields::{self, Selection};
+
+use super::Failure;
+use super::client::{KeyspaceArg, interrupt};
+use super::data::{page_size, print_row};
+use super::output::{Out, count, printable};
+
+const POLL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create an index, and wait until it is built. Writes go on meanwhile.
+    Create {
+        #[command(flatten)]
+        keyspace: KeyspaceArg,
+        /// Its name: up to 64 letters, digits, - and _.
+        name: String,
+        /// The field of the JSON values: city, address.city, or a JSON pointer.
+        #[arg(long)]
+        field: String,
+        /// Do not wait until it is built.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Show the indexes of a keyspace, and how far behind they are.
+    List(KeyspaceArg),
+    /// Drop an index. The values stay.
+    Drop {
+        #[command(flatten)]
+        keyspace: KeyspaceArg,
+        /// Its name.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QueryArgs {
+    #[command(flatten)]
+    keyspace: KeyspaceArg,
+    /// The name of the index.
+    index: String,
+    /// Only this value. 42 and true are a number and a boolean, as in JSON; '"42"' and Oslo are strings.
+    #[arg(allow_negative_numbers = true, conflicts_with_all = ["lower", "upper"])]
+    value: Option<String>,
+    /// Only this value and greater ones.
+    #[arg(long, group = "lower", value_name = "VALUE", allow_negative_numbers = true)]
+    from: Option<String>,
+    /// Only greater values.
+    #[arg(long, group = "lower", value_name = "VALUE", allow_negative_numbers = true)]
+    after: Option<String>,
+    /// Only this value and lesser ones.
+    #[arg(long, group = "upper", value_name = "VALUE", allow_negative_numbers = true)]
+    to: Option<String>,
+    /// Only lesser values.
+    #[arg(long, group = "upper", value_name = "VALUE", allow_negative_numbers = true)]
+    before: Option<String>,
+    /// Greatest value first.
+    #[arg(long)]
+    descending: bool,
+    /// List at most this many keys, and print a cursor if there may be more.
+    #[arg(short = 'n', long, value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Go on where the same query has ended.
+    #[arg(long)]
+    cursor: Option<QueryCursor>,
+    /// Do not wait for the index to have the latest writes. Rows may be missing, but none is wrong.
+    #[arg(long)]
+    no_wait: bool,
+    /// Print keys without values.
+    #[arg(long)]
+    keys: bool,
+}
+
+pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(), Failure> {
+    let show = |info: &IndexInfo| out.value(&fields::index(info), || format!("{}\n", line(info)));
+    match command {
+        Command::Create { keyspace, name, field, no_wait } => {
+            let index = keyspace.of(client).index(name);
+            index.create(&field).await?;
+            show(&if no_wait { index.info().await? } else { built(out, &index).await? })
+        }
+        Command::List(keyspace) => keyspace.of(client).indexes().await?.iter().try_for_each(show),
+        Command::Drop { keyspace, name } => {
+            let index = keyspace.of(client).index(name.as_str());
+            // A misspelt name is an error, but an index that cannot be read can be dropped.
+            if let Err(error) = index.info().await
+                && error.wire().is_some_and(|it| it.code == ErrorCode::KeyspaceUnknown)
+            {
+                return Err(error.into());
+            }
+            index.remove().await?;
+            out.value(&json!({ "dropped": name }), || {
+                format!("dropped index {}\n", printable(name.as_bytes()))
+            })
+        }
+    }
+}
+
+/// Shows the progress of an index until it is ready.
+async fn built(out: Out, index: &Index) -> Result<IndexInfo, Failure> {
+    let spinner = out.spinner();
+    let waiting = async {
+        loop {
+            match index.info().await {
+                Ok(info) if info.is_ready() => return Ok(info),
+                Ok(info) => spinner.set_message(line(&info)),
+                Err(error) if error.kind() == ErrorKind::ChangeRequest => return Err(error.into()),
+                Err(error) => {
+                    return Err(Failure::Incomplete(format!(
+                        "the index is being built, but its progress is unknown: {error}"
+                    )));
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    let built = tokio::select! {
+        built = waiting => built,
+        () = interrupt() => Err(Failure::Interrupted("the nodes go on building the index: see `starling index list`".to_owned())),
+    };
+    spinner.finish_and_clear();
+    built
+}
+
+fn line(info: &IndexInfo) -> String {
+    let IndexInfo { name, field, building, indexed, skipped, lag, .. } = info;
+    let state = if info.is_ready() {
+        "ready".to_owned()
+    } else {
+        format!("building {}", count((*building).into(), "partition"))
+    };
+    let (field, indexed, lag) =
+        (printable(field.as_bytes()), count(*indexed, "key"), count(*lag, "event"));
+    format!("{name} on {field}: {state}, {indexed}, {skipped} without the field, {lag} behind")
+}
+
+pub(super) async fn query(client: &Client, out: Out, args: QueryArgs) -> Result<(), Failure> {
+    let QueryArgs { keyspace, index, value, from, after, to, before, cursor, .. } = args;
+    let selection = Selection {
+        value,
+        from,
+        after,
+        to,
+        before,
+        cursor,
+        is_descending: args.descending,
+        waits: !args.no_wait,
+    };
+    let mut query = selection
+        .of(&keyspace.of(client).index(index))
+        .map_err(|it| Failure::Usage(it.to_owned()))?;
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    loop {
+        // No page goes beyond the limit, so that the cursor is at the last row.
+        let mut pages = query.clone().page_size(page_size(left)).pages();
+        for read in pages.next_with_info().await?.unwrap_or_default() {
+            print_row(out, &read, args.keys)?;
+            left = left.saturating_sub(1);
+        }
+        let Some(cursor) = pages.cursor() else { return Ok(()) };
+        if left == 0 {
+            return out.notice(
+                &json!({ "cursor": cursor.to_string() }),
+                &format!("for more, add --cursor {cursor}"),
+            );
+        }
+        query = query.resume(cursor).wait(false);
+    }
+}

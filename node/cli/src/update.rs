@@ -1,0 +1,85 @@
+//! `starling update`: changes fields of a JSON value.
+
+use clap::{ArgGroup, Args};
+use serde_json::json;
+use starling_client::{Client, ClientError, RejectionReason, RequestId, Stamp, UpdateError};
+use starling_node::json::fields::{Amount, with_ttl};
+use starling_node::{json, units};
+use starling_wire::Ttl;
+
+use super::Failure;
+use super::client::KeyspaceArg;
+use super::output::{Out, printable};
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    keyspace: KeyspaceArg,
+    /// The key.
+    #[arg(allow_negative_numbers = true)]
+    key: String,
+    /// Set the members of this object, and remove those that are null in it: '{"state":"paid"}'.
+    #[arg(long, group = "change", value_name = "JSON")]
+    merge: Option<String>,
+    /// Add to a field, which counts as 0 if it is missing: stock=-1, or stock.oslo=2.5. Can be repeated.
+    #[arg(long, group = "change", value_name = "FIELD=NUMBER")]
+    add: Vec<Amount>,
+    /// Change nothing if the field would be less than this. Can be repeated.
+    #[arg(long, value_name = "FIELD=NUMBER")]
+    min: Vec<Amount>,
+    /// Change nothing if the field would be greater than this. Can be repeated.
+    #[arg(long, value_name = "FIELD=NUMBER")]
+    max: Vec<Amount>,
+    /// Let the value expire after this time (30m), or stay `forever` [default: it keeps its deadline].
+    #[arg(long, group = "change", value_name = "TIME", value_parser = units::ttl)]
+    ttl: Option<Ttl>,
+    /// Change nothing if the key has no value [default: begin with {}].
+    #[arg(long)]
+    if_exists: bool,
+    /// Change nothing unless the newest event of the key has this stamp.
+    #[arg(long, value_name = "STAMP")]
+    if_version: Option<Stamp>,
+    /// Repeat an update whose outcome was unknown, by the id that it printed. It happens once.
+    #[arg(long, value_name = "ID", value_parser = parse_id)]
+    repeat: Option<RequestId>,
+}
+
+fn parse_id(text: &str) -> Result<RequestId, &'static str> {
+    json::parse_request(text).ok_or("expected the id that an update has printed")
+}
+
+pub(super) async fn run(client: &Client, out: Out, args: UpdateArgs) -> Result<(), Failure> {
+    let mut update = with_ttl(args.keyspace.of(client).update(args.key.clone()), args.ttl);
+    if let Some(patch) = args.merge {
+        update = update.merge(patch);
+    }
+    update = args.add.iter().fold(update, |update, it| update.add(&it.field, &it.number));
+    update = args.min.iter().fold(update, |update, it| update.min(&it.field, &it.number));
+    update = args.max.iter().fold(update, |update, it| update.max(&it.field, &it.number));
+    if args.if_exists {
+        update = update.if_exists();
+    }
+    if let Some(stamp) = args.if_version {
+        update = update.if_version(stamp);
+    }
+    if let Some(request) = args.repeat {
+        update = update.repeating(request);
+    }
+    let updated = match update.await {
+        Err(UpdateError::Rejected(it)) if it.reason == RejectionReason::NoValue => {
+            return Err(Failure::NotFound(args.key));
+        }
+        Err(UpdateError::Client(error @ ClientError::Unknown { request, .. })) => {
+            out.complain(&format!("to repeat it safely, add --repeat {}", json::request(request)));
+            return Err(error.into());
+        }
+        result => result.map_err(ClientError::from)?,
+    };
+    let (stamp, payload) = (updated.stamp.to_string(), updated.payload.as_deref());
+    let json = json!({ "stamp": stamp, "request": json::request(updated.request), "payload": payload.map(json::bytes) });
+    out.value(&json, || match payload {
+        Some(value) => format!("{}\n", printable(value)),
+        None => format!("ok, stamp {stamp}; the history no longer has that value\n"),
+    })
+}

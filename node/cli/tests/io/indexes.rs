@@ -1,0 +1,191 @@
+//! Secondary indexes. `starling-chaos life` crosses them with faults, ring changes and restores.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use starling_client::{Client, ErrorCode, Keyspace, Query, Start};
+
+use crate::harness::cluster::{Cluster, fails};
+use crate::harness::until;
+
+async fn keys(query: Query) -> Vec<String> {
+    query
+        .collect()
+        .await
+        .unwrap()
+        .iter()
+        .map(|row| String::from_utf8_lossy(&row.key).into_owned())
+        .collect()
+}
+
+async fn set(keyspace: &Keyspace, key: &str, field: &str) {
+    keyspace.put(key.to_owned(), format!(r#"{{"f":{field}}}"#)).await.unwrap();
+}
+
+/// The name and the replication of each keyspace of entries.
+async fn entries(client: &Client) -> Vec<(String, u8)> {
+    let all = client
+        .keyspaces()
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|it| (it.settings.name.0, it.settings.replication));
+    all.filter(|(name, _)| name.starts_with("_index.")).collect()
+}
+
+#[tokio::test]
+async fn queries_go_by_type_and_value() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 4");
+    let (table, long) = (cluster.client().await.keyspace("t"), "z".repeat(4095));
+    let fields = [
+        "true",
+        "-2.5",
+        "1",
+        "1.0",
+        "9",
+        "1e1",
+        r#""1""#,
+        r#""Os""#,
+        r#""Osl\u006f""#,
+        "null",
+        "[1]",
+        "oops",
+    ];
+    for (key, field) in ('a'..).zip(fields) {
+        set(&table, &key.to_string(), field).await;
+    }
+    assert_eq!(
+        cluster.succeeds("index create -k t i --field f"),
+        "i on f: ready, 9 keys, 3 without the field, 0 events behind\n"
+    );
+    for (options, expected) in [
+        ("1", "cd"),
+        (r#""1""#, "g"),
+        ("Oslo", "i"),
+        ("true", "a"),
+        ("--after 1", "ef"),
+        ("--before 9", "bcd"),
+        ("--from -2.5 --to 9 --descending", "edcb"),
+        ("--after Os", "i"),
+        ("--from 5 --to 2", ""),
+        ("-n 3", "abc"),
+    ] {
+        assert_eq!(
+            cluster.succeeds(&format!("query -k t i --keys {options}")).replace('\n', ""),
+            expected,
+            "{options}"
+        );
+    }
+    let index = table.index("i");
+    assert_eq!(keys(index.query().page_size(1)).await.concat(), "abcdefghi");
+    assert_eq!(keys(index.query().page_size(2).descending()).await.concat(), "ihgfedcba");
+    fails(&cluster.run("query -k t i --from 1 --to Oslo"), 13, "different types");
+    fails(&cluster.run("query -k t other 1"), 10, "no such index");
+    fails(&cluster.run("index create -k t i --field g"), 13, "exists");
+
+    let [one, two] = ["1", "2"].map(|end| format!("{long}{end}"));
+    for key in [&one, &two] {
+        set(&table, key, &format!("{key:?}")).await;
+    }
+    assert_eq!(keys(index.query().after(&*one)).await, [two]);
+    assert_eq!(keys(index.query().equal_to(&*one)).await, [one]);
+
+    table.put("c", r#"{"f":1}"#).ttl(Duration::from_millis(1)).await.unwrap();
+    until(async || table.get("c").await.unwrap().is_none()).await;
+    for number in 1..10 {
+        table.update("d").add("f", 100).await.unwrap();
+        assert!(keys(index.query().from(1).to(1).wait(false)).await.is_empty());
+        assert_eq!(keys(index.query().equal_to(100 * number + 1)).await, ["d"]);
+    }
+}
+
+#[tokio::test]
+async fn an_index_is_built_under_load_and_again_after_a_gap() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 2");
+    let client = cluster.client().await;
+    let (table, index) = (client.keyspace("t"), client.keyspace("t").index("i"));
+    let write = async |numbers: std::ops::Range<u32>, field: u32| {
+        let puts = numbers
+            .map(|number| table.put(number.to_string(), format!(r#"{{"f":{field}}}"#)).send());
+        try_join_all(puts).await.unwrap();
+    };
+    let counts = async || {
+        let found = try_join_all((1..4).map(|field| index.query().equal_to(field).collect()))
+            .await
+            .unwrap();
+        (found.iter().map(Vec::len).collect::<Vec<_>>(), index.info().await.unwrap().indexed)
+    };
+    write(0..800, 1).await;
+    index.create("f").await.unwrap();
+    write(700..900, 2).await;
+    assert_eq!(counts().await, (vec![700, 200, 0], 900));
+
+    // The indexers stand still while they cannot read their states.
+    let entries = client.keyspace(entries(&client).await.remove(0).0);
+    let mut states = Vec::new();
+    for key in ["0#at", "1#at"] {
+        states.push((key, entries.get(key).await.unwrap().unwrap().payload));
+        entries.put(key, "").await.unwrap();
+    }
+    write(0..100, 3).await;
+    table.delete("899").await.unwrap();
+    let behind = index.query().timeout(Duration::from_secs(2)).collect().await.unwrap_err();
+    assert!(behind.to_string().contains("behind"), "{behind}");
+    assert!(101 <= index.info().await.unwrap().lag);
+    assert_eq!(keys(index.query().equal_to(1).wait(false)).await.len(), 600);
+    cluster.succeeds("keyspace alter t --log-age 1ms");
+    until(async || {
+        table
+            .changes()
+            .from(Start::Earliest)
+            .follow(false)
+            .await
+            .unwrap()
+            .next()
+            .await
+            .unwrap()
+            .is_none()
+    })
+    .await;
+    for (key, state) in states {
+        entries.put(key, state).await.unwrap();
+    }
+    assert_eq!(counts().await, (vec![600, 199, 100], 899));
+}
+
+#[tokio::test]
+async fn an_index_follows_its_keyspace() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 2");
+    let client = cluster.client().await;
+    let (table, index) = (client.keyspace("t"), client.keyspace("t").index("i"));
+    set(&table, "a", "1").await;
+    index.create("f").await.unwrap();
+    cluster.succeeds("backup create saved -k t");
+    cluster.succeeds("backup restore saved -k t --as copy");
+    assert_eq!(cluster.succeeds("query -k copy i --keys"), "a\n");
+    cluster.succeeds("index drop -k copy i");
+
+    client.drop_keyspace("t").await.unwrap();
+    client.undrop_keyspace("t").await.unwrap();
+    for node in [2, 3] {
+        cluster.join(node);
+    }
+    cluster.succeeds("ring add 2 3 --wait");
+    cluster.succeeds("keyspace alter t --replication 3 --wait");
+    assert!(matches!(entries(&client).await[..], [(_, 3)]));
+    let indexer = client.homes("t").await.unwrap()[0][0];
+    cluster.nodes.remove(&indexer.0);
+    for key in ["b", "c", "d", "e"] {
+        set(&table, key, "1").await;
+    }
+    assert_eq!(keys(index.query()).await.concat(), "abcde");
+
+    client.drop_keyspace("t").await.unwrap();
+    cluster.succeeds("keyspace create t");
+    assert_eq!(index.info().await.unwrap_err().wire().unwrap().code, ErrorCode::KeyspaceUnknown);
+    client.purge_keyspace("t").await.unwrap();
+    until(async || entries(&client).await.is_empty()).await;
+}

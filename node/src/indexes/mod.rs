@@ -1,0 +1,168 @@
+//! Secondary indexes. A thread of its own keeps them up to date and answers queries, as a client of the cluster.
+//!
+//! ```text
+//! layout      the keys and values in the keyspace of an index
+//! indexer     follows the log of one partition, and writes its entries
+//! supervisor  runs the indexers of the partitions whose first replica this node is
+//! requests    creates, drops and lists indexes
+//! query       merges the entries of all partitions, and reads their rows
+//! ```
+
+mod indexer;
+mod layout;
+mod query;
+mod requests;
+mod supervisor;
+
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use starling_client::transport::LargeFrameBudget;
+use starling_client::{
+    ChangeStream, Changes, Client, ClientError, ErrorCode, Keyspace, Level, WireError,
+};
+use starling_core::keyspaces::IndexSpec;
+use starling_storage::json::Field;
+use starling_wire::{Request, Response};
+use tokio::sync::{OnceCell, Semaphore, mpsc};
+use tokio::task::LocalSet;
+
+use crate::access::Principal;
+use crate::handle::Submission;
+use crate::io::runtime_thread::RuntimeThread;
+use crate::listeners::{Context, local};
+use layout::Progress;
+
+/// Requests that may wait for their turn.
+pub(crate) const WAITING_MAX: usize = 1024;
+/// Requests in progress. Each may need a stream to every node, and QUIC allows 100.
+const REQUESTS_MAX: usize = 32;
+const TIMEOUT_MS_MAX: u32 = 30_000;
+/// Indexers that read or write a batch at the same time.
+const BATCHES_MAX: usize = 8;
+/// Queries that read rows at the same time.
+const READERS_MAX: usize = 4;
+/// Memory for large answers, and again for changes, in bytes.
+const LARGE_BYTES: usize = 128 << 20;
+
+/// What indexers and requests share.
+struct Service {
+    context: Context,
+    /// Connected once there is an index.
+    client: OnceCell<Client>,
+    batches: Semaphore,
+    readers: Semaphore,
+}
+
+/// An index, with its two keyspaces.
+struct Index {
+    client: Client,
+    field: Field,
+    described: Arc<starling_core::Keyspace>,
+    source: Keyspace,
+    entries: Keyspace,
+}
+
+pub(crate) fn start(
+    context: Context,
+    mut requests: mpsc::Receiver<Submission>,
+) -> io::Result<RuntimeThread> {
+    RuntimeThread::start("indexes", async move || {
+        let (batches, readers) = (Semaphore::new(BATCHES_MAX), Semaphore::new(READERS_MAX));
+        let (service, tasks) = (
+            Rc::new(Service { context, client: OnceCell::new(), batches, readers }),
+            LocalSet::new(),
+        );
+        tasks.spawn_local(supervisor::run(Rc::clone(&service)));
+        let requests = stream::poll_fn(|context| requests.poll_recv(context));
+        tasks.run_until(requests.for_each_concurrent(REQUESTS_MAX, |it| service.answer(it))).await;
+    })
+}
+
+impl Service {
+    async fn client(&self) -> Result<&Client, ClientError> {
+        let connect = || {
+            Box::pin(local::connect(
+                &self.context,
+                Principal::Node,
+                LARGE_BYTES,
+                LargeFrameBudget::new(LARGE_BYTES),
+            ))
+        };
+        self.client.get_or_try_init(connect).await
+    }
+
+    async fn open(
+        &self,
+        source: &Arc<starling_core::Keyspace>,
+        spec: &IndexSpec,
+    ) -> Result<Index, ClientError> {
+        let client = self.client().await?.clone();
+        Ok(Index {
+            field: spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?,
+            described: Arc::clone(source),
+            source: client.keyspace(source.settings.name.as_str()),
+            entries: client.keyspace(spec.keyspace()),
+            client,
+        })
+    }
+
+    async fn answer(&self, Submission { header, request, reply }: Submission) {
+        let Request::Index { keyspace, request } = request else {
+            unreachable!("the handle passes on no other")
+        };
+        let late = if request.is_change() { ErrorCode::Timeout } else { ErrorCode::ReadTimeout };
+        let timeout = Duration::from_millis(header.timeout_ms.min(TIMEOUT_MS_MAX).into());
+        let answer = Box::pin(requests::answer(self, &keyspace, request, timeout));
+        reply(match tokio::time::timeout(timeout, answer).await {
+            Ok(Ok(response)) => Response::Index(response),
+            Ok(Err(ClientError::Refused(error))) => Response::Error(error),
+            Ok(Err(error)) => Response::Error(WireError::new(late, error.to_string())),
+            Err(_) => Response::Error(WireError::new(
+                late,
+                "too few replicas of the index or its keyspace answered in time",
+            )),
+        });
+    }
+}
+
+impl Index {
+    /// Subscribes to the source. The library knows it by its name, which another keyspace may have had.
+    async fn subscribe(&self, changes: Changes) -> Result<ChangeStream, ClientError> {
+        match changes.await {
+            Ok(stream) if stream.cursor().keyspace == self.described.id.0 => Ok(stream),
+            other => {
+                self.client.topology().await?;
+                let problem =
+                    other.err().map_or("the keyspace was replaced".to_owned(), |it| it.to_string());
+                Err(refused(ErrorCode::Unavailable, problem))
+            }
+        }
+    }
+
+    /// By partition, where the source's logs end for a subscription from there.
+    async fn ends(&self, from: starling_client::Start) -> Result<Vec<u64>, ClientError> {
+        let mut changes = self.subscribe(self.source.changes().from(from).follow(false)).await?;
+        while changes.next().await?.is_some() {}
+        Ok(changes.cursor().offsets.into_values().collect())
+    }
+
+    /// By partition, what is known to be indexed; `None` where that has not begun.
+    async fn progress(&self) -> Result<Vec<Option<Progress>>, ClientError> {
+        let mut all = vec![None; self.described.partitions() as usize];
+        for row in self.entries.scan(layout::PROGRESS).level(Level::Quorum).collect().await? {
+            let progress: Progress = layout::decode(&row.version.payload)?;
+            if let Some(slot) = all.get_mut(progress.partition as usize) {
+                *slot = Some(progress);
+            }
+        }
+        Ok(all)
+    }
+}
+
+fn refused(code: ErrorCode, problem: impl Into<String>) -> ClientError {
+    ClientError::Refused(WireError::new(code, problem))
+}

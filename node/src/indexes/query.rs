@@ -1,0 +1,247 @@
+//! A page of a query.
+//!
+//! Invariants:
+//!
+//! - Entries only say where to look. Each row is read from the source at QUORUM, and returned only if its field is
+//!   in the range, and puts it at that entry.
+//! - A page looks at no more entries than it may have rows.
+
+use std::collections::VecDeque;
+use std::ops::{Bound, RangeBounds};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use starling_client::{
+    Action, ClientError, ErrorCode, HybridTime, Level, NodeId, ScanPages, Stamp, Start,
+};
+use starling_wire::{
+    Freshness, IndexQuery, IndexResponse, KEY_SIZE_MAX, PAGE_BYTES_MAX, Request, Response, Row,
+    Scalar,
+};
+
+use super::layout::{self, Keys, Stage, VALUE_BYTES_MAX, Value};
+use super::{Index, Service, refused};
+use crate::access::Principal;
+use crate::handle::header;
+
+const ROWS_MAX: u32 = 1000;
+/// How long a node waits for an index before it says so: a client takes a long silence for a failure.
+const WAIT: Duration = Duration::from_millis(500);
+const POLL_FIRST: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(20);
+/// Reads at a time: of entries, and of rows, which may be large.
+const SCANS: usize = 32;
+const GETS: usize = 4;
+const GET_TIMEOUT_MS: u32 = 2000;
+
+pub(super) async fn answer(
+    service: &Service,
+    index: &Index,
+    query: IndexQuery,
+    timeout: Duration,
+) -> Result<IndexResponse, ClientError> {
+    let range = Range::of(&query)?;
+    if let Some(behind) = wait(index, query.freshness, WAIT.min(timeout / 2)).await? {
+        return Ok(behind);
+    }
+    let _turn = service.readers.acquire().await;
+    let (entries, has_more) =
+        entries(index, &range, query.descending, query.limit.clamp(1, ROWS_MAX)).await?;
+    let mut cursor = entries.last().filter(|_| has_more).map(|it| it.position.clone());
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut read = stream::iter(&entries).map(|it| row(service, index, &range, it)).buffered(GETS);
+    for entry in &entries {
+        let Some(row) = read.try_next().await?.flatten() else { continue };
+        bytes += row.size();
+        rows.push(row);
+        if PAGE_BYTES_MAX <= bytes {
+            cursor = Some(entry.position.clone());
+            break;
+        }
+    }
+    Ok(IndexResponse::Page { rows: rows.into(), cursor: cursor.map(Into::into) })
+}
+
+/// Waits until the index is built and fresh; returns the answer if it is not.
+async fn wait(
+    index: &Index,
+    freshness: Freshness,
+    patience: Duration,
+) -> Result<Option<IndexResponse>, ClientError> {
+    let (overdue, mut pause) = (tokio::time::sleep(patience), POLL_FIRST);
+    tokio::pin!(overdue);
+    let ends = match freshness {
+        Freshness::Any => Vec::new(),
+        // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
+        Freshness::Now => index.ends(Start::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)))).await?,
+        Freshness::Offsets(ends) => ends.0,
+    };
+    loop {
+        let progress = index.progress().await?;
+        let is_building = progress.iter().any(|it| it.is_none_or(|it| it.stage != Stage::Ready));
+        if !is_building && progress.iter().flatten().zip(&ends).all(|(it, end)| *end <= it.next) {
+            return Ok(None);
+        }
+        if tokio::time::timeout(pause, &mut overdue).await.is_ok() {
+            return Ok(Some(IndexResponse::Behind {
+                freshness: Freshness::Offsets(ends.into()),
+                is_building,
+            }));
+        }
+        pause = (2 * pause).min(POLL_MAX);
+    }
+}
+
+/// What a query wants.
+struct Range {
+    /// By whole values.
+    values: (Bound<Vec<u8>>, Bound<Vec<u8>>),
+    /// The positions at which such entries can be, from the cursor on.
+    positions: std::ops::Range<Vec<u8>>,
+}
+
+impl Range {
+    fn of(query: &IndexQuery) -> Result<Self, ClientError> {
+        let malformed = |problem| refused(ErrorCode::Malformed, problem);
+        let parse = |(scalar, is_included): &(Scalar, bool)| {
+            let value = Value::of_scalar(scalar)
+                .ok_or_else(|| malformed("a bound of the query is not a JSON number"))?;
+            let (short, whole) = (value.sort_key(VALUE_BYTES_MAX), value.sort_key(usize::MAX));
+            Ok::<_, ClientError>((
+                short,
+                if *is_included { Bound::Included(whole) } else { Bound::Excluded(whole) },
+            ))
+        };
+        let (lower, upper) = (
+            query.lower.as_ref().map(parse).transpose()?,
+            query.upper.as_ref().map(parse).transpose()?,
+        );
+        // A range with one bound stays within the type of that.
+        let mut positions = match [&lower, &upper].map(|it| it.as_ref().map(|(short, _)| short[0]))
+        {
+            [None, None] => vec![]..vec![u8::MAX],
+            [Some(one), Some(other)] if one != other => {
+                return Err(malformed("the bounds of the query have different types"));
+            }
+            [Some(kind), _] | [_, Some(kind)] => vec![kind]..vec![kind + 1],
+        };
+        // Longer values may share the entries of a bound that is left out.
+        let is_apart = |short: &[u8], bound: &Bound<Vec<u8>>| {
+            matches!(bound, Bound::Excluded(_)) && short.len() < VALUE_BYTES_MAX
+        };
+        if let Some((short, bound)) = &lower {
+            positions.start = if is_apart(short, bound) { past(short) } else { short.clone() };
+        }
+        if let Some((short, bound)) = &upper {
+            positions.end = if is_apart(short, bound) { short.clone() } else { past(short) };
+        }
+        match &query.cursor {
+            Some(cursor) if KEY_SIZE_MAX / 2 < cursor.len() => {
+                return Err(malformed("the cursor is not that of a query"));
+            }
+            Some(cursor) if query.descending => positions.end = positions.end.min(cursor.to_vec()),
+            Some(cursor) => positions.start = positions.start.max([cursor, &[0][..]].concat()),
+            None => {}
+        }
+        let [lower, upper] =
+            [lower, upper].map(|it| it.map_or(Bound::Unbounded, |(_, bound)| bound));
+        Ok(Self { values: (lower, upper), positions })
+    }
+}
+
+/// The first position after the entries of a value.
+fn past(value: &[u8]) -> Vec<u8> {
+    let last = value.iter().rposition(|byte| *byte < u8::MAX).expect("it begins with its type");
+    [&value[..last], &[value[last] + 1]].concat()
+}
+
+struct Entry {
+    position: Bytes,
+    key: Bytes,
+}
+
+/// The entries of one partition.
+struct Run {
+    pages: ScanPages,
+    prefix_size: usize,
+    read: VecDeque<Entry>,
+}
+
+impl Run {
+    /// Reads until it has an entry, or has ended.
+    async fn fill(&mut self) -> Result<(), ClientError> {
+        while self.read.is_empty()
+            && let Some(rows) = self.pages.next().await?
+        {
+            let entries = rows.into_iter().map(|it| Entry {
+                position: it.key.slice(self.prefix_size..),
+                key: it.version.payload,
+            });
+            self.read.extend(entries);
+        }
+        Ok(())
+    }
+}
+
+/// The first entries of a range in all partitions, and whether there are more.
+async fn entries(
+    index: &Index,
+    range: &Range,
+    descending: bool,
+    limit: u32,
+) -> Result<(Vec<Entry>, bool), ClientError> {
+    let partitions = if range.positions.is_empty() { 0 } else { index.described.partitions() };
+    let run = |partition| {
+        let (keys, positions) = (Keys(partition), &range.positions);
+        let scan = index
+            .entries
+            .scan(keys.entry(b""))
+            .from(keys.entry(&positions.start))
+            .before(keys.entry(&positions.end));
+        let scan = if descending { scan.descending() } else { scan };
+        // With twice its fair share, a partition is rarely asked again.
+        let pages = scan
+            .level(Level::Quorum)
+            .page_size((2 * limit / partitions + 4).min(limit + 1))
+            .pages();
+        Run { pages, prefix_size: keys.entry(b"").len(), read: VecDeque::new() }
+    };
+    let (mut runs, mut entries): (Vec<Run>, _) = ((0..partitions).map(run).collect(), Vec::new());
+    stream::iter(&mut runs).map(Ok).try_for_each_concurrent(SCANS, Run::fill).await?;
+    loop {
+        let heads =
+            runs.iter().enumerate().filter_map(|(at, run)| Some((&run.read.front()?.position, at)));
+        match if descending { heads.max() } else { heads.min() } {
+            Some((_, at)) if entries.len() < limit as usize => {
+                entries.extend(runs[at].read.pop_front());
+                runs[at].fill().await?;
+            }
+            next => return Ok((entries, next.is_some())),
+        }
+    }
+}
+
+/// The row of an entry, if it matches. The library would drop the annotation, which has its deadline.
+async fn row(
+    service: &Service,
+    index: &Index,
+    range: &Range,
+    entry: &Entry,
+) -> Result<Option<Row>, ClientError> {
+    let (keyspace, key) = (index.source.name().into(), entry.key.clone().into());
+    let get = Request::Get { keyspace, key, at: None, level: Some(Level::Quorum) };
+    let version =
+        match service.context.handle.request(&Principal::Node, header(GET_TIMEOUT_MS), get).await {
+            Ok(Response::Value { version }) => version.filter(|it| it.action == Action::Put),
+            Ok(Response::Error(error)) => return Err(ClientError::Refused(error)),
+            _ => return Err(refused(ErrorCode::NotReady, "the node is stopping")),
+        };
+    let matches = |value: Value| {
+        layout::position(&value.sort_key(VALUE_BYTES_MAX), &entry.key) == entry.position
+            && range.values.contains(&value.sort_key(usize::MAX))
+    };
+    let version =
+        version.filter(|it| Value::of_field(&index.field, &it.payload).is_some_and(matches));
+    Ok(version.map(|version| Row { key: entry.key.clone().into(), version }))
+}

@@ -1,0 +1,146 @@
+//! Answers requests about indexes, whose rights the handle has checked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::{
+    ClientError, Durability, ErrorCode, KeyspaceDefinition, KeyspaceSettings, LogRetention, Start,
+};
+use starling_core::keyspaces::IndexSpec;
+use starling_core::{Keyspace, format};
+use starling_wire::{IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX};
+
+use super::layout::{SEPARATOR, Stage};
+use super::{Service, query, refused};
+use crate::handle::Snapshot;
+
+/// Nobody reads the logs of an index but replicas that catch up.
+const LOG_AGE_MS: u64 = 10 * 60 * 1000;
+const LOG_BYTES: u64 = 8 << 20;
+/// Each takes a subscription, and most of those are for consumers.
+const PARTITIONS_PER_NODE_MAX: usize = 256;
+
+pub(super) async fn answer(
+    service: &Service,
+    keyspace: &str,
+    request: IndexRequest,
+    timeout: Duration,
+) -> Result<IndexResponse, ClientError> {
+    let snapshot = service.context.handle.snapshot();
+    if !snapshot.knows_all_keyspaces {
+        return Err(refused(
+            ErrorCode::NotReady,
+            "the node may not know all indexes: try again, or use another node",
+        ));
+    }
+    let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
+    let mut specs = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec);
+    match request {
+        IndexRequest::Create { name, field } => match specs.find(|it| it.name == name.0) {
+            Some(known) if known.field == field.0 => {}
+            Some(IndexSpec { name, field, .. }) => {
+                let problem =
+                    format!("index {name:?} exists, on the field {field:?}: drop it first");
+                return Err(refused(ErrorCode::KeyspaceExists, problem));
+            }
+            None => {
+                let spec = IndexSpec { source: source.id, name: name.0, field: field.0 };
+                service
+                    .client()
+                    .await?
+                    .define_keyspace(definition(&snapshot, source, &spec)?)
+                    .await?;
+            }
+        },
+        IndexRequest::Drop { name } => {
+            if let Some(spec) = specs.find(|it| it.name == name.0) {
+                service.client().await?.drop_keyspace(&spec.keyspace()).await?;
+            }
+        }
+        IndexRequest::List => return list(service, source, specs.collect()).await,
+        IndexRequest::Query(wanted) => {
+            let spec = specs
+                .find(|it| it.name == wanted.name.0)
+                .ok_or_else(|| unknown("index", &wanted.name))?;
+            return query::answer(service, &service.open(source, &spec).await?, *wanted, timeout)
+                .await;
+        }
+    }
+    Ok(IndexResponse::Done)
+}
+
+fn unknown(thing: &str, name: &str) -> ClientError {
+    let name = &name[..name.floor_char_boundary(KEYSPACE_NAME_SIZE_MAX)];
+    refused(
+        ErrorCode::KeyspaceUnknown,
+        format!("no such {thing}: {name:?}; create it first (starling {thing} create)"),
+    )
+}
+
+/// The keyspace for the entries.
+fn definition(
+    snapshot: &Snapshot,
+    source: &Keyspace,
+    spec: &IndexSpec,
+) -> Result<KeyspaceDefinition, ClientError> {
+    spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?;
+    if snapshot.format < format::INDEXES {
+        let code = if snapshot.settled_format.is_some() {
+            ErrorCode::OutOfBounds
+        } else {
+            ErrorCode::NotReady
+        };
+        return Err(refused(code, "indexes need data format 4: upgrade all nodes first"));
+    }
+    let indexes = snapshot.keyspaces.iter().filter(|it| IndexSpec::of(&it.settings.name).is_some());
+    let partitions = indexes.map(|it| it.partitions()).sum::<u32>() + source.partitions();
+    if PARTITIONS_PER_NODE_MAX * snapshot.storing < partitions as usize {
+        let problem = format!(
+            "all indexes together would have {partitions} partitions, and the limit is {PARTITIONS_PER_NODE_MAX} for each node: drop one, or add nodes"
+        );
+        return Err(refused(ErrorCode::OutOfBounds, problem));
+    }
+    let settings = KeyspaceSettings {
+        name: spec.keyspace().into(),
+        replication: source.settings.replication,
+        partitions: source.settings.log_count(),
+        // For the progress, which is told again if it is lost. Appends are always synced.
+        durability: Durability::Interval,
+        history_versions_max: Some(1),
+        log_retention: LogRetention::AgeMs(LOG_AGE_MS),
+        log_bytes: Some(LOG_BYTES),
+        ..KeyspaceSettings::default()
+    };
+    Ok(KeyspaceDefinition::new(settings).with_key_separator(SEPARATOR))
+}
+
+async fn list(
+    service: &Service,
+    source: &Arc<Keyspace>,
+    mut specs: Vec<IndexSpec>,
+) -> Result<IndexResponse, ClientError> {
+    specs.sort_by(|one, other| one.name.cmp(&other.name));
+    let mut states = Vec::new();
+    for spec in specs {
+        let index = service.open(source, &spec).await?;
+        let ends = index.ends(Start::Latest).await?;
+        let (name, field) = (spec.name.into(), spec.field.into());
+        let mut state = IndexState {
+            name,
+            field,
+            building: source.partitions(),
+            indexed: 0,
+            skipped: 0,
+            lag: 0,
+        };
+        for (progress, end) in index.progress().await?.into_iter().zip(ends) {
+            let Some(progress) = progress else { continue };
+            state.building -= u32::from(progress.stage == Stage::Ready);
+            state.indexed += progress.indexed;
+            state.skipped += progress.skipped;
+            state.lag += end.saturating_sub(progress.next);
+        }
+        states.push(state);
+    }
+    Ok(IndexResponse::Indexes(states.into()))
+}

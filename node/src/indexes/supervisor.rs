@@ -1,0 +1,48 @@
+//! Runs an indexer for each index and partition whose first available replica this node is. Nodes that disagree on
+//! that only waste some work.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use starling_core::Keyspace;
+use tokio::task::spawn_local;
+
+use super::{Service, indexer};
+use crate::handle::Snapshot;
+
+pub(super) async fn run(service: Rc<Service>) {
+    let (handle, mut running) = (&service.context.handle, BTreeMap::new());
+    loop {
+        let (snapshot, mut wanted) = (handle.snapshot(), BTreeSet::new());
+        for source in snapshot.keyspaces.iter() {
+            for (spec, entries) in snapshot.keyspaces.indexes(source.id) {
+                for partition in
+                    (0..source.partitions()).filter(|it| is_first(&snapshot, source, *it))
+                {
+                    wanted.insert((entries.id, partition));
+                    running.entry((entries.id, partition)).or_insert_with(|| {
+                        spawn_local(indexer::run(
+                            Rc::clone(&service),
+                            Arc::clone(source),
+                            spec.clone(),
+                            partition,
+                        ))
+                    });
+                }
+            }
+        }
+        for (_, task) in running.extract_if(.., |id, _| !wanted.contains(id)) {
+            task.abort();
+        }
+        if handle.until(|now| !std::ptr::eq(now, Arc::as_ptr(&snapshot))).await.is_none() {
+            return;
+        }
+    }
+}
+
+fn is_first(snapshot: &Snapshot, source: &Keyspace, partition: u32) -> bool {
+    let homes = snapshot.homes(source, partition).iter().filter_map(|node| snapshot.member(*node));
+    let first = homes.filter(|it| it.state.is_reachable).min_by_key(|it| !it.state.is_complete);
+    first.is_some_and(|it| it.node == snapshot.node)
+}

@@ -1,0 +1,112 @@
+//! Fields of values, as the command line and HTTP name them.
+
+use std::str::FromStr;
+
+use serde_json::{Value, json};
+use starling_client::{FieldValue, Index, IndexInfo, Query, QueryCursor, Update};
+use starling_storage::json::{Field, Number};
+use starling_wire::Ttl;
+
+use crate::units;
+
+/// A field and a number, written `stock=-1`.
+#[derive(Clone, Debug)]
+pub struct Amount {
+    /// As it was written.
+    pub field: String,
+    /// As JSON.
+    pub number: String,
+}
+
+impl FromStr for Amount {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        const EXPECTED: &str = "expected a field and a number, such as stock=-1";
+        let (field, number) = text.rsplit_once('=').ok_or(EXPECTED)?;
+        let number = number.strip_prefix('+').filter(|it| !it.starts_with('-')).unwrap_or(number);
+        field.parse::<Field>()?;
+        Number::parse(number).ok_or(EXPECTED)?;
+        Ok(Self { field: field.to_owned(), number: number.to_owned() })
+    }
+}
+
+/// Gives an update its time to live, if there is one.
+pub fn with_ttl(update: Update, ttl: Option<Ttl>) -> Update {
+    match ttl.map(units::ttl_length) {
+        Some(Some(ttl)) => update.ttl(ttl),
+        Some(None) => update.forever(),
+        None => update,
+    }
+}
+
+/// The options of a query.
+#[derive(Debug)]
+pub struct Selection {
+    /// Only this value.
+    pub value: Option<String>,
+    /// The least value.
+    pub from: Option<String>,
+    /// The same, left out.
+    pub after: Option<String>,
+    /// The greatest value.
+    pub to: Option<String>,
+    /// The same, left out.
+    pub before: Option<String>,
+    /// Greatest value first.
+    pub is_descending: bool,
+    /// Whether it waits for earlier writes.
+    pub waits: bool,
+    /// Where an earlier query has ended.
+    pub cursor: Option<QueryCursor>,
+}
+
+impl Selection {
+    /// The query of an index.
+    ///
+    /// # Errors
+    /// It has two bounds on one side.
+    pub fn of(self, index: &Index) -> Result<Query, &'static str> {
+        const TWICE: &str = "a query has either a value, or at most one lower and one upper bound";
+        let mut query = match (&self.value, &self.from, &self.after) {
+            (None, None, None) => index.query(),
+            (Some(least), None, None) | (None, Some(least), None) => {
+                index.query().from(typed(least))
+            }
+            (None, None, Some(bound)) => index.query().after(typed(bound)),
+            _ => return Err(TWICE),
+        };
+        query = match (&self.value, &self.to, &self.before) {
+            (None, None, None) => query,
+            (Some(most), None, None) | (None, Some(most), None) => query.to(typed(most)),
+            (None, None, Some(bound)) => query.before(typed(bound)),
+            _ => return Err(TWICE),
+        };
+        if self.is_descending {
+            query = query.descending();
+        }
+        if let Some(cursor) = self.cursor {
+            query = query.resume(cursor);
+        }
+        Ok(query.wait(self.waits))
+    }
+}
+
+/// A number, a boolean or a quoted string as in JSON. Any other text is a string as it stands.
+fn typed(text: &str) -> FieldValue {
+    match serde_json::from_str(text) {
+        _ if text.trim() != text => text.into(),
+        Ok(Value::Bool(flag)) => flag.into(),
+        Ok(Value::String(text)) => text.into(),
+        _ if Number::parse(text).is_some() => FieldValue::number(text),
+        _ => text.into(),
+    }
+}
+
+/// An index, and how far it is.
+pub fn index(info: &IndexInfo) -> Value {
+    let IndexInfo { name, field, building, indexed, skipped, lag, .. } = info;
+    json!({
+        "name": name, "field": field, "ready": info.is_ready(), "building": building, "indexed": indexed, "skipped": skipped, "lag": lag,
+    })
+}

@@ -1,0 +1,84 @@
+//! `PATCH` of a key: a merge patch in the body, and additions and bounds in the query.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use starling_client::{Bytes, RejectionReason, Update, UpdateError};
+use starling_wire::APPEND_BYTES_MAX;
+
+use super::conditions::Conditions;
+use super::idempotency::IdempotencyKey;
+use super::keys::{etag, ttl};
+use super::parameters::{Parameters, Target};
+use super::problem::Problem;
+use super::{content, json_response};
+use crate::access::Right;
+use crate::json::fields::{Amount, with_ttl};
+
+pub(super) async fn run(
+    mut target: Target,
+    mut query: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    target.check(Right::Write)?;
+    target.find_key(&mut query)?;
+    content::check_plain(&headers)?;
+    let mut update = with_headers(&target, &headers)?;
+    let room = &target.data.0.room;
+    // It holds the room for the patch until the answer.
+    let body = room.read(body, APPEND_BYTES_MAX).await?;
+    if !body.is_empty() {
+        update = update.merge(Bytes::copy_from_slice(&body));
+    }
+    while let Some(Amount { field, number }) = query.take("add")? {
+        update = update.add(&field, number);
+    }
+    while let Some(Amount { field, number }) = query.take("min")? {
+        update = update.min(&field, number);
+    }
+    while let Some(Amount { field, number }) = query.take("max")? {
+        update = update.max(&field, number);
+    }
+    query.end()?;
+    let updated = update.await.map_err(|error| problem(error).of_key(&target.key))?;
+    drop(body);
+    let mut response = match updated.payload {
+        Some(value) => {
+            json_response(room.hold_value(value).await.map_err(|it| it.after(updated.request))?)
+        }
+        None => StatusCode::NO_CONTENT.into_response(),
+    };
+    response.headers_mut().insert(header::ETAG, etag(updated.stamp));
+    Ok(response)
+}
+
+fn with_headers(target: &Target, headers: &HeaderMap) -> Result<Update, Problem> {
+    let (mut update, conditions) =
+        (target.keyspace.update(target.key.clone()), Conditions::of_write(headers)?);
+    if let Some(stamp) = conditions.only_version() {
+        update = update.if_version(stamp);
+    } else if conditions.is_only_present() {
+        update = update.if_exists();
+    } else if !conditions.is_empty() {
+        return Err(Problem::conflict(
+            "an update takes only If-Match, with one ETag of its key or *",
+        ));
+    }
+    if let Some(name) = IdempotencyKey::of(headers) {
+        update = update.repeating(name.id(target, "update"));
+    }
+    Ok(with_ttl(update, ttl(headers)?))
+}
+
+fn problem(error: UpdateError) -> Problem {
+    match error {
+        UpdateError::Rejected(it) if it.reason == RejectionReason::NoValue => {
+            Problem::conflict(it.to_string())
+        }
+        UpdateError::Rejected(it) => {
+            Problem::new(StatusCode::CONFLICT, &format!("{:?}", it.reason), it.to_string())
+        }
+        UpdateError::Client(error) => error.into(),
+    }
+}

@@ -1,0 +1,63 @@
+//! The terms of an update that clients, nodes and storage share.
+
+use bincode::{Decode, Encode};
+
+/// Most steps in an update.
+pub const UPDATE_STEPS_MAX: usize = 128;
+
+/// What a step of an update does. The protocols number the variants in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Operator {
+    /// Applies a merge patch (RFC 7396).
+    Merge,
+    /// Adds to a field.
+    Add,
+    /// Requires that a field is at least this afterwards.
+    Min,
+    /// Requires that a field is at most this afterwards.
+    Max,
+    /// Requires that the key has a value.
+    Exists,
+}
+
+impl Operator {
+    /// By number.
+    pub const ALL: [Self; 5] = [Self::Merge, Self::Add, Self::Min, Self::Max, Self::Exists];
+}
+
+/// Why a value cannot be updated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub enum RejectionReason {
+    /// The key has no value, and the update requires one.
+    NoValue,
+    /// The value is not JSON.
+    NotJson,
+    /// The value, or something on the way to the field, is not an object.
+    NotObject,
+    /// The field is not a number.
+    NotNumber,
+    /// The sum would have more than 38 digits.
+    Overflow,
+    /// The field would be less than its minimum.
+    BelowMinimum,
+    /// The field would be greater than its maximum.
+    AboveMaximum,
+    /// The value or its headers are too large, before the update or after it.
+    TooLarge,
+}
+
+/// An update that has changed nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Rejected {
+    /// Why.
+    pub reason: RejectionReason,
+    /// The step that failed, if one is to blame.
+    pub step: Option<u8>,
+}
+
+impl From<RejectionReason> for Rejected {
+    fn from(reason: RejectionReason) -> Self {
+        Self { reason, step: None }
+    }
+}

@@ -1,0 +1,71 @@
+//! Evaluates updates: each becomes a put of the value that its patch gives.
+
+use starling_event::{Rejected, RejectionReason};
+
+use super::CutBuilder;
+use super::conditions::Verdict;
+use super::writes::{Evaluation, Taken, conflict, repetition};
+use crate::json::Patch;
+use crate::{
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ConditionOutcome, Error, Event, Expected,
+    TTL_HEADER,
+};
+
+/// A cut takes no further update once its updates have read this many bytes. That bounds its size, and its time.
+const UPDATED_BYTES_MAX: usize = 1 << 20;
+
+impl CutBuilder<'_> {
+    pub(super) fn evaluate_update(
+        &self,
+        update: &Event,
+        expected: Expected,
+        now_ms: u64,
+        taken: &mut Taken,
+    ) -> Result<Evaluation, Error> {
+        if UPDATED_BYTES_MAX <= taken.updated_bytes {
+            return Ok((ConditionOutcome::Postponed, Vec::new()));
+        }
+        let followed = match self.evaluate_event(update, expected, now_ms, taken)? {
+            Verdict::New(followed) => followed,
+            Verdict::Repeated(stamp) => return Ok(repetition(stamp)),
+            Verdict::Conflict(newest) => return Ok(conflict(newest)),
+        };
+        let old = match followed {
+            Some(stamp) => self.replica.version_at(self.log, &update.key, stamp)?,
+            None => taken.newest.get(&update.key).map(|(event, _)| event.clone()),
+        };
+        let old = old.filter(|it| it.action == Action::Put && it.expired(now_ms).is_none());
+        taken.updated_bytes += old.as_ref().map_or(0, Event::data_size);
+        Ok(match apply(update, old.as_ref()) {
+            Ok(new) => (ConditionOutcome::Taken, vec![(new, followed)]),
+            Err(rejected) => (ConditionOutcome::Rejected(rejected), Vec::new()),
+        })
+    }
+}
+
+/// A new value gets the headers and the deadline of the update. An old one keeps its own, but for a new time to live.
+fn apply(update: &Event, old: Option<&Event>) -> Result<Event, Rejected> {
+    // Its coordinator has checked it.
+    let patch = Patch::decode(&update.payload).map_err(|_| RejectionReason::NotJson)?;
+    let payload = patch.apply(old.map(|old| &old.payload[..]))?.into();
+    let Some(old) = old else { return Ok(Event { payload, ..update.clone() }) };
+    let headers_of =
+        |event: &Event| Attributes::decode(&event.attributes).unwrap_or_default().headers;
+    let (mut headers, mut timed) = (headers_of(old), old);
+    if let Some(ttl) = headers_of(update).into_iter().find(|(name, _)| name == TTL_HEADER) {
+        headers.retain(|(name, _)| name != TTL_HEADER);
+        headers.push(ttl);
+        timed = update;
+    }
+    let deadline_ms = Annotation::of(&timed.attributes).deadline_ms;
+    let attributes = Attributes { headers, produced_ms: None }
+        .encode()
+        .ok()
+        .filter(|it| it.len() + Annotation::SIZE_MAX <= ATTRIBUTES_SIZE_MAX)
+        .and_then(|it| Annotation { deadline_ms, ..Annotation::default() }.attach(&it));
+    Ok(Event {
+        attributes: attributes.ok_or(RejectionReason::TooLarge)?,
+        payload,
+        ..update.clone()
+    })
+}

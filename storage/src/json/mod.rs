@@ -1,0 +1,21 @@
+//! Values that are JSON: their fields, their numbers, and patches that change them.
+//!
+//! Only the objects on the way to a field are taken apart, so everything else keeps its text.
+
+mod field;
+mod number;
+mod patch;
+#[cfg(test)]
+mod tests;
+
+pub use field::Field;
+pub use number::Number;
+pub use patch::Patch;
+
+/// Most objects on the way to a field. Each one is another pass over a part of the value.
+const DEPTH_MAX: usize = 16;
+
+/// `None` unless it is UTF-8. Some editors begin a file with a byte order mark.
+fn text(value: &[u8]) -> Option<&str> {
+    str::from_utf8(value).ok().map(|text| text.strip_prefix('\u{feff}').unwrap_or(text))
+}

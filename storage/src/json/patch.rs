@@ -1,0 +1,238 @@
+//! [`Patch`]: what an update does to a value. Members keep their order, and new ones come last.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+use starling_event::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
+
+use super::field::members;
+use super::{DEPTH_MAX, Field, Number, text};
+
+/// The steps of an update. Changes apply in their order, and bounds to the result.
+#[derive(Debug)]
+pub struct Patch {
+    steps: Vec<Step>,
+    /// The limit on the value before and after, in bytes.
+    size_max: usize,
+}
+
+#[derive(Debug)]
+enum Step {
+    Merge(Merge),
+    Add(Field, Number),
+    Min(Field, Number),
+    Max(Field, Number),
+    Exists,
+}
+
+/// A merge patch.
+#[derive(Debug)]
+struct Merge(Vec<(String, Change)>);
+
+#[derive(Debug)]
+enum Change {
+    Remove,
+    Set(String),
+    Merge(Merge),
+}
+
+/// A part of a value.
+enum Node<'a> {
+    Text(Cow<'a, str>),
+    Object(Object<'a>),
+}
+
+#[derive(Default)]
+struct Object<'a> {
+    /// Each with its rank in the text.
+    members: BTreeMap<String, (usize, Node<'a>)>,
+    next: usize,
+}
+
+impl Patch {
+    /// The form in which a patch waits for its cut. A step is an operator, a field and an operand.
+    pub fn encode(steps: &[(Operator, &str, &str)], size_max: usize) -> Vec<u8> {
+        let steps: Vec<_> = steps.iter().map(|it| (it.0 as usize, it.1, it.2)).collect();
+        serde_json::to_vec(&(size_max, steps)).expect("numbers and strings")
+    }
+
+    /// Reads the result of [`Self::encode`].
+    ///
+    /// # Errors
+    /// What is wrong with it, for people.
+    pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
+        const MALFORMED: &str = "the update is malformed";
+        let (size_max, steps): (usize, Vec<(usize, String, String)>) =
+            serde_json::from_slice(bytes).map_err(|_| MALFORMED)?;
+        if UPDATE_STEPS_MAX < steps.len() {
+            return Err("an update has at most 128 steps");
+        }
+        let step = |(operator, field, operand): &(usize, String, String)| {
+            let number =
+                || Number::parse(operand).ok_or("expected a JSON number, such as 1, -2 or 0.5");
+            Ok(match Operator::ALL.get(*operator).ok_or(MALFORMED)? {
+                Operator::Merge => {
+                    Step::Merge(Merge::parse(operand.trim_start_matches('\u{feff}'), 1)?)
+                }
+                Operator::Add => Step::Add(field.parse()?, number()?),
+                Operator::Min => Step::Min(field.parse()?, number()?),
+                Operator::Max => Step::Max(field.parse()?, number()?),
+                Operator::Exists => Step::Exists,
+            })
+        };
+        Ok(Self { steps: steps.iter().map(step).collect::<Result<_, &str>>()?, size_max })
+    }
+
+    /// The new value. A key without one has the empty object.
+    pub(crate) fn apply(&self, value: Option<&[u8]>) -> Result<String, Rejected> {
+        if value.is_none() && self.steps.iter().any(|step| matches!(step, Step::Exists)) {
+            return Err(RejectionReason::NoValue.into());
+        }
+        let value = value.unwrap_or(b"{}");
+        self.check_size(value.len())?;
+        let value = text(value).ok_or(RejectionReason::NotJson)?;
+        let mut root =
+            Object::parse(value).ok_or_else(|| match serde_json::from_str::<&RawValue>(value) {
+                Ok(_) => RejectionReason::NotObject,
+                Err(_) => RejectionReason::NotJson,
+            })?;
+        let mut steps: Vec<_> = self.steps.iter().zip(0..).collect();
+        steps.sort_by_key(|(step, _)| matches!(step, Step::Min(..) | Step::Max(..)));
+        for (step, number) in steps {
+            root.apply(step).map_err(|reason| Rejected { reason, step: Some(number) })?;
+        }
+        let mut new = String::with_capacity(value.len());
+        root.write(&mut new);
+        self.check_size(new.len())?;
+        Ok(new)
+    }
+
+    fn check_size(&self, size: usize) -> Result<(), RejectionReason> {
+        if size <= self.size_max { Ok(()) } else { Err(RejectionReason::TooLarge) }
+    }
+}
+
+fn members_in_order(object: &str) -> Option<Vec<(String, &str)>> {
+    let mut members: Vec<_> =
+        members(object)?.into_iter().map(|(name, it)| (name, it.get())).collect();
+    // They are slices of the one text.
+    members.sort_unstable_by_key(|(_, text)| text.as_ptr());
+    Some(members)
+}
+
+impl Merge {
+    fn parse(object: &str, depth: usize) -> Result<Self, &'static str> {
+        if DEPTH_MAX < depth {
+            return Err("a merge patch is at most 16 objects deep");
+        }
+        let change = |text: &str| match text {
+            "null" => Ok(Change::Remove),
+            _ if text.starts_with('{') => Self::parse(text, depth + 1).map(Change::Merge),
+            _ => Ok(Change::Set(text.to_owned())),
+        };
+        let members = members_in_order(object)
+            .ok_or(r#"a merge patch is a JSON object, such as {"state":"paid"}"#)?;
+        members
+            .into_iter()
+            .map(|(name, text)| Ok((name, change(text)?)))
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+}
+
+impl<'a> Node<'a> {
+    fn as_object(&mut self) -> Option<&mut Object<'a>> {
+        if let Self::Text(Cow::Borrowed(text)) = *self {
+            *self = Self::Object(Object::parse(text)?);
+        }
+        if let Self::Object(object) = self { Some(object) } else { None }
+    }
+
+    fn as_number(&self) -> Result<Number, RejectionReason> {
+        let Self::Text(text) = self else { return Err(RejectionReason::NotNumber) };
+        Number::parse(text).ok_or(RejectionReason::NotNumber)
+    }
+}
+
+impl<'a> Object<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let mut object = Self::default();
+        for (name, text) in members_in_order(text)? {
+            object.member(name, text);
+        }
+        Some(object)
+    }
+
+    /// A member, which is `missing` if there was none.
+    fn member(&mut self, name: String, missing: &'a str) -> &mut Node<'a> {
+        self.next += 1;
+        &mut self.members.entry(name).or_insert((self.next, Node::Text(missing.into()))).1
+    }
+
+    fn field(&mut self, field: &Field, missing: &'a str) -> Result<&mut Node<'a>, RejectionReason> {
+        let (last, parents) = field.0.split_last().expect("a field has a name");
+        let parent = parents
+            .iter()
+            .try_fold(self, |object, name| object.member(name.clone(), "{}").as_object());
+        Ok(parent.ok_or(RejectionReason::NotObject)?.member(last.clone(), missing))
+    }
+
+    fn apply(&mut self, step: &'a Step) -> Result<(), RejectionReason> {
+        match step {
+            Step::Merge(merge) => self.merge(merge)?,
+            Step::Add(field, amount) => {
+                let node = self.field(field, "0")?;
+                *node = Node::Text(
+                    node.as_number()?.plus(amount).ok_or(RejectionReason::Overflow)?.into(),
+                );
+            }
+            Step::Min(field, least)
+                if self.field(field, "null")?.as_number()?.is_less_than(least) =>
+            {
+                return Err(RejectionReason::BelowMinimum);
+            }
+            Step::Max(field, most)
+                if most.is_less_than(&self.field(field, "null")?.as_number()?) =>
+            {
+                return Err(RejectionReason::AboveMaximum);
+            }
+            Step::Min(..) | Step::Max(..) | Step::Exists => {}
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, merge: &'a Merge) -> Result<(), RejectionReason> {
+        for (name, change) in &merge.0 {
+            match change {
+                Change::Remove => _ = self.members.remove(name),
+                Change::Set(text) => *self.member(name.clone(), text) = Node::Text(text.into()),
+                Change::Merge(inner) => {
+                    let node = self.member(name.clone(), "{}");
+                    if matches!(node, Node::Text(text) if !text.starts_with('{')) {
+                        *node = Node::Object(Self::default());
+                    }
+                    // A name with half of a surrogate pair shows only now.
+                    node.as_object().ok_or(RejectionReason::NotJson)?.merge(inner)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, out: &mut String) {
+        let mut members: Vec<_> = self.members.iter().collect();
+        members.sort_unstable_by_key(|(_, (rank, _))| *rank);
+        out.push('{');
+        for (at, (name, (_, node))) in members.into_iter().enumerate() {
+            out.extend((0 < at).then_some(','));
+            out.push_str(&serde_json::to_string(name).expect("a string"));
+            out.push(':');
+            match node {
+                Node::Text(text) => out.push_str(text),
+                Node::Object(object) => object.write(out),
+            }
+        }
+        out.push('}');
+    }
+}

@@ -1,0 +1,110 @@
+use proptest::prelude::*;
+use starling_event::Operator::{self, Add, Exists, Max, Merge, Min};
+use starling_event::RejectionReason;
+
+use super::{Field, Number, Patch};
+
+fn patch(steps: &[(Operator, &str, &str)]) -> Result<Patch, &'static str> {
+    Patch::decode(&Patch::encode(steps, 200))
+}
+
+fn apply(value: &str, steps: &[(Operator, &str, &str)]) -> Result<String, RejectionReason> {
+    patch(steps).unwrap().apply(Some(value.as_bytes())).map_err(|it| it.reason)
+}
+
+#[test]
+fn a_merge_changes_only_what_it_names() {
+    for (value, merge, new) in [
+        (
+            r#"{"z": 1.10, "id": 123456789012345678901234567890, "l": [1e2, "\u00e9"]}"#,
+            r#"{"y":2.50,"b":1}"#,
+            r#"{"z":1.10,"id":123456789012345678901234567890,"l":[1e2, "\u00e9"],"y":2.50,"b":1}"#,
+        ),
+        (
+            r#"{"a":{"x":1,"y":2},"b":3}"#,
+            r#"{"a":{"x":null,"z":[null]},"b":null}"#,
+            r#"{"a":{"y":2,"z":[null]}}"#,
+        ),
+        (r#"{"a":7,"n":null}"#, r#"{"a":{"b":{"c":null}}}"#, r#"{"a":{"b":{}},"n":null}"#),
+        ("\u{feff} {\"q\\\"\":1}\r\n", "\u{feff}{}\n", r#"{"q\"":1}"#),
+    ] {
+        assert_eq!(apply(value, &[(Merge, "", merge)]).unwrap(), new);
+    }
+}
+
+#[test]
+fn sums_are_exact() {
+    let nines = "9".repeat(38);
+    for (number, amount, sum) in [
+        ("0.1", "0.2", Some("0.3")),
+        ("19.90", "1", Some("20.90")),
+        ("0.05", "-0.1", Some("-0.05")),
+        ("1e3", "-25E-1", Some("997.5")),
+        ("-1", "1", Some("0")),
+        ("18446744073709551615", "1", Some("18446744073709551616")),
+        (&nines, "1", None),
+        ("1e400", "1", None),
+        ("0e-2000000000", "0", None),
+    ] {
+        let new = sum.map(|sum| format!(r#"{{"n":{sum}}}"#)).ok_or(RejectionReason::Overflow);
+        assert_eq!(apply(&format!(r#"{{"n":{number}}}"#), &[(Add, "n", amount)]), new);
+    }
+    let new = apply("{}", &[(Add, "a.b", "2"), (Add, "/c.d~1", "3")]);
+    assert_eq!(new.unwrap(), r#"{"a":{"b":2},"c.d/":3}"#);
+}
+
+#[test]
+fn a_rejection_names_its_cause() {
+    let large = format!(r#"{{"a":"{}"}}"#, "x".repeat(190));
+    for (value, step, reason) in [
+        ("paid", (Add, "n", "1"), RejectionReason::NotJson),
+        ("{} {}", (Add, "n", "1"), RejectionReason::NotJson),
+        (r#"{"a":{"\ud800":1}}"#, (Merge, "", r#"{"a":{}}"#), RejectionReason::NotJson),
+        ("[1]", (Merge, "", "{}"), RejectionReason::NotObject),
+        (r#"{"a":[1]}"#, (Add, "a.0", "1"), RejectionReason::NotObject),
+        (r#"{"n":"1"}"#, (Add, "n", "1"), RejectionReason::NotNumber),
+        ("{}", (Min, "n", "0"), RejectionReason::NotNumber),
+        (r#"{"n":1.01}"#, (Max, "n", "1"), RejectionReason::AboveMaximum),
+        (&large, (Add, "n", "1"), RejectionReason::TooLarge),
+    ] {
+        assert_eq!(apply(value, &[step]), Err(reason), "{value}");
+    }
+    let sell = [(Min, "n", "0.0"), (Add, "n", "-1")];
+    assert_eq!(apply(r#"{"n":1}"#, &sell).unwrap(), r#"{"n":0}"#);
+    assert_eq!(apply(r#"{"n":0}"#, &sell), Err(RejectionReason::BelowMinimum));
+    assert_eq!(
+        patch(&[(Exists, "", "")]).unwrap().apply(None),
+        Err(RejectionReason::NoValue.into())
+    );
+}
+
+#[test]
+fn malformed_steps_are_refused() {
+    let deep = format!("{}1{}", r#"{"a":"#.repeat(10_000), "}".repeat(10_000));
+    for step in [
+        (Merge, "", "[]"),
+        (Merge, "", "{"),
+        (Merge, "", &deep),
+        (Add, "n", "NaN"),
+        (Add, "n", "1,5"),
+        (Add, "a..b", "1"),
+        (Add, "/~", "1"),
+        (Min, "", "1"),
+    ] {
+        assert!(patch(&[step]).is_err(), "{step:?}");
+    }
+    assert!(patch(&[(Exists, "", ""); 129]).is_err());
+    assert!("a.a".parse::<Field>().unwrap().find(deep.as_bytes()).is_some());
+}
+
+proptest! {
+    #[test]
+    fn sort_keys_are_in_the_order_of_their_numbers(pair in [(-120..120_i64, 0..4_u32), (-120..120_i64, 0..4_u32)]) {
+        let [a, b] = pair.map(|(digits, zeros)| digits * 10_i64.pow(zeros));
+        let [x, y] = pair.map(|(digits, zeros)| {
+            Number::parse(&format!("{digits}.0e{}", i64::from(zeros) - 3)).unwrap().sort_key(9)
+        });
+        prop_assert_eq!(a.cmp(&b), x.cmp(&y));
+        prop_assert_eq!(a == b, x.starts_with(&y));
+    }
+}
