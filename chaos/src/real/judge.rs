@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use starling_clock::NodeId;
 use starling_sim::check::{Facts, Guarantee, Violation};
 use starling_sim::history::{History, IncidentKind};
-use starling_sim::report::{NodeSample, NodeState};
+use starling_sim::report::{FaultSpan, NodeSample, NodeState};
 
 use super::recorder::{LATE, Recorder};
 use super::time::micros;
-use super::watch::Trouble;
+use super::watch::{Findings, Trouble};
 
 /// Resident memory of a node, in bytes.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
@@ -33,7 +33,7 @@ const ERRORS_SHOWN_MAX: usize = 5;
 #[derive(Debug)]
 pub(super) struct Seen<'a> {
     pub(super) samples: &'a [NodeSample],
-    pub(super) trouble: &'a BTreeMap<NodeId, Vec<Trouble>>,
+    pub(super) logged: &'a BTreeMap<NodeId, Findings>,
     /// No client sent requests after this.
     pub(super) rest_us: u64,
 }
@@ -46,7 +46,7 @@ pub(super) fn judge(seen: &Seen<'_>, history: &History, recorder: &Recorder) -> 
         violations.extend(too_much(&of_node));
         violations.extend(flood(&of_node));
         violations.extend(restless(&of_node, seen.rest_us));
-        let trouble = seen.trouble.get(&node).map_or(&[][..], Vec::as_slice);
+        let trouble = seen.logged.get(&node).map_or(&[][..], |it| &it.trouble);
         violations.extend(unexplained(history, recorder, node, trouble));
     }
     violations
@@ -112,6 +112,20 @@ fn late(history: &History, recorder: &Recorder) -> Option<Violation> {
     })
 }
 
+fn fills(fault: &FaultSpan, node: NodeId) -> bool {
+    fault.nodes.contains(&node) && fault.what.starts_with("full disk")
+}
+
+/// Whether the node has warned that it gave up records, each time on a disk that really was full.
+pub(super) fn gave_way(node: NodeId, found: &Findings, faults: &[FaultSpan]) -> bool {
+    let was_full = |at_us| {
+        faults
+            .iter()
+            .any(|it| fills(it, node) && (it.from_us..it.to_us + RECORDED_US).contains(at_us))
+    };
+    !found.given_way_us.is_empty() && found.given_way_us.iter().all(was_full)
+}
+
 /// Finds logged errors that no fault of the node explains.
 fn unexplained(
     history: &History,
@@ -124,11 +138,7 @@ fn unexplained(
     });
     // A lost disk explains nothing that was logged before.
     let hurt_us = hurt.map_or(u64::MAX, |incident| incident.at_us.saturating_sub(RECORDED_US));
-    let was_full = recorder
-        .faults
-        .borrow()
-        .iter()
-        .any(|fault| fault.nodes.contains(&node) && fault.what.starts_with("full disk"));
+    let was_full = recorder.faults.borrow().iter().any(|fault| fills(fault, node));
     // Panics are recorded as incidents.
     let errors = trouble.iter().filter(|it| !it.is_panic);
     let lines: Vec<&Trouble> = errors.filter(|it| it.at_us < hurt_us && !was_full).collect();
@@ -166,6 +176,19 @@ mod tests {
         found.extend(flood(&samples));
         found.extend(restless(&samples, 20_000_000));
         found.into_iter().map(|it| it.what).collect()
+    }
+
+    #[test]
+    fn giving_way_takes_a_warning_and_a_full_disk() {
+        let (nodes, what) = (vec![NodeId(1)], "full disk on node 1".to_owned());
+        let faults = [FaultSpan { from_us: 10, to_us: 20, kind: "disk", nodes, what }];
+        let counts = |node, at_us: &[u64]| {
+            let found = Findings { given_way_us: at_us.into(), ..Findings::default() };
+            gave_way(NodeId(node), &found, &faults)
+        };
+        assert!(counts(1, &[15]));
+        assert!(!counts(2, &[15]) && !counts(1, &[]) && !counts(1, &[9]));
+        assert!(!counts(1, &[15, 20 + RECORDED_US]));
     }
 
     #[test]

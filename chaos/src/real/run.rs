@@ -41,7 +41,7 @@ use super::settings::Settings;
 use super::tails::{Mirror, follow};
 use super::time::{Clock, micros};
 use super::verdict::Verdict;
-use super::watch::{Gauge, STATUS_TIMEOUT, Trouble, is_well, state_of};
+use super::watch::{Findings, Gauge, STATUS_TIMEOUT, is_well, state_of};
 use super::workload::WorkloadKind;
 use super::{consumers, groups, replicas, rings, transfers};
 use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
@@ -130,7 +130,7 @@ struct Run {
     /// The node in each place.
     gauges: Vec<Option<Gauge>>,
     /// What nodes that have gone had logged.
-    trouble: BTreeMap<NodeId, Vec<Trouble>>,
+    logged: BTreeMap<NodeId, Findings>,
     changes_ring: bool,
     /// The epoch that the mirror has the homes of, and whether they are confirmed.
     mirrored: (u64, bool),
@@ -234,7 +234,7 @@ impl Run {
             consumers,
             tails: vec![None; cluster.len()],
             gauges: (0..cluster.len()).map(|_| None).collect(),
-            trouble: BTreeMap::new(),
+            logged: BTreeMap::new(),
             changes_ring: settings.changes_ring(),
             mirrored: (0, false),
             statuses: Rc::new(RefCell::new(vec![None; cluster.len()])),
@@ -356,7 +356,7 @@ impl Run {
             let node = (!self.cluster.is_vacant(index)).then_some(process.id);
             if let Some(mut gone) = self.gauges[index].take_if(|gauge| Some(gauge.node) != node) {
                 gone.read_log(self.recorder.clock.now_us());
-                self.trouble.insert(gone.node, gone.trouble);
+                self.logged.insert(gone.node, gone.found);
             }
             let Some(node) = node else { continue };
             self.gauges[index].get_or_insert_with(|| Gauge::new(node, process.log_path()));
@@ -424,7 +424,7 @@ impl Run {
         if self.cluster.handle_exit(index, status)? {
             gauge.excuse_exit();
         } else {
-            let last = gauge.trouble.last().map_or("", |it| it.line.as_str());
+            let last = gauge.found.trouble.last().map_or("", |it| it.line.as_str());
             let error = format!("it exited unexpectedly ({status}): {last}");
             self.recorder.say(&format!("node {node}: {error}"));
             self.recorder.incident(node, IncidentKind::Unopenable { error });
@@ -482,11 +482,11 @@ impl Run {
             self.recorder.incident(node, IncidentKind::Stopped);
             if let Some(mut gauge) = self.gauges[index].take() {
                 gauge.read_log(self.recorder.clock.now_us());
-                self.trouble.insert(node, gauge.trouble);
+                self.logged.insert(node, gauge.found);
             }
         }
-        for (&node, found) in &self.trouble {
-            for panic in found.iter().filter(|it| it.is_panic) {
+        for (&node, found) in &self.logged {
+            for panic in found.trouble.iter().filter(|it| it.is_panic) {
                 let what = IncidentKind::Panicked { message: panic.line.clone() };
                 self.recorder.incident_at(panic.at_us, node, what);
             }
@@ -507,8 +507,14 @@ impl Run {
             history.replicas.insert(node.id, replica);
             history.floors.extend(floors);
         }
+        for (&node, found) in &self.logged {
+            if judge::gave_way(node, found, &self.recorder.faults.borrow()) {
+                // The warning names no keyspace. The checker knows which may give way.
+                history.given_way.extend(history.keyspaces.values().map(|it| (node, it.id)));
+            }
+        }
         let mut violations = check(&history);
-        let seen = Seen { samples: &self.samples, trouble: &self.trouble, rest_us: self.rest_us };
+        let seen = Seen { samples: &self.samples, logged: &self.logged, rest_us: self.rest_us };
         violations.extend(judge::judge(&seen, &history, &self.recorder));
         violations.extend(self.kafka.iter().flat_map(|kafka| kafka.judge()));
         if !violations.is_empty() {

@@ -22,6 +22,8 @@ const TROUBLE_MAX: usize = 200;
 const LOG_BYTES_MAX: u64 = 16 << 20;
 /// How the last message of a process that gives up begins.
 const LAST_MESSAGE: &str = "starling: ";
+/// The warning of a node that has given up records for space (G22).
+const GIVES_WAY: &str = "the disk is nearly full: the oldest records";
 
 /// An error or a panic in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +31,14 @@ pub(super) struct Trouble {
     pub(super) at_us: u64,
     pub(super) line: String,
     pub(super) is_panic: bool,
+}
+
+/// What the checkers need from a node's log.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) trouble: Vec<Trouble>,
+    /// When it was seen to warn that keyspaces gave way.
+    pub(super) given_way_us: Vec<u64>,
 }
 
 /// Measures one node's process and log.
@@ -40,12 +50,12 @@ pub(super) struct Gauge {
     lines: u64,
     /// Process id, time and processor time at the last sample.
     ticks: Option<(u32, u64, u64)>,
-    pub(super) trouble: Vec<Trouble>,
+    pub(super) found: Findings,
 }
 
 impl Gauge {
     pub(super) fn new(node: NodeId, log: PathBuf) -> Self {
-        Self { node, log, read: 0, lines: 0, ticks: None, trouble: Vec::new() }
+        Self { node, log, read: 0, lines: 0, ticks: None, found: Findings::default() }
     }
 
     /// Takes a sample.
@@ -77,7 +87,11 @@ impl Gauge {
 
     /// The process has ended for a good reason: the message with which it did is no trouble.
     pub(super) fn excuse_exit(&mut self) {
-        self.trouble.pop_if(|last| last.line.starts_with(LAST_MESSAGE));
+        let trouble = &mut self.found.trouble;
+        if let Some(last) = trouble.pop_if(|it| it.line.starts_with(LAST_MESSAGE)) {
+            // A fault may have restarted it before its first exit was noticed.
+            while trouble.pop_if(|it| it.line == last.line).is_some() {}
+        }
     }
 
     /// Counts new lines in the log, and keeps errors and panics.
@@ -93,9 +107,10 @@ impl Gauge {
         self.read += end as u64 + 1;
         for line in String::from_utf8_lossy(&news[..end]).lines() {
             self.lines += 1;
+            self.found.given_way_us.extend(line.contains(GIVES_WAY).then_some(at_us));
             let is_panic = line.contains("panicked");
-            if (is_panic || is_error(line)) && self.trouble.len() < TROUBLE_MAX {
-                self.trouble.push(Trouble { at_us, line: line.to_owned(), is_panic });
+            if (is_panic || is_error(line)) && self.found.trouble.len() < TROUBLE_MAX {
+                self.found.trouble.push(Trouble { at_us, line: line.to_owned(), is_panic });
             }
         }
     }
@@ -138,13 +153,42 @@ mod tests {
         gauge.read_log(1);
         fs::write(&path, "2026-01-01T00:00:00Z  INFO a: ERROR is a word\n2026-01-01T00:0").unwrap();
         gauge.read_log(2);
-        assert_eq!((gauge.lines, gauge.trouble.len()), (1, 0));
+        assert_eq!((gauge.lines, gauge.found.trouble.len()), (1, 0));
         let rest = "2026-01-01T00:00:00Z  INFO a: ERROR is a word\n2026-01-01T00:00:01Z ERROR b: no\n\
                     thread 'main' panicked at x.rs:1:1:\n";
         fs::write(&path, rest).unwrap();
         gauge.read_log(3);
         assert_eq!(gauge.lines, 3);
-        assert_eq!(gauge.trouble.iter().map(|it| it.is_panic).collect::<Vec<_>>(), [false, true]);
+        assert_eq!(
+            gauge.found.trouble.iter().map(|it| it.is_panic).collect::<Vec<_>>(),
+            [false, true]
+        );
+    }
+
+    fn having_read(lines: &[&str]) -> Gauge {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&log, lines.join("\n") + "\n").unwrap();
+        let mut gauge = Gauge::new(NodeId(1), log.path().to_owned());
+        gauge.read_log(7);
+        gauge
+    }
+
+    #[test]
+    fn an_exit_excuses_its_repetitions_and_nothing_else() {
+        let mut gauge =
+            having_read(&["starling: broken", "starling: removed", "starling: removed"]);
+        gauge.excuse_exit();
+        let left: Vec<_> = gauge.found.trouble.iter().map(|it| &it.line).collect();
+        assert_eq!(left, ["starling: broken"]);
+    }
+
+    #[test]
+    fn the_warning_about_records_given_up_is_noted() {
+        let gauge = having_read(&[
+            "2026-01-01T00:00:00Z  WARN a: its disk is nearly full: copying pauses",
+            "2026-01-01T00:00:00Z  WARN b: the disk is nearly full: the oldest records of keyspaces",
+        ]);
+        assert_eq!(gauge.found.given_way_us, [7]);
     }
 
     #[test]

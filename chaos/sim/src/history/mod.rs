@@ -88,7 +88,6 @@ pub struct History {
     /// The replicas' logs could not be read, as in a cluster that others run.
     pub has_unread_logs: bool,
     /// The keyspaces of which a node has reported that they gave way, while its disk was full.
-    /// Simulated runs only.
     pub given_way: BTreeSet<(NodeId, KeyspaceId)>,
     /// What was found at nodes, in order of time. Trials only.
     pub inspections: Vec<Inspection>,
