@@ -1,4 +1,6 @@
-//! Updates of one counter, and what a secondary index costs. Each row is a title, a tab and a figure.
+//! Updates of one counter, and what a secondary index and erasures cost. Each row is a title, a tab and a figure.
+
+mod erasing;
 
 use std::cell::Cell;
 use std::error::Error;
@@ -23,7 +25,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 /// `starling-bench fields`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FieldsArgs {
-    /// Keys of the larger index. The smaller one has a tenth.
+    /// Keys of the larger index. The smaller one has a tenth, and so many keys are erased.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1000..))]
     indexed: u32,
     #[command(flatten)]
@@ -75,6 +77,10 @@ pub(crate) async fn run(args: &FieldsArgs) -> Outcome<String> {
     let [among_few, among_many] = times.map(median_ms);
     row("query for 10 rows: p50, ms", among_few)?;
     row("the same among ten times the keys: of that", among_many / among_few)?;
+    let twins = [keyspace("bench-deleted").await?, keyspace("bench-erased").await?];
+    for (title, figure) in erasing::run(&client, &twins, few).await? {
+        row(title, figure)?;
+    }
     Ok(report)
 }
 
@@ -104,16 +110,24 @@ async fn put(keyspace: &Keyspace, number: u32, group: u32) -> Result<(), ClientE
     keyspace.put(key_bytes(number.into(), 16), value).await.map(drop)
 }
 
-async fn fill(keyspace: &Keyspace, keys: u32) -> Outcome<Duration> {
+/// How long a request for each number below `count` takes.
+async fn each(
+    count: u32,
+    request: impl AsyncFn(u32) -> Result<(), ClientError>,
+) -> Outcome<Duration> {
     let began = now();
     try_join_all((0..CLIENTS).map(async |first| {
-        for number in (first..keys).step_by(CLIENTS as usize) {
-            put(keyspace, number, number % (keys / ROWS)).await?;
+        for number in (first..count).step_by(CLIENTS as usize) {
+            request(number).await?;
         }
         Ok::<_, ClientError>(())
     }))
     .await?;
     Ok(now() - began)
+}
+
+async fn fill(keyspace: &Keyspace, keys: u32) -> Outcome<Duration> {
+    each(keys, async |number| put(keyspace, number, number % (keys / ROWS)).await).await
 }
 
 async fn query(index: &Index, group: u32) -> Outcome<Duration> {

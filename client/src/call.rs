@@ -53,7 +53,6 @@ pub(crate) struct Call<'a> {
     changes_something: bool,
     is_repeated: bool,
     attempts: u32,
-    /// The last node that was asked.
     asked: Option<NodeId>,
 }
 
@@ -101,13 +100,18 @@ impl<'a> Call<'a> {
         self.attempts
     }
 
+    /// The last node that was asked.
+    pub(crate) fn asked(&self) -> NodeId {
+        self.asked.unwrap_or_default()
+    }
+
     /// The error for a response of the wrong kind.
     pub(crate) fn unexpected_response(&self, response: &Response) -> ClientError {
         let problem = match response {
             Response::Error(error) => format!("unexpected error: {error}"),
             _ => "the response does not match the request".to_owned(),
         };
-        ClientError::Protocol { node: self.asked.unwrap_or_default(), problem }
+        ClientError::Protocol { node: self.asked(), problem }
     }
 
     /// Sends the request until it succeeds or fails permanently. Never returns [`Response::Error`].

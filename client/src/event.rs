@@ -30,6 +30,11 @@ impl Version {
         self.attributes.header(name)
     }
 
+    /// Whether it is the delete of an [erasure](crate::Keyspace::erase), or stands in the place of an erased event.
+    pub fn is_erased(&self) -> bool {
+        self.action == Action::Delete && self.header(wire::ERASED_HEADER).is_some()
+    }
+
     /// When the event happened according to its producer, if that said so.
     pub fn produced_at(&self) -> Option<SystemTime> {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.attributes.produced_ms?))

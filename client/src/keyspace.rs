@@ -9,7 +9,7 @@ use crate::changes::Changes;
 use crate::error::ClientError;
 use crate::group::Group;
 use crate::inner::Inner;
-use crate::requests::{Append, Get, Handle, History, Index, IndexInfo, Scan, Update, Write};
+use crate::requests::{Append, Erase, Get, Handle, History, Index, IndexInfo, Scan, Update, Write};
 
 /// A keyspace of a cluster: reads and writes its keys. Clones are cheap.
 ///
@@ -54,6 +54,22 @@ impl Keyspace {
     /// Deletes `key`. Its history is kept.
     pub fn delete(&self, key: impl Into<Bytes>) -> Write {
         Write::new(self.handle.clone(), key.into(), Action::Delete, Bytes::new())
+    }
+
+    /// Deletes `key`, and takes its earlier values out of its history, the logs and the indexes. That cannot be undone.
+    /// Needs data format 4, and the right `admin`.
+    pub fn erase(&self, key: impl Into<Bytes>) -> Erase {
+        self.erase_keys([key])
+    }
+
+    /// [Erases](Self::erase) several keys, which is much faster than one by one.
+    pub fn erase_keys(&self, keys: impl IntoIterator<Item = impl Into<Bytes>>) -> Erase {
+        Erase::keys(self.handle.clone(), keys.into_iter().map(Into::into))
+    }
+
+    /// [Erases](Self::erase) all keys with this prefix, including those that were deleted long ago.
+    pub fn erase_prefix(&self, prefix: impl Into<Bytes>) -> Erase {
+        Erase::prefix(self.handle.clone(), prefix.into())
     }
 
     /// Writes several events of `key`, all or none.

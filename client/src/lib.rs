@@ -30,6 +30,7 @@
 //!   [`delete`](Keyspace::delete), [`history`](Keyspace::history) and [`scan`](Keyspace::scan).
 //!   Each request can set its own [`Level`] and timeout.
 //! - [`Keyspace::update`] changes fields of a JSON value atomically, and [`Keyspace::index`] finds values by one.
+//! - [`Keyspace::erase`] removes the values of a key for good, from its history and the logs too.
 //! - [`Keyspace::changes`] streams all events of a keyspace, each once, in the order of its
 //!   partition's log.
 //! - [`Keyspace::group`] joins a consumer group, which shares the partitions of a keyspace.
@@ -52,6 +53,7 @@ mod config;
 mod connection;
 mod definition;
 mod discovery;
+mod erasures;
 mod error;
 mod event;
 mod exchange;
@@ -84,6 +86,7 @@ pub use client::Client;
 pub use cluster_changes::{AllChanges, ClusterChanges};
 pub use config::ClientConfig;
 pub use definition::KeyspaceDefinition;
+pub use erasures::{ErasureStatus, NodeErasures};
 pub use error::ClientError;
 pub use event::{EventInfo, NodeChange, NodeChangesEvent, Row, Version, Written};
 pub use group::{ConsumerGroup, Group, GroupInfo, GroupStream};
@@ -93,8 +96,9 @@ pub use life::DroppedKeyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
 pub use requests::{
-    Append, Appended, FieldValue, Get, History, HistoryPages, Index, IndexInfo, KeyConflict, Query,
-    QueryCursor, QueryPages, Rejection, Scan, ScanPages, Update, UpdateError, Updated, Write,
+    Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, Index, IndexInfo,
+    KeyConflict, Query, QueryCursor, QueryPages, Rejection, Scan, ScanPages, Update, UpdateError,
+    Updated, Write,
 };
 pub use ring::{
     NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,
@@ -105,7 +109,7 @@ pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
     ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, KeyspaceInfo, KeyspaceSetting,
     KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeStatus,
-    NodeUsage, Provenance, RejectionReason, RequestId, Topology, WireError,
+    NodeUsage, Provenance, PurgeStage, RejectionReason, RequestId, Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;
@@ -134,3 +138,7 @@ struct Updates;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/indexes.md")]
 struct Indexes;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/erasing.md")]
+struct Erasing;

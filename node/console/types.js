@@ -3,7 +3,7 @@
 /**
  * @typedef {string | {base64: string}} Bytes
  * @typedef {{stamp: string, action: string, payload: Bytes, headers: [string, Bytes | null][],
- *   expired?: boolean, expires?: string, time_left_ms?: number}} Version
+ *   erased?: boolean, expired?: boolean, expires?: string, time_left_ms?: number}} Version
  * @typedef {Version & {key: Bytes}} Row
  * @typedef {Row & {partition: number, offset: number}} Change
  * @typedef {{name: string, replication: number, partitions: number, write_level: string, read_level: string,

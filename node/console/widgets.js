@@ -122,7 +122,7 @@ export function askName(title, name, submit, ...children) {
   ask(title, checked, ...children, field(`Type “${name}” to confirm`, typed));
 }
 
-/** What an event does. @param {{action: string, expired?: boolean}} event */
-export const actionBadge = (event) => (event.expired ? badge("expired", "warn") : badge(event.action, event.action === "put" ? "good" : "bad"));
+/** What an event does. @param {{action: string, expired?: boolean, erased?: boolean}} event */
+export const actionBadge = (event) => (event.expired ? badge("expired", "warn") : badge(event.erased ? "erased" : event.action, event.action === "put" ? "good" : "bad"));
 /** Asks for a time to live. Empty: that of the keyspace. */
 export const ttlInput = (value = "") => h("input", { value, placeholder: "30m, or forever" });

@@ -12,8 +12,8 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 use starling_client::{
-    Appended, Attributes, Bytes, Change, EventInfo, KeyspaceDefinition, KeyspaceSettings,
-    LogRetention, RequestId, Row, Stamp, Version, Written,
+    Appended, Attributes, Bytes, Change, ErasureStatus, EventInfo, KeyspaceDefinition,
+    KeyspaceSettings, LogRetention, RequestId, Row, Stamp, Version, Written,
 };
 use starling_wire::{TTL_HEADER, Ttl};
 
@@ -104,14 +104,16 @@ pub fn headers(attributes: &Attributes) -> Value {
 
 /// The fields of an event without its key.
 pub fn version(version: &Version) -> Map<String, Value> {
-    fields([
+    let mut all = fields([
         ("stamp", version.stamp.to_string().into()),
         ("action", version.action.name().into()),
         ("headers", headers(&version.attributes)),
         ("produced", version.attributes.produced_ms.map(utc).into()),
         ("payload", bytes(&version.payload)),
         ("request", request(version.request).into()),
-    ])
+    ]);
+    all.extend(some_fields([("erased", version.is_erased().then_some(true.into()))]));
+    all
 }
 
 /// The id of a request: the client in hexadecimal, and its count.
@@ -135,6 +137,15 @@ pub fn written(written: &Written) -> Map<String, Value> {
         ("late", written.late.into()),
         ("request", request(written.request).into()),
     ])
+}
+
+/// How far erased values have left the disks.
+pub fn erasures(status: &ErasureStatus) -> Value {
+    let nodes = status.nodes.iter().map(|(node, told)| match told {
+        Some(it) => json!({ "node": node.0, "stage": it.stage.name(), "erasures": it.erasures, "purged": it.purged }),
+        None => json!({ "node": node.0, "stage": "unknown" }),
+    });
+    json!({ "done": status.is_done(), "nodes": nodes.collect::<Value>() })
 }
 
 /// The result of an append. `stamp` and `revision` are those of its last event.

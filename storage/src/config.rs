@@ -6,6 +6,7 @@ use std::sync::Arc;
 use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
 
+use crate::erasures::Erasures;
 use crate::expiry::Sweep;
 use crate::{KeyspaceId, LogId};
 use starling_event::PAYLOAD_SIZE_LIMIT;
@@ -269,7 +270,7 @@ impl Floors {
 
 /// What merges may drop. The node sets it after each start; until then everything is kept. Events
 /// at or below a tombstone floor are not accepted.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Retentions {
     keyspaces: BTreeMap<KeyspaceId, HistoryRetention>,
     /// Whether `keyspaces` is complete.
@@ -279,6 +280,7 @@ pub struct Retentions {
     revision: u64,
     /// How far values have expired; `None` until the schedule was first looked at.
     pub(crate) sweep: Option<Sweep>,
+    pub(crate) erasures: Erasures,
 }
 
 impl Retentions {

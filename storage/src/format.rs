@@ -16,8 +16,8 @@ use crate::small_file::{self, SMALL_FILE_LAYOUT};
 use crate::state::{HintMark, State};
 use crate::wal::record::encode_event;
 use crate::{
-    Action, Ballot, Change, Cut, EVENT_LAYOUT, Event, Identity, KeyspaceId, LogId, LogPosition,
-    Lsn, Marks, Provenance, RequestId, identity, packed, varint,
+    Action, Ballot, Change, Cut, EVENT_LAYOUT, Erasure, Event, Identity, KeyspaceId, LogId,
+    LogPosition, Lsn, Marks, Provenance, RequestId, Scope, erasure_file, identity, packed, varint,
 };
 
 const DOCUMENT: &str = include_str!("../FORMAT.md");
@@ -93,6 +93,19 @@ fn the_example_of_an_event_is_real() {
     let mut bytes = Vec::new();
     event().encode(&mut bytes);
     check_example("Event", &bytes);
+}
+
+#[test]
+fn the_example_of_an_erasure_is_real() {
+    let Event { keyspace, partition, key, stamp: before, .. } = event();
+    let (name, scope) = (Erasure::hash_name("people"), Scope::Key(Scope::hash(&key)));
+    check_example(
+        "Erasures",
+        &erasure_file::encode(
+            &[Erasure { keyspace, name, partition: Some(partition), scope, before }],
+            1,
+        ),
+    );
 }
 
 #[test]

@@ -291,6 +291,13 @@ impl<D: Disk> Hints<D> {
         held.map(|(node, target)| (*node, target.count(), target.bytes())).collect()
     }
 
+    /// Whether a hint from before these [marks](Self::marks) is still in a file, delivered or not.
+    pub(crate) fn has_any_before(&self, marks: &BTreeMap<NodeId, HintMark>) -> bool {
+        self.targets.iter().any(|(node, target)| {
+            marks.get(node).is_some_and(|mark| target.log.reader().range().0 < mark.next)
+        })
+    }
+
     /// What the state file has to keep.
     pub(crate) fn marks(&self) -> BTreeMap<NodeId, HintMark> {
         let mark = |target: &Target<D>| HintMark { done: target.done, next: target.log.next() };

@@ -20,6 +20,8 @@ mod damaged_files;
 mod dirs;
 mod disk;
 mod engine;
+mod erasure_file;
+mod erasures;
 mod error;
 mod expiry;
 #[cfg(test)]
@@ -72,10 +74,10 @@ pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, Scrubbed};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
-    EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Event, EventId, EventRef, KEY_SIZE_MAX,
-    KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError, Part, Partitioning, Provenance,
-    RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, TTL_HEADER, TTL_MS_MAX, Ttl, sibling,
-    tombstone_stamp,
+    EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Erasure, ErasureReport, Event, EventId,
+    EventRef, KEY_SIZE_MAX, KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError, Part,
+    Partitioning, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, Scope,
+    TTL_HEADER, TTL_MS_MAX, Ttl, sibling, tombstone_stamp,
 };
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, Digest, HintPage, Horizon, Identity, KeyspaceDigest,

@@ -10,6 +10,7 @@
 //!   keeps its tables and memtables alive: what merges drop stays readable through it and takes up
 //!   disk and memory until the view goes. It has no other cost.
 //! - Memory is bounded by the caller's limits.
+//! - No read returns an erased value, however old the view is.
 //! - Damage is an error, never silently skipped.
 
 use std::ops::Range;
@@ -66,7 +67,7 @@ impl<D: Disk> View<D> {
         key: &[u8],
         at: Stamp,
     ) -> Result<Option<Event>, Error> {
-        self.tree.get(partition, keyspace, key, at)
+        Ok(self.logs.erasures().redacted(self.tree.get(partition, keyspace, key, at)?))
     }
 
     /// The key's newest event, deletes included, without waiting for the disk.
@@ -92,7 +93,7 @@ impl<D: Disk> View<D> {
         keyspace: KeyspaceId,
         key: &[u8],
     ) -> Result<Option<Event>, Error> {
-        self.tree.get_across(partitions, keyspace, key)
+        Ok(self.logs.erasures().redacted(self.tree.get_across(partitions, keyspace, key)?))
     }
 
     /// The same without waiting for the disk.
@@ -105,7 +106,7 @@ impl<D: Disk> View<D> {
         keyspace: KeyspaceId,
         key: &[u8],
     ) -> Result<Option<Event>, NotCached> {
-        self.tree.get_cached(partitions, keyspace, key)
+        Ok(self.logs.erasures().redacted(self.tree.get_cached(partitions, keyspace, key)?))
     }
 
     /// The stamp of the key's newest event.
@@ -139,7 +140,9 @@ impl<D: Disk> View<D> {
         bytes_max: usize,
     ) -> Result<Page, Error> {
         let limits = Limits { events: limit, bytes: bytes_max };
-        self.tree.versions(partition, keyspace, key, (from, to), order, limits)
+        let mut page = self.tree.versions(partition, keyspace, key, (from, to), order, limits)?;
+        self.logs.erasures().redact_all(&mut page.events);
+        Ok(page)
     }
 
     /// As [`Self::scan_page`], in ascending order, over `scan.partition` and every `step`th
@@ -157,7 +160,9 @@ impl<D: Disk> View<D> {
         last: u32,
         step: u32,
     ) -> Result<SpanPage, Error> {
-        self.tree.scan_partitions(scan, scan.partition..=last, step)
+        let mut page = self.tree.scan_partitions(scan, scan.partition..=last, step)?;
+        self.logs.erasures().redact_all(&mut page.events);
+        Ok(page)
     }
 
     /// As [`Self::scan_page`] over these partitions instead of the scan's own, in the order of their keys.
@@ -169,7 +174,9 @@ impl<D: Disk> View<D> {
     /// # Errors
     /// As [`Self::get`].
     pub fn scan_interleaved(&self, scan: &Scan<'_>, partitions: &[u32]) -> Result<ScanPage, Error> {
-        self.tree.scan_interleaved(scan, partitions)
+        let mut page = self.tree.scan_interleaved(scan, partitions)?;
+        self.logs.erasures().redact_all(&mut page.events);
+        Ok(page)
     }
 
     /// One version of each key in a range, deletes included, as far as the limits of `scan` allow.
@@ -177,10 +184,12 @@ impl<D: Disk> View<D> {
     /// # Errors
     /// As [`Self::get`].
     pub fn scan_page(&self, scan: &Scan<'_>) -> Result<ScanPage, Error> {
-        self.tree.scan(scan)
+        let mut page = self.tree.scan(scan)?;
+        self.logs.erasures().redact_all(&mut page.events);
+        Ok(page)
     }
 
-    /// How far back the key's versions go here; `None` if retention dropped none. Versions older
+    /// How far back the key's versions go here; `None` if none was dropped or erased. Versions older
     /// than [`Horizon::gone`] cannot answer a read as of a stamp, as versions between them may be
     /// missing.
     ///
@@ -192,7 +201,22 @@ impl<D: Disk> View<D> {
         keyspace: KeyspaceId,
         key: &[u8],
     ) -> Result<Option<Horizon>, Error> {
-        self.tree.horizon(partition, keyspace, key)
+        let (dropped, erased) = (
+            self.tree.horizon(partition, keyspace, key)?,
+            self.logs.erasures().before(keyspace, key),
+        );
+        // Another replica may not know of the erasure yet, and have versions that are not here.
+        let gone = erased
+            .to_bits()
+            .checked_sub(1)
+            .and_then(Stamp::from_bits)
+            .filter(|_| !mutation::is(Mutation::ErasureWithoutHorizon));
+        let Some(gone) = gone.filter(|gone| dropped.is_none_or(|it| it.gone < *gone)) else {
+            return Ok(dropped);
+        };
+        let kept =
+            self.versions(partition, keyspace, key, erased, Stamp::MAX, Order::Ascending, 1, 1)?;
+        Ok(Some(Horizon { gone, oldest: kept.events.first().map_or(erased, |it| it.stamp) }))
     }
 
     /// Up to this stamp, all replicas of the log have had the same events.
@@ -213,7 +237,9 @@ impl<D: Disk> View<D> {
         bytes_max: usize,
     ) -> Result<Page, Error> {
         let limits = Limits { events: limit, bytes: bytes_max };
-        self.tree.partition_events(partition, after, limits)
+        let mut page = self.tree.partition_events(partition, after, limits)?;
+        self.logs.erasures().redact_all(&mut page.events);
+        Ok(page)
     }
 
     /// As [`Self::partition_events`] without payloads, for comparing replicas. Payloads are neither
@@ -279,7 +305,11 @@ impl<D: Disk> View<D> {
     /// # Errors
     /// [`Error::Gap`] if `from` is past retention, or a repair has lost it; otherwise as [`Self::get`].
     pub fn changes(&self, from: u64, limit: usize, bytes_max: usize) -> Result<Vec<Change>, Error> {
-        self.changes.read(from, limit, bytes_max)
+        let mut changes = self.changes.read(from, limit, bytes_max)?;
+        if !mutation::is(Mutation::ErasedInChanges) {
+            self.logs.erasures().redact_all(changes.iter_mut().map(|it| &mut it.event));
+        }
+        Ok(changes)
     }
 
     /// The first kept sequence whose event is stamped `stamp` or later; the end if there is none.
@@ -304,7 +334,24 @@ impl<D: Disk> View<D> {
         limit: usize,
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
-        self.logs.read(log, from.max(self.logs.start(log)), limit, bytes_max)
+        self.redacting(log, || {
+            self.logs.read(log, from.max(self.logs.start(log)), limit, bytes_max)
+        })
+    }
+
+    /// Reads a log without erased values. Finding them in a batch takes long, so that ends once they have left the disk.
+    fn redacting<E>(
+        &self,
+        log: LogId,
+        read: impl FnOnce() -> Result<LogSlice, E>,
+    ) -> Result<LogSlice, E> {
+        let unpurged = self.logs.erasures().unpurged(log.keyspace);
+        let mut slice = read()?;
+        if Stamp::ZERO < unpurged && !mutation::is(Mutation::ErasedInLog) {
+            let events = slice.events.iter_mut().map(|it| &mut it.change.event);
+            self.logs.erasures().redact_all(events.filter(|it| it.first_stamp() < unpurged));
+        }
+        Ok(slice)
     }
 
     /// As [`Self::log`], for consumers, who must not take what this replica lacks for the end of retention.
@@ -359,7 +406,7 @@ impl<D: Disk> View<D> {
         bytes_max: usize,
     ) -> Result<LogSlice, NotCached> {
         let from = from.max(self.logs.start(log));
-        self.logs.read_recent(log, from, limit, bytes_max).ok_or(NotCached)
+        self.redacting(log, || self.logs.read_recent(log, from, limit, bytes_max).ok_or(NotCached))
     }
 
     /// Where a partition's log ends here.

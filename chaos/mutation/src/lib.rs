@@ -265,6 +265,26 @@ mutations! {
         "a repair gives up the sound records of a damaged segment";
     CompleteWhileLacking: "retention", "status_while_lacking",
         "a node calls its disk complete while its logs lack records";
+    ErasedInLog: "erasure", "erased_everywhere",
+        "readers of a log get an erased value until it has left the disk";
+    ErasedInChanges: "erasure", "erased_everywhere",
+        "a node's own changes show an erased value";
+    ErasureWithoutHorizon: "erasure", "erased_beside_stale",
+        "a replica lets a quorum read take erased versions from another";
+    ErasureAtMajority: "erasure", "erased_slowly",
+        "an erasure is answered before all reachable members have it";
+    VouchBeforeErasures: "erasure", "away_at_erasure",
+        "a node that was away serves before it has the erasures that it missed";
+    ErasureUnsynced: "erasure", "power_after_erasure",
+        "an erasure counts before it is synced";
+    ErasedCopyKept: "erasure", "copy_after_purge",
+        "a copy of an erased value is stored as it arrives";
+    PurgeSkipsTables: "erasure", "erasures_amid_faults",
+        "erased values stay in tables that no merge takes";
+    PurgeSkipsArchives: "erasure", "erased_everywhere",
+        "erased values stay in archives";
+    PurgeKeepsSpare: "erasure", "power_after_erasure",
+        "erased values stay in the spare file of the write-ahead log";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "resurrection", "merge_between_pages",

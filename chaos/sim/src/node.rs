@@ -355,6 +355,7 @@ impl Node {
             node: self.id,
             disk: storage.disk_id(),
             changes_end: storage.change_range().1,
+            erasures: storage.erasure_report(),
             has_lost_data: false,
             software: "0.0.0".to_owned(),
             commit: String::new(),

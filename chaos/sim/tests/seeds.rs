@@ -63,6 +63,16 @@ fn seed_passes(group: &str, settings: Settings) -> Test {
 /// A trial shows a deliberate bug only if its runs without one are clean.
 fn trial_passes(trial: &'static Trial) -> Test {
     Test::test(format!("trial::{}", trial.name), || {
-        check::check(&(trial.run)(1)).first().map_or(Ok(()), |broken| Err(broken.into()))
+        let seeds = std::env::var("STARLING_TRIAL_SEEDS")
+            .map_or(1, |count| count.parse().expect("a number"));
+        (1..=seeds).try_for_each(|seed| {
+            // For a run that panics.
+            if 1 < seeds {
+                eprint!("{seed} ");
+            }
+            check::check(&(trial.run)(seed))
+                .first()
+                .map_or(Ok(()), |broken| Err(format!("seed {seed}: {broken}").into()))
+        })
     })
 }

@@ -54,8 +54,8 @@ impl Space {
         loop {
             let began_ms = access.clock.now_ms();
             let mut logs = insist("its logs", async || read::logs(&keyspace).await).await?;
-            for entries in logs.values() {
-                judge::learn(self, entries);
+            for (partition, entries) in &logs {
+                judge::learn(self, *partition, entries);
             }
             self.apply_retention(access.clock.now_ms(), access.change_log_bytes);
             let has_time = u128::from(began_ms - first_ms) < PATIENCE.as_millis();

@@ -1,6 +1,6 @@
 //! The files of a node: how much room they take, and damage to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -32,6 +32,22 @@ pub(super) fn find(dir: &Path, since_ms: u64, bytes: &[u8]) -> Option<(PathBuf, 
     list(dir).into_iter().filter(|(_, metadata)| is_recent(metadata)).find_map(|(path, _)| {
         let at = fs::read(&path).ok()?.windows(bytes.len()).position(|window| window == bytes)?;
         Some((path, at as u64))
+    })
+}
+
+/// A file that has any of these bytes, and their position in it.
+pub(super) fn find_any(dir: &Path, wanted: &BTreeSet<[u8; 16]>) -> Option<(PathBuf, usize)> {
+    // Few places get past this.
+    let mut starts = vec![[false; 256]; 256];
+    for bytes in wanted {
+        starts[usize::from(bytes[0])][usize::from(bytes[1])] = true;
+    }
+    list(dir).into_keys().find_map(|path| {
+        let at = fs::read(&path)
+            .ok()?
+            .windows(16)
+            .position(|it| starts[it[0] as usize][it[1] as usize] && wanted.contains(it))?;
+        Some((path, at))
     })
 }
 

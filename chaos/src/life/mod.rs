@@ -10,7 +10,7 @@
 //! | `write.rs`, `read.rs` | requests through the library and Kafka's protocol |
 //! | `check.rs`, `judge/` | what is read after a step; whether it is what was promised |
 //! | `cluster.rs`, `files.rs` | the processes; the size of their files, and damage to them |
-//! | `stock.rs` | updates, and queries of an index |
+//! | `stock.rs`, `erasing.rs` | updates, and queries of an index; erasures |
 //! | `wait.rs` | waits for conditions |
 //!
 //! Invariants:
@@ -23,6 +23,7 @@
 
 mod check;
 mod cluster;
+mod erasing;
 mod failure;
 mod files;
 mod judge;

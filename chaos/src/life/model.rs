@@ -8,10 +8,11 @@ use rand_chacha::ChaCha8Rng;
 use starling_client::KeyspaceDefinition;
 
 use super::Kind;
+use super::erasing::Erasure;
 use super::retention::Retention;
 
 /// What a node may store for an event beside its key and its value, in bytes.
-const OVERHEAD: usize = 100;
+pub(super) const OVERHEAD: usize = 100;
 
 /// An acknowledged write. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +35,8 @@ pub(super) struct Record {
     pub(super) may_go: bool,
     /// A node with a full disk has since warned that its keyspace gave way (G22). The others still store it.
     pub(super) may_give_way: bool,
+    /// Only a marked delete may be left of it.
+    pub(super) is_erased: bool,
     /// From when on no consumer may get it.
     pub(super) due_ms: Option<u64>,
 }
@@ -47,6 +50,10 @@ pub(super) struct Space {
     pub(super) retention: Retention,
     /// The writes of each key are in the order in which they were acknowledged.
     pub(super) records: Vec<Record>,
+    /// In their order.
+    pub(super) erasures: Vec<Erasure>,
+    /// Where the marked deletes of erasures were read, by partition and offset.
+    pub(super) erased_offsets: BTreeSet<(u32, u64)>,
     /// The offsets that its group has committed, by partition.
     pub(super) commits: BTreeMap<u32, u64>,
     /// Draws its writes, so that they do not depend on the timing of other keyspaces.
@@ -57,6 +64,11 @@ impl Record {
     /// The size of its key and its value.
     pub(super) fn bytes(&self) -> usize {
         self.key.iter().chain(&self.value).map(Bytes::len).sum()
+    }
+
+    /// Its value, unless that was erased.
+    pub(super) fn live_value(&self) -> Option<&Bytes> {
+        self.value.as_ref().filter(|_| !self.is_erased)
     }
 
     /// The most that its events take in a log of this kind, with its expiry.
@@ -84,6 +96,8 @@ impl Space {
             definition: kind.definition(),
             retention: kind.retention(),
             records: Vec::new(),
+            erasures: Vec::new(),
+            erased_offsets: BTreeSet::new(),
             commits: BTreeMap::new(),
             random: ChaCha8Rng::seed_from_u64(seed),
         }
@@ -120,7 +134,7 @@ impl Space {
         let keeps_all = self.definition.settings().history_versions_max.is_none();
         let is_kept = |record: &&Record| {
             let is_history = if self.definition.is_topic() { !record.may_go } else { keeps_all };
-            is_history || Some(record.serial) == value
+            !record.is_erased && (is_history || Some(record.serial) == value)
         };
         writes.iter().copied().filter(is_kept).collect()
     }

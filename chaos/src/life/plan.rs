@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 /// one node take the members in turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Step {
-    /// Write a little to every keyspace.
+    /// Write a little to every keyspace, and erase keys in some. Most other steps do that too.
     Write,
     /// Write three times the change log's size, at most 6 MiB, to the busy keyspaces.
     Flood,
@@ -19,6 +19,8 @@ pub enum Step {
     Alter,
     /// Delete the older half of the records of `scratch`, by Kafka's protocol.
     Trim,
+    /// Erase keys in every keyspace, run `erase --now`, and search all files for what was ever erased.
+    Erase,
     /// Drop a keyspace.
     Drop,
     /// Bring the dropped keyspaces back.
@@ -67,7 +69,9 @@ impl Step {
     /// Deals steps from shuffled decks that each have every kind; by default one whole deck.
     pub fn draw(seed: u64, count: Option<usize>) -> Vec<Self> {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut deck = [Self::value_variants(), &[Self::Flood, Self::Flood, Self::Alter]].concat();
+        let mut deck =
+            [Self::value_variants(), &[Self::Flood, Self::Flood, Self::Alter, Self::Erase]]
+                .concat();
         // No step finds an empty cluster.
         let mut steps = vec![Self::Write, Self::Flood];
         let count = count.unwrap_or(steps.len() + deck.len());

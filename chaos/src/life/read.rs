@@ -67,7 +67,12 @@ pub(super) async fn fetch(
                 offset: fetched.offset.cast_unsigned(),
                 is_hidden: false,
                 is_again: headers.contains_key("starling.again"),
-                event: event(key.map(Bytes::from), value.map(Bytes::from), header),
+                event: event(
+                    key.map(Bytes::from),
+                    value.map(Bytes::from),
+                    header,
+                    headers.contains_key("starling.erased"),
+                ),
             });
             next = fetched.offset + 1;
         }
@@ -89,11 +94,16 @@ fn of_version(key: Bytes, version: &Version) -> Event {
     // A record without a key is shown under a generated one.
     let key = (!key.starts_with(b"~")).then_some(key);
     let value = (version.action == Action::Put).then(|| version.payload.clone());
-    event(key, value, version.header(SERIAL).map(Bytes::as_ref))
+    event(key, value, version.header(SERIAL).map(Bytes::as_ref), version.is_erased())
 }
 
-fn event(key: Option<Bytes>, value: Option<Bytes>, header: Option<&[u8]>) -> Event {
+fn event(
+    key: Option<Bytes>,
+    value: Option<Bytes>,
+    header: Option<&[u8]>,
+    is_erased: bool,
+) -> Event {
     let serial = value.as_deref().or(header).and_then(<[u8]>::first_chunk);
     let of_json = value.as_deref().and_then(|value| super::stock::number(value, "serial"));
-    Event { serial: of_json.or(serial.copied().map(usize::from_be_bytes)), key, value }
+    Event { serial: of_json.or(serial.copied().map(usize::from_be_bytes)), key, value, is_erased }
 }

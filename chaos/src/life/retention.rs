@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_client::LogRetention;
 
-use super::model::{Record, Space};
+use super::model::{OVERHEAD, Record, Space};
 
 /// The time within which an explicit retention takes effect.
 pub(super) const GRACE_MS: u64 = 60_000;
@@ -58,6 +58,9 @@ impl Space {
     /// Marks the records that may go by now, and gives those that must go a deadline.
     pub(super) fn apply_retention(&mut self, now_ms: u64, change_log_bytes: usize) {
         let mut repeats = BTreeMap::<u32, BTreeMap<u64, usize>>::new();
+        for &(partition, offset) in &self.erased_offsets {
+            repeats.entry(partition).or_default().insert(offset, OVERHEAD);
+        }
         for record in &self.records {
             repeats.entry(record.partition).or_default().extend(record.repeats());
         }
@@ -66,7 +69,7 @@ impl Space {
         if matches!(self.retention, Retention::Bytes(_)) {
             records = in_log_order(records);
         }
-        let (mut total, mut keys) = (0, BTreeSet::new());
+        let (mut total, mut keys) = (self.erased_offsets.len() * OVERHEAD, BTreeSet::new());
         let mut partitions = BTreeMap::<u32, (usize, usize)>::new();
         for record in records.into_iter().rev() {
             // The most that the log takes with this record, and the least that it takes without.
@@ -86,9 +89,11 @@ impl Space {
                 }
                 // Logs are cut between batches, so a size is not exact.
                 Retention::Bytes(bytes) => (bytes < *most, 2 * bytes < *least),
-                Retention::Compacted => (!keys.insert(record.key.clone()), false),
+                Retention::Compacted => {
+                    (!keys.insert(record.key.clone()) || record.is_erased, false)
+                }
             };
-            *least += record.bytes();
+            *least += if record.is_erased { 0 } else { record.bytes() };
             record.may_go |= may_go;
             if must_go {
                 record.due_ms.get_or_insert(now_ms + GRACE_MS);

@@ -41,7 +41,7 @@ impl Space {
     /// What a key must have after its next update.
     pub(super) fn next_stock(&self, key: &Bytes, serial: usize, noise: &[u8]) -> Vec<u8> {
         let last = self.records.iter().rfind(|it| it.key.as_ref() == Some(key));
-        let count = last.and_then(|it| number(it.value.as_ref()?, "count")).unwrap_or(0) + 1;
+        let count = last.and_then(|it| number(it.live_value()?, "count")).unwrap_or(0) + 1;
         let text: String = noise.iter().map(|byte| char::from(b'0' + byte % 43)).collect();
         json!({ "serial": serial, "text": text, "count": count }).to_string().into()
     }
@@ -66,7 +66,7 @@ impl Space {
         let histories = self.histories();
         let mut expected: Vec<_> = histories
             .iter()
-            .filter_map(|(key, it)| Some(brief(key, it.last()?.value.as_ref()?)))
+            .filter_map(|(key, it)| Some(brief(key, it.last()?.live_value()?)))
             .collect();
         expected.sort();
         let index = access.client.keyspace(self.name()).index(INDEX);

@@ -14,6 +14,7 @@ fn no_neighbour_repair_move_or_restore_takes_records_away() {
             Step::Wipe,
             Step::Replace,
             Step::Restore,
+            Step::Erase,
         ],
         keyspaces: Kind::value_variants().to_vec(),
         change_log_mib: 1,

@@ -81,6 +81,7 @@ impl Session {
             | Response::Usage(_)
             | Response::Rejected(_)
             | Response::Index(_)
+            | Response::Erase(_)
             | Response::Import { .. }
             | Response::Ring(_)
             | Response::KeyspaceStates { .. }

@@ -3,7 +3,11 @@
 mod reader;
 mod restore;
 
-use starling_wire::{BackupRequest, BackupResponse, KeyspaceState, Request, Response};
+use starling_clock::NodeId;
+use starling_wire::{
+    BackupRequest, BackupResponse, EraseResponse, Erasure, ErasuresRequest, ErrorCode,
+    KeyspaceState, Request, Response,
+};
 
 use crate::call::Target;
 use crate::client::Client;
@@ -26,6 +30,52 @@ impl Client {
             // The node is of an earlier release, or the keyspace is gone.
             Err(ClientError::Refused(_)) => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    /// All erasures of the cluster; `None` if they have this [digest](Erasure::digest).
+    #[doc(hidden)] // for the command line
+    pub async fn erasures_unless(&self, digest: u64) -> Result<Option<Vec<Erasure>>, ClientError> {
+        let mut failures = 0;
+        loop {
+            let request = Request::Erasures(ErasuresRequest::List(u64::MAX));
+            let mut call = self.inner.call(&request, Target::Any);
+            match call.run().await {
+                Ok(Response::Erase(EraseResponse::Page { report, .. }))
+                    if report.digest == digest =>
+                {
+                    return Ok(None);
+                }
+                // A node of an earlier release is only in a cluster without any.
+                Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => {
+                    return Ok(Some(Vec::new()));
+                }
+                answer => drop(answer?),
+            }
+            match self.erasures_at(call.asked()).await {
+                Err(_) if failures < self.nodes().len() => failures += 1,
+                listed => return listed.map(Some),
+            }
+        }
+    }
+
+    /// Each node has them in its own order.
+    async fn erasures_at(&self, node: NodeId) -> Result<Vec<Erasure>, ClientError> {
+        let mut all = Vec::new();
+        loop {
+            let request = Request::Erasures(ErasuresRequest::List(all.len() as u64));
+            let mut call = self.inner.call(&request, Target::Node(node));
+            let response = call.run().await?;
+            let unexpected = || call.unexpected_response(&response);
+            let Response::Erase(EraseResponse::Page { erasures, report }) = &response else {
+                return Err(unexpected());
+            };
+            all.extend(Erasure::decode_all(erasures).ok_or_else(unexpected)?);
+            if erasures.is_empty() || report.count <= all.len() as u64 {
+                return (Erasure::digest(&all) == report.digest)
+                    .then_some(all)
+                    .ok_or_else(unexpected);
+            }
         }
     }
 

@@ -7,9 +7,11 @@
 
 use std::time::Duration;
 
-use starling_wire::{BackupRequest, BackupResponse, Request, Response, Text};
+use starling_wire::{
+    BackupRequest, BackupResponse, ERASE_KEYS_MAX, EraseRequest, Erasure, Request, Response, Text,
+};
 
-use crate::call::Target;
+use crate::call::{Call, Target};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::time::Deadline;
@@ -62,16 +64,31 @@ impl Restore {
         self.id
     }
 
+    /// Applies erasures of other keyspaces to this one, whatever is written to it afterwards.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub async fn erase(&self, erasures: &[Erasure]) -> Result<(), ClientError> {
+        for page in erasures.chunks(ERASE_KEYS_MAX) {
+            let request = EraseRequest::Restored(Erasure::encode_all(page).into());
+            self.call(&Request::Erase { keyspace: self.keyspace.clone(), request }).run().await?;
+        }
+        Ok(())
+    }
+
+    /// Not marked as a write: it may be repeated at once, whatever became of an earlier attempt.
+    fn call<'a>(&'a self, request: &'a Request) -> Call<'a> {
+        let patience = self.client.inner.config.request_timeout.saturating_mul(PATIENCE);
+        self.client.inner.call(request, Target::Any).timeout(Some(patience))
+    }
+
     /// Writes a page to all home replicas of its partition.
     ///
     /// # Errors
     /// As for a write. Repeating the call is safe.
     pub async fn write(&self, request: BackupRequest) -> Result<BackupResponse, ClientError> {
         let request = Request::Backup { keyspace: self.keyspace.clone(), id: self.id, request };
-        let inner = &self.client.inner;
-        let patience = inner.config.request_timeout.saturating_mul(PATIENCE);
-        // Not marked as a write: it may be repeated at once, whatever became of an earlier attempt.
-        let mut call = inner.call(&request, Target::Any).timeout(Some(patience));
+        let mut call = self.call(&request);
         match call.run().await? {
             Response::Backup(response) => Ok(response),
             other => Err(call.unexpected_response(&other)),

@@ -7,6 +7,7 @@
 
 mod append;
 mod conflict;
+mod erase;
 mod get;
 mod history;
 mod index;
@@ -31,6 +32,7 @@ use crate::event::{EventInfo, Row};
 use crate::inner::Inner;
 pub use append::{Append, Appended};
 pub use conflict::KeyConflict;
+pub use erase::{Erase, Erased};
 pub use get::Get;
 pub use history::{History, HistoryPages};
 pub use index::{Index, IndexInfo};

@@ -24,6 +24,8 @@ pub enum IndexRequest {
     List,
     /// Reads a page of rows.
     Query(Box<IndexQuery>),
+    /// Waits until all indexes are this fresh, and erases their replaced and deleted entries.
+    Forget(Freshness),
 }
 
 impl IndexRequest {
@@ -37,7 +39,8 @@ impl IndexRequest {
         let query = match self {
             Self::Create { name, field } => return name.len() + field.len(),
             Self::Drop { name } => return name.len(),
-            Self::List => return 0,
+            Self::Forget(Freshness::Offsets(offsets)) => return 8 * offsets.len(),
+            Self::List | Self::Forget(_) => return 0,
             Self::Query(query) => query,
         };
         let bounds = query.lower.iter().chain(&query.upper).map(|(bound, _)| match bound {
@@ -113,7 +116,7 @@ pub struct IndexState {
 /// The answer to an [`IndexRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum IndexResponse {
-    /// It is created or dropped.
+    /// It is created or dropped, or the entries are erased.
     Done,
     /// By name.
     Indexes(List<IndexState>),

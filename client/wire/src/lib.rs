@@ -15,6 +15,7 @@ mod append;
 mod backup;
 mod changes;
 pub mod codec;
+mod erase;
 mod error;
 pub mod frame;
 mod group;
@@ -40,6 +41,7 @@ pub use backup::{BackupRequest, BackupResponse};
 pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
+pub use erase::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErasuresRequest};
 pub use error::{ErrorCode, ErrorKind, WireError};
 pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
@@ -63,9 +65,9 @@ pub use ring::{
     RingRequest, RingResponse, RingRole, RingStatus,
 };
 pub use starling_event::{
-    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, KEY_SIZE_MAX, Operator,
-    PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance, Rejected, RejectionReason, RequestId, Role,
-    TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ERASED_HEADER, Erasure, ErasureReport,
+    KEY_SIZE_MAX, Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance, PurgeStage, Rejected,
+    RejectionReason, RequestId, Role, TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
 };
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,

@@ -454,6 +454,15 @@ pub enum Request {
         /// What is wanted.
         request: crate::IndexRequest,
     },
+    /// Erases values.
+    Erase {
+        /// The name of their keyspace.
+        keyspace: Text,
+        /// Which.
+        request: crate::EraseRequest,
+    },
+    /// About all erasures.
+    Erasures(crate::ErasuresRequest),
 }
 
 impl Request {
@@ -495,6 +504,8 @@ impl Request {
             Self::Usage
             | Self::Update { .. }
             | Self::Index { .. }
+            | Self::Erase { .. }
+            | Self::Erasures(_)
             | Self::KeyspaceStep { step: KeyspaceStep::CompactWithin(_), .. }
             | Self::Backup { request: BackupRequest::Describe, .. } => 3,
             Self::Release
@@ -690,6 +701,8 @@ pub enum Response {
     Rejected(crate::Rejected),
     /// To [`Request::Index`].
     Index(crate::IndexResponse),
+    /// To [`Request::Erase`] and [`Request::Erasures`].
+    Erase(crate::EraseResponse),
 }
 
 impl Response {

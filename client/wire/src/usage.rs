@@ -14,6 +14,10 @@ pub struct NodeUsage {
     pub keyspaces: List<KeyspaceUsage>,
     /// Up to 16 topics that do not exist, and that Kafka's clients have wanted to use in the last ten minutes.
     pub missing_topics: List<Text>,
+    /// How many erasures the node knows.
+    pub erasures: u64,
+    /// For how many of them it may still have values on its disk.
+    pub erasures_on_disk: u64,
 }
 
 /// What one node keeps of a keyspace.

@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::Out;
 use super::{
-    Failure, append, certificates, changes, data, export, groups, hot, import, index, keyspace,
-    ring, status, update, user,
+    Failure, append, certificates, changes, data, erase, export, groups, hot, import, index,
+    keyspace, ring, status, update, user,
 };
 use starling_node::config::Address;
 
@@ -144,6 +144,11 @@ pub(crate) enum ClientCommand {
     /// Delete a key; its history is kept.
     #[command(visible_alias = "delete")]
     Del(data::DelArgs),
+    /// Erase keys: remove their values from histories, logs and indexes, for good.
+    ///
+    /// No request returns those values afterwards, and consumers get a delete that is marked as an erasure. The bytes
+    /// leave the disks later: see --status and --now. Backups keep them until they are pruned.
+    Erase(erase::EraseArgs),
     /// Show all events of a key, oldest first.
     History(data::HistoryArgs),
     /// List keys and their values, partition by partition.
@@ -227,6 +232,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
         ClientCommand::Update(args) => update::run(client, out, args).await,
         ClientCommand::Get(args) => data::get(client, out, args).await,
         ClientCommand::Del(args) => data::del(client, out, args).await,
+        ClientCommand::Erase(args) => erase::run(client, out, args, connect.timeout).await,
         ClientCommand::History(args) => data::history(client, out, args).await,
         ClientCommand::Scan(args) => data::scan(client, out, args).await,
         ClientCommand::Query(args) => index::query(client, out, args).await,

@@ -275,7 +275,13 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
 
 /// What an event does, for people.
 pub(super) fn action_name(version: &Version, info: EventInfo) -> &'static str {
-    if info.is_expiry { "expire" } else { version.action.name() }
+    if info.is_expiry {
+        "expire"
+    } else if version.is_erased() {
+        "erase"
+    } else {
+        version.action.name()
+    }
 }
 
 fn history_line(version: &Version, info: EventInfo) -> String {

@@ -21,6 +21,7 @@ mod compression;
 mod confirm;
 pub mod data;
 mod demo;
+mod erase;
 pub mod export;
 pub mod export_format;
 mod formula;

@@ -83,8 +83,10 @@ impl Core {
             certificate: CertificateStatus::default(),
             has_lost_data: config.has_lost_data,
         };
+        let erasures = config.erasures;
         let kernel = Kernel::new(config, metas, seed, now)?;
-        let mut core = Self::with_owners(kernel, &mut FlightIds::new(seed), metas, profile, seed)?;
+        let mut core =
+            Self::with_owners(kernel, &mut FlightIds::new(seed), metas, profile, erasures, seed)?;
         core.settle();
         Ok(core)
     }
@@ -172,6 +174,11 @@ impl Core {
     /// Whether this disk has joined the cluster, and has the keyspaces that others have told it of.
     pub fn has_learned_keyspaces(&self) -> bool {
         self.kernel.disks.is_admitted() && self.kernel.has_reported_keyspaces()
+    }
+
+    /// Whether a majority has confirmed this disk since the start, and so has brought it the erasures that it missed.
+    pub fn is_confirmed(&self) -> bool {
+        self.kernel.disks.is_confirmed()
     }
 
     /// Whether a keyspace that is missing here does not exist.

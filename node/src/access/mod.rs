@@ -25,8 +25,8 @@ use starling_clock::NodeId;
 use starling_core::Instant;
 use starling_core::keyspaces::is_internal;
 use starling_wire::{
-    BackupRequest, ErrorCode, GroupRequest, IndexRequest, Request, RingEdit, RingRequest,
-    UsersStatus, WireError,
+    BackupRequest, ErasuresRequest, ErrorCode, GroupRequest, IndexRequest, Request, RingEdit,
+    RingRequest, UsersStatus, WireError,
 };
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
@@ -99,6 +99,7 @@ impl<'a> Need<'a> {
             | Request::KeyspaceStep { name, .. }
             | Request::Backup { keyspace: name, .. }
             | Request::Index { keyspace: name, .. }
+            | Request::Erase { keyspace: name, .. }
             | Request::Import { keyspace: name, .. } => Self::In(Right::Admin, name),
             Request::Group { request: GroupRequest::List, .. } => Self::GroupList,
             Request::Group { group, request: GroupRequest::Delete } => {
@@ -115,11 +116,14 @@ impl<'a> Need<'a> {
                 | RingRequest::Throttle { .. }
                 | RingRequest::Recover { .. },
             )
+            | Request::Erasures(ErasuresRequest::Hurry)
             | Request::BackupTaken { .. } => Self::Everywhere(Right::Admin),
+            Request::Erasures(ErasuresRequest::List(_)) => Self::Anywhere(Right::Read),
             Request::Topology { .. }
             | Request::Ring(
                 RingRequest::Status | RingRequest::Placement | RingRequest::Join { .. },
             )
+            | Request::Erasures(ErasuresRequest::Status)
             | Request::Load
             | Request::Users
             | Request::Status

@@ -98,12 +98,14 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Logs { .. }
         | StorageRequest::Log { .. }
         | StorageRequest::Hold { .. }
+        | StorageRequest::Erasures(_)
         | StorageRequest::LogSizes
         | StorageRequest::Usage
         | StorageRequest::Digests { .. }
         | StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::PartitionEvents { .. } => PAGE,
         StorageRequest::Keyspaces(keyspaces) => BASE + KEYSPACE * keyspaces.len(),
+        StorageRequest::Erase { erasures, .. } => BASE + size_of_val(&erasures[..]),
         StorageRequest::HintsDelivered { .. }
         | StorageRequest::AgeTime { .. }
         | StorageRequest::ChangesAt { .. }

@@ -60,6 +60,8 @@ impl Asked {
             Request::Index { request: starling_wire::IndexRequest::Query(_), .. } => {
                 return Self { kind: "query", level: "quorum" };
             }
+            Request::Erase { .. } => return Self { kind: "erase", level: "" },
+            Request::Erasures(_) => return Self { kind: "erasures", level: "" },
             Request::Index { .. } => return Self { kind: "index", level: "" },
             Request::Topology { .. } => return Self { kind: "topology", level: "" },
             Request::Status => return Self { kind: "status", level: "" },

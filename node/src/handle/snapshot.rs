@@ -32,6 +32,8 @@ pub(crate) struct Snapshot {
     pub(crate) has_learned_keyspaces: bool,
     /// See [`Core::knows_all_keyspaces`].
     pub(crate) knows_all_keyspaces: bool,
+    /// See [`Core::is_confirmed`].
+    pub(crate) is_confirmed: bool,
     /// The data format that the cluster uses.
     pub(crate) format: u32,
     /// The same, unless it may be about to rise.
@@ -102,6 +104,7 @@ impl Snapshot {
             keyspaces: core.keyspaces().clone(),
             has_learned_keyspaces: core.has_learned_keyspaces(),
             knows_all_keyspaces: core.knows_all_keyspaces(),
+            is_confirmed: core.is_confirmed(),
             format: core.formats().cluster,
             settled_format: settled_format(core),
             ring_digest: cluster.digest(),
@@ -121,6 +124,7 @@ impl Snapshot {
             && self.settled_format == settled_format(core)
             && self.has_learned_keyspaces == core.has_learned_keyspaces()
             && self.knows_all_keyspaces == core.knows_all_keyspaces()
+            && self.is_confirmed == core.is_confirmed()
             && self.members.iter().all(is_current)
             && self.keyspaces.iter().eq(core.keyspaces().iter())
     }

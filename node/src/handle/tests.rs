@@ -34,6 +34,7 @@ impl Rig {
             node: nodes[0],
             disk: DiskId(7),
             changes_end: 0,
+            erasures: starling_storage::ErasureReport::default(),
             has_lost_data: false,
             software: String::new(),
             commit: String::new(),

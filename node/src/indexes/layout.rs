@@ -31,7 +31,7 @@ pub(super) struct Progress {
 }
 
 /// What an indexer does beside following the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Stage {
     /// It compares the keys that the index has with the source.

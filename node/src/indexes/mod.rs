@@ -4,10 +4,12 @@
 //! layout      the keys and values in the keyspace of an index
 //! indexer     follows the log of one partition, and writes its entries
 //! supervisor  runs the indexers of the partitions whose first replica this node is
-//! requests    creates, drops and lists indexes
+//! requests    creates, drops and lists indexes, and erases their old entries
+//! freshness   waits for an index to catch up
 //! query       merges the entries of all partitions, and reads their rows
 //! ```
 
+mod freshness;
 mod indexer;
 mod layout;
 mod query;
@@ -31,7 +33,7 @@ use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::task::LocalSet;
 
 use crate::access::Principal;
-use crate::handle::Submission;
+use crate::handle::{Submission, header};
 use crate::io::runtime_thread::RuntimeThread;
 use crate::listeners::{Context, local};
 use layout::Progress;
@@ -108,6 +110,14 @@ impl Service {
             entries: client.keyspace(spec.keyspace()),
             client,
         })
+    }
+
+    /// Sends this node a request that the library does not have.
+    async fn ask(&self, request: Request, timeout_ms: u32) -> Result<Response, ClientError> {
+        match self.context.handle.request(&Principal::Node, header(timeout_ms), request).await {
+            Ok(Response::Error(error)) => Err(ClientError::Refused(error)),
+            answer => answer.map_err(|_| refused(ErrorCode::NotReady, "the node is stopping")),
+        }
     }
 
     async fn answer(&self, Submission { header, request, reply }: Submission) {

@@ -12,24 +12,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{
-    Action, ClientError, ErrorCode, HybridTime, Level, NodeId, ScanPages, Stamp, Start,
-};
+use starling_client::{Action, ClientError, ErrorCode, Level, ScanPages};
 use starling_wire::{
-    Freshness, IndexQuery, IndexResponse, KEY_SIZE_MAX, PAGE_BYTES_MAX, Request, Response, Row,
-    Scalar,
+    IndexQuery, IndexResponse, KEY_SIZE_MAX, PAGE_BYTES_MAX, Request, Response, Row, Scalar,
 };
 
 use super::layout::{self, Keys, Stage, VALUE_BYTES_MAX, Value};
-use super::{Index, Service, refused};
-use crate::access::Principal;
-use crate::handle::header;
+use super::{Index, Service, freshness, refused};
 
 const ROWS_MAX: u32 = 1000;
-/// How long a node waits for an index before it says so: a client takes a long silence for a failure.
-const WAIT: Duration = Duration::from_millis(500);
-const POLL_FIRST: Duration = Duration::from_millis(2);
-const POLL_MAX: Duration = Duration::from_millis(20);
+
 /// Reads at a time: of entries, and of rows, which may be large.
 const SCANS: usize = 32;
 const GETS: usize = 4;
@@ -38,11 +30,13 @@ const GET_TIMEOUT_MS: u32 = 2000;
 pub(super) async fn answer(
     service: &Service,
     index: &Index,
-    query: IndexQuery,
+    mut query: IndexQuery,
     timeout: Duration,
 ) -> Result<IndexResponse, ClientError> {
     let range = Range::of(&query)?;
-    if let Some(behind) = wait(index, query.freshness, WAIT.min(timeout / 2)).await? {
+    if let Some(behind) =
+        freshness::wait(index, &mut query.freshness, Stage::Ready, timeout).await?
+    {
         return Ok(behind);
     }
     let _turn = service.readers.acquire().await;
@@ -61,36 +55,6 @@ pub(super) async fn answer(
         }
     }
     Ok(IndexResponse::Page { rows: rows.into(), cursor: cursor.map(Into::into) })
-}
-
-/// Waits until the index is built and fresh; returns the answer if it is not.
-async fn wait(
-    index: &Index,
-    freshness: Freshness,
-    patience: Duration,
-) -> Result<Option<IndexResponse>, ClientError> {
-    let (overdue, mut pause) = (tokio::time::sleep(patience), POLL_FIRST);
-    tokio::pin!(overdue);
-    let ends = match freshness {
-        Freshness::Any => Vec::new(),
-        // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
-        Freshness::Now => index.ends(Start::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)))).await?,
-        Freshness::Offsets(ends) => ends.0,
-    };
-    loop {
-        let progress = index.progress().await?;
-        let is_building = progress.iter().any(|it| it.is_none_or(|it| it.stage != Stage::Ready));
-        if !is_building && progress.iter().flatten().zip(&ends).all(|(it, end)| *end <= it.next) {
-            return Ok(None);
-        }
-        if tokio::time::timeout(pause, &mut overdue).await.is_ok() {
-            return Ok(Some(IndexResponse::Behind {
-                freshness: Freshness::Offsets(ends.into()),
-                is_building,
-            }));
-        }
-        pause = (2 * pause).min(POLL_MAX);
-    }
 }
 
 /// What a query wants.
@@ -231,12 +195,10 @@ async fn row(
 ) -> Result<Option<Row>, ClientError> {
     let (keyspace, key) = (index.source.name().into(), entry.key.clone().into());
     let get = Request::Get { keyspace, key, at: None, level: Some(Level::Quorum) };
-    let version =
-        match service.context.handle.request(&Principal::Node, header(GET_TIMEOUT_MS), get).await {
-            Ok(Response::Value { version }) => version.filter(|it| it.action == Action::Put),
-            Ok(Response::Error(error)) => return Err(ClientError::Refused(error)),
-            _ => return Err(refused(ErrorCode::NotReady, "the node is stopping")),
-        };
+    let Response::Value { version } = service.ask(get, GET_TIMEOUT_MS).await? else {
+        unreachable!("it asks for the newest version")
+    };
+    let version = version.filter(|it| it.action == Action::Put);
     let matches = |value: Value| {
         layout::position(&value.sort_key(VALUE_BYTES_MAX), &entry.key) == entry.position
             && range.values.contains(&value.sort_key(usize::MAX))

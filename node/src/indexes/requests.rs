@@ -8,10 +8,13 @@ use starling_client::{
 };
 use starling_core::keyspaces::IndexSpec;
 use starling_core::{Keyspace, format};
-use starling_wire::{IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX};
+use starling_wire::{
+    EraseRequest, Freshness, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX,
+    Request,
+};
 
 use super::layout::{SEPARATOR, Stage};
-use super::{Service, query, refused};
+use super::{Service, freshness, query, refused};
 use crate::handle::Snapshot;
 
 /// Nobody reads the logs of an index but replicas that catch up.
@@ -19,6 +22,7 @@ const LOG_AGE_MS: u64 = 10 * 60 * 1000;
 const LOG_BYTES: u64 = 8 << 20;
 /// Each takes a subscription, and most of those are for consumers.
 const PARTITIONS_PER_NODE_MAX: usize = 256;
+const ERASE_TIMEOUT_MS: u32 = 5000;
 
 pub(super) async fn answer(
     service: &Service,
@@ -57,6 +61,9 @@ pub(super) async fn answer(
                 service.client().await?.drop_keyspace(&spec.keyspace()).await?;
             }
         }
+        IndexRequest::Forget(wanted) => {
+            return forget(service, source, specs.collect(), wanted, timeout).await;
+        }
         IndexRequest::List => return list(service, source, specs.collect()).await,
         IndexRequest::Query(wanted) => {
             let spec = specs
@@ -65,6 +72,28 @@ pub(super) async fn answer(
             return query::answer(service, &service.open(source, &spec).await?, *wanted, timeout)
                 .await;
         }
+    }
+    Ok(IndexResponse::Done)
+}
+
+/// Once the indexes have deleted the entries of erased keys, erases what is left of those.
+async fn forget(
+    service: &Service,
+    source: &Arc<Keyspace>,
+    specs: Vec<IndexSpec>,
+    mut wanted: Freshness,
+    timeout: Duration,
+) -> Result<IndexResponse, ClientError> {
+    for spec in &specs {
+        let index = service.open(source, spec).await?;
+        if let Some(behind) = freshness::wait(&index, &mut wanted, Stage::Filling, timeout).await? {
+            return Ok(behind);
+        }
+    }
+    for spec in specs {
+        let request =
+            Request::Erase { keyspace: spec.keyspace().into(), request: EraseRequest::Obsolete };
+        service.ask(request, ERASE_TIMEOUT_MS).await?;
     }
     Ok(IndexResponse::Done)
 }

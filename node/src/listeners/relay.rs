@@ -36,6 +36,8 @@ const SMALL: usize = 1 << 20;
 /// Bytes of a large item that are passed on at a time, and how long each may wait.
 pub(super) const PIECE: usize = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the own changes of a node that starts wait for its peers.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where the frames of a subscription go. Dropping it ends the stream after what was sent.
 pub(super) trait Sink {
@@ -122,6 +124,11 @@ impl<S: Sink> Relay<S> {
     }
 
     async fn follow(mut self, mut wanted: Wanted) {
+        if matches!(wanted, Wanted::Changes(_)) {
+            // Until then it may lack erasures. A node that is alone still publishes its changes.
+            _ = tokio::time::timeout(CONFIRMATION_TIMEOUT, self.handle.until(|it| it.is_confirmed))
+                .await;
+        }
         let mut subscription = self.handle.subscribe(&self.who, wanted.clone());
         let mut read = BTreeMap::new();
         let mut turn = None;

@@ -43,6 +43,7 @@ pub(super) fn recover(
     check_members(config, data_dir, &metas)?;
     core_config.disk = storage.disk_id();
     core_config.changes_end = storage.change_range().1;
+    core_config.erasures = storage.erasure_report();
     let is_other_disk = data_dir.note_disk(storage.disk_id())?;
     // A copy has got its id just now. It lacks nothing of what its original had at the time.
     core_config.has_lost_data = is_other_disk && (storage.disk_id() != drawn || is_empty);

@@ -90,6 +90,7 @@ pub(super) fn core_config(
         node,
         disk: DiskId(draw_seed()?),
         changes_end: 0,
+        erasures: starling_storage::ErasureReport::default(),
         has_lost_data: false,
         software: env!("CARGO_PKG_VERSION").to_owned(),
         commit: String::new(),

@@ -14,6 +14,7 @@
 mod annotation;
 mod attributes;
 pub mod cut;
+mod erasure;
 mod expiry;
 mod kind;
 mod partitioning;
@@ -30,6 +31,7 @@ use starling_clock::Stamp;
 pub use annotation::{Annotation, Part, Role, SHORT_SPAN_MAX, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use cut::{Ballot, Cut, LogId, Marks};
+pub use erasure::{ERASED_HEADER, ERASED_HEADERS, Erasure, ErasureReport, PurgeStage, Scope};
 pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};
 pub use kind::Kind;
 pub use partitioning::Partitioning;

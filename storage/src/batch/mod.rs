@@ -4,6 +4,7 @@
 //! read     checks a batch, and lists its records
 //! write    makes a batch of records
 //! events   a batch as an event, and its records as events of their own
+//! redact   takes erased values out of a batch
 //! ```
 //!
 //! Source: Apache Kafka, "Message format"; snappy's framing is that of `snappy-java`.
@@ -12,6 +13,7 @@ mod events;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod read;
+mod redact;
 mod write;
 
 #[cfg(test)]
@@ -23,6 +25,7 @@ pub use events::{
     index_entries, unpack, unpack_part,
 };
 pub use read::{Batch, BatchError, Head, Record};
+pub(crate) use redact::redact;
 pub use write::{NewRecord, Writer, at_offset};
 
 /// Bytes of a batch before its records.

@@ -168,6 +168,12 @@ impl Writer {
         if out.len() < self.out.len() { Self { out, ..self }.seal(LZ4) } else { self.finish() }
     }
 
+    /// The batch that replaces a stored one of `size` bytes. Not every consumer has lz4, so it is compressed only if it
+    /// might otherwise outgrow the limits that the stored one has kept.
+    pub(crate) fn finish_within(self, size: usize) -> Bytes {
+        if self.out.len() <= size.max(1 << 20) { self.finish() } else { self.finish_lz4() }
+    }
+
     fn seal(mut self, compression: i16) -> Bytes {
         assert!(0 < self.count, "clients stop at an empty batch");
         let size = i32::try_from(self.out.len() - 12).expect("answers are bounded");

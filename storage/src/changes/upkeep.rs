@@ -41,6 +41,18 @@ impl<D: Disk> ChangeLog<D> {
         Ok(self.build_filter())
     }
 
+    /// Begins an empty segment, so that all earlier ones can go. The log must be neither sharing nor being written.
+    ///
+    /// # Errors
+    /// As [`Self::work`].
+    pub(crate) fn begin_segment(&mut self, now_ms: u64) -> Result<(), Error> {
+        if self.log.active_first() != Some(self.next()) {
+            let first = self.log.seal()?;
+            self.note_sealed(first, Some(now_ms));
+        }
+        self.log.activate()
+    }
+
     /// Whether it is time to seal the newest segment.
     fn is_segment_over(&mut self, now_ms: u64) -> bool {
         if !self.log.has_open_segment() {

@@ -56,7 +56,7 @@ impl<D: Disk> Storage<D> {
     /// # Errors
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
-        let units: [Unit<D>; 13] = [
+        let units: [Unit<D>; 14] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
@@ -69,6 +69,7 @@ impl<D: Disk> Storage<D> {
             |storage, _| storage.fill_reserve(),
             |storage, now_ms| Ok(storage.give_way(now_ms)),
             Self::work_archive,
+            Self::purge,
             // Every commit gives it something to do, so it comes last.
             |storage, _| storage.write_logs(),
         ];
@@ -282,7 +283,7 @@ impl<D: Disk> Storage<D> {
             return Ok(false);
         }
         self.logs.remove_old()?;
-        self.wal.remove_oldest()?;
+        self.wal.remove_oldest(self.purges.may_recycle())?;
         Ok(true)
     }
 }

@@ -490,6 +490,9 @@ impl<D: Disk> Storage<D> {
                                 schedule(&mut self.tree, self.retentions.sweep.as_mut(), new);
                             } else if !new.role().is_log_only() {
                                 self.tombstones.add(logged_at(new.stamp, &new.attributes));
+                                if new.stamp < self.retentions.erasures.obsolete(new.keyspace) {
+                                    self.purges.reopen(new);
+                                }
                             }
                         }
                         if let Some(again) = *again {

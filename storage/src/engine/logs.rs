@@ -138,7 +138,10 @@ impl<D: Disk> Storage<D> {
                 records.insert(0, disk);
             }
             assert!(self.wal.is_empty());
-            for record in &records {
+            for record in &mut records {
+                if let LogRecord::Vote { cut, .. } = record {
+                    self.retentions.erasures.redact_all(&mut cut.conditional);
+                }
                 self.wal.push_log(record);
             }
             match self.wal.write() {

@@ -26,6 +26,7 @@ pub(crate) mod holdings;
 mod job;
 mod logs;
 mod offers;
+mod purge;
 mod recovery;
 mod replica_view;
 mod requests;
@@ -42,6 +43,7 @@ use starling_clock::{DiskId, NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::changes::ChangeLog;
+use crate::erasure_file::ErasureFile;
 use crate::hints::Hints;
 use crate::identity::{self, Owner};
 use crate::partition_log::{ArchiveJob, PartitionLogs, Waiting};
@@ -128,6 +130,7 @@ pub struct Storage<D: Disk> {
     /// Settled stamps by partition.
     settled: BTreeMap<u32, Stamp>,
     tombstones: floors::Tombstones,
+    purges: purge::Purges,
     damage: DamageLog,
     /// Released when this value is dropped or the process ends.
     _lock: D::Lock,
@@ -138,6 +141,14 @@ fn lock<D: Disk>(disk: &D) -> Result<D::Lock, Error> {
         std::io::ErrorKind::WouldBlock => Error::Locked,
         _ => Error::io("lock", "lock")(error),
     })
+}
+
+/// The id of the directory. A new or copied one gets that of `identity`.
+fn claim<D: Disk>(disk: &D, owner: &Owner, identity: &Identity) -> Result<DiskId, Error> {
+    match owner {
+        Owner::Known(known) => Ok(*known),
+        Owner::Nobody | Owner::Copied => identity::write(disk, identity).map(|()| identity.disk),
+    }
 }
 
 impl<D: Disk> Storage<D> {
@@ -170,13 +181,7 @@ impl<D: Disk> Storage<D> {
         if is_new && wal.last() != Lsn(0) {
             return Err(Error::Missing { file: "identity".to_owned() });
         }
-        let disk_id = match owner {
-            Owner::Known(known) => known,
-            Owner::Nobody | Owner::Copied => {
-                identity::write(&*disk, &identity)?;
-                identity.disk
-            }
-        };
+        let disk_id = claim(&*disk, &owner, &identity)?;
         let Recovery { tree, mut changes, mut hints, mut logs, state, greatest, .. } = recovery;
         // A new or copied disk has not voted. A record says so before its first vote.
         drop(logs.begin_votes(disk_id));
@@ -184,7 +189,11 @@ impl<D: Disk> Storage<D> {
         hints.publish();
         hints.finish_recovery();
         let copied = Copies::recall(&changes)?;
-        let (retentions, settled) = restore_floors(&state, &tree, disk_id);
+        let (mut retentions, settled) = restore_floors(&state, &tree, disk_id);
+        retentions.erasures = logs.archive.erasures().clone();
+        let erasures = ErasureFile::read(&*disk, &damage)?;
+        let purges = purge::Purges::restore(erasures, &state.metas, &retentions.erasures);
+        logs.redact_votes(&retentions.erasures);
         logs.drop_below(retentions.tombstone_floors());
         logs.archive.open(logs.reader(changes.reader()), &state.metas)?;
         let memtable_events = tree.memtable_events();
@@ -223,6 +232,7 @@ impl<D: Disk> Storage<D> {
             drop: MemtableDrop::default(),
             settled,
             tombstones: floors::Tombstones::at_most(memtable_events),
+            purges,
             damage,
             _lock: lock,
         })
@@ -246,12 +256,13 @@ impl<D: Disk> Storage<D> {
     /// of the commit may reappear after a restart.
     pub fn commit(
         &mut self,
-        writes: Vec<Write>,
+        mut writes: Vec<Write>,
         sync: Sync,
         now_ms: u64,
     ) -> Result<Vec<Outcome>, Error> {
         self.check_poison()?;
         self.validate(&writes)?;
+        self.redact_writes(&mut writes);
         let is_small = !writes.iter().any(Write::grows);
         if !is_small {
             self.reserve.check_whole()?;
@@ -422,7 +433,9 @@ impl<D: Disk> Storage<D> {
     /// # Errors
     /// A failed read.
     pub fn hints(&self, target: NodeId, after: u64, bytes_max: usize) -> Result<HintPage, Error> {
-        self.hints.read(target, after, bytes_max)
+        let mut page = self.hints.read(target, after, bytes_max)?;
+        self.retentions.erasures.redact_all(page.hints.iter_mut().map(|(_, event)| event));
+        Ok(page)
     }
 
     /// The first change kept, and one past the last readable one.

@@ -57,7 +57,12 @@ impl<D: Disk> ReplicaView for Storage<D> {
     }
 
     fn version_at(&self, log: LogId, key: &[u8], at: Stamp) -> Result<Option<Event>, Error> {
-        self.tree.view().get(log.partition, log.keyspace, key, at)
+        Ok(self.retentions.erasures.redacted(self.tree.view().get(
+            log.partition,
+            log.keyspace,
+            key,
+            at,
+        )?))
     }
 
     fn horizon(&self, log: LogId, key: &[u8]) -> Result<Option<Horizon>, Error> {

@@ -75,6 +75,13 @@ impl Sharer {
         self.rules.placed_from.max(1) <= event.payload.len() && event.action == Action::Put
     }
 
+    /// The next segment is not shared, until what is written has been evaluated again.
+    pub(super) fn pause(&mut self) {
+        if self.next != Next::Forbidden {
+            self.next = Next::Own;
+        }
+    }
+
     /// Such a payload is in the shared segment.
     pub(super) fn place(&mut self, address: Address<'_>, payload: Stretch) {
         self.payloads.insert(address.key.to_vec(), payload);

@@ -66,7 +66,7 @@ impl Space {
         self.damaged.get_or_init(|| DamagedFiles::find(disk))
     }
 
-    fn remove_damaged(&mut self, disk: &impl Disk) -> Result<bool, Error> {
+    pub(super) fn remove_damaged(&mut self, disk: &impl Disk) -> Result<bool, Error> {
         self.damaged(disk);
         self.damaged.get_mut().map_or(Ok(false), |files| files.remove_oldest(disk))
     }
@@ -125,11 +125,20 @@ impl<D: Disk> Storage<D> {
     fn leaving(&mut self, now_ms: u64) -> Option<u64> {
         self.measure_room(now_ms);
         let is_due = self.space.shortens_early || self.changes.is_due(now_ms);
-        let leaving = self.changes.oldest().map(|(end, _)| end).filter(|_| is_due);
+        let leaving = self
+            .changes
+            .oldest()
+            .map(|(end, _)| end)
+            .filter(|end| is_due || self.is_purged_now(*end));
         if leaving.is_none() {
             (self.space.copying, self.space.behind_from) = (Copying::Fits, None);
         }
         leaving
+    }
+
+    /// Whether the segment that ends at this change goes early for an erasure. No pending event is given up for that.
+    fn is_purged_now(&mut self, end: u64) -> bool {
+        self.purges.hurries(end) && !self.logs.awaits(self.change_range().0..end, |_, _| true)
     }
 
     /// Whether events in the changes before `end` wait for a cut, and are waited for. That has a limit, or one

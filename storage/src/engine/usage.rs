@@ -14,6 +14,8 @@ use crate::{Disk, Error, KeyspaceId, LogBounds, LogId};
 /// What the disk holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
+    /// How far erased values have left it.
+    pub erasures: crate::ErasureReport,
     /// Bytes by kind of file.
     pub files: Vec<(&'static str, u64)>,
     /// Each keyspace that has a policy.
@@ -133,6 +135,6 @@ impl<D: Disk> Storage<D> {
             ("damaged", self.space.damaged(&*self.disk).bytes()),
             ("reserve", self.config.reserve_bytes),
         ];
-        Ok(Usage { files, keyspaces })
+        Ok(Usage { erasures: self.erasure_report(), files, keyspaces })
     }
 }

@@ -350,15 +350,7 @@ impl<D: Disk> RecordLog<D> {
             self.pass_on();
             return Ok(None);
         }
-        if !self.read_state().active {
-            self.name_shared()?;
-            let first = self.read_state().memory_first();
-            let head = SegmentHead { salt: self.salt, first };
-            let segment = Segment::create(&*self.disk, &self.dir, self.kind, head, false)?;
-            let mut state = self.write_state();
-            state.segments.push_back(LogSegment { segment, next: first, marks: Vec::new() });
-            state.active = true;
-        }
+        self.activate()?;
         let mut state = write_lock(&self.shared);
         let next = state.pending.next;
         let pending = Batch::after(next);
@@ -374,6 +366,23 @@ impl<D: Disk> RecordLog<D> {
             durable: self.synced,
         };
         Ok(Some(LogWrite::new(batch, target)))
+    }
+
+    /// Creates a segment, unless one accepts records.
+    ///
+    /// # Errors
+    /// As [`Self::write_out`].
+    pub(crate) fn activate(&mut self) -> Result<(), Error> {
+        if !self.read_state().active {
+            self.name_shared()?;
+            let first = self.read_state().memory_first();
+            let head = SegmentHead { salt: self.salt, first };
+            let segment = Segment::create(&*self.disk, &self.dir, self.kind, head, false)?;
+            let mut state = self.write_state();
+            state.segments.push_back(LogSegment { segment, next: first, marks: Vec::new() });
+            state.active = true;
+        }
+        Ok(())
     }
 
     /// Completes a write; returns whether it ran.

@@ -8,7 +8,7 @@
 //!
 //! - Only a log's own keyspace removes its events: by retention, compaction, a deletion of records, or a drop. On a
 //!   full disk, logs without a retention of their own give way.
-//! - Only decided events are copied, so no record ever changes, unless compaction removes it.
+//! - Only decided events are copied, so no record ever changes, unless compaction removes it or it is erased.
 //! - Whatever else is missing is reported as lacking, until it is fetched or known to be at no replica.
 //! - Until the policies are known after a start, nothing goes.
 
@@ -18,6 +18,7 @@ mod handover;
 mod holding;
 mod job;
 mod lacks;
+mod purge;
 mod record;
 mod recovery;
 mod sample;
@@ -47,7 +48,7 @@ pub(super) use store::Store;
 
 /// The directory of all archives.
 pub(crate) const DIR: &str = crate::dirs::ARCHIVE_DIR;
-/// The name of a segment while compaction writes it.
+/// The name of a segment while it is rewritten.
 const COPY: &str = "copy";
 
 /// See the module documentation. This is the part that belongs to the writer.
@@ -67,6 +68,8 @@ pub(crate) struct Archive<D: Disk> {
     untidy: BTreeSet<LogId>,
     /// The stored starts may be out of date.
     has_new_starts: bool,
+    /// The logs that may have erased values in their files.
+    purges: BTreeMap<LogId, purge::Progress>,
 }
 
 fn dir_of(log: LogId) -> String {
@@ -100,6 +103,7 @@ impl<D: Disk> Archive<D> {
             compared_ms: None,
             untidy: BTreeSet::new(),
             has_new_starts: false,
+            purges: BTreeMap::new(),
         }
     }
 

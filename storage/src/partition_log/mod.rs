@@ -37,6 +37,7 @@ use starling_mutation::{self as mutation, Mutation};
 
 use crate::changes::ChangeReader;
 use crate::config::Floors;
+use crate::erasures::Erasures;
 use crate::log::Kept;
 use crate::{Config, DamageLog, Disk, Error, FoundBy, LogPolicy, LogsConfig, Lsn};
 use archive::Archive;
@@ -179,6 +180,11 @@ impl<D: Disk> PartitionLogs<D> {
             replica.pending.has_change_in(&changes)
                 && counts(*log, self.archive.policy(log.keyspace))
         })
+    }
+
+    /// The state file has the accepted cuts, which may stay for long in an idle log.
+    pub(crate) fn redact_votes(&mut self, erasures: &Erasures) {
+        self.replicas.values_mut().for_each(|replica| replica.votes.redact(erasures));
     }
 
     /// Number of pending events, over all logs.

@@ -20,6 +20,7 @@ use super::runs::{DIR, RunReader};
 use super::types::{LogPosition, Logged};
 use super::{Indexes, read};
 use crate::changes::ChangeReader;
+use crate::erasures::Erasures;
 use crate::log::Kept;
 use crate::{Change, Disk, Error};
 use std::ops::Range;
@@ -184,6 +185,11 @@ impl<D: Disk> LogsReader<D> {
         let sequences: Vec<u64> = places.iter().map(|place| place.sequence()).collect();
         let changes = self.changes.pick_recent(&sequences, bytes_max.min(RECENT_BYTES_MAX))?;
         Some(LogSlice { first, events: place_all(log, first, changes, &places).collect(), end })
+    }
+
+    /// The node's erasures. It does not apply them itself.
+    pub(crate) fn erasures(&self) -> &Erasures {
+        &self.archive.erasures
     }
 
     /// Where a log ends here.

@@ -12,6 +12,8 @@
 use starling_event::{Ballot, Cut};
 use starling_mutation::{self as mutation, Mutation};
 
+use crate::erasures::Erasures;
+
 /// See the module documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Votes {
@@ -53,6 +55,11 @@ impl Votes {
     /// The cut that this replica accepted in `ballot`.
     pub(crate) fn cut_of(&self, ballot: Ballot) -> Option<&Cut> {
         self.accepted.as_ref().filter(|(accepted, _)| *accepted == ballot).map(|(_, cut)| cut)
+    }
+
+    /// Takes erased values out of the accepted cut. It still names the same events.
+    pub(crate) fn redact(&mut self, erasures: &Erasures) {
+        erasures.redact_all(self.accepted.iter_mut().flat_map(|(_, cut)| &mut cut.conditional));
     }
 
     /// Accepts a cut.

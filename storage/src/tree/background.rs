@@ -64,6 +64,7 @@ impl<D: Disk> Tree<D> {
             return None;
         }
         if !self.obsolete.is_empty() {
+            self.removals += 1;
             let task = Task::Remove(std::mem::take(&mut self.obsolete));
             return Some(self.job(task));
         }
@@ -184,7 +185,11 @@ impl<D: Disk> Tree<D> {
             let alone = self.merges == 0;
             self.picker.pick(&runs, alone, &self.space.config, retentions, now_ms)
         };
-        let pick = if pick.runs.is_empty() { self.pick_sparse(&runs) } else { pick };
+        let pick = if pick.runs.is_empty() {
+            self.pick_purge().unwrap_or_else(|| self.pick_sparse(&runs))
+        } else {
+            pick
+        };
         if pick.runs.is_empty() {
             self.looked = Some((now_ms, retentions.revision()));
             return None;
@@ -217,7 +222,8 @@ impl<D: Disk> Tree<D> {
             writer = writer.of_run(pick.runs[0]);
         }
         let terms = Terms::new(now_ms, retentions);
-        let merge = Merge::new(&self.snapshot, pick, terms, writer, self.sparse());
+        let emptied = self.sparse().into_iter().chain(self.purged_segments()).collect();
+        let merge = Merge::new(&self.snapshot, pick, terms, writer, emptied);
         self.job(Task::Merge(merge))
     }
 
@@ -257,6 +263,7 @@ impl<D: Disk> Tree<D> {
                 Ok(())
             }
             (Task::Remove(rest), outcome) => {
+                self.removals -= 1;
                 self.obsolete.extend(rest);
                 outcome.map_or(Ok(()), |result| result.map(|_| ()))
             }
@@ -308,6 +315,13 @@ impl<D: Disk> Tree<D> {
             }
             self.sweeps.forget(&install.removed);
             let written = install.written.tables.iter().map(|table| table.number());
+            if let Some(purge) = &mut self.purge {
+                purge.handle_written(
+                    install.drops,
+                    written.clone(),
+                    install.pick.whole && self.unmergeable.is_empty(),
+                );
+            }
             self.sweeps.handle_written(install.drops, written);
             self.replace_tables(&install.removed, install.written.tables);
             if !edit.hidden.is_empty() {

@@ -39,6 +39,7 @@ mod memtable;
 mod merge;
 mod page;
 mod pick;
+mod purge;
 mod reclaim;
 mod run_writer;
 mod salvage;
@@ -157,6 +158,8 @@ pub(crate) struct Tree<D: Disk> {
     installs: VecDeque<Install<D>>,
     /// Files that are in no version any more, to be removed.
     obsolete: VecDeque<String>,
+    /// Jobs in progress that remove such files.
+    removals: usize,
     /// Runs with an unreadable table: not merged until they are repaired.
     unmergeable: BTreeSet<u64>,
     picker: Picker,
@@ -168,6 +171,7 @@ pub(crate) struct Tree<D: Disk> {
     drops_count: u64,
     sweeps: Sweeps,
     reclaim: Reclaim,
+    purge: Option<purge::Purge>,
     /// Merge everything once this position is flushed.
     merge_all: Option<Lsn>,
     poisoned: bool,
@@ -231,6 +235,7 @@ impl<D: Disk> Tree<D> {
             merge_turn: false,
             installs: VecDeque::new(),
             obsolete: VecDeque::new(),
+            removals: 0,
             unmergeable: BTreeSet::new(),
             picker: Picker::default(),
             looked: None,
@@ -238,6 +243,7 @@ impl<D: Disk> Tree<D> {
             drops_count: 0,
             sweeps: Sweeps::default(),
             reclaim: Reclaim::default(),
+            purge: None,
             merge_all: None,
             poisoned: false,
         };

@@ -4,7 +4,7 @@
 //!
 //! - Internal keys arrive in ascending order, and are written in that order.
 //! - [`Terms`] fix what may be dropped when the stream begins.
-//! - No event of a dropped keyspace is kept.
+//! - No event of a dropped keyspace is kept, and no erased value.
 //! - Every dropped tombstone was below the floor reported for its partition.
 //! - A key with a kept event has a horizon if any version was dropped, by this stream or an earlier
 //!   one. So has a key whose kept events are all outside the stream.
@@ -57,6 +57,8 @@ pub(crate) struct Sieve {
     floor: Stamp,
     /// Whether the keyspace was dropped.
     is_dropped: bool,
+    /// The events of the key with smaller stamps are erased.
+    erased_before: Stamp,
     /// A tombstone that is dropped unless an older version of its key is kept.
     held: Option<(Vec<u8>, Stored)>,
     /// The newest dropped version of the key, now or earlier.
@@ -75,6 +77,7 @@ impl Sieve {
             retention: HistoryRetention::default(),
             floor: Stamp::ZERO,
             is_dropped: false,
+            erased_before: Stamp::ZERO,
             held: None,
             gone: None,
             floors: BTreeMap::new(),
@@ -106,6 +109,9 @@ impl Sieve {
         if marks::is_mark(stamp) {
             return self.pass_mark(internal, stamp, stored, writer);
         }
+        let redacted =
+            (stamp < self.erased_before).then(|| redact(internal, stored)).transpose()?;
+        let stored = redacted.as_ref().map_or(stored, Stored::borrow);
         let candidate = Candidate {
             stamp,
             is_delete: stored.kind.action() == Action::Delete,
@@ -192,6 +198,7 @@ impl Sieve {
             floors.of(parts.partition, parts.keyspace)
         };
         self.is_dropped = self.terms.retentions.is_dropped(parts.keyspace);
+        self.erased_before = self.terms.retentions.erasures.before(parts.keyspace, &parts.key);
         self.history.next_key();
         Ok(())
     }
@@ -210,6 +217,17 @@ impl Sieve {
         }
         Ok(())
     }
+}
+
+#[cold]
+fn redact(internal: &[u8], stored: StoredRef<'_>) -> Result<Stored, Error> {
+    let attributes = &stored.body[..stored.body.len() - stored.split().1.len()];
+    let event =
+        StoredRef::new(stored.kind, stored.request, attributes).to_stored().into_event(internal);
+    let (mut event, mut body) = (event.ok_or_else(no_internal_key)?, Vec::new());
+    event.redact();
+    event.borrow().put_body(&mut body);
+    Ok(Stored { kind: event.borrow().kind(), request: stored.request, body: body.into() })
 }
 
 /// With a valid checksum only a faulty writer can cause this; it is refused all the same.

@@ -532,16 +532,16 @@ impl<D: Disk> Wal<D> {
         self.sealed.front().map(|segment| segment.last)
     }
 
-    /// Removes the oldest segment, or makes it the spare file if that is useful; the effects of its
+    /// Removes the oldest segment, or makes it the spare file if it may and that is useful; the effects of its
     /// records must be durable elsewhere.
     ///
     /// # Errors
     /// Failed IO: the segment is still the oldest, and the next attempt continues with it, so that
     /// there is never a hole.
-    pub(crate) fn remove_oldest(&mut self) -> Result<(), Error> {
+    pub(crate) fn remove_oldest(&mut self, may_recycle: bool) -> Result<(), Error> {
         let segment = self.sealed.front().expect("the caller asked for the oldest");
         // With large syncs a spare file saves nothing, and takes up space.
-        if self.has_spare || !self.write_ahead || segment.is_shared {
+        if !may_recycle || self.has_spare || !self.write_ahead || segment.is_shared {
             remove_durably(&*self.disk, self.dir, &segment.path)?;
         } else {
             match self.disk.rename(&segment.path, &spare_path(self.dir)) {

@@ -51,7 +51,7 @@ fn a_segment_that_goes_is_used_again_and_nothing_of_it_comes_up() {
     commit(&mut wal, &["a", "b", "c", "d"], 50).unwrap();
     wal.roll(false).unwrap();
     assert_eq!(wal.oldest_sealed(), Some(Lsn(4)));
-    wal.remove_oldest().unwrap();
+    wal.remove_oldest(true).unwrap();
     let old = disk.contents("wal/spare").unwrap();
     commit(&mut wal, &["e"], 50).unwrap();
     wal.roll(false).unwrap();
@@ -121,7 +121,7 @@ fn files_are_not_kept_for_large_syncs() {
     let (disk, mut wal) = new();
     commit(&mut wal, &["a"], 60_000).unwrap();
     wal.roll(false).unwrap();
-    wal.remove_oldest().unwrap();
+    wal.remove_oldest(true).unwrap();
     assert!(!disk.exists("wal/spare").unwrap());
 }
 
@@ -179,7 +179,7 @@ fn the_spare_file_gives_its_room_back() {
     let (disk, mut wal) = new();
     commit(&mut wal, &["a"], 500).unwrap();
     wal.roll(false).unwrap();
-    wal.remove_oldest().unwrap();
+    wal.remove_oldest(true).unwrap();
     assert_eq!(wal.remove_spare().map_err(drop), Ok(true));
     assert_eq!(wal.remove_spare().map_err(drop), Ok(false));
     assert_eq!(disk.list(DIR).unwrap(), ["00000000000000000002.log"]);

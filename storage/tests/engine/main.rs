@@ -9,6 +9,7 @@ mod dead_keys;
 mod dead_values;
 mod drop_logs;
 mod dropped_keyspaces;
+mod erasures;
 mod export;
 mod faults;
 mod files;

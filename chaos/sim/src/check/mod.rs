@@ -21,6 +21,7 @@ mod consumers;
 mod convergence;
 mod damage;
 mod durability;
+mod erasure;
 mod errors;
 mod evidence;
 mod expiry;
@@ -108,6 +109,8 @@ pub enum Guarantee {
     Expiry,
     /// G22: only its own keyspace takes records from a log.
     Retention,
+    /// G25: erased values are gone.
+    Erasure,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -139,6 +142,7 @@ impl Guarantee {
             Self::Append => "G19 Append",
             Self::Expiry => "G21 Expiry",
             Self::Retention => "G22 Retention",
+            Self::Erasure => "G25 Erasure",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -178,7 +182,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 27] = [
+pub const CHECKERS: [(&str, Checker); 28] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -204,6 +208,7 @@ pub const CHECKERS: [(&str, Checker); 27] = [
     ("groups", groups::check),
     ("ring", ring::check),
     ("retention", retention::check),
+    ("erasure", erasure::check),
     ("ring protocol", protocol::check),
     ("convergence", convergence::check),
 ];

@@ -14,6 +14,7 @@
 //! and real clusters.
 
 mod consumers;
+mod erasing;
 mod expiring;
 mod incidents;
 mod keyspace;
@@ -32,6 +33,7 @@ use starling_storage::{KeyspaceId, RequestId};
 use starling_wire::{KeyspaceSettings, Level};
 
 pub use consumers::{Consumed, Consumer, Delivery, Group, Subscriber, TailItem, Tailed, Tenure};
+pub use erasing::{Erasing, KeyRequest, Look};
 pub use expiring::{Expiring, Received, TimedRead, TimedWrite};
 pub use incidents::{Incident, IncidentKind};
 pub use keyspace::{KeyspaceFacts, LogPromise};
@@ -91,6 +93,8 @@ pub struct History {
     pub given_way: BTreeSet<(NodeId, KeyspaceId)>,
     /// What was found at nodes, in order of time. Trials only.
     pub inspections: Vec<Inspection>,
+    /// Erasures, and the values that were seen around them. Trials only.
+    pub erasing: Erasing,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all
     /// settings after it.
     pub altered: Vec<(u64, KeyspaceSettings)>,

@@ -10,6 +10,7 @@
 mod appends;
 mod changing;
 mod epochs;
+mod erasing;
 mod expiry;
 mod handovers;
 mod learners;
@@ -127,4 +128,11 @@ pub const TRIALS: &[Trial] = trials![
     retention::counted_bytes,
     retention::damaged_archive,
     retention::status_while_lacking,
+    erasing::erased_everywhere,
+    erasing::erased_beside_stale,
+    erasing::erased_slowly,
+    erasing::away_at_erasure,
+    erasing::power_after_erasure,
+    erasing::copy_after_purge,
+    erasing::erasures_amid_faults,
 ];

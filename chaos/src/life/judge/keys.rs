@@ -20,7 +20,7 @@ pub(in crate::life) fn values(space: &Space, rows: &[Event], read_ms: Range<u64>
         let last = writes[writes.len() - 1];
         let may_expire = ttl_ms.is_some_and(|it| last.sent_ms + it < read_ms.end + SKEW_MS);
         let has_expired = ttl_ms.is_some_and(|it| last.acked_ms + it + SKEW_MS < read_ms.start);
-        let expected = (last.value.is_some() && !has_expired).then_some(last.serial);
+        let expected = (last.live_value().is_some() && !has_expired).then_some(last.serial);
         let found = found.get(key).copied();
         ensure(found == expected || found.is_none() && may_expire, || {
             format!("{}: a scan shows write {found:?} instead of {expected:?}", place(last))

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::failure::{Outcome, ensure};
 use super::super::model::{Record, Space};
 use super::super::retention::Retention;
-use super::{Entry, identify};
+use super::{Entry, Event, identify};
 
 /// How a log was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,10 @@ pub(in crate::life) enum Reader {
 
 /// Takes from a log what the answer to a put does not tell: its offset, which must never change
 /// from now on, and where it was repeated.
-pub(in crate::life) fn learn(space: &mut Space, entries: &[Entry]) {
+pub(in crate::life) fn learn(space: &mut Space, partition: u32, entries: &[Entry]) {
+    let own: BTreeSet<u64> = space.log(partition).filter_map(|it| it.offset).collect();
+    let further = entries.iter().filter(|it| it.event.is_erased && !own.contains(&it.offset));
+    space.erased_offsets.extend(further.map(|it| (partition, it.offset)));
     for entry in entries {
         let Some(record) = entry.event.serial.and_then(|it| space.records.get_mut(it)) else {
             continue;
@@ -34,7 +37,10 @@ pub(in crate::life) fn learn(space: &mut Space, entries: &[Entry]) {
 pub(in crate::life) fn awaited(space: &Space, partition: u32, entries: &[Entry]) -> usize {
     let is_there =
         |record: &Record| entries.iter().any(|it| it.event.serial == Some(record.serial));
-    space.log(partition).filter(|it| it.offset.is_none() && !it.may_go && !is_there(it)).count()
+    space
+        .log(partition)
+        .filter(|it| it.offset.is_none() && !it.is_erased && !it.may_go && !is_there(it))
+        .count()
 }
 
 /// Judges a log whose reading began at `began_ms`. Retention must have been applied since it ended.
@@ -55,12 +61,13 @@ pub(in crate::life) fn log(
 
 /// Every record is at its offset, unless it may go and that offset is empty.
 fn whole(space: &Space, partition: u32, entries: &[Entry]) -> Outcome {
-    let found: BTreeMap<_, _> = entries.iter().map(|it| (it.offset, it.event.serial)).collect();
+    let found: BTreeMap<_, _> = entries.iter().map(|it| (it.offset, &it.event)).collect();
     let mut missing = Vec::new();
     for record in space.log(partition) {
         let Some(offset) = record.offset else { continue };
         match found.get(&offset) {
-            Some(&serial) => ensure(serial == Some(record.serial), || {
+            Some(event) if record.is_erased && event.is_erased && event.key == record.key => {}
+            Some(&&Event { serial, .. }) => ensure(serial == Some(record.serial), || {
                 format!("offset {offset} had write {}, and now has {serial:?}", record.serial)
             })?,
             None if record.may_go || record.may_give_way => {}

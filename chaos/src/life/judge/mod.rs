@@ -26,6 +26,8 @@ pub(super) struct Event {
     pub(super) serial: Option<usize>,
     pub(super) key: Option<Bytes>,
     pub(super) value: Option<Bytes>,
+    /// It is a delete with the mark of an erasure.
+    pub(super) is_erased: bool,
 }
 
 /// An event in a log.
@@ -46,13 +48,25 @@ pub(super) fn disks(used: &[usize], kept_bytes: usize, change_log_bytes: usize) 
     })
 }
 
-/// The write that an event is, byte for byte; `None` for an expiry.
+/// The write that an event is, byte for byte; `None` for an expiry, and for what an erasure has left.
 fn identify<'a>(space: &'a Space, event: &Event) -> Outcome<Option<&'a Record>> {
-    let Event { serial, key, value } = event;
+    let Event { serial, key, value, is_erased } = event;
+    if *is_erased {
+        let is_covered =
+            key.as_ref().is_some_and(|key| space.erasures.iter().any(|it| it.covers(key)));
+        return ensure(is_covered && serial.is_none() && value.is_none(), || {
+            format!("nobody erased key {key:?}, or it is not empty")
+        })
+        .map(|()| None);
+    }
     if serial.is_none() && value.is_none() && space.kind.ttl_ms().is_some() {
         return Ok(None);
     }
     match serial.and_then(|serial| space.records.get(serial)) {
+        Some(record) if record.is_erased => Err(Problem::Broken(format!(
+            "write {} of key {key:?} was erased, and is served",
+            record.serial
+        ))),
         Some(record) if record.key == *key && record.value == *value => Ok(Some(record)),
         _ => {
             Err(Problem::Broken(format!("nobody wrote this event: key {key:?}, serial {serial:?}")))

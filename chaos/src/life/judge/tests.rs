@@ -1,6 +1,7 @@
 //! The judge accepts what was promised, and nothing less.
 
 use super::super::Kind;
+use super::super::erasing::Erasure;
 use super::super::retention::{GRACE_MS, Retention};
 use super::*;
 
@@ -29,14 +30,14 @@ fn entries(serials: impl IntoIterator<Item = usize>) -> Vec<Entry> {
     let records = space(Kind::Orders).records;
     let entry = |serial: usize| {
         let Record { key, value, .. } = records[serial].clone();
-        let event = Event { serial: Some(serial), key, value };
+        let event = Event { serial: Some(serial), key, value, is_erased: false };
         Entry { offset: serial as u64, is_hidden: false, is_again: false, event }
     };
     serials.into_iter().map(entry).collect()
 }
 
 fn accepts(space: &mut Space, entries: &[Entry], now_ms: u64) -> bool {
-    learn(space, entries);
+    learn(space, 0, entries);
     space.apply_retention(now_ms, CHANGE_LOG);
     log(space, 0, Reader::Library, entries, now_ms).is_ok()
 }
@@ -176,4 +177,22 @@ fn disks_hold_little_more_than_the_model() {
     assert_eq!(space(Kind::Ledger).kept_bytes(), 20_000);
     assert!(disks(&[40 << 20; 3], 20 << 20, 2 << 20).is_ok());
     assert!(disks(&[40 << 20; 3], 10 << 20, 2 << 20).is_err());
+}
+
+#[test]
+fn an_erasure_leaves_marked_deletes_at_the_offsets_of_its_key_alone() {
+    let redacted = |step| {
+        let mut all = entries(0..10);
+        for Entry { event, .. } in all.iter_mut().step_by(step) {
+            (event.serial, event.value, event.is_erased) = (None, None, true);
+        }
+        all
+    };
+    let mut space = space(Kind::Audit);
+    assert!(!accepts(&mut space, &redacted(2), 0));
+    space.apply_erasure(Erasure::Key("a".into()));
+    assert!(accepts(&mut space, &redacted(2), 0));
+    for wrong in [&redacted(1), &redacted(4), &redacted(2)[1..]] {
+        assert!(!accepts(&mut space, wrong, 0));
+    }
 }

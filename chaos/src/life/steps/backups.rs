@@ -48,7 +48,12 @@ impl Life<'_> {
         let mut command = vec!["backup", "create", &target];
         command.extend(self.random.random::<bool>().then_some("--full"));
         self.cluster.run(&command).await?;
-        self.spaces = then;
+        let later = std::mem::replace(&mut self.spaces, then);
+        for (space, mut later) in self.spaces.iter_mut().zip(later) {
+            for erasure in later.erasures.split_off(space.erasures.len()) {
+                space.apply_erasure(erasure);
+            }
+        }
 
         self.replace_cluster().await?;
         let at =

@@ -1,15 +1,16 @@
-//! Keyspaces are created, altered, trimmed, dropped and brought back.
+//! Keyspaces are created, altered, trimmed, dropped and brought back, and their keys erased.
 
+use futures_util::future::try_join_all;
 use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use starling_client::KeyspaceSetting;
 
-use super::super::Kind;
 use super::super::failure::{Outcome, ensure};
 use super::super::model::Space;
 use super::super::retention::Retention;
 use super::super::run::Life;
 use super::super::wait::insist;
+use super::super::{Kind, files};
 use crate::real::kafka;
 
 const TRIM_TIMEOUT_MS: i32 = 10_000;
@@ -68,6 +69,20 @@ impl Life<'_> {
             space.trim(partition, offset);
         }
         Ok(())
+    }
+
+    pub(super) async fn erase(&mut self) -> Outcome {
+        try_join_all(self.spaces.iter_mut().map(|it| it.erase(&self.access))).await?;
+        self.cluster.run(&["erase", "--now"]).await?;
+        let erased =
+            self.spaces.iter().chain(&self.dropped).flat_map(Space::erased_bytes).collect();
+        let found = self
+            .cluster
+            .members
+            .iter()
+            .find_map(|&index| files::find_any(&self.cluster.node(index).data_dir(), &erased));
+        self.say(&format!("  searched for {} values", erased.len()));
+        ensure(found.is_none(), || format!("an erased value is still in {found:?}"))
     }
 
     /// Drops the keyspace of this kind, or any.

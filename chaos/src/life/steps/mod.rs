@@ -7,6 +7,7 @@ mod keyspaces;
 mod nodes;
 
 use futures_util::future::try_join_all;
+use rand::RngExt;
 
 use super::cluster::Access;
 use super::failure::Outcome;
@@ -28,6 +29,7 @@ impl Life<'_> {
             }
             Step::Alter => self.alter().await,
             Step::Trim => self.trim().await,
+            Step::Erase => self.erase().await,
             Step::Drop => self.drop_one(None).await,
             Step::Undrop => self.undrop().await,
             Step::Purge => self.purge(None).await,
@@ -77,9 +79,12 @@ impl Life<'_> {
     }
 }
 
-/// Writes a little to each of these keyspaces.
+/// Writes a little to each of these keyspaces, and erases keys in some.
 async fn write(access: &Access, spaces: impl IntoIterator<Item = &mut Space>) -> Outcome {
-    try_join_all(spaces.into_iter().map(|it| it.pour(access, QUIET_BYTES, QUIET_SIZES)))
-        .await
-        .map(drop)
+    try_join_all(spaces.into_iter().map(async |space| {
+        space.pour(access, QUIET_BYTES, QUIET_SIZES).await?;
+        if space.random.random_ratio(1, 3) { space.erase(access).await } else { Ok(()) }
+    }))
+    .await
+    .map(drop)
 }

@@ -33,6 +33,7 @@ pub(crate) fn requests(version: Version) -> Vec<Request> {
         IndexRequest::Create { name: "i".into(), field: "n".into() },
         IndexRequest::Drop { name: "i".into() },
         IndexRequest::List,
+        IndexRequest::Forget(Freshness::Now),
         query(Scalar::Number("1".into()), Freshness::Any),
         query(Scalar::String("Oslo".into()), Freshness::Now),
     ];

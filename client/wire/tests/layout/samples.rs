@@ -169,6 +169,7 @@ fn requests() -> Vec<Request> {
     let keys =
         [Expectation::Any, Expectation::Absent, version, Expectation::Revision(7)].map(of_key);
     requests.push(Request::Append { keyspace: "orders".into(), keys: keys.to_vec().into() });
+    requests.extend(crate::erasing::requests(self::version().stamp));
     requests.extend(crate::fields::requests(self::version()));
     requests
 }
@@ -393,6 +394,7 @@ fn responses() -> Vec<Response> {
         .extend(crate::backup::responses(&Row { key: b"k".to_vec().into(), version: version() }));
     let (offset, revision) = (Some(NUMBERS[3]), None);
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
+    responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(crate::fields::responses(version()));
     responses
 }

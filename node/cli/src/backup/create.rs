@@ -19,6 +19,7 @@ use starling_node::io::time::utc;
 use starling_node::units;
 
 use super::TargetArg;
+use super::erasures::Erasures;
 use super::progress::Progress;
 use super::round::Round;
 use super::series::Series;
@@ -76,6 +77,7 @@ struct Job<'a> {
     interrupted: Shared<LocalBoxFuture<'static, ()>>,
     /// The time of the last backup that the cluster was told of.
     noted_ms: Option<u64>,
+    erasures: Erasures,
 }
 
 pub(super) async fn run(
@@ -84,9 +86,10 @@ pub(super) async fn run(
     target: &Target,
     args: &CreateArgs,
 ) -> Result<(), Failure> {
+    let erasures = Erasures::read(target).await?;
     let interrupted = interrupt().boxed_local().shared();
     let overdue = interrupted.clone().then(|()| tokio::time::sleep(GRACE));
-    let job = Job { client, out, target, args, interrupted, noted_ms: None };
+    let job = Job { client, out, target, args, interrupted, noted_ms: None, erasures };
     tokio::select! {
         done = Box::pin(job.run()) => done,
         () = overdue => Err(Writer::interruption()),
@@ -152,6 +155,7 @@ impl<'a> Job<'a> {
             }
             bridged => bridged?,
         }
+        self.erasures.store(client, self.target).await?;
         let idle_max = args.interval.saturating_mul(IDLE_INTERVALS).min(IDLE_MAX);
         if writer.complete(&round, idle_max).await? {
             report(out, &round, writer.number(), &progress)?;

@@ -1,6 +1,6 @@
 //! `starling backup`: takes backups of a running cluster, looks after them, and restores them.
 //!
-//! `node/BACKUP.md` describes the format. `manifest`, `block` and `series` read and write it in a `target`;
+//! `node/BACKUP.md` describes the format. `manifest`, `block`, `series` and `erasures` read and write it in a `target`;
 //! `create` takes backups with `writer`, `round`, `partition` and `journal`; `choice` finds them in the
 //! `catalog`; `restore` brings them back with `point`, `settings`, `replay` and `system`; `upkeep` and
 //! `prune` need no cluster.
@@ -10,6 +10,7 @@ mod block;
 mod catalog;
 mod choice;
 mod create;
+mod erasures;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod journal;
@@ -33,6 +34,7 @@ use clap::{Args, Subcommand};
 use crate::Failure;
 use crate::client::{ConnectArgs, connected};
 use crate::output::Out;
+use erasures::Erasures;
 use target::Target;
 
 /// `starling backup`.
@@ -86,7 +88,12 @@ pub(crate) async fn run(connect: &ConnectArgs, command: Command) -> Result<(), F
         Command::Restore(args) => {
             let target = open(&args.target)?;
             let points = args.points(out, &target).await?;
-            let restore = async |client: &_| restore::run(client, out, &args, &points).await;
+            let mut erasures = Erasures::read(&target).await?;
+            erasures.check()?;
+            let restore = async |client: &_| {
+                erasures.add_those_of(client).await?;
+                restore::run(client, out, &args, &points, &erasures).await
+            };
             connected(connect, connect.connect(), restore).await
         }
     }

@@ -3,6 +3,7 @@
 //! Invariants:
 //!
 //! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
+//! - Nodes have the erasures before any event, so no erased value reaches a disk.
 //! - Groups have their offsets before clients see a keyspace.
 //! - The keyspace `default` is replaced only if it was never written to.
 //! - It succeeds only once no node lacks records of the restored logs.
@@ -24,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::TargetArg;
 use super::choice::Choice;
+use super::erasures::Erasures;
 use super::point::{Contents, Point};
 use super::progress::Progress;
 use super::replay::Replay;
@@ -122,6 +124,7 @@ pub(super) async fn run(
     out: Out,
     args: &RestoreArgs,
     points: &[Point<'_>],
+    erasures: &Erasures,
 ) -> Result<(), Failure> {
     let at_ms = points.iter().map(|point| point.at_ms).max().unwrap_or_default();
     let how = if points.iter().all(|point| point.at_ms == at_ms) {
@@ -130,7 +133,7 @@ pub(super) async fn run(
         "the same command".to_owned()
     };
     tokio::select! {
-        done = Box::pin(restore(client, out, args, points, at_ms)) => done.map_err(advise),
+        done = Box::pin(restore(client, out, args, points, erasures, at_ms)) => done.map_err(advise),
         () = interrupt() => Err(Failure::Interrupted(format!(
             "interrupted. Continue with {how}, or free the space with `starling keyspace purge NAME`"
         ))),
@@ -142,6 +145,7 @@ async fn restore(
     out: Out,
     args: &RestoreArgs,
     points: &[Point<'_>],
+    erasures: &Erasures,
     at_ms: u64,
 ) -> Result<(), Failure> {
     let plans = plan(client, out, args, points).await?;
@@ -155,7 +159,7 @@ async fn restore(
     }
     let mut restored = Vec::with_capacity(plans.len());
     for plan in &plans {
-        restored.push(begin(client, plan).await?);
+        restored.push(begin(client, plan, erasures).await?);
     }
     let size =
         plans.iter().flat_map(|plan| plan.point.partitions.values()).map(Contents::size).sum();
@@ -292,7 +296,11 @@ async fn plan<'a>(
     Ok(plans)
 }
 
-async fn begin<'a>(client: &Client, plan: &Plan<'a>) -> Result<Restored<'a>, Failure> {
+async fn begin<'a>(
+    client: &Client,
+    plan: &Plan<'a>,
+    erasures: &Erasures,
+) -> Result<Restored<'a>, Failure> {
     let Plan { point, name, source, replication, replaces } = *plan;
     let (keyspace, until_ms) = (&point.keyspace, point.at_ms);
     let replication = match (replication, replaces) {
@@ -304,6 +312,7 @@ async fn begin<'a>(client: &Client, plan: &Plan<'a>) -> Result<Restored<'a>, Fai
     let begin =
         BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
     let restore = Restore::begin(client, name, keyspace.id.0, begin).await?;
+    restore.erase(&erasures.of(keyspace)).await?;
     Ok(Restored { point, name, restore, ends: BTreeMap::new() })
 }
 

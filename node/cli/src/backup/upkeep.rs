@@ -6,6 +6,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::json;
 use starling_node::io::time::utc;
 
+use super::erasures::Erasures;
 use super::manifest::{Block, Keyspace};
 use super::point::{Partitions, apply};
 use super::progress::Progress;
@@ -106,6 +107,7 @@ pub(super) async fn verify(out: Out, target: &Target) -> Result<(), Failure> {
             )
         })?;
     }
+    Erasures::read(target).await?.check()?;
     match (damaged, has_any) {
         (0, true) => Ok(()),
         (0, false) => Err(Failure::Missing(format!("complete backup in {}", target.name()))),

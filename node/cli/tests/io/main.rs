@@ -11,6 +11,7 @@ mod appends;
 mod backups;
 mod deploy;
 mod doubles;
+mod erasing;
 mod expiry;
 mod frames;
 #[path = "../harness/mod.rs"]

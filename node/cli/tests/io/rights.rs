@@ -29,7 +29,7 @@ async fn check_load_is_of_default(reader: &Client) {
     assert_eq!(load.keyspaces.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["default"]);
 }
 
-/// An update takes both rights, and a query only that to read its keyspace.
+/// An update takes both rights, and a query only that to read its keyspace. Neither right allows erasing.
 async fn check_fields(node: &Node, admin: &Client, reader: &str, writer: &str) {
     const INDEX: &str = "/v1/keyspaces/default/indexes/by-n";
     admin.keyspace("default").index("by-n").create("n").await.unwrap();
@@ -39,6 +39,9 @@ async fn check_fields(node: &Node, admin: &Client, reader: &str, writer: &str) {
         (format!("GET {INDEX}/keys"), [200, 403]),
         (format!("DELETE {INDEX}"), [403, 403]),
         (format!("PATCH {KEY}?add=n=1"), [403, 403]),
+        ("POST /v1/keyspaces/default/erase".to_owned(), [403, 403]),
+        ("POST /v1/erasures/hurry".to_owned(), [403, 403]),
+        ("GET /v1/erasures".to_owned(), [200, 200]),
         (format!("GET /v1/keyspaces/{entries}/keys"), [403, 403]),
     ] {
         let found = [
@@ -111,11 +114,20 @@ async fn a_client_may_do_what_it_was_granted() {
     );
     let reader = client(credentials.unwrap()).await;
     assert!(reader.keyspace("default").get("a").await.unwrap().is_some());
+    check_may_only_read(&reader).await;
+}
+
+async fn check_may_only_read(reader: &Client) {
     let put = reader.keyspace("default").put("a", "two").await.unwrap_err();
     assert_eq!(put.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
     let drop = reader.drop_keyspace("default").await.unwrap_err();
     assert_eq!(drop.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
-    check_load_is_of_default(&reader).await;
+    check_load_is_of_default(reader).await;
+    for error in
+        [reader.keyspace("default").erase("a").await.err(), reader.hurry_erasures().await.err()]
+    {
+        assert_eq!(error.unwrap().wire().map(|error| error.code), Some(ErrorCode::Forbidden));
+    }
     let import = reader.import("default", 1).await.unwrap_err();
     assert_eq!(import.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
     let changes = reader.keyspace(USERS).changes().await.unwrap_err();

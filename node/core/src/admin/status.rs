@@ -189,6 +189,8 @@ fn usage_on_the_wire(kernel: &Kernel, usage: &Usage) -> NodeUsage {
     let mut told = NodeUsage::default();
     told.files = usage.files.iter().map(|&(kind, bytes)| (kind.into(), bytes)).collect();
     told.keyspaces = keyspaces.collect();
+    (told.erasures, told.erasures_on_disk) =
+        (usage.erasures.count, usage.erasures.count - usage.erasures.purged);
     told
 }
 

@@ -21,6 +21,8 @@ pub struct CoreConfig {
     pub disk: DiskId,
     /// One past the last change on its disk.
     pub changes_end: u64,
+    /// The erasures on its disk.
+    pub erasures: starling_storage::ErasureReport,
     /// Whether the node's data was lost, or repaired with losses, since it last ran.
     pub has_lost_data: bool,
     /// Software version, for display; at most 32 bytes.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use starling_clock::NodeId;
+use starling_storage::ErasureReport;
 
 use super::registry::owners;
 use crate::admin::backups::Backups;
@@ -22,6 +23,7 @@ use crate::logs::tombstones::Tombstones;
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::repair::bootstrap::{self, Bootstrap};
 use crate::repair::handoff::Handoff;
+use crate::requests::erasing::Erasing;
 use crate::requests::expiries::Expiries;
 use crate::requests::producers::Producers;
 use crate::requests::reads::Reads;
@@ -34,7 +36,7 @@ use crate::topology::fence::Fence;
 use crate::topology::moves::{Moves, Others};
 
 owners! {
-    fn new(kernel: Kernel, ids: &mut FlightIds, metas: &[(String, Bytes)], profile: Profile, seed: u64);
+    fn new(kernel: Kernel, ids: &mut FlightIds, metas: &[(String, Bytes)], profile: Profile, erasures: ErasureReport, seed: u64);
     for core;
 
     stamps: Stamps = Stamps::new(&kernel, ids) => {
@@ -177,5 +179,11 @@ owners! {
         pending: core.agreement.has_dropped() || core.are_watermarks_due(),
         turn: core.drive_subscriptions(),
         timer: core.subscriptions.poll_timeout(),
+    }
+    erasing: Erasing = Erasing::new(erasures, ids) => {
+        tables: [requests, calls, spread.flights],
+        pending: core.writes.has_deleted(),
+        turn: core.erasing.drive(&mut core.kernel, &mut core.writes, &mut core.tombstones),
+        timeout: core.erasing.handle_timeout(&core.kernel),
     }
 }

@@ -48,6 +48,10 @@ impl Core {
                 let (promised, accepted) = (promised.0, accepted.0);
                 (op, Reply::Vote(Vote { promised, accepted, value: value.map(|value| value.0) }))
             }
+            PeerMessage::Erase { op, erasures, hurry } => {
+                return self.erasing.serve(kernel, from, op, &erasures, hurry);
+            }
+            PeerMessage::Erased { op, report, time } => (op, Reply::Erased(report, time)),
             PeerMessage::KeyspacesKept { op } => (op, Reply::KeyspacesKept),
             PeerMessage::Write { .. }
             | PeerMessage::Read { .. }
@@ -133,6 +137,8 @@ impl Core {
             }
             PeerMessage::Formats(formats) => kernel.formats.handle_told(from, formats),
             PeerMessage::Disks { disks, all, answer } => {
+                // It asks again, and serves no reads meanwhile.
+                let answer = answer && !self.erasing.spread.is_behind(from);
                 self.admission.handle_disks(kernel, from, &disks, all, answer);
             }
             PeerMessage::DisksKept { .. } if kernel.epoch() != 1 => {}
@@ -195,6 +201,7 @@ impl Core {
         if kernel.cluster.is_member(peer) {
             stamps::tell_time(kernel, peer);
             self.cuts.handle_connected();
+            self.erasing.spread.handle_connected(kernel, peer);
             self.comparisons.handle_peer(kernel, peer);
             if kernel.membership.is_reachable(peer) {
                 self.tell_flights(peer, PeerEvent::Reachable);
@@ -224,6 +231,7 @@ impl Core {
             self.tell_flights(node, PeerEvent::Replaced);
             self.comparisons.handle_replaced(node);
             self.tombstones.abandon();
+            self.erasing.spread.handle_connected(&self.kernel, node);
         }
     }
 

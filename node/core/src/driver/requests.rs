@@ -75,6 +75,10 @@ impl Core {
                 kernel.answer(client, Response::Load(NodeLoad::default()));
                 Ok(())
             }
+            Request::Erase { keyspace, request } => {
+                self.erasing.erase(kernel, client, &header, &keyspace, request)
+            }
+            Request::Erasures(request) => self.erasing.inquire(kernel, client, &header, request),
             Request::Index { .. } => Err(Refusal::Malformed("indexes are served outside the core")),
             Request::Import { keyspace, id, request } => {
                 // By name, because rights are.

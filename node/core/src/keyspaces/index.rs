@@ -92,6 +92,18 @@ pub fn is_internal(name: &str) -> bool {
     is_system(name) || IndexSpec::of(name).is_some()
 }
 
+impl Keyspace {
+    /// Whether it has the entries of an index.
+    pub(crate) fn is_index(&self) -> bool {
+        IndexSpec::of(&self.settings.name).is_some()
+    }
+
+    /// Checks that clients may read what it no longer has. The old entries of an index may show erased values.
+    pub(crate) fn check_past(&self) -> Result<(), Refusal> {
+        require(!self.is_index(), "an index shows only its current entries")
+    }
+}
+
 impl Keyspaces {
     /// The indexes of a keyspace, each with the keyspace of its entries.
     pub fn indexes(&self, source: KeyspaceId) -> impl Iterator<Item = (IndexSpec, &Arc<Keyspace>)> {

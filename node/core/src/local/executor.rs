@@ -298,6 +298,10 @@ impl<D: Disk> Writer<D> {
                 let due = self.storage.due(now_ms, &skipped);
                 self.answer(due, StorageAnswer::Due)
             }
+            StorageRequest::Erase { erasures, hurry } => {
+                StorageAnswer::Erasures(Vec::new(), self.storage.erase(&erasures, hurry))
+            }
+            StorageRequest::Erasures(from) => self.erasures(from),
             StorageRequest::Status => StorageAnswer::Status(Box::new(self.report())),
             StorageRequest::Logs { .. } => StorageAnswer::Logs(Vec::new()),
             StorageRequest::Apply { .. } => StorageAnswer::Applied(Vec::new()),
@@ -347,6 +351,14 @@ impl<D: Disk> Writer<D> {
         self.storage.set_keyspaces(histories.collect());
         let starts = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.floor_start?)));
         self.storage.set_floor_starts(starts.collect(), self.age_ms)
+    }
+
+    fn erasures(&self, from: u64) -> StorageAnswer {
+        let rest = self.storage.erasures().iter().skip(usize::try_from(from).unwrap_or(usize::MAX));
+        StorageAnswer::Erasures(
+            rest.take(wire::ERASE_KEYS_MAX).copied().collect(),
+            self.storage.erasure_report(),
+        )
     }
 
     fn log_sizes(&self) -> StorageAnswer {

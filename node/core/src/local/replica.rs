@@ -249,6 +249,7 @@ impl From<StorageAnswer> for ReplicaAnswer {
             | StorageAnswer::ChangesGap { .. }
             | StorageAnswer::Sequence(_)
             | StorageAnswer::Due(_)
+            | StorageAnswer::Erasures(..)
             | StorageAnswer::Logs(_)
             | StorageAnswer::Log { .. }
             | StorageAnswer::Hints { .. }

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    Change, Event, HistoryRetention, Horizon, KeyspaceDigest, KeyspaceId, LogAnswer, LogId,
-    LogPosition, LogRequest, Logged, Mode, Outcome, Provenance, RequestId,
+    Change, Erasure, ErasureReport, Event, HistoryRetention, Horizon, KeyspaceDigest, KeyspaceId,
+    LogAnswer, LogId, LogPosition, LogRequest, Logged, Mode, Outcome, Provenance, RequestId,
 };
 
 use crate::keyspaces::Retentions;
@@ -283,6 +283,15 @@ pub enum StorageRequest {
         /// The logs that are left out.
         skipped: BTreeSet<LogId>,
     },
+    /// Write lane: see [`starling_storage::Storage::erase`]. Answer: `Erasures`, without any.
+    Erase {
+        /// Perhaps none.
+        erasures: Vec<Erasure>,
+        /// Whether to purge all that there are at once.
+        hurry: bool,
+    },
+    /// Write lane: a page of the erasures after so many. Answer: `Erasures`.
+    Erasures(u64),
 }
 
 /// Requests in the same lane wait for each other.
@@ -318,6 +327,8 @@ impl StorageRequest {
             | Self::Attempt { .. }
             | Self::Reached { .. }
             | Self::Due { .. }
+            | Self::Erase { .. }
+            | Self::Erasures(_)
             | Self::Logs { .. }
             | Self::Status => Lane::Write,
             Self::Get { .. } | Self::GetAcross(..) => Lane::Point,
@@ -396,6 +407,8 @@ pub enum StorageAnswer {
     },
     /// To `Due`.
     Due(starling_storage::Due),
+    /// To `Erase` and `Erasures`.
+    Erasures(Vec<Erasure>, ErasureReport),
     /// To `Reached`.
     Reached(u64),
     /// To `Logs`: one per request.

@@ -270,6 +270,24 @@ pub enum PeerMessage {
         /// As in `Judge`.
         timeout_ms: u32,
     },
+    /// Apply these erasures. From data format 4 on.
+    Erase {
+        /// Pairs the answer.
+        op: u64,
+        /// In the encoding of storage; perhaps none.
+        erasures: Blob,
+        /// Whether to purge all that there are at once.
+        hurry: bool,
+    },
+    /// The answer to `Erase`.
+    Erased {
+        /// As in the question.
+        op: u64,
+        /// How far the sender is.
+        report: starling_storage::ErasureReport,
+        /// The greatest hybrid time that it has seen.
+        time: u64,
+    },
 }
 
 /// A member's disk.
@@ -317,6 +335,7 @@ impl PeerMessage {
                 events(copies) + requests.iter().map(LogQuery::size).sum::<usize>()
             }
             Self::Judge { event, .. } => event.len(),
+            Self::Erase { erasures, .. } => erasures.len(),
             Self::Ring(message) => message.size(),
             Self::LogsDone { answers, .. } => answers.iter().map(LogReply::size).sum(),
             Self::Disks { disks, .. } | Self::DisksKept { disks, .. } => {
@@ -324,6 +343,7 @@ impl PeerMessage {
             }
             Self::Read { .. }
             | Self::KeyspacesKept { .. }
+            | Self::Erased { .. }
             | Self::Judged { .. }
             | Self::Formats(_)
             | Self::Time { .. }
@@ -361,6 +381,7 @@ impl PeerMessage {
             | Self::Judge { op, .. }
             | Self::Append { op, .. }
             | Self::Ordered { op, .. }
+            | Self::Erase { op, .. }
             | Self::Keyspaces { op, .. } => Some(*op),
             Self::Ring(message) => message.question(),
             Self::Written { .. }
@@ -368,6 +389,7 @@ impl PeerMessage {
             | Self::Voted { .. }
             | Self::KeyspacesKept { .. }
             | Self::LogsDone { .. }
+            | Self::Erased { .. }
             | Self::Judged { .. }
             | Self::Disks { .. }
             | Self::DisksKept { .. }

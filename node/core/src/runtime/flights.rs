@@ -84,6 +84,8 @@ pub(crate) enum Purpose {
     Keyspaces,
     /// Requests about logs, to a peer.
     Logs,
+    /// Telling a member erasures.
+    Erase,
     /// A request that only this node's storage answers.
     Local,
 }

@@ -7,7 +7,7 @@
 //!   when it drives the flight.
 
 use starling_clock::NodeId;
-use starling_storage::Outcome;
+use starling_storage::{ErasureReport, Outcome};
 
 use crate::base::error::Refusal;
 use crate::clock::instant::Instant;
@@ -29,6 +29,8 @@ pub(crate) enum Reply {
     Logs(Vec<LogReply>),
     Condition(ConditionAnswer),
     Report(Box<MemberReport>),
+    /// With the greatest hybrid time that the peer has seen.
+    Erased(ErasureReport, u64),
     /// The question could not be sent.
     Unsent,
 }

@@ -77,6 +77,7 @@ impl Rig {
             node: NodeId(1),
             disk: DiskId(1),
             changes_end: 1,
+            erasures: starling_storage::ErasureReport::default(),
             has_lost_data: false,
             joined: None,
             software: "test".into(),

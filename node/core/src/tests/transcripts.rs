@@ -102,6 +102,7 @@ impl Network {
             node,
             disk,
             changes_end: storage.change_range().1,
+            erasures: storage.erasure_report(),
             has_lost_data: false,
             joined: None,
             software: "test".into(),

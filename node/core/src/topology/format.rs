@@ -63,6 +63,8 @@ pub const READS_ACROSS: u32 = 4;
 pub const UPDATES: u32 = 4;
 /// The format in which all nodes keep secondary indexes up to date.
 pub const INDEXES: u32 = 4;
+/// The format in which values can be erased.
+pub const ERASURES: u32 = 4;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 

@@ -56,8 +56,15 @@ pub(super) fn render(observed: &Observed, lags: &Lags, expiring: &Lags) -> Strin
     }
     if let Some(usage) = &observed.usage {
         keyspaces(&mut out, usage);
+        erasures(&mut out, usage);
     }
     out.into_text()
+}
+
+fn erasures(out: &mut Exposition, usage: &NodeUsage) {
+    out.single("starling_erasures", Gauge, "Erasures that this node knows.", usage.erasures);
+    let help = "Erasures whose values may still be on this node's disk.";
+    out.single("starling_erasures_on_disk", Gauge, help, usage.erasures_on_disk);
 }
 
 fn keyspaces(out: &mut Exposition, usage: &NodeUsage) {

@@ -7,7 +7,7 @@
 //!   however many events, hints or versions of a key there are.
 //! - Damage ends nothing: it is recorded in the [`Gaps`] of its replica, and the merge goes on.
 //! - An event that only some replicas have counts, unless another one proves that it was removed:
-//!   by a horizon, or by lacking it below its tombstone floor.
+//!   by a horizon, by an erasure, or by lacking it below its tombstone floor.
 //!
 //! Storage knows neither the keyspaces nor their placement: it asks the [`Sink`].
 
@@ -24,7 +24,10 @@ pub use scratch::{Scratch, ScratchFile};
 
 use starling_clock::Stamp;
 
-use crate::{Disk, Error, Event, KeyspaceId, LogId};
+use crate::erasure_file::ErasureFile;
+use crate::erasures::Erasures;
+use crate::tree::inspect::is_mark_key;
+use crate::{DamageLog, Disk, Error, Event, KeyspaceId, LogId};
 use entries::{Entries, Merged};
 use versions::{Standing, Versions};
 
@@ -64,9 +67,16 @@ pub fn merge<D: Disk, S: Sink>(
 ) -> Result<(), S::Error> {
     let mut entries = Entries::open(replicas, scratch, &mut |bytes| sink.progress(bytes))?;
     let mut versions = Versions::new(scratch);
+    let erasures = Erasures::default();
+    for replica in &*replicas {
+        erasures.add(ErasureFile::read(&replica.disk, &DamageLog::default())?.list());
+    }
     while let Some(merged) = entries.next_merged(replicas)? {
         sink.progress(entries.bytes_read());
-        if !sink.wants(merged.event.keyspace) {
+        let Event { keyspace, ref key, stamp, .. } = merged.event;
+        if !sink.wants(keyspace)
+            || (stamp < erasures.before(keyspace, key) && !is_mark_key(&merged.key))
+        {
             continue;
         }
         if !versions.is_of_key(&merged.event) {

@@ -15,6 +15,7 @@ use super::Archive;
 use super::compaction::{Compaction, Ripe, is_worthwhile};
 use super::expiry::Expiry;
 use super::handover::Handover;
+use super::purge::Purge;
 use super::sightings::Sightings;
 use crate::partition_log::reader::LogsReader;
 use crate::{Disk, Error, LogTrim, Progress, RetentionRule};
@@ -28,6 +29,7 @@ enum Work<D: Disk> {
     Expiry(Expiry),
     Handover(Handover),
     Compaction(Box<Compaction<D>>),
+    Purge(Box<Purge<D>>),
 }
 
 /// Work on archives that any thread can do.
@@ -55,6 +57,7 @@ impl<D: Disk> ArchiveJob<D> {
             Work::Expiry(expiry) => Ok(expiry.step(&self.reader)),
             Work::Handover(handover) => handover.step(&self.reader),
             Work::Compaction(compaction) => compaction.step(&self.reader),
+            Work::Purge(purge) => purge.step(&self.reader.archive),
         };
         if matches!(self.outcome, Ok(true)) { Progress::Did } else { Progress::Idle }
     }
@@ -138,9 +141,9 @@ impl<D: Disk> Archive<D> {
         let compacts_first = is_room && self.schedule.was_handover;
         let work = self
             .expiry(now_ms)
-            .or_else(|| compacts_first.then(|| self.compaction(now_ms))?)
+            .or_else(|| compacts_first.then(|| self.rewrite(now_ms))?)
             .or_else(|| self.handover(leaving, is_room))
-            .or_else(|| is_room.then(|| self.compaction(now_ms))?)?;
+            .or_else(|| is_room.then(|| self.rewrite(now_ms))?)?;
         self.store.files().drops.during_job.clear();
         self.schedule.is_running = true;
         Some(ArchiveJob { reader: self.reader.clone()?, work, steps: 0, outcome: Ok(true) })
@@ -157,6 +160,10 @@ impl<D: Disk> Archive<D> {
                 // Archives have grown, perhaps beyond their sizes.
                 (schedule.was_handover, schedule.is_expiry_due) = (true, job.outcome.is_ok());
                 self.suspects.extend(handover.damaged);
+            }
+            Work::Purge(purge) => {
+                schedule.was_handover = false;
+                self.end_purge(&purge, &job.outcome);
             }
             Work::Compaction(pass) => {
                 schedule.was_handover = false;
@@ -211,6 +218,9 @@ impl<D: Disk> Archive<D> {
         }
         self.schedule.review_at = after(config.logs.expire_interval_ms);
         self.schedule.is_expiry_due = true;
+        for progress in self.purges.values_mut() {
+            progress.has_failed = false;
+        }
         for (&log, holding) in self.store.holdings().iter() {
             let Some(ripe) = self.ripe(log, now_ms).filter(|_| holding.compacted < holding.next)
             else {
@@ -255,6 +265,13 @@ impl<D: Disk> Archive<D> {
         let leaving = leaving.or((!urgent.is_empty()).then_some(0))?;
         let before = |log| if urgent.contains(&log) { u64::MAX } else { leaving };
         Handover::plan(&mut self.store.holdings_mut(), before).map(Work::Handover)
+    }
+
+    fn rewrite(&mut self, now_ms: u64) -> Option<Work<D>> {
+        let Some(purge) = self.next_purge() else { return self.compaction(now_ms) };
+        // Both write the same file.
+        self.schedule.paused.take_if(|pass| pass.log == purge.log && pass.is_rewriting());
+        Some(Work::Purge(Box::new(purge)))
     }
 
     fn compaction(&mut self, now_ms: u64) -> Option<Work<D>> {

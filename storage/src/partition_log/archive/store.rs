@@ -7,6 +7,7 @@
 //! - The files of a dropped log go one by one. An archive that is begun after a drop names it, so that a start
 //!   can tell it from what is left of the one before.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -16,6 +17,7 @@ use starling_event::LogId;
 use super::holding::{Holding, Position};
 use super::segment::{SegmentWriter, Stored};
 use super::{DIR, dir_of, remove_if_there};
+use crate::erasures::Erasures;
 use crate::log::{LogKind, Segment, remove_durably, segment_path, spare_path, write_failed};
 use crate::partition_log::archive_index;
 use crate::partition_log::types::Logged;
@@ -33,6 +35,7 @@ pub(crate) struct Store<D: Disk> {
     pub(super) disk: Arc<D>,
     pub(super) config: Config,
     pub(super) damage: DamageLog,
+    pub(crate) erasures: Erasures,
     holdings: RwLock<BTreeMap<LogId, Holding>>,
     /// Held while a name is opened, and exclusively while it is given to another file.
     names: RwLock<()>,
@@ -58,8 +61,8 @@ pub(super) struct Files<'a, D: Disk> {
 
 impl<D: Disk> Store<D> {
     pub(super) fn new(disk: Arc<D>, config: Config, damage: DamageLog) -> Self {
-        let (holdings, names, drops) = Default::default();
-        Self { disk, config, damage, holdings, names, drops }
+        let (erasures, holdings, names, drops) = Default::default();
+        Self { disk, config, damage, erasures, holdings, names, drops }
     }
 
     pub(super) fn holdings(&self) -> RwLockReadGuard<'_, BTreeMap<LogId, Holding>> {
@@ -173,7 +176,11 @@ impl<D: Disk> Files<'_, D> {
 
     /// Writes consecutive events at the beginning of the offsets `free`.
     fn write(&mut self, log: LogId, free: Range<u64>, events: &[Logged]) -> Result<(), Error> {
-        let Store { disk, config, .. } = self.store;
+        let Store { disk, config, erasures, .. } = self.store;
+        let (mut events, latest) = (Cow::Borrowed(events), erasures.latest(log.keyspace));
+        if events.iter().any(|it| it.change.event.first_stamp() < latest) {
+            erasures.redact_all(events.to_mut().iter_mut().map(|it| &mut it.change.event));
+        }
         let (dir, most) = (dir_of(log), config.change_segment_bytes_max);
         let before = self.store.look(log, |holding| {
             let before = holding.segments_from(free.start.checked_sub(1)?).first()?;
@@ -194,7 +201,7 @@ impl<D: Disk> Files<'_, D> {
             self.create_dir(log)?;
             SegmentWriter::create(&**disk, spare_path(&dir), config.log_salt, free.start)?
         };
-        writer.write(events)?;
+        writer.write(&events)?;
         self.install(log, writer, free.end)?;
         self.store.change(log, |holding| holding.compacted = holding.compacted.min(free.start));
         Ok(())

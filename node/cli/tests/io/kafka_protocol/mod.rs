@@ -3,6 +3,7 @@
 
 mod broker;
 mod counts;
+mod erasing;
 mod expiry;
 mod fetches;
 mod limits;

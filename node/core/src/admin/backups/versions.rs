@@ -53,6 +53,7 @@ pub(super) fn check_source(
     if !keyspace.is_live() {
         return Err(Refusal::KeyspaceDropped);
     }
+    keyspace.check_past()?;
     let homes = kernel.cluster.homes_of(keyspace, partition);
     if !homes.contains(&kernel.node()) {
         return Err(Refusal::NotHome { partition, homes: homes.to_vec() });

@@ -270,6 +270,7 @@ impl Subscriptions {
         }
         let id = KeyspaceId(keyspace);
         let keyspace = kernel.keyspace_with(id)?;
+        keyspace.check_past()?;
         let (open, most) = if is_fetch {
             (self.fetches.len(), FETCHES_MAX)
         } else {

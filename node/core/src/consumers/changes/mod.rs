@@ -208,6 +208,6 @@ impl Subscriptions {
 
 /// The name and the partitioning of a keyspace, unless it was dropped.
 fn describe(all: &Keyspaces, cluster: &Cluster, id: KeyspaceId) -> Option<(Text, Partitioning)> {
-    let keyspace = all.get_live(id)?;
+    let keyspace = all.get_live(id).filter(|it| !it.is_index())?;
     Some((Text(keyspace.settings.name.0.clone()), cluster.partitioning(keyspace)))
 }

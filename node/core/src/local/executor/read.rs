@@ -76,6 +76,8 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Attempt { .. }
         | StorageRequest::Reached { .. }
         | StorageRequest::Due { .. }
+        | StorageRequest::Erase { .. }
+        | StorageRequest::Erasures(_)
         | StorageRequest::Logs { .. }
         | StorageRequest::Status => panic!("it is executed elsewhere"),
     }

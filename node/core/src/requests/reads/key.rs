@@ -323,7 +323,10 @@ impl Read {
         if self.is_repaired() {
             let events = collapse(events);
             self.answer(Ok(match gone {
-                Some(Horizon { oldest, .. }) if events.is_empty() => ReadValue::NotKept { oldest },
+                // Only an erasure leaves a key without any version.
+                Some(Horizon { oldest, .. }) if events.is_empty() && to < Stamp::MAX => {
+                    ReadValue::NotKept { oldest }
+                }
                 _ => ReadValue::Versions { events, more },
             }));
         }

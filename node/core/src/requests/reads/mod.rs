@@ -168,6 +168,9 @@ fn check(kernel: &Kernel, request: Request) -> Result<(Arc<Keyspace>, Level, Sub
         _ => unreachable!("not a read"),
     };
     let level = read_level(&keyspace, level)?;
+    if subject.is_past() {
+        keyspace.check_past()?;
+    }
     let subject = match subject {
         Subject::Page(page) if keyspace.settings.kind != Kind::PLAIN => {
             Subject::Range(Box::new(scanned(kernel, &keyspace, *page)?))
@@ -175,6 +178,17 @@ fn check(kernel: &Kernel, request: Request) -> Result<(Arc<Keyspace>, Level, Sub
         subject => subject,
     };
     Ok((keyspace, level, subject))
+}
+
+impl Subject {
+    /// Whether the answer may have earlier versions, or keys that were deleted.
+    fn is_past(&self) -> bool {
+        match self {
+            Self::Key(_, question) => *question != newest_at(None),
+            Self::Page(page) => page.deletes,
+            Self::Range(range) => range.wanted.deletes,
+        }
+    }
 }
 
 /// The partition that has all keys of a range, if they share their partition key.

@@ -73,6 +73,8 @@ pub(crate) struct Writes {
     appended: VecDeque<Appended>,
     /// Writes of expiries that have ended, and whether the log has taken any of them.
     expired: VecDeque<(LogId, bool)>,
+    /// The deletes of erasures that have ended.
+    deleted: VecDeque<ordered::Deleted>,
     dedup: Dedup,
     forwarded: ordered::Forwarded,
     pub(crate) latency: Latency,
@@ -94,6 +96,7 @@ impl Writes {
             imports: Flights::new(ids),
             appended: VecDeque::new(),
             expired: VecDeque::new(),
+            deleted: VecDeque::new(),
             dedup: Dedup::default(),
             forwarded: ordered::Forwarded::default(),
             latency: Latency::default(),
@@ -115,6 +118,15 @@ impl Writes {
     /// A piece of a producer's batch that has ended.
     pub(crate) fn poll_appended(&mut self) -> Option<Appended> {
         self.appended.pop_front()
+    }
+
+    pub(crate) fn has_deleted(&self) -> bool {
+        !self.deleted.is_empty()
+    }
+
+    /// The next deletes of an erasure that have ended.
+    pub(crate) fn poll_deleted(&mut self) -> Option<ordered::Deleted> {
+        self.deleted.pop_front()
     }
 
     pub(crate) fn has_expired(&self) -> bool {

@@ -18,6 +18,7 @@ mod conditions;
 mod content;
 mod contention;
 mod delivery;
+mod erasing;
 mod follower;
 mod groups;
 mod guard;
@@ -201,6 +202,7 @@ pub(super) fn routes(data: Data) -> Router {
     Router::new()
         .route("/v1/keyspaces/{keyspace}", keyspace)
         .route("/v1/keyspaces/{keyspace}/indexes/{index}", index)
+        .route("/v1/keyspaces/{keyspace}/erase", post(erasing::erase))
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
         .route("/v1/groups/{group}/reset", post(groups::reset))
         .route("/v1/ring/changes", post(ring::change))
@@ -220,6 +222,8 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/usage", get(keyspaces::usage))
         .route("/v1/keyspaces/{keyspace}/indexes", get(indexes::list))
         .route("/v1/keyspaces/{keyspace}/indexes/{index}/keys", get(indexes::query))
+        .route("/v1/erasures", get(erasing::status))
+        .route("/v1/erasures/hurry", post(erasing::hurry))
         .route("/v1/groups", get(groups::list))
         .route("/v1/status", get(cluster::status))
         .route("/v1/load", get(cluster::load))

@@ -42,6 +42,7 @@ pub(crate) enum Origin {
     Peer { node: NodeId, op: u64 },
     Batch(PieceId),
     Expiries,
+    Erasure { flight: u64 },
 }
 
 /// A piece of a producer's batch.
@@ -55,6 +56,9 @@ pub(crate) struct PieceId {
 /// What became of a piece; `None`: its batches are not the producer's next ones.
 pub(crate) type Appended = (PieceId, Result<Option<Placed>, Refusal>);
 
+/// The flight of an erasure, and the first stamp of its deletes in a log.
+pub(crate) type Deleted = (u64, LogId, Result<Stamp, Refusal>);
+
 /// An ordered write in flight.
 #[derive(Debug)]
 pub(crate) struct OrderedWork {
@@ -64,7 +68,7 @@ pub(crate) struct OrderedWork {
     newest: Option<Stamp>,
 }
 
-fn launch(
+pub(crate) fn launch(
     writes: &mut Writes,
     kernel: &Kernel,
     origin: Origin,
@@ -235,6 +239,12 @@ impl OrderedWork {
             Origin::Expiries => {
                 let is_written = matches!(result, Ok(Settled::Written { .. }));
                 writes.expired.push_back((write.log(), is_written));
+            }
+            Origin::Erasure { flight } => {
+                let stamp = result.and_then(|it| {
+                    if let Settled::Written { stamp, .. } = it { Ok(stamp) } else { Err(LOST) }
+                });
+                writes.deleted.push_back((flight, write.log(), stamp));
             }
             Origin::Batch(piece) => {
                 let placed = result.map(|settled| match settled {

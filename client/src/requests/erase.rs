@@ -1,0 +1,234 @@
+//! [`Erase`]: deletes keys, and takes their earlier values out of histories, logs and indexes.
+
+use std::collections::BTreeSet;
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_wire::codec::{Blob, List};
+use starling_wire::{
+    ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErrorCode, Freshness, IndexRequest, IndexResponse,
+    Level, Request, RequestId, Response,
+};
+
+use super::{Boxed, Handle, Options, Scan, check_key, refuse, shared_options};
+use crate::changes::{Changes, ChangesEvent, Start};
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::time::Deadline;
+
+/// Bytes of keys in a request. Every node takes that, whatever its limit on payloads.
+const REQUEST_BYTES: usize = 100 << 10;
+/// Deletes that a request causes. A key of a topic gets one in each partition.
+const DELETES_MAX: usize = 8192;
+
+#[derive(Clone, Debug)]
+enum Subject {
+    Keys(BTreeSet<Blob>),
+    Prefix(Blob),
+}
+
+/// An erasure (G25 in `GUARANTEES.md`). Await it to send it. Many keys take several requests, and the timeout is for each.
+/// After [`ClientError::Unknown`] a part may have happened: erase the same again.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is erased until it is awaited"]
+pub struct Erase {
+    keyspace: Handle,
+    subject: Subject,
+    options: Options,
+}
+
+/// The result of an [`Erase`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Erased {
+    /// How many keys got a delete: all that were named, or those that were found with the prefix.
+    pub keys: u64,
+}
+
+impl Erase {
+    pub(crate) fn keys(keyspace: Handle, keys: impl Iterator<Item = Bytes>) -> Self {
+        Self {
+            keyspace,
+            subject: Subject::Keys(keys.map(Blob).collect()),
+            options: Options::default(),
+        }
+    }
+
+    pub(crate) fn prefix(keyspace: Handle, prefix: Bytes) -> Self {
+        Self { keyspace, subject: Subject::Prefix(prefix.into()), options: Options::default() }
+    }
+
+    shared_options!(without_level);
+
+    async fn run(self) -> Result<Erased, ClientError> {
+        let Self { keyspace, subject, options } = self;
+        let timeout = options.timeout.unwrap_or(keyspace.client.config.request_timeout);
+        let mut eraser = Eraser {
+            keyspace,
+            options,
+            timeout,
+            waiting: BTreeSet::new(),
+            bytes: 0,
+            erased: 0,
+            last_change: None,
+        };
+        match (Box::pin(eraser.run(subject)).await, eraser.last_change) {
+            (Ok(()), _) => Ok(Erased { keys: eraser.erased }),
+            (Err(error), None) | (Err(error @ ClientError::Unknown { .. }), _) => Err(error),
+            (Err(error), Some(request)) => {
+                let last = error.wire().cloned();
+                let cause = match error {
+                    ClientError::NothingHappened { problem, .. } => problem,
+                    other => other.to_string(),
+                };
+                Err(ClientError::Unknown {
+                    request,
+                    timeout,
+                    problem: format!("only a part is erased, so erase again: {cause}"),
+                    last,
+                })
+            }
+        }
+    }
+}
+
+impl IntoFuture for Erase {
+    type Output = Result<Erased, ClientError>;
+    type IntoFuture = Boxed<Erased>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+/// An [`Erase`] while it runs.
+struct Eraser {
+    keyspace: Handle,
+    options: Options,
+    timeout: Duration,
+    /// The keys of the next request, and their size.
+    waiting: BTreeSet<Blob>,
+    bytes: usize,
+    erased: u64,
+    last_change: Option<RequestId>,
+}
+
+impl Eraser {
+    async fn run(&mut self, subject: Subject) -> Result<(), ClientError> {
+        match subject {
+            Subject::Keys(keys) => {
+                keys.iter().try_for_each(check_key)?;
+                for key in keys {
+                    self.add(&key).await?;
+                }
+                self.flush().await?;
+            }
+            Subject::Prefix(prefix) if prefix.is_empty() => {
+                return refuse(
+                    ErrorCode::KeyEmpty,
+                    "the prefix is empty: to remove all keys, drop and purge the keyspace",
+                );
+            }
+            Subject::Prefix(prefix) => {
+                check_key(&prefix)?;
+                let (_, before) = self.send(EraseRequest::Keys(List::default())).await?;
+                self.add_all_with(&prefix.0).await?;
+                self.flush().await?;
+                // Logs also have keys that no scan finds any more.
+                self.last_change = Some(
+                    self.send(EraseRequest::Prefix { prefix, before: before.into() }).await?.0,
+                );
+            }
+        }
+        self.clear_indexes().await
+    }
+
+    /// Adds the keys with a prefix whose erasure consumers have not been told.
+    async fn add_all_with(&mut self, prefix: &Bytes) -> Result<(), ClientError> {
+        let Handle { client, name } = self.keyspace.clone();
+        let definition = Client { inner: client.clone() }.keyspace_definition(&name).await?;
+        let can_scan = definition.is_none_or(|(_, it)| it.has_key_index());
+        // From the last stamp there is, this only waits for the writes that are on their way.
+        let start = if can_scan {
+            Start::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)))
+        } else {
+            Start::Earliest
+        };
+        let mut changes = Changes::new(client, name.0)
+            .from(start)
+            .prefix(prefix.clone())
+            .patience(self.timeout)
+            .follow(false)
+            .await?;
+        while let Some(event) = changes.next().await? {
+            if let ChangesEvent::Change(change) = event
+                && !change.version.is_erased()
+            {
+                self.add(&change.key).await?;
+            }
+        }
+        let scan = Scan::new(self.keyspace.clone(), prefix.clone());
+        let mut pages = scan.with_deletes().level(Level::Quorum).timeout(self.timeout).pages();
+        while can_scan && let Some(rows) = pages.next().await? {
+            for row in rows {
+                if !row.version.is_erased() {
+                    self.add(&row.key).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn add(&mut self, key: &[u8]) -> Result<(), ClientError> {
+        // A copy, since it shares its buffer with values.
+        if self.waiting.insert(key.to_vec().into()) {
+            self.bytes += key.len();
+        }
+        let (routing, name) = (self.keyspace.client.routing(), &self.keyspace.name);
+        let logs = routing
+            .logs(name)
+            .filter(|_| routing.is_topic(name))
+            .map_or(1, |(_, count)| count as usize);
+        let is_full = ERASE_KEYS_MAX <= self.waiting.len()
+            || DELETES_MAX <= logs * self.waiting.len()
+            || REQUEST_BYTES <= self.bytes;
+        if is_full { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), ClientError> {
+        let keys = std::mem::take(&mut self.waiting);
+        (self.bytes, self.erased) = (0, self.erased + keys.len() as u64);
+        if !keys.is_empty() {
+            self.last_change =
+                Some(self.send(EraseRequest::Keys(keys.into_iter().collect())).await?.0);
+        }
+        Ok(())
+    }
+
+    async fn send(&self, request: EraseRequest) -> Result<(RequestId, Stamp), ClientError> {
+        let request = Request::Erase { keyspace: self.keyspace.name.clone(), request };
+        let mut call = self.keyspace.call(&request, None, self.options).changes_something();
+        match call.run().await? {
+            Response::Erase(EraseResponse::Erased(stamp)) => Ok((call.id(), stamp.0)),
+            other => Err(call.unexpected_response(&other)),
+        }
+    }
+
+    async fn clear_indexes(&self) -> Result<(), ClientError> {
+        let (deadline, mut wanted) = (Deadline::after(self.timeout), Freshness::Now);
+        while let IndexResponse::Behind { freshness, .. } =
+            self.keyspace.ask_index(IndexRequest::Forget(wanted), self.options).await?
+        {
+            if deadline.remaining().is_zero() {
+                return refuse(
+                    ErrorCode::Unavailable,
+                    "an index is behind its keyspace (starling index list)",
+                );
+            }
+            wanted = freshness;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! Erasing. The simulator and `starling-chaos life` cross it with faults and ring changes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use starling_client::ErrorCode;
+
+use crate::harness::cluster::{Cluster, fails};
+use crate::http::metrics;
+use crate::http_data::ask;
+
+/// No four of their bytes come twice, so compression keeps the middle of the first one in each block.
+pub(crate) const SECRET: &str = "q8ZxK2mVw7RbT4nLc9YdH3sJ";
+pub(crate) const PUBLIC: &str = "e5GuA1pXf6NkW0yDo3MiS8vB";
+
+/// The files that have a text, as it is or as the key of an index has it.
+pub(crate) fn files_with(path: &Path, text: &str) -> Vec<PathBuf> {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flat_map(|it| files_with(&it.unwrap().path(), text)).collect();
+    }
+    let (bytes, middle) = (fs::read(path).unwrap_or_default(), &text[4..20]);
+    let (contents, in_index): (_, String) =
+        (String::from_utf8_lossy(&bytes), middle.bytes().map(|it| char::from(it + 1)).collect());
+    Vec::from_iter(
+        (contents.contains(middle) || contents.contains(&in_index)).then(|| path.to_owned()),
+    )
+}
+
+#[tokio::test]
+async fn a_value_leaves_every_answer_and_then_every_file() {
+    let mut cluster = Cluster::start(&[
+        "--set",
+        "storage.memtable_bytes=262144",
+        "--set",
+        "storage.reserve_bytes=100000",
+    ]);
+    [2, 3].into_iter().for_each(|node| cluster.join(node));
+    cluster.succeeds("ring add 2 3 --wait");
+    cluster.succeeds("keyspace create t -p 2");
+    cluster.succeeds("index create -k t i --field street");
+    let client = cluster.client().await;
+    let table = client.keyspace("t");
+    let put = async |key: &'static str, text: &'static str| {
+        let value = format!(r#"{{"street":"{text}","pad":"{:30000}"}}"#, "");
+        table.put(key, value).header("to", text).await.unwrap().stamp
+    };
+    let first = put("ada", SECRET).await;
+    for _ in 0..4 {
+        for (key, text) in [("ada/1", SECRET), ("ada/2", SECRET), ("adam", PUBLIC)] {
+            put(key, text).await;
+        }
+    }
+    assert_eq!(cluster.succeeds(&format!("query -k t i {SECRET} --keys")), "ada\nada/1\nada/2\n");
+    table.delete("ada/2").await.unwrap();
+    let mut away = cluster.nodes.remove(&3).unwrap();
+    away.terminate();
+    put("ada", SECRET).await;
+
+    fails(&cluster.run("erase -k t --prefix ada/"), 2, "confirm with --yes");
+    assert_eq!(cluster.succeeds("erase -k t ada"), "erased 1 key\n");
+    assert_eq!(cluster.succeeds("erase -k t --prefix ada/ --yes"), "erased 2 keys\n");
+    fails(&cluster.run("erase --now --timeout 1s"), 11, "node 3 does not answer");
+    assert!(!files_with(&cluster.data_dir(3), SECRET).is_empty());
+    cluster.start_node(3, &["--join", &cluster.seed(), "--listen", &away.address.to_string()]);
+    for command in [
+        "changes --node 3",
+        "changes t",
+        "scan -k t --level all",
+        "query -k t i",
+        "export -k t --history",
+    ] {
+        let output = cluster.succeeds(&format!("--json {command}"));
+        assert!(!output.contains(SECRET) && output.contains(PUBLIC), "{command}");
+    }
+    assert!(
+        matches!(&table.history("ada").collect().await.unwrap()[..], [only] if only.is_erased())
+    );
+    assert!(table.get("ada").at(first).await.is_err());
+    let entries = client
+        .keyspaces()
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|it| it.settings.name.0)
+        .find(|it| it.starts_with("_index."))
+        .unwrap();
+    fails(&cluster.run(&format!("changes {entries}")), 13, "only its current entries");
+    assert_eq!(metrics(&cluster.nodes[&3]).await["starling_erasures_on_disk"].to_string(), "6");
+
+    assert_eq!(cluster.succeeds("erase --now"), "no erased value is on any disk\n");
+    assert_eq!(files_with(cluster.dir.path(), SECRET), [""; 0].map(PathBuf::from));
+    assert!(!files_with(&cluster.data_dir(3), PUBLIC).is_empty());
+    let changes = cluster.succeeds("--json changes t");
+    assert_eq!(
+        (changes.matches(r#""erased":true"#).count(), changes.matches(r#""put""#).count()),
+        (14, 4)
+    );
+    put("ada", PUBLIC).await;
+    assert_eq!(cluster.succeeds("query -k t i --keys"), "ada\nadam\n");
+}
+
+#[tokio::test]
+async fn no_restore_or_undrop_brings_a_value_back() {
+    let cluster = Cluster::start(&[]);
+    let is_erased = |cluster: &Cluster, name: &str| {
+        let changes = cluster.succeeds(&format!("changes {name}"));
+        !changes.contains(SECRET) && changes.contains(PUBLIC)
+    };
+    for command in [
+        "keyspace create t -p 1",
+        &format!("put -k t a {SECRET}"),
+        &format!("put -k t b {PUBLIC}"),
+        "backup create saved",
+        "keyspace drop t --yes",
+        "keyspace create t",
+        "erase -k t a",
+        "backup restore saved -k t --as copy",
+        "backup create saved -k default",
+    ] {
+        cluster.succeeds(command);
+    }
+    assert!(is_erased(&cluster, "copy"));
+    cluster.succeeds("erase --now");
+    assert!(files_with(&cluster.data_dir(1), SECRET).is_empty());
+
+    let (other, saved) = (Cluster::start(&[]), cluster.dir.path().join("saved"));
+    other.succeeds(&format!("backup restore {} -k t", saved.display()));
+    assert!(is_erased(&other, "t") && files_with(other.dir.path(), SECRET).is_empty());
+    fails(&other.run("get -k t a"), 10, "no such key");
+    other.succeeds("put -k t a new --if-absent");
+
+    let object = fs::read_dir(saved.join("erasures")).unwrap().next().unwrap().unwrap().path();
+    fs::write(&object, "").unwrap();
+    for command in ["backup verify saved", "backup restore saved -k t --as again"] {
+        fails(&cluster.run(command), 1, "Delete it, and take a backup");
+    }
+    fs::remove_file(&object).unwrap();
+    cluster.succeeds("backup create saved");
+    assert!(object.exists());
+}
+
+#[tokio::test]
+async fn a_stream_goes_on_after_its_erasure_and_bad_requests_erase_nothing() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create s -p 1 --conditional-only");
+    let (streams, long) = (cluster.client().await.keyspace("s"), "k".repeat(4096));
+    let appended = streams.append(long.clone()).expect(None).events([SECRET; 3]).await.unwrap();
+    for erase in [streams.erase_prefix(""), streams.erase_keys([long.clone(), String::new()])] {
+        assert_eq!(erase.await.unwrap_err().wire().unwrap().code, ErrorCode::KeyEmpty);
+    }
+    let post =
+        async |body: &str| ask(&cluster.nodes[&1], "POST /v1/keyspaces/s/erase", &[], body).await;
+    for body in ["", "{}", r#"{"prefix":""}"#, r#"{"keys":"k"}"#, r#"{"keys":[],"prefix":"k"}"#] {
+        assert_eq!(post(body).await.0, 400, "{body}");
+    }
+    assert_eq!(streams.history(long.clone()).collect().await.unwrap().len(), 3);
+
+    assert_eq!(post(&format!(r#"{{"keys":["{long}"]}}"#)).await, (200, r#"{"keys":1}"#.to_owned()));
+    assert!(streams.append(long.clone()).expect(appended.version).event("stale").await.is_err());
+    assert_eq!(
+        streams.append(long.clone()).expect(None).event("new").await.unwrap().revision,
+        Some(4)
+    );
+    let many = (0..2500).map(|it| format!("{it:100}"));
+    assert_eq!(streams.erase_keys(many).await.unwrap().keys, 2500);
+    assert_eq!(post(r#"{"prefix":"k"}"#).await.1, r#"{"keys":1}"#);
+}

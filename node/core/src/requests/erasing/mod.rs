@@ -1,0 +1,240 @@
+//! [`Erasing`]: gets each erasure to every member, whether that is a replica of its key or not. A member may have a
+//! hint of the key, or its changes from before a move. See "Erasing" in `docs/internals/architecture.md`.
+//!
+//! ```text
+//! order    what a client wants erased, checked
+//! request  takes an order through its deletes and rounds
+//! round    one question to all members that can be reached
+//! spread   brings the erasures to the others, before they serve reads
+//! ```
+//!
+//! Invariants:
+//!
+//! - A cluster without erasures sends no message about them.
+
+mod order;
+mod request;
+mod round;
+mod spread;
+
+use starling_clock::NodeId;
+use starling_storage::{Erasure, ErasureReport, PurgeStage};
+use starling_wire::{EraseRequest, EraseResponse, ErasuresRequest, Header, Response};
+
+use crate::base::error::Refusal;
+use crate::base::types::{Client, Instant};
+use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::logs::tombstones::Tombstones;
+use crate::peer::PeerMessage;
+use crate::requests::writes::Writes;
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::StorageCall;
+use crate::topology::format;
+use order::Order;
+use request::Request;
+use spread::Spread;
+
+/// Requests of clients at a time. Each may have many deletes.
+const REQUESTS_MAX: usize = 64;
+/// How often a node that hurries looks what storage waits for, in milliseconds.
+const LOOK_MS: u64 = 500;
+
+/// Who waits for an answer of storage.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Caller {
+    Peer(NodeId, u64),
+    Client(Client),
+    Own,
+}
+
+/// The owner of erasures.
+#[derive(Debug)]
+pub(crate) struct Erasing {
+    pub(crate) requests: Flights<Request>,
+    pub(crate) calls: Flights<StorageCall<(Caller, StorageRequest)>>,
+    pub(crate) spread: Spread,
+    /// While storage hurries: when to ask it next. Any timeout will do.
+    look_at: Option<Instant>,
+}
+
+impl Erasing {
+    pub(crate) fn new(own: ErasureReport, ids: &mut FlightIds) -> Self {
+        Self {
+            requests: Flights::new(ids),
+            calls: Flights::new(ids),
+            spread: Spread::new(own, ids),
+            look_at: None,
+        }
+    }
+
+    /// Takes a client's request to erase something.
+    pub(crate) fn erase(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        keyspace: &str,
+        request: EraseRequest,
+    ) -> Result<(), Refusal> {
+        kernel.check_ring()?;
+        kernel.check_disk()?;
+        let order = Order::check(kernel, header, keyspace, request)?;
+        order.check_majorities(kernel, |node| kernel.membership.is_reachable(node))?;
+        let client = self.admit(kernel, client)?;
+        self.requests.launch(Request::erase(client, kernel.deadline(header), order));
+        Ok(())
+    }
+
+    /// Takes a client's request about all erasures.
+    pub(crate) fn inquire(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        request: ErasuresRequest,
+    ) -> Result<(), Refusal> {
+        if let ErasuresRequest::List(from) = request {
+            if !kernel.knows_all_keyspaces() {
+                return Err(Refusal::Incomplete);
+            }
+            self.call(Caller::Client(kernel.admit(client)?), StorageRequest::Erasures(from));
+            return Ok(());
+        }
+        let (client, hurry) = (self.admit(kernel, client)?, request == ErasuresRequest::Hurry);
+        self.look_at = self.look_at.or(hurry.then_some(kernel.now.mono));
+        self.requests.launch(Request::status(
+            client,
+            kernel.now.mono,
+            kernel.timeout_ms(header),
+            hurry,
+        ));
+        Ok(())
+    }
+
+    fn admit(&self, kernel: &mut Kernel, client: Client) -> Result<Client, Refusal> {
+        kernel.check_format(format::ERASURES)?;
+        if self.requests.len() < REQUESTS_MAX {
+            kernel.admit(client)
+        } else {
+            Err(kernel.overloaded())
+        }
+    }
+
+    /// Takes a peer's erasures. It asks again if it gets no answer.
+    pub(crate) fn serve(
+        &mut self,
+        kernel: &mut Kernel,
+        from: NodeId,
+        op: u64,
+        erasures: &[u8],
+        hurry: bool,
+    ) {
+        let Some(erasures) = Erasure::decode_all(erasures) else {
+            kernel.counters.malformed += 1;
+            return;
+        };
+        if format::ERASURES <= kernel.formats.own().directory
+            && kernel.cluster.is_member(from)
+            && kernel.serve(from)
+        {
+            self.look_at = self.look_at.or(hurry.then_some(kernel.now.mono));
+            self.call(Caller::Peer(from, op), round::apply(kernel, erasures, hurry));
+        }
+    }
+
+    fn call(&mut self, caller: Caller, request: StorageRequest) {
+        self.calls.launch(StorageCall::new((caller, request)));
+    }
+
+    /// Time has passed. Early calls change nothing.
+    pub(crate) fn handle_timeout(&mut self, kernel: &Kernel) {
+        if self.look_at.take_if(|at| *at <= kernel.now.mono).is_some() {
+            self.call(Caller::Own, StorageRequest::Erasures(u64::MAX));
+        }
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        writes: &mut Writes,
+        tombstones: &mut Tombstones,
+    ) {
+        while let Some((flight, log, stamp)) = writes.poll_deleted() {
+            if let Some(request) = self.requests.tell(flight) {
+                request.handle_deleted(log, stamp);
+            }
+        }
+        drive_ready!(self.requests, kernel, |asker, request| {
+            if let Some(own) = request.report_of(asker.kernel.node()) {
+                self.spread.handle_report(asker.kernel, own);
+            }
+            let next = request.drive(asker, writes);
+            // Storage may have taken erasures whose answer nobody waits for any more.
+            if next == Next::Done && request.report_of(asker.kernel.node()).is_none() {
+                self.call(Caller::Own, StorageRequest::Erasures(u64::MAX));
+            }
+            next
+        });
+        drive_ready!(self.calls, kernel, |asker, call| self.drive_call(asker, call, tombstones));
+        self.spread.drive(kernel);
+    }
+
+    fn drive_call(
+        &mut self,
+        asker: &mut Asker<'_>,
+        call: &mut StorageCall<(Caller, StorageRequest)>,
+        tombstones: &mut Tombstones,
+    ) -> Next {
+        let Some(answer) = call.answer.take() else {
+            asker.ask_storage(Purpose::Local, call.state.1.clone());
+            return Next::Wait(None);
+        };
+        let kernel = &mut *asker.kernel;
+        if let StorageAnswer::Erasures(_, report) = answer {
+            self.spread.handle_report(kernel, report);
+        }
+        match (call.state.0, answer) {
+            (Caller::Peer(node, op), answer) => {
+                if let StorageAnswer::Erasures(_, report) = answer {
+                    kernel.send(
+                        node,
+                        PeerMessage::Erased { op, report, time: kernel.time.clock.last().packed() },
+                    );
+                }
+                kernel.served(node);
+            }
+            (Caller::Client(client), StorageAnswer::Erasures(page, report)) => {
+                kernel.answer(
+                    client,
+                    Response::Erase(EraseResponse::Page {
+                        erasures: Erasure::encode_all(&page).into(),
+                        report,
+                    }),
+                );
+            }
+            (Caller::Client(client), _) => kernel.refuse(client, kernel.overloaded()),
+            (
+                Caller::Own,
+                StorageAnswer::Erasures(
+                    _,
+                    ErasureReport { stage: PurgeStage::Rewriting | PurgeStage::Indexes, .. },
+                ),
+            ) => {
+                // The old entries of indexes wait for their floors.
+                for placed in kernel
+                    .cluster
+                    .placements(&kernel.keyspaces)
+                    .filter(|it| it.has(kernel.node()) && it.keyspace.is_index())
+                {
+                    tombstones.note_heavy(placed.log.partition);
+                }
+                self.look_at = Some(kernel.now.mono.plus_ms(LOOK_MS));
+            }
+            (Caller::Own, _) => {}
+        }
+        Next::Done
+    }
+}

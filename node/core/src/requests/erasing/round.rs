@@ -1,0 +1,95 @@
+//! [`Round`]: tells all members that can be reached some erasures, or none, and gathers their reports.
+
+use std::collections::BTreeMap;
+
+use starling_clock::{HybridTime, NodeId};
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Erasure, ErasureReport};
+
+use crate::base::types::Instant;
+use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::peer::PeerMessage;
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::Purpose;
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Mismatch, Replied, Reply};
+
+/// How often a member that has not answered is asked, in milliseconds.
+const ASK_MS: u64 = 400;
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    erasures: Vec<Erasure>,
+    hurry: bool,
+    pub(super) reports: BTreeMap<NodeId, ErasureReport>,
+    /// The greatest time that any of them has seen.
+    pub(super) time: HybridTime,
+    pub(super) ask_at: Instant,
+}
+
+/// The request that gives this node's storage some erasures.
+pub(super) fn apply(kernel: &mut Kernel, erasures: Vec<Erasure>, hurry: bool) -> StorageRequest {
+    // A write that is stamped here afterwards must not be erased.
+    if let Some(latest) = erasures.iter().map(|it| it.before).max() {
+        _ = kernel.take_stamp(latest);
+    }
+    StorageRequest::Erase { erasures, hurry }
+}
+
+pub(super) fn tell(asker: &mut Asker<'_>, to: NodeId, erasures: &[Erasure], hurry: bool) {
+    let erasures = Erasure::encode_all(erasures).into();
+    asker.ask_peer(to, Purpose::Erase, |op| PeerMessage::Erase { op, erasures, hurry });
+}
+
+impl Round {
+    pub(super) fn new(erasures: Vec<Erasure>, hurry: bool) -> Self {
+        Self { erasures, hurry, ..Self::default() }
+    }
+
+    pub(super) fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        replied: &Replied,
+    ) -> Result<(), Mismatch> {
+        let (report, time) = match replied.reply {
+            Reply::Erased(report, time) => (report, HybridTime::from_packed(time).ok_or(Mismatch)?),
+            Reply::Storage(StorageAnswer::Erasures(_, report)) => {
+                (report, kernel.time.clock.last())
+            }
+            Reply::Storage(_) | Reply::Unsent => return Ok(()),
+            _ => return Err(Mismatch),
+        };
+        self.reports.insert(replied.from, report);
+        self.time = self.time.max(time);
+        Ok(())
+    }
+
+    /// Whether a member has all its erasures on disk.
+    pub(super) fn is_stored_at(&self, node: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|it| it.stored == it.count)
+    }
+
+    /// Asks, if it is time. Returns whether all that can be reached have answered.
+    pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> bool {
+        let now = asker.kernel.now.mono;
+        if self.ask_at <= now {
+            self.ask_at = now.plus_ms(ASK_MS);
+            for to in asker
+                .kernel
+                .reachable_members()
+                .filter(|it| !self.is_stored_at(*it))
+                .collect::<Vec<_>>()
+            {
+                if to == asker.kernel.node() {
+                    let request = apply(asker.kernel, self.erasures.clone(), self.hurry);
+                    asker.ask_storage(Purpose::Local, request);
+                } else {
+                    tell(asker, to, &self.erasures, self.hurry);
+                }
+            }
+        }
+        asker.kernel.reachable_members().all(|node| self.reports.contains_key(&node))
+            || mutation::is(Mutation::ErasureAtMajority) && !self.erasures.is_empty()
+    }
+}

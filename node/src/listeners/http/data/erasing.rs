@@ -1,0 +1,71 @@
+//! Erases keys, and tells how far their values have left the disks.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::conditions::Conditions;
+use super::operations::NoText;
+use super::parameters::{Parameters, Target};
+use super::problem::Problem;
+use super::{Data, content};
+use crate::access::{Need, Right};
+use crate::json::{self, JsonBytes};
+
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// In the body, since proxies log addresses.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Wanted {
+    keys: Option<NoText<Vec<JsonBytes>>>,
+    prefix: Option<JsonBytes>,
+}
+
+pub(super) async fn erase(
+    target: Target,
+    query: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    target.check(Right::Admin)?;
+    query.end()?;
+    content::check_plain(&headers)?;
+    if !Conditions::of(&headers).is_empty() {
+        return Err(Problem::conflict("an erasure takes no conditions"));
+    }
+    let body = target.data.0.room.read(body, BODY_BYTES_MAX).await?;
+    let NoText(wanted) = serde_json::from_slice(&body)
+        .map_err(|error| Problem::malformed(format!("expected keys or a prefix: {error}")))?;
+    let erase = match wanted {
+        Wanted { keys: Some(NoText(keys)), prefix: None } => {
+            target.keyspace.erase_keys(keys.into_iter().map(|it| it.0))
+        }
+        Wanted { keys: None, prefix: Some(prefix) } => target.keyspace.erase_prefix(prefix.0),
+        _ => return Err(Problem::malformed("expected either keys or a prefix")),
+    };
+    let keys = erase.await?.keys;
+    target.data.json(json!({ "keys": keys }))
+}
+
+pub(super) async fn status(
+    State(data): State<Data>,
+    query: Parameters,
+) -> Result<Response, Problem> {
+    query.end()?;
+    let status = data.client().await?.erasure_status().await?;
+    data.json(json::erasures(&status))
+}
+
+pub(super) async fn hurry(
+    State(data): State<Data>,
+    query: Parameters,
+) -> Result<Response, Problem> {
+    data.check(Need::Everywhere(Right::Admin))?;
+    query.end()?;
+    let status = data.client().await?.hurry_erasures().await?;
+    data.json(json::erasures(&status))
+}

@@ -1,0 +1,173 @@
+//! [`Erasure`]: a standing order to forget values. See FORMAT.md, "Erasures".
+//!
+//! An erased event is not removed. It is *redacted*: it keeps its key, stamp, request and offset, and becomes a delete.
+//! So digests, cuts and repeated requests work as before, whichever replicas know of the erasure.
+
+use bincode::{BorrowDecode, Encode};
+use bytes::Bytes;
+use starling_clock::Stamp;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use crate::{Action, Annotation, Attributes, Event, KEY_SIZE_MAX, KeyspaceId, Reader};
+
+/// The header of a delete that stands for an erasure, or for an erased event. Its value is `true`.
+pub const ERASED_HEADER: &str = "starling.erased";
+/// All headers of such a delete.
+pub const ERASED_HEADERS: [(&str, Option<&[u8]>); 1] = [(ERASED_HEADER, Some(b"true"))];
+
+/// Which events of a keyspace an erasure is about. Keys are hashed, because every node and backup keeps this for good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// Those of the key with this hash.
+    Key(u128),
+    /// Those of the keys whose first bytes, of which there are so many, have this hash.
+    Prefix(u16, u128),
+    /// Those that were replaced or deleted, with their keys. The keys of a secondary index contain values.
+    Obsolete,
+}
+
+impl Scope {
+    /// The hash of a key or a prefix. DO NOT CHANGE: it is stored.
+    pub fn hash(bytes: &[u8]) -> u128 {
+        xxh3_128(bytes)
+    }
+}
+
+/// See the module documentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Erasure {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// [`Self::hash_name`] of that, by which a restore finds the erasure once the keyspace is gone.
+    pub name: u64,
+    /// The partition of the ring, if the events can be in only one.
+    pub partition: Option<u32>,
+    /// The events.
+    pub scope: Scope,
+    /// Only events with smaller stamps are erased.
+    pub before: Stamp,
+}
+
+impl Erasure {
+    /// Its size when encoded, in bytes.
+    pub const SIZE: usize = 54;
+
+    /// The hash of a keyspace's name. DO NOT CHANGE: it is stored.
+    pub fn hash_name(name: &str) -> u64 {
+        xxh3_64(name.as_bytes())
+    }
+
+    /// Encodes erasures, one after the other.
+    pub fn encode_all(erasures: &[Self]) -> Bytes {
+        let mut out = Vec::with_capacity(erasures.len() * Self::SIZE);
+        for erasure in erasures {
+            let (length, hash) = match erasure.scope {
+                Scope::Key(hash) => (0, hash),
+                Scope::Prefix(length, hash) => (length, hash),
+                Scope::Obsolete => (u16::MAX, 0),
+            };
+            out.extend(erasure.keyspace.0.to_le_bytes());
+            out.extend(erasure.name.to_le_bytes());
+            out.extend(erasure.partition.unwrap_or(u32::MAX).to_le_bytes());
+            out.extend(length.to_le_bytes());
+            out.extend(hash.to_le_bytes());
+            out.extend(erasure.before.to_bytes());
+        }
+        out.into()
+    }
+
+    /// The reverse of [`Self::encode_all`]; `None` if the bytes are malformed.
+    pub fn decode_all(bytes: &[u8]) -> Option<Vec<Self>> {
+        bytes.chunks(Self::SIZE).map(Self::decode).collect()
+    }
+
+    /// Decodes the erasure at the start of `bytes`.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut from = Reader(bytes);
+        let (keyspace, name) = (KeyspaceId(from.u64().ok()?), from.u64().ok()?);
+        let partition = Some(from.u32().ok()?).filter(|it| *it != u32::MAX);
+        let scope = match (from.u16().ok()?, u128::from_le_bytes(from.array().ok()?)) {
+            (0, hash) => Scope::Key(hash),
+            (u16::MAX, 0) => Scope::Obsolete,
+            (length, hash) if usize::from(length) <= KEY_SIZE_MAX => Scope::Prefix(length, hash),
+            _ => return None,
+        };
+        Some(Self { keyspace, name, partition, scope, before: from.stamp().ok()? })
+    }
+
+    /// The digest of a set of erasures. Those of disjoint sets combine by exclusive or.
+    pub fn digest(erasures: &[Self]) -> u64 {
+        erasures.chunks(1).fold(0, |digest, one| digest ^ xxh3_64(&Self::encode_all(one)))
+    }
+}
+
+/// How far one node is with its erasures.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct ErasureReport {
+    /// How many it knows.
+    pub count: u64,
+    /// Their [digest](Erasure::digest).
+    pub digest: u64,
+    /// How many of them a restart would still know.
+    pub stored: u64,
+    /// For how many of them the bytes have left its disk.
+    pub purged: u64,
+    /// What the others wait for.
+    pub stage: PurgeStage,
+}
+
+/// What a node does about the erased values that are still on its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+#[non_exhaustive]
+pub enum PurgeStage {
+    /// There are none.
+    #[default]
+    Done,
+    /// It waits for its daily pass.
+    Scheduled,
+    /// It rewrites its files.
+    Rewriting,
+    /// It waits until all replicas of an index have deleted its old entries.
+    Indexes,
+    /// It waits until other nodes have taken its hints.
+    Hints,
+    /// It waits until its change log has dropped them.
+    ChangeLog,
+    /// It waits until a repair has ended, and the damaged files can go.
+    Repair,
+}
+
+impl PurgeStage {
+    /// Its name in JSON, such as `change-log`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Scheduled => "scheduled",
+            Self::Rewriting => "rewriting",
+            Self::Indexes => "indexes",
+            Self::Hints => "hints",
+            Self::ChangeLog => "change-log",
+            Self::Repair => "repair",
+        }
+    }
+}
+
+impl Event {
+    /// Takes away the value and the headers of an event that is not a batch. Returns whether that has changed it.
+    pub fn redact(&mut self) -> bool {
+        let annotation = Annotation { deadline_ms: None, ..Annotation::of(&self.attributes) };
+        if annotation.role.is_expiry() {
+            return false;
+        }
+        // Kafka's clients search logs by this time.
+        let produced_ms = Attributes::decode(&self.attributes).ok().and_then(|it| it.produced_ms);
+        let mut attributes = annotation.alone().to_vec();
+        Attributes::put(produced_ms, ERASED_HEADERS.into_iter(), &mut attributes);
+        let is_same = self.action == Action::Delete
+            && self.payload.is_empty()
+            && self.attributes == attributes;
+        (self.action, self.attributes, self.payload) =
+            (Action::Delete, attributes.into(), Bytes::new());
+        !is_same
+    }
+}

@@ -1,0 +1,46 @@
+//! Takes erased values out of a batch.
+
+use starling_clock::Stamp;
+use starling_event::{ERASED_HEADERS, Event, sibling};
+
+use super::{Batch, NewRecord, Record, RecordKeys, SIZE_LIMIT, Writer, index_key};
+
+/// More than [`ERASED_HEADERS`] and another time base add to a record, in bytes.
+const GROWTH_MAX: usize = 32;
+
+/// Turns the records that were erased into deletes, as [`Event::redact`] does. `erased_before` gives the stamp of a key's
+/// latest erasure. Returns whether that has changed the batch.
+pub(crate) fn redact(event: &mut Event, erased_before: impl Fn(&[u8]) -> Stamp) -> bool {
+    let Ok(batch) = Batch::open(&event.payload, SIZE_LIMIT) else { return false };
+    let (reserved, keyless) =
+        (RecordKeys::of_keyspace(event.keyspace), RecordKeys::of_log(event.log()));
+    let first = event.first_stamp();
+    let has_to_go = |record: &Record<'_>| {
+        let stamp = sibling(first, record.place);
+        let before = match record.key {
+            Some(key) => erased_before(&index_key(key, &reserved)),
+            None => erased_before(&keyless.key(stamp)),
+        };
+        stamp < before && (record.value.is_some() || !record.headers().eq(ERASED_HEADERS))
+    };
+    let records = || batch.records().map_while(Result::ok);
+    let count = records().filter(has_to_go).count();
+    let Some(time_ms) = records().next().map(|it| it.time_ms).filter(|_| 0 < count) else {
+        return false;
+    };
+    // No reader would open a larger one.
+    let has_room = batch.body.len() + count * GROWTH_MAX <= SIZE_LIMIT;
+    let headers = if has_room { &ERASED_HEADERS[..] } else { &[] };
+    let mut left = Writer::like(&batch.head, time_ms);
+    for record in records() {
+        let (offset, Record { time_ms, key, .. }) = (record.place.cast_unsigned(), record);
+        if has_to_go(&record) {
+            left.push(NewRecord { offset, time_ms, key, value: None, headers });
+        } else {
+            left.copy(offset, &record);
+        }
+    }
+    left.extend_to(u64::from(event.span()) - 1);
+    event.payload = left.finish_within(event.payload.len());
+    true
+}

@@ -1,0 +1,193 @@
+//! [`Erasures`]: tells, on any thread, which events were erased.
+//!
+//! Invariants:
+//!
+//! - Whatever storage returns or takes in passes [`Erasures::redact`]. So an erasure holds at once, and no file that is
+//!   written afterwards has its values.
+//! - A node without erasures pays one atomic load for each.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use starling_clock::Stamp;
+
+use crate::{Erasure, Event, KeyspaceId, LogId, Scope, batch};
+
+/// For keys that are hashes already.
+#[derive(Default)]
+struct Unchanged(u64);
+
+impl Hasher for Unchanged {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.first_chunk().copied().map_or(0, u64::from_le_bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[expect(clippy::disallowed_types, reason = "it has a fixed hasher, and is never iterated")]
+type Stamps = std::collections::HashMap<u128, Stamp, BuildHasherDefault<Unchanged>>;
+
+/// The stamps before which the events of one keyspace are erased.
+#[derive(Debug, Default)]
+struct Known {
+    keys: Stamps,
+    /// By their length.
+    prefixes: BTreeMap<u16, Stamps>,
+    obsolete: Stamp,
+    /// The greatest of keys and prefixes.
+    latest: Stamp,
+    /// The same among those whose values may still be on the disk.
+    unpurged: Stamp,
+}
+
+impl Known {
+    fn before(&self, key: &[u8]) -> Stamp {
+        let of_prefix = |(length, stamps): (&u16, &Stamps)| {
+            stamps.get(&Scope::hash(key.get(..usize::from(*length))?)).copied()
+        };
+        let of_key = self.keys.get(&Scope::hash(key)).copied().unwrap_or_default();
+        self.prefixes.iter().filter_map(of_prefix).fold(of_key, Stamp::max)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    has_any: AtomicBool,
+    keyspaces: RwLock<BTreeMap<KeyspaceId, Known>>,
+}
+
+/// See the module documentation. Clones share the erasures.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Erasures(Arc<Shared>);
+
+impl Erasures {
+    pub(crate) fn add(&self, erasures: &[Erasure]) {
+        let mut all = self.0.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
+        for &Erasure { keyspace, scope, before, .. } in erasures {
+            self.0.has_any.store(true, Ordering::Release);
+            let known = all.entry(keyspace).or_default();
+            let stamp = match scope {
+                Scope::Key(hash) => known.keys.entry(hash).or_default(),
+                Scope::Prefix(length, hash) => {
+                    known.prefixes.entry(length).or_default().entry(hash).or_default()
+                }
+                Scope::Obsolete => {
+                    known.obsolete = known.obsolete.max(before);
+                    continue;
+                }
+            };
+            for stamp in [stamp, &mut known.latest, &mut known.unpurged] {
+                *stamp = before.max(*stamp);
+            }
+        }
+    }
+
+    /// The values of all other erasures have left the disk.
+    pub(crate) fn set_unpurged(&self, erasures: &[Erasure]) {
+        let mut all = self.0.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
+        for known in all.values_mut() {
+            known.unpurged = Stamp::ZERO;
+        }
+        for erasure in erasures {
+            all.entry(erasure.keyspace)
+                .and_modify(|it| it.unpurged = it.unpurged.max(erasure.before));
+        }
+    }
+
+    #[inline]
+    fn look<T: Default>(&self, keyspace: KeyspaceId, look: impl FnOnce(&Known) -> T) -> T {
+        if !self.0.has_any.load(Ordering::Acquire) {
+            return T::default();
+        }
+        self.0
+            .keyspaces
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&keyspace)
+            .map(look)
+            .unwrap_or_default()
+    }
+
+    /// The events of the key with smaller stamps are erased.
+    pub(crate) fn before(&self, keyspace: KeyspaceId, key: &[u8]) -> Stamp {
+        self.look(keyspace, |known| known.before(key))
+    }
+
+    /// From this stamp on, no event of the keyspace is erased.
+    pub(crate) fn latest(&self, keyspace: KeyspaceId) -> Stamp {
+        self.look(keyspace, |known| known.latest)
+    }
+
+    /// From this stamp on, no event of the keyspace on this disk has an erased value.
+    pub(crate) fn unpurged(&self, keyspace: KeyspaceId) -> Stamp {
+        self.look(keyspace, |known| known.unpurged)
+    }
+
+    /// The stamp of the keyspace's latest erasure of [`Scope::Obsolete`].
+    pub(crate) fn obsolete(&self, keyspace: KeyspaceId) -> Stamp {
+        self.look(keyspace, |known| known.obsolete)
+    }
+
+    /// Takes erased values out of an event; returns whether it had any.
+    #[inline]
+    pub(crate) fn redact(&self, event: &mut Event) -> bool {
+        self.look(event.keyspace, |known| {
+            if event.is_batch() {
+                event.first_stamp() < known.latest && batch::redact(event, |key| known.before(key))
+            } else {
+                event.stamp < known.latest
+                    && event.stamp < known.before(&event.key)
+                    && event.redact()
+            }
+        })
+    }
+
+    /// [`Self::redact`] for each.
+    pub(crate) fn redact_all<'a>(&self, events: impl IntoIterator<Item = &'a mut Event>) {
+        for event in events {
+            self.redact(event);
+        }
+    }
+
+    /// The event without erased values.
+    pub(crate) fn redacted(&self, mut event: Option<Event>) -> Option<Event> {
+        self.redact_all(&mut event);
+        event
+    }
+}
+
+/// Where the values of some erasures can be.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Extent {
+    stamps: BTreeMap<(KeyspaceId, Option<u32>), Stamp>,
+    /// Those of [`Scope::Obsolete`].
+    pub(crate) obsolete: BTreeMap<KeyspaceId, Stamp>,
+}
+
+impl Extent {
+    pub(crate) fn of(erasures: &[Erasure]) -> Self {
+        let mut extent = Self::default();
+        for erasure in erasures {
+            let stamp = match erasure.scope {
+                Scope::Obsolete => extent.obsolete.entry(erasure.keyspace).or_default(),
+                Scope::Key(_) | Scope::Prefix(..) => {
+                    extent.stamps.entry((erasure.keyspace, erasure.partition)).or_default()
+                }
+            };
+            *stamp = erasure.before.max(*stamp);
+        }
+        extent
+    }
+
+    /// Events of the log with smaller stamps may have to be redacted.
+    pub(crate) fn before(&self, log: LogId) -> Stamp {
+        let of =
+            |partition| self.stamps.get(&(log.keyspace, partition)).copied().unwrap_or_default();
+        of(None).max(of(Some(log.partition)))
+    }
+}
