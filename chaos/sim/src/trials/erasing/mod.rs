@@ -56,11 +56,24 @@ pub(super) fn erased_beside_stale(seed: u64) -> History {
     rig.script.run_ms(SETTLED_MS);
     rig.erase(1, KEYS[0]);
     keep_stale(&mut rig);
+    // Its last value is not handed on.
+    rig.script.stall(|from, _, message| {
+        from == 3
+            && matches!(
+                message,
+                Some(
+                    PeerMessage::Write { .. }
+                        | PeerMessage::Logs { .. }
+                        | PeerMessage::LogsDone { .. }
+                )
+            )
+    });
     rig.script.heal();
-    for id in [3, 1, 3, 2, 3] {
-        rig.script.run_ms(SETTLED_MS / 4);
-        rig.read_keys(id, Level::Quorum);
+    for _ in 0..20 {
+        rig.script.run_ms(100);
+        rig.read_keys(1, Level::All);
     }
+    rig.read_keys(3, Level::Quorum);
     rig.script.deliver_stalled();
     rig.finish()
 }

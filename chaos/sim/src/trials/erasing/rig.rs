@@ -17,7 +17,7 @@ use starling_wire::{
 
 use crate::Script;
 use crate::clients::wire;
-use crate::history::{Ask, Erasing, History, KeyRequest, Look};
+use crate::history::{Ask, Erasing, History, IncidentKind, KeyRequest, Look};
 
 pub(super) const PEOPLE: &str = "people";
 pub(super) const VISITS: &str = "visits";
@@ -308,12 +308,14 @@ impl Rig {
         }
     }
 
-    /// Purges, and reads everything. The other checkers take a changed event for damage, so they get only the incidents.
+    /// Purges, and reads everything. The other checkers take a changed event for damage, so they get only the starts and crashes.
     pub(super) fn finish(mut self) -> History {
         self.purge();
         self.read_all();
         self.members().into_iter().for_each(|id| self.read_logs(id, true));
-        let (incidents, ended_us) = (self.script.history().incidents.clone(), self.script.now_us());
+        let (mut incidents, ended_us) =
+            (self.script.history().incidents.clone(), self.script.now_us());
+        incidents.retain(|it| !matches!(it.what, IncidentKind::Clock { .. }));
         History {
             incidents,
             erasing: self.erasing,
