@@ -40,7 +40,7 @@ pub enum ClientError {
     /// Retention has dropped versions that the answer needs. Nothing is known about the key at that
     /// time, or in part of that range.
     #[error(
-        "this version is past the keyspace's retention: the oldest that can be read is {oldest}"
+        "this version is past the keyspace's retention, or was erased: the oldest that can be read is {oldest}"
     )]
     NotKept {
         /// The oldest stamp that can be read.

@@ -27,6 +27,7 @@ mod load;
 mod log;
 mod release;
 mod request;
+mod response;
 mod ring;
 mod topology;
 mod update;
@@ -58,8 +59,9 @@ pub use release::{
 };
 pub use request::{
     Condition, Cursor, Durability, Header, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, Level,
-    LogRetention, ParseNameError, Request, Response, Row, Version,
+    LogRetention, ParseNameError, Request,
 };
+pub use response::{Response, Row, Version};
 pub use ring::{
     NodePlan, PartitionPlacement, ReplicationChange, RingEdit, RingMember, RingPhase, RingPlan,
     RingRequest, RingResponse, RingRole, RingStatus,
