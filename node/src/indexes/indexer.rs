@@ -28,8 +28,10 @@ use super::layout::{self, Keys, Progress, Stage, State, VALUE_BYTES_MAX, Value};
 use super::{Index, Service, refused};
 use crate::io::repeats::Repeats;
 
-/// Each batch costs a cut, so one that is not full follows the last one no sooner than this many milliseconds.
-const INTERVAL_MS: u64 = 40;
+/// Each batch costs a cut, so one that is not full begins this many times as long after the last one as that took, within
+/// these milliseconds. Busy nodes then write fewer and larger ones.
+const SPACING: u64 = 2;
+const INTERVAL_MS: (u64, u64) = (20, 500);
 /// For the changes that have waited at their node meanwhile.
 const LINGER_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -138,7 +140,7 @@ impl<'a> Indexer<'a> {
             let linger = if is_ready { handle.time_until(due) } else { Duration::ZERO };
             timeout(linger.max(LINGER_MIN), self.fill(&mut batch)).await.unwrap_or(Ok(()))?;
             let _turn = self.service.batches.acquire().await;
-            due = handle.mono().plus_ms(INTERVAL_MS);
+            let began = handle.mono();
             // Changes and the build each get a batch, so that neither starves the other.
             if is_ready || !batch.keys.is_empty() {
                 self.commit(batch).await?;
@@ -147,6 +149,9 @@ impl<'a> Indexer<'a> {
                 let page = self.build().await?;
                 self.commit(page).await?;
             }
+            due = began.plus_ms(
+                (SPACING * handle.mono().since_ms(began)).clamp(INTERVAL_MS.0, INTERVAL_MS.1),
+            );
         }
     }
 
