@@ -90,7 +90,10 @@ fn a_purge_survives_a_power_cut_at_any_call() {
         let (disk, mut storage) = erased();
         disk.inject(disk.calls() + calls, Fault::Crash);
         storage.erase(&[], true);
-        while matches!(storage.work(10_000), Ok(Progress::Did)) && !disk.is_crashed() {}
+        // No cut takes these events, so the change log keeps them until it is due.
+        for now_ms in [10_000, 9 * DAY_MS] {
+            while matches!(storage.work(now_ms), Ok(Progress::Did)) && !disk.is_crashed() {}
+        }
         let was_cut = disk.is_crashed();
         drop(storage);
         disk.clear_faults();
@@ -98,7 +101,9 @@ fn a_purge_survives_a_power_cut_at_any_call() {
         let mut storage = start(&disk);
         check_values(&storage);
         storage.erase(&[], true);
-        work_all(&mut storage, 10_000);
+        for days in [9, 18] {
+            work_all(&mut storage, days * DAY_MS);
+        }
         assert_eq!((storage.erasure_report().purged, has_secret(&disk, "")), (1, false), "{calls}");
         check_values(&storage);
         if !was_cut {

@@ -13,10 +13,7 @@ use crate::harness::until;
 async fn a_compressed_batch_loses_the_values_of_one_key_and_keeps_its_offsets() {
     let (rig, mut broker) = Rig::start(&[]).await;
     let client = rig.client().await;
-    for (topic, settings) in [
-        ("a", json!({})),
-        ("b", json!({ "starling.fetch.format": "original", "starling.key.index": "false" })),
-    ] {
+    for (topic, settings) in [("a", json!({})), ("b", json!({  "starling.key.index": "false" }))] {
         assert_eq!(create(&mut broker, topic, &settings).await["ErrorCode"], 0);
         let mut writer = Writer::new(0, 1000);
         for (offset, (key, text)) in (0..).zip([("ada", SECRET), ("bob", PUBLIC), ("ada", SECRET)])
