@@ -34,7 +34,8 @@ async fn a_value_leaves_every_answer_and_then_every_file() {
         "--set",
         "storage.reserve_bytes=100000",
     ]);
-    [2, 3].into_iter().for_each(|node| cluster.join(node));
+    cluster.join(2);
+    cluster.join(3);
     cluster.succeeds("ring add 2 3 --wait");
     cluster.succeeds("keyspace create t -p 2");
     cluster.succeeds("index create -k t i --field street");
