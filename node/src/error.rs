@@ -134,7 +134,7 @@ pub enum NodeError {
     SetBack,
     /// The node has stopped to repair a table or an archive, and can be restarted.
     #[error(
-        "a table or an archive was damaged: restart the node, and it copies from the others what that has lost"
+        "a table or a log was damaged: restart the node, and it copies from the others what that has lost"
     )]
     DamagedTable,
     /// The system cannot create a thread or timer.

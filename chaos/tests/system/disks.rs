@@ -3,6 +3,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
@@ -309,6 +311,40 @@ fn a_node_heals_a_damaged_archive() {
     wait_until_complete(&cluster);
     let healed = std::fs::read(&segment).unwrap();
     assert!(healed.windows(sound.len()).any(|it| it == sound));
+}
+
+#[test]
+fn a_node_heals_a_damaged_change_log() {
+    let mut cluster = ProcessCluster::prepare(3, SETTINGS).unwrap();
+    cluster.start_all().unwrap();
+    wait_until_complete(&cluster);
+    let (file, mut value) = (cluster.path().join("value"), vec![0; 1 << 20]);
+    let segment =
+        cluster.nodes()[VICTIM].data_dir().join("storage/changes/00000000000000000001.log");
+    ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut value);
+    std::fs::write(&file, &value).unwrap();
+    let at = wait_for("a value that has left the memory", || {
+        succeeds(&cluster, &["--timeout", "30s", "put", "key", "-f", file.to_str().unwrap()]);
+        let bytes = std::fs::read(&segment).ok().filter(|it| 4 * value.len() < it.len())?;
+        bytes.windows(16).position(|it| *it == value[5000..5016])
+    })
+    .unwrap();
+    File::options()
+        .write(true)
+        .open(&segment)
+        .unwrap()
+        .write_all_at(&[!value[5000]], at as u64)
+        .unwrap();
+    let node = cluster.nodes()[VICTIM].id.to_string();
+    let read = || {
+        run(&cluster, &["--timeout", "1s", "changes", "--node", &node, "--prefix", "none"])
+            .status
+            .success()
+    };
+    assert!(!read());
+    wait_for("the repair", || read().then_some(())).unwrap();
+    wait_until_complete(&cluster);
+    succeeds(&cluster, &["status"]);
 }
 
 #[test]

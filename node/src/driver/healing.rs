@@ -1,9 +1,10 @@
-//! A node heals a damaged table or archive by itself: it stops, repairs its storage as
+//! A node heals a damaged table, archive or change log by itself: it stops, repairs its storage as
 //! `starling storage repair` does, and starts again as a new disk, which copies what it lacks from the
 //! other replicas.
 //!
 //! Until then it can neither read nor write the keys in the damaged place of a table, so their logs
-//! stand still there, and so do the hints for it. Damaged records of an archive have one copy less.
+//! stand still there, and so do the hints for it. Damaged records of a log have one copy less, and
+//! Kafka's consumers, which stay with one node, cannot pass them.
 //!
 //! Invariants:
 //!
@@ -12,6 +13,7 @@
 //!   good would read as if they had never been written.
 //! - A repair that fails is not tried again by this process, and one that finds nothing only a few times.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -19,8 +21,8 @@ use std::time::Duration;
 use starling_clock::DiskId;
 use starling_core::Core;
 use starling_core::disks::Stage;
-use starling_storage::OsDisk;
 use starling_storage::offline::{self, RepairOptions};
+use starling_storage::{DamageLog, OsDisk};
 
 use super::Driver;
 use crate::data_dir::{DataDir, draw_seed};
@@ -44,7 +46,7 @@ pub(crate) async fn is_due(driver: &Driver) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let core = driver.core();
-        let is_wanted = driver.config().damage.has_damaged_table_or_archive()
+        let is_wanted = can_heal(&driver.config().damage)
             && IN_VAIN.load(Ordering::Relaxed) < IN_VAIN_MAX
             && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
             && core.cluster().peers().all(|peer| core.is_reachable(peer));
@@ -53,10 +55,17 @@ pub(crate) async fn is_due(driver: &Driver) {
         good_looks = if is_good { good_looks + 1 } else { 0 };
         let before = core.cluster().peers().filter(|peer| *peer < core.node()).count();
         if before * LOOKS_APART < good_looks {
-            tracing::warn!("a table or an archive is damaged: the node restarts to repair it");
+            tracing::warn!("a table or a log is damaged: the node restarts to repair it");
             return;
         }
     }
+}
+
+fn can_heal(damage: &DamageLog) -> bool {
+    let has_changes =
+        |file: &Path| file.starts_with("changes") && file.extension().is_some_and(|it| it == "log");
+    damage.has_damaged_table_or_archive()
+        || damage.status().latest.iter().any(|it| has_changes(it.file.as_ref()))
 }
 
 fn are_others_complete(core: &Core) -> bool {
