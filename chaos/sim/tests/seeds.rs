@@ -66,10 +66,6 @@ fn trial_passes(trial: &'static Trial) -> Test {
         let seeds = std::env::var("STARLING_TRIAL_SEEDS")
             .map_or(1, |count| count.parse().expect("a number"));
         (1..=seeds).try_for_each(|seed| {
-            // For a run that panics.
-            if 1 < seeds {
-                eprint!("{seed} ");
-            }
             check::check(&(trial.run)(seed))
                 .first()
                 .map_or(Ok(()), |broken| Err(format!("seed {seed}: {broken}").into()))
