@@ -7,7 +7,6 @@
 //! - A node without erasures pays one atomic load for each.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -15,22 +14,8 @@ use starling_clock::Stamp;
 
 use crate::{Erasure, Event, KeyspaceId, LogId, Scope, batch};
 
-/// For keys that are hashes already.
-#[derive(Default)]
-struct Unchanged(u64);
-
-impl Hasher for Unchanged {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.first_chunk().copied().map_or(0, u64::from_le_bytes);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
-#[expect(clippy::disallowed_types, reason = "it has a fixed hasher, and is never iterated")]
-type Stamps = std::collections::HashMap<u128, Stamp, BuildHasherDefault<Unchanged>>;
+/// By the hash of a key or a prefix.
+type Stamps = BTreeMap<u128, Stamp>;
 
 /// The stamps before which the events of one keyspace are erased.
 #[derive(Debug, Default)]
