@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::Error;
-use crate::dirs::{ARCHIVE_DIR, TABLES_DIR};
+use crate::dirs::{ARCHIVE_DIR, CHANGES_DIR, TABLES_DIR};
 use crate::error::reason;
 
 /// Places told apart; at this count there may be more.
@@ -152,11 +152,12 @@ impl DamageLog {
         }
     }
 
-    /// Whether any of the places is in a table, or in a segment of an archive.
-    pub fn has_damaged_table_or_archive(&self) -> bool {
+    /// Whether any of the places is in a table, or in a segment of an archive or the change log.
+    pub fn has_damaged_table_or_log(&self) -> bool {
         let is_segment = |file: &str| Path::new(file).extension().is_some_and(|it| it == "log");
         self.lock().places.iter().any(|(file, _)| {
-            file.starts_with(TABLES_DIR) || (file.starts_with(ARCHIVE_DIR) && is_segment(file))
+            let is_of_log = file.starts_with(ARCHIVE_DIR) || file.starts_with(CHANGES_DIR);
+            file.starts_with(TABLES_DIR) || (is_of_log && is_segment(file))
         })
     }
 

@@ -13,7 +13,6 @@
 //!   good would read as if they had never been written.
 //! - A repair that fails is not tried again by this process, and one that finds nothing only a few times.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -21,8 +20,8 @@ use std::time::Duration;
 use starling_clock::DiskId;
 use starling_core::Core;
 use starling_core::disks::Stage;
+use starling_storage::OsDisk;
 use starling_storage::offline::{self, RepairOptions};
-use starling_storage::{DamageLog, OsDisk};
 
 use super::Driver;
 use crate::data_dir::{DataDir, draw_seed};
@@ -46,7 +45,7 @@ pub(crate) async fn is_due(driver: &Driver) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let core = driver.core();
-        let is_wanted = can_heal(&driver.config().damage)
+        let is_wanted = driver.config().damage.has_damaged_table_or_log()
             && IN_VAIN.load(Ordering::Relaxed) < IN_VAIN_MAX
             && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
             && core.cluster().peers().all(|peer| core.is_reachable(peer));
@@ -59,13 +58,6 @@ pub(crate) async fn is_due(driver: &Driver) {
             return;
         }
     }
-}
-
-fn can_heal(damage: &DamageLog) -> bool {
-    let has_changes =
-        |file: &Path| file.starts_with("changes") && file.extension().is_some_and(|it| it == "log");
-    damage.has_damaged_table_or_archive()
-        || damage.status().latest.iter().any(|it| has_changes(it.file.as_ref()))
 }
 
 fn are_others_complete(core: &Core) -> bool {
