@@ -19,6 +19,14 @@ impl<D: Disk> ChangeLog<D> {
         if let Some(first) = unlocked(&mut self.damaged).pop_first() {
             return self.rebuild_index(first).map(|()| true);
         }
+        // No later segment may ever give its age to one whose index was lost.
+        if let Some((&first, _)) =
+            self.sealed.last_key_value().filter(|(_, it)| it.head.sealed_ms == 0 && 0 < now_ms)
+            && self.unindexed.is_empty()
+        {
+            self.sealed.entry(first).and_modify(|it| it.head.sealed_ms = now_ms);
+            return self.rebuild_index(first).map(|()| true);
+        }
         let files_max = SEGMENTS_SEARCHED_MAX.saturating_sub(self.sealed.len());
         if self.request_ids.expire(now_ms.saturating_sub(ATTEMPTS_WITHIN_MS), files_max)? {
             return Ok(true);

@@ -101,10 +101,7 @@ fn a_purge_survives_a_power_cut_at_any_call() {
         let mut storage = start(&disk);
         check_values(&storage);
         storage.erase(&[], true);
-        // A segment whose index was lost takes its age from the next one.
-        work_all(&mut storage, 9 * DAY_MS);
-        fill(&mut storage, 5000, 1);
-        for days in [9, 18, 27] {
+        for days in [9, 18] {
             work_all(&mut storage, days * DAY_MS);
         }
         assert_eq!((storage.erasure_report().purged, has_secret(&disk, "")), (1, false), "{calls}");
