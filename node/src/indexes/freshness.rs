@@ -9,7 +9,7 @@ use super::Index;
 use super::layout::Stage;
 
 /// How long a node waits for an index before it says so: a client takes a long silence for a failure.
-const WAIT: Duration = Duration::from_millis(500);
+pub(super) const WAIT: Duration = Duration::from_millis(500);
 const POLL_FIRST: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(20);
 

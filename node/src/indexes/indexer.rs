@@ -2,14 +2,11 @@
 //!
 //! Invariants:
 //!
-//! - Entries and state are one append, on condition that the state is unchanged. So a second indexer, or a stalled
-//!   one, does no harm.
 //! - Reads may see one key of an append before the others, until it is acknowledged. So an indexer begins with an
 //!   append of its own, and tells queries its progress only after each.
 //! - A new index, or one whose log has had a gap, is built in place from the values. It follows the log meanwhile, so
 //!   a build may take longer than the log lasts.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +14,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use starling_client::{
-    Action, ChangeStream, ChangesEvent, ClientError, Cursor, ErrorCode, Level, Stamp, Version,
+    Action, ChangeStream, ChangesEvent, ClientError, Cursor, ErrorCode, Level, Version,
 };
 use starling_core::Keyspace;
 use starling_core::keyspaces::IndexSpec;
-use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, KEY_SIZE_MAX};
+
 use tokio::time::{sleep, timeout};
 
-use super::layout::{self, Keys, Progress, Stage, State, VALUE_BYTES_MAX, Value};
+use super::layout::{self, Keys, Stage, VALUE_BYTES_MAX, Value};
+use super::writer::{Batch, KEYS_MAX, Writer};
 use super::{Index, Service, refused};
 use crate::io::repeats::Repeats;
 
@@ -37,44 +35,15 @@ const LINGER_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// How often an idle indexer looks whether a stalled one has replaced its progress.
 const IDLE: Duration = Duration::from_secs(3);
-/// Keys of a batch. Each takes up to three events, and the state one.
-const KEYS_MAX: u32 = 340;
-/// Reads at a time: of reverse entries, and of values, which may be large.
-const SMALL_READS: usize = 64;
+/// Reads at a time of values, which may be large.
 const LARGE_READS: usize = 2;
 
-const _: () = assert!(3 * (KEYS_MAX as usize) < APPEND_EVENTS_MAX);
-
 static FAILED: Repeats = Repeats::new();
-
-/// What the reverse entries of some keys are to be; `None` for a key without a value.
-#[derive(Default)]
-struct Batch {
-    keys: BTreeMap<Bytes, Option<Bytes>>,
-    /// The most that their events can take.
-    bytes: usize,
-}
-
-impl Batch {
-    fn add(&mut self, key: &[u8], value: Option<Bytes>) {
-        self.bytes += 5 * key.len() + 3 * (VALUE_BYTES_MAX + 64);
-        // A copy, since it shares its buffer with values.
-        self.keys.insert(Bytes::copy_from_slice(key), value);
-    }
-
-    /// It leaves room for the largest key, and for the state.
-    fn is_full(&self) -> bool {
-        KEYS_MAX as usize <= self.keys.len() || APPEND_BYTES_MAX <= self.bytes + 16 * KEY_SIZE_MAX
-    }
-}
 
 struct Indexer<'a> {
     service: &'a Service,
     index: Index,
-    keys: Keys,
-    state: State,
-    /// The stamp of the stored state.
-    version: Option<Stamp>,
+    writer: Writer,
     changes: ChangeStream,
 }
 
@@ -108,18 +77,15 @@ impl<'a> Indexer<'a> {
         index: Index,
         partition: u32,
     ) -> Result<Self, ClientError> {
-        let keys = Keys(partition);
-        let stored = index.entries.get(keys.state()).level(Level::Quorum).await?;
+        let writer = Writer::open(index.entries.clone(), partition).await?;
         // Hidden events count as progress.
         let mut changes = index.source.changes().partitions([partition]).with_hidden();
-        let mut state =
-            State { progress: Progress { partition, ..Progress::default() }, ..State::default() };
-        if let Some(stored) = &stored {
-            state = layout::decode(&stored.payload)?;
-            changes = changes.resume(state.checkpoint.parse().map_err(|_| layout::foreign())?);
+        if writer.version.is_some() {
+            changes =
+                changes.resume(writer.state.checkpoint.parse().map_err(|_| layout::foreign())?);
         }
         let changes = index.subscribe(changes).await?;
-        Ok(Self { service, index, keys, state, version: stored.map(|it| it.stamp), changes })
+        Ok(Self { service, index, writer, changes })
     }
 
     /// Ends only with an error.
@@ -129,14 +95,14 @@ impl<'a> Indexer<'a> {
         self.commit(Batch::default()).await?;
         loop {
             let mut batch = Batch::default();
-            if self.state.progress.stage == Stage::Ready {
+            if self.writer.state.progress.stage == Stage::Ready {
                 let Ok(event) = timeout(IDLE, self.changes.next()).await else {
                     self.check_progress().await?;
                     continue;
                 };
                 self.take(event?, &mut batch)?;
             }
-            let is_ready = self.state.progress.stage == Stage::Ready;
+            let is_ready = self.writer.state.progress.stage == Stage::Ready;
             let linger = if is_ready { handle.time_until(due) } else { Duration::ZERO };
             timeout(linger.max(LINGER_MIN), self.fill(&mut batch)).await.unwrap_or(Ok(()))?;
             let _turn = self.service.batches.acquire().await;
@@ -145,7 +111,7 @@ impl<'a> Indexer<'a> {
             if is_ready || !batch.keys.is_empty() {
                 self.commit(batch).await?;
             }
-            if self.state.progress.stage != Stage::Ready {
+            if self.writer.state.progress.stage != Stage::Ready {
                 let page = self.build().await?;
                 self.commit(page).await?;
             }
@@ -169,7 +135,8 @@ impl<'a> Indexer<'a> {
                 batch.add(&change.key, self.value(&change.version));
             }
             ChangesEvent::Gap { .. } => {
-                (self.state.progress.stage, self.state.after) = (Stage::Sweeping, None);
+                (self.writer.state.progress.stage, self.writer.state.after) =
+                    (Stage::Sweeping, None);
             }
             _ => {}
         }
@@ -186,11 +153,15 @@ impl<'a> Indexer<'a> {
 
     /// Reads the next page of the stage, and passes it.
     async fn build(&mut self) -> Result<Batch, ClientError> {
-        let (Index { source, entries, described, .. }, Keys(partition)) = (&self.index, self.keys);
-        let is_sweep = self.state.progress.stage == Stage::Sweeping;
-        let scan =
-            if is_sweep { entries.scan(self.keys.reverse(b"")).from("") } else { source.scan("") };
-        let cursor = Cursor { partition, after: self.state.after.clone().map(Into::into) };
+        let (Index { source, entries, described, .. }, Keys(partition)) =
+            (&self.index, self.writer.keys);
+        let is_sweep = self.writer.state.progress.stage == Stage::Sweeping;
+        let scan = if is_sweep {
+            entries.scan(self.writer.keys.reverse(b"")).from("")
+        } else {
+            source.scan("")
+        };
+        let cursor = Cursor { partition, after: self.writer.state.after.clone().map(Into::into) };
         let mut pages = scan.resume(cursor).level(Level::Quorum).page_size(KEYS_MAX).pages();
         let (mut rows, mut batch) = (pages.next().await?.unwrap_or_default(), Batch::default());
         // A page of the source goes on into the next partitions.
@@ -201,7 +172,7 @@ impl<'a> Indexer<'a> {
             .map(|it| it.after.as_ref().map(|key| key.to_vec()));
         for row in rows {
             if is_sweep {
-                batch.add(&layout::key_of(self.keys, &row), None);
+                batch.add(&layout::key_of(self.writer.keys, &row), None);
             } else {
                 batch.add(&row.key, self.value(&row.version));
             }
@@ -218,9 +189,9 @@ impl<'a> Indexer<'a> {
             return Err(refused(ErrorCode::KeyspaceDropped, "the keyspace was dropped"));
         }
         if next.is_none() {
-            self.state.progress.stage = if is_sweep { Stage::Filling } else { Stage::Ready };
+            self.writer.state.progress.stage = if is_sweep { Stage::Filling } else { Stage::Ready };
         }
-        self.state.after = next.flatten();
+        self.writer.state.after = next.flatten();
         Ok(batch)
     }
 
@@ -234,58 +205,17 @@ impl<'a> Indexer<'a> {
         .await
     }
 
-    /// Writes what has changed for the keys of a batch, and the state.
     async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
-        let (entries, keys, progress) = (&self.index.entries, self.keys, &mut self.state.progress);
-        let read = |key: &Bytes| entries.get(keys.reverse(key)).level(Level::Quorum).into_future();
-        let stored: Vec<_> =
-            stream::iter(batch.keys.keys()).map(read).buffered(SMALL_READS).try_collect().await?;
-        let stored = stored.into_iter().map(|it| it.map(|version| version.payload));
-        let changed: Vec<_> =
-            batch.keys.into_iter().zip(stored).filter(|((_, new), old)| new != old).collect();
-        for ((_, new), old) in &changed {
-            for (value, step) in [(new, 1), (old, -1)] {
-                let Some(value) = value else { continue };
-                let count =
-                    if value.is_empty() { &mut progress.skipped } else { &mut progress.indexed };
-                *count = count.saturating_add_signed(step);
-            }
-        }
-        let checkpoint = self.changes.checkpoint();
-        progress.next = checkpoint.cursor().offsets.get(&keys.0).copied().unwrap_or_default();
-        self.state.checkpoint = checkpoint.to_string();
-        let mut append =
-            entries.append(keys.state()).expect(self.version).event(layout::encode(&self.state));
-        for ((key, new), old) in changed {
-            let entry = |value: &Option<Bytes>| {
-                value
-                    .as_ref()
-                    .filter(|it| !it.is_empty())
-                    .map(|it| keys.entry(&layout::position(it, &key)))
-            };
-            if let Some(entry) = entry(&old) {
-                append = append.key(entry).delete();
-            }
-            if let Some(entry) = entry(&new) {
-                append = append.key(entry).event(key.clone());
-            }
-            append = append.key(keys.reverse(&key));
-            append = match new {
-                Some(value) => append.event_with(value, layout::attributes(&key)),
-                None => append.delete(),
-            };
-        }
-        self.version = Some(append.await?.versions[0]);
-        entries
-            .put(keys.progress(), layout::encode(&self.state.progress))
-            .level(Level::Quorum)
-            .await
-            .map(drop)
+        let (checkpoint, state) = (self.changes.checkpoint(), &mut self.writer.state);
+        state.progress.next =
+            checkpoint.cursor().offsets.get(&state.progress.partition).copied().unwrap_or_default();
+        state.checkpoint = checkpoint.to_string();
+        self.writer.commit(batch).await
     }
 
     async fn check_progress(&mut self) -> Result<(), ClientError> {
-        let told = self.index.entries.get(self.keys.progress()).level(Level::Quorum).await?;
-        if told.is_some_and(|it| it.payload == layout::encode(&self.state.progress)) {
+        let told = self.index.entries.get(self.writer.keys.progress()).level(Level::Quorum).await?;
+        if told.is_some_and(|it| it.payload == layout::encode(&self.writer.state.progress)) {
             return Ok(());
         }
         self.commit(Batch::default()).await

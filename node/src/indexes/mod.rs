@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! layout      the keys and values in the keyspace of an index
-//! indexer     follows the log of one partition, and writes its entries
+//! indexer     follows the log of one partition, and finds its entries
+//! writer      changes the entries of one partition
 //! supervisor  runs the indexers of the partitions whose first replica this node is
 //! requests    creates, drops and lists indexes, and erases their old entries
 //! freshness   waits for an index to catch up
@@ -15,6 +16,7 @@ mod layout;
 mod query;
 mod requests;
 mod supervisor;
+mod writer;
 
 use std::io;
 use std::rc::Rc;

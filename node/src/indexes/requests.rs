@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use starling_client::{
     ClientError, Durability, ErrorCode, KeyspaceDefinition, KeyspaceSettings, LogRetention, Start,
 };
@@ -14,7 +15,8 @@ use starling_wire::{
 };
 
 use super::layout::{SEPARATOR, Stage};
-use super::{Service, freshness, query, refused};
+use super::writer::Writer;
+use super::{BATCHES_MAX, Service, freshness, query, refused};
 use crate::handle::Snapshot;
 
 /// Nobody reads the logs of an index but replicas that catch up.
@@ -80,7 +82,7 @@ pub(super) async fn answer(
 async fn forget(
     service: &Service,
     source: &Arc<Keyspace>,
-    specs: Vec<IndexSpec>,
+    mut specs: Vec<IndexSpec>,
     mut wanted: Freshness,
     timeout: Duration,
 ) -> Result<IndexResponse, ClientError> {
@@ -89,6 +91,30 @@ async fn forget(
         if let Some(behind) = freshness::wait(&index, &mut wanted, Stage::Filling, timeout).await? {
             return Ok(behind);
         }
+    }
+    // No indexer follows a dropped keyspace of the same name, which the erasure covers too.
+    let (snapshot, mut left) = (service.context.handle.snapshot(), Vec::new());
+    for dropped in snapshot
+        .keyspaces
+        .stored()
+        .filter(|it| !it.is_live() && it.settings.name == source.settings.name)
+    {
+        for (spec, _) in snapshot.keyspaces.indexes(dropped.id) {
+            let entries = service.client().await?.keyspace(spec.keyspace());
+            left.extend((0..dropped.partitions()).map(|partition| (entries.clone(), partition)));
+            specs.push(spec);
+        }
+    }
+    let cleared = stream::iter(left)
+        .map(Ok)
+        .try_for_each_concurrent(BATCHES_MAX, async |(entries, partition)| {
+            Writer::open(entries, partition).await?.clear().await
+        });
+    match tokio::time::timeout(freshness::WAIT.min(timeout / 2), cleared).await {
+        Err(_) | Ok(Err(ClientError::Conflict { .. })) => {
+            return Ok(IndexResponse::Behind { freshness: wanted, is_building: true });
+        }
+        Ok(cleared) => cleared?,
     }
     for spec in specs {
         let request =

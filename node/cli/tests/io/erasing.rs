@@ -166,3 +166,34 @@ async fn a_stream_goes_on_after_its_erasure_and_bad_requests_erase_nothing() {
     assert_eq!(streams.erase_keys(many).await.unwrap().keys, 2500);
     assert_eq!(post(r#"{"prefix":"k"}"#).await.1, r#"{"keys":1}"#);
 }
+
+#[tokio::test]
+async fn no_index_keeps_a_value_because_it_or_its_keyspace_was_dropped() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 2");
+    let rows = (0..3000).map(|it| format!("{it},{}\n", if it == 7 { SECRET } else { PUBLIC }));
+    fs::write(
+        cluster.dir.path().join("rows.csv"),
+        format!("id,street\n{}", rows.collect::<Vec<_>>().concat()),
+    )
+    .unwrap();
+    for command in [
+        "import -k t rows.csv --key id",
+        "index create -k t kept --field street",
+        "index create -k t gone --field street",
+        "index drop -k t gone",
+    ] {
+        cluster.succeeds(command);
+    }
+    cluster.client().await.drop_keyspace("t").await.unwrap();
+    for command in ["keyspace create t", "erase -k t 7", "erase --now"] {
+        cluster.succeeds(command);
+    }
+    assert_eq!(files_with(&cluster.data_dir(1), SECRET), [""; 0].map(PathBuf::from));
+    for command in
+        ["keyspace drop t --yes", "keyspace undrop t", "index create -k t kept --field street"]
+    {
+        cluster.succeeds(command);
+    }
+    assert_eq!(cluster.succeeds("query -k t kept --keys").lines().count(), 2999);
+}

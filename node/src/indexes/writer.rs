@@ -1,0 +1,139 @@
+//! [`Writer`]: changes the entries of one partition.
+//!
+//! Invariants:
+//!
+//! - Entries and state are one append, on condition that the state is unchanged. So a second writer, or a stalled
+//!   one, does no harm.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use starling_client::{ClientError, Cursor, Keyspace, Level, Stamp};
+use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, KEY_SIZE_MAX};
+
+use super::layout::{self, Keys, Progress, Stage, State, VALUE_BYTES_MAX};
+
+/// Keys of a batch. Each takes up to three events, and the state one.
+pub(super) const KEYS_MAX: u32 = 340;
+/// Reads of reverse entries at a time.
+const SMALL_READS: usize = 64;
+
+const _: () = assert!(3 * (KEYS_MAX as usize) < APPEND_EVENTS_MAX);
+
+/// What the reverse entries of some keys are to be; `None` for a key without a value.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) keys: BTreeMap<Bytes, Option<Bytes>>,
+    /// The most that their events can take.
+    bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn add(&mut self, key: &[u8], value: Option<Bytes>) {
+        self.bytes += 5 * key.len() + 3 * (VALUE_BYTES_MAX + 64);
+        // A copy, since it shares its buffer with values.
+        self.keys.insert(Bytes::copy_from_slice(key), value);
+    }
+
+    /// It leaves room for the largest key, and for the state.
+    pub(super) fn is_full(&self) -> bool {
+        KEYS_MAX as usize <= self.keys.len() || APPEND_BYTES_MAX <= self.bytes + 16 * KEY_SIZE_MAX
+    }
+}
+
+pub(super) struct Writer {
+    entries: Keyspace,
+    pub(super) keys: Keys,
+    pub(super) state: State,
+    /// The stamp of the stored state.
+    pub(super) version: Option<Stamp>,
+}
+
+impl Writer {
+    pub(super) async fn open(entries: Keyspace, partition: u32) -> Result<Self, ClientError> {
+        let keys = Keys(partition);
+        let stored = entries.get(keys.state()).level(Level::Quorum).await?;
+        let state = match &stored {
+            Some(stored) => layout::decode(&stored.payload)?,
+            None => State {
+                progress: Progress { partition, ..Progress::default() },
+                ..State::default()
+            },
+        };
+        Ok(Self { entries, keys, state, version: stored.map(|it| it.stamp) })
+    }
+
+    /// Deletes all entries, as a sweep that finds no values. So it can be interrupted, and an indexer builds them again.
+    pub(super) async fn clear(mut self) -> Result<(), ClientError> {
+        if self.state.progress.stage != Stage::Sweeping {
+            (self.state.progress.stage, self.state.after) = (Stage::Sweeping, None);
+        }
+        while 0 < self.state.progress.indexed {
+            let cursor =
+                Cursor { partition: self.keys.0, after: self.state.after.take().map(Into::into) };
+            let scan = self.entries.scan(self.keys.reverse(b"")).from("").resume(cursor);
+            let (mut pages, mut batch) =
+                (scan.level(Level::Quorum).page_size(KEYS_MAX).pages(), Batch::default());
+            let rows = pages.next().await?.unwrap_or_default();
+            self.state.after =
+                pages.cursor().and_then(|it| it.after.as_ref()).map(|key| key.to_vec());
+            for row in rows {
+                batch.add(&layout::key_of(self.keys, &row), None);
+                if batch.is_full() {
+                    self.state.after = Some(row.key.to_vec());
+                    break;
+                }
+            }
+            self.commit(batch).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes what has changed for the keys of a batch, and the state.
+    pub(super) async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
+        let (entries, keys, progress) = (&self.entries, self.keys, &mut self.state.progress);
+        let read = |key: &Bytes| entries.get(keys.reverse(key)).level(Level::Quorum).into_future();
+        let stored: Vec<_> =
+            stream::iter(batch.keys.keys()).map(read).buffered(SMALL_READS).try_collect().await?;
+        let stored = stored.into_iter().map(|it| it.map(|version| version.payload));
+        let changed: Vec<_> =
+            batch.keys.into_iter().zip(stored).filter(|((_, new), old)| new != old).collect();
+        for ((_, new), old) in &changed {
+            for (value, step) in [(new, 1), (old, -1)] {
+                let Some(value) = value else { continue };
+                let count =
+                    if value.is_empty() { &mut progress.skipped } else { &mut progress.indexed };
+                *count = count.saturating_add_signed(step);
+            }
+        }
+
+        let mut append =
+            entries.append(keys.state()).expect(self.version).event(layout::encode(&self.state));
+        for ((key, new), old) in changed {
+            let entry = |value: &Option<Bytes>| {
+                value
+                    .as_ref()
+                    .filter(|it| !it.is_empty())
+                    .map(|it| keys.entry(&layout::position(it, &key)))
+            };
+            if let Some(entry) = entry(&old) {
+                append = append.key(entry).delete();
+            }
+            if let Some(entry) = entry(&new) {
+                append = append.key(entry).event(key.clone());
+            }
+            append = append.key(keys.reverse(&key));
+            append = match new {
+                Some(value) => append.event_with(value, layout::attributes(&key)),
+                None => append.delete(),
+            };
+        }
+        self.version = Some(append.await?.versions[0]);
+        entries
+            .put(keys.progress(), layout::encode(&self.state.progress))
+            .level(Level::Quorum)
+            .await
+            .map(drop)
+    }
+}
