@@ -89,7 +89,7 @@ pub use definition::KeyspaceDefinition;
 pub use erasures::{ErasureStatus, NodeErasures};
 pub use error::ClientError;
 pub use event::{EventInfo, NodeChange, NodeChangesEvent, Row, Version, Written};
-pub use group::{ConsumerGroup, Group, GroupInfo, GroupStream};
+pub use group::{Assignment, ConsumerGroup, Group, GroupInfo, GroupStream};
 pub use import::Import;
 pub use keyspace::Keyspace;
 pub use life::DroppedKeyspace;
@@ -108,8 +108,8 @@ pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
     ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, KeyspaceInfo, KeyspaceSetting,
-    KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeStatus,
-    NodeUsage, Provenance, PurgeStage, RejectionReason, RequestId, Topology, WireError,
+    KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeProcess,
+    NodeStatus, NodeUsage, Provenance, PurgeStage, RejectionReason, RequestId, Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;

@@ -1,7 +1,7 @@
-//! What a node's disk holds.
+//! What a node uses of its machine.
 
 use starling_clock::NodeId;
-use starling_wire::{ErrorCode, NodeUsage, Request, Response};
+use starling_wire::{ErrorCode, NodeProcess, NodeUsage, Request, Response};
 
 use crate::call::Target;
 use crate::client::Client;
@@ -14,10 +14,36 @@ impl Client {
     /// # Errors
     /// As [`Self::status`].
     pub async fn usage(&self, node: NodeId) -> Result<Option<NodeUsage>, ClientError> {
-        let mut call = self.inner.call(&Request::Usage, Target::Node(node));
+        self.ask_since_0_4(node, &Request::Usage, |response| match response {
+            Response::Usage(usage) => Some(std::mem::take(usage)),
+            _ => None,
+        })
+        .await
+    }
+
+    /// A node's HTTP address and memory; `None` if it runs a release before 0.4.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn process(&self, node: NodeId) -> Result<Option<NodeProcess>, ClientError> {
+        self.ask_since_0_4(node, &Request::Process, |response| match response {
+            Response::Process(process) => Some(std::mem::take(process)),
+            _ => None,
+        })
+        .await
+    }
+
+    async fn ask_since_0_4<T>(
+        &self,
+        node: NodeId,
+        request: &Request,
+        take: fn(&mut Response) -> Option<T>,
+    ) -> Result<Option<T>, ClientError> {
+        let mut call = self.inner.call(request, Target::Node(node));
         match call.run().await {
-            Ok(Response::Usage(usage)) => Ok(Some(usage)),
-            Ok(other) => Err(call.unexpected_response(&other)),
+            Ok(mut response) => {
+                take(&mut response).map(Some).ok_or_else(|| call.unexpected_response(&response))
+            }
             Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => Ok(None),
             Err(error) => Err(error),
         }

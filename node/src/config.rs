@@ -164,12 +164,15 @@ pub struct HttpConfig {
     /// TCP address. Default: the port of `node.listen` on the loopback address. If another process
     /// has that port, the node runs without HTTP.
     pub listen: Option<Address>,
+    /// The address that clients are told for this node, if it is not the listen address. By default, for a node
+    /// that listens on all addresses, the host of the node's own address.
+    pub advertise: Option<Address>,
     /// Who may read and write data. Metrics and health checks are for everyone who connects.
     #[serde(deserialize_with = "typed::choice")]
     pub data: HttpData,
     /// Most connections at a time, besides some that are kept free for metrics and health checks.
     pub connections_max: usize,
-    /// Names by which clients may call the node for data, besides `localhost` and IP addresses.
+    /// Names by which clients may call the node for data, besides its advertised host, `localhost` and IP addresses.
     /// With a name that an attacker controls, a web page could pose as the node's own.
     pub hosts: Names,
     /// Origins of web pages that may use data, such as `https://console.example.com`; `*`: all. All
@@ -189,6 +192,7 @@ impl Default for HttpConfig {
         Self {
             enabled: true,
             listen: None,
+            advertise: None,
             data: HttpData::Loopback,
             connections_max: 512,
             hosts: Names::default(),

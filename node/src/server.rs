@@ -258,6 +258,7 @@ impl Server {
             snapshots: driver.snapshots(),
             access: settings::access(config)?,
             limits: settings::limits(config),
+            http_url: settings::http_url(config, data_dir.identity().node, bound),
             clock,
             seed: draw_seed()?,
         });

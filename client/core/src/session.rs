@@ -79,6 +79,7 @@ impl Session {
             | Response::Group(_)
             | Response::Release(_)
             | Response::Usage(_)
+            | Response::Process(_)
             | Response::Rejected(_)
             | Response::Index(_)
             | Response::Erase(_)

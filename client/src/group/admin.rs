@@ -24,8 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// processed, and who does it.
 #[derive(Clone, Debug)]
 pub struct ConsumerGroup {
-    client: Arc<Inner>,
-    group: Text,
+    pub(super) client: Arc<Inner>,
+    pub(super) group: Text,
 }
 
 /// What a consumer group is doing.

@@ -3,17 +3,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_client_core::Standing;
+use starling_wire::codec::List;
 use starling_wire::{
     GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Request, Response, Text,
 };
 
 use crate::call::Target;
+use crate::changes::Checkpoint;
 use crate::error::ClientError;
 use crate::inner::Inner;
 use crate::time;
 
 /// Pause before a group is asked for again whose coordinator is not known.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How often a request looks whether its coordinator is dead.
+const DEATH_PAUSE: Duration = Duration::from_millis(250);
 
 /// What a group remembers of these offsets.
 pub(super) fn offsets(
@@ -31,6 +36,29 @@ pub(super) fn offsets(
     })
 }
 
+/// The same, each with the note of this checkpoint.
+pub(super) fn noted_offsets(
+    keyspace: &str,
+    new: &BTreeMap<u32, u64>,
+    checkpoint: &Checkpoint,
+) -> List<GroupOffset> {
+    let noted = |it: GroupOffset| GroupOffset { note: Text(checkpoint.note(it.partition)), ..it };
+    offsets(keyspace, checkpoint.cursor().keyspace, new).map(noted).collect()
+}
+
+/// Ends once the cluster takes the node for dead. A call to one node would wait for it until its timeout, which is
+/// over a minute for a member that joins.
+async fn death_of(client: &Inner, target: Target<'_>) -> ClientError {
+    let Target::Node(node) = target else { return std::future::pending().await };
+    loop {
+        tokio::time::sleep(DEATH_PAUSE).await;
+        if client.routing().standing(node, false) == Standing::Bad && client.nodes.is_cooling(node)
+        {
+            return ClientError::Unreachable { node, problem: "it is taken for dead".to_owned() };
+        }
+    }
+}
+
 /// Asks the coordinator of a group. Finds it first, and again when it has moved.
 pub(super) async fn ask(
     client: &Inner,
@@ -43,7 +71,11 @@ pub(super) async fn ask(
     let mut target = Target::Any;
     loop {
         let mut call = client.call(&request, target).timeout(Some(patience.remaining()));
-        let moved = match call.run().await {
+        let answer = tokio::select! {
+            answer = call.run() => answer,
+            error = death_of(client, target) => Err(error),
+        };
+        let moved = match answer {
             Ok(Response::Group(GroupResponse::Refused(GroupRefusal::Moved(to)))) => to,
             Ok(Response::Group(GroupResponse::Refused(refusal))) => {
                 return Err(ClientError::Group { group: group.0.clone(), refusal });

@@ -52,12 +52,12 @@ pub(super) struct Member {
     client: Arc<Inner>,
     settings: Settings,
     /// Its id; empty until it has joined.
-    id: Text,
+    pub(super) id: Text,
 }
 
 impl Member {
-    pub(super) fn new(client: Arc<Inner>, settings: Settings) -> Self {
-        Self { client, settings, id: Text::default() }
+    pub(super) fn new(client: Arc<Inner>, settings: Settings, id: Text) -> Self {
+        Self { client, settings, id }
     }
 
     /// Remains a member until the program drops its end of `updates`.
@@ -135,7 +135,7 @@ impl Member {
     }
 
     /// Joins the next generation. Returns it with this member's partitions.
-    async fn join(&mut self) -> Result<(u32, Vec<u32>), ClientError> {
+    pub(super) async fn join(&mut self) -> Result<(u32, Vec<u32>), ClientError> {
         let Settings { keyspace, instance, session, rebalance, .. } = &self.settings;
         let ms = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let metadata = assign::subscription(keyspace).into();

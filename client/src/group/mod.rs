@@ -12,12 +12,13 @@ mod admin;
 mod assign;
 mod coordinator;
 mod member;
+mod remote;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, Text};
+use starling_wire::{GroupRefusal, GroupRequest, Text};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -29,8 +30,9 @@ use crate::inner::Inner;
 use crate::time;
 pub(crate) use admin::list;
 pub use admin::{ConsumerGroup, GroupInfo};
-use coordinator::{ask, offsets};
+use coordinator::{ask, noted_offsets};
 use member::{Member, Membership, Settings};
+pub use remote::Assignment;
 
 /// How often processed events are committed.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -87,21 +89,14 @@ impl Group {
     /// # Errors
     /// [`ClientError::Refused`] if there is no such keyspace, and the errors of any read.
     pub async fn join(self) -> Result<GroupStream, ClientError> {
-        let Self { client, settings, latest } = self;
-        // Fails now if the keyspace does not exist.
-        let changes = Changes::new(client.clone(), settings.keyspace.clone());
-        let cursor = changes.from(Start::Earliest).follow(false).partitions([0]).await?.cursor();
+        let id = self.keyspace_id().await?;
         let (updates, membership) = watch::channel(Membership::Joining);
         let (released, releases) = mpsc::channel(1);
-        let Settings { group, keyspace, .. } = settings.clone();
-        let member = Member::new(client.clone(), settings);
+        let member = Member::new(self.client.clone(), self.settings.clone(), Text::default());
         let task = tokio::spawn(member.run(updates, releases));
         Ok(GroupStream {
-            client,
-            keyspace,
-            id: cursor.keyspace,
-            group,
-            latest,
+            group: self,
+            id,
             task,
             membership,
             released,
@@ -112,6 +107,44 @@ impl Group {
             commit_at: time::now() + COMMIT_INTERVAL,
         })
     }
+
+    fn changes(&self) -> Changes {
+        Changes::new(self.client.clone(), self.settings.keyspace.clone())
+    }
+
+    async fn keyspace_id(&self) -> Result<u64, ClientError> {
+        Ok(self
+            .changes()
+            .from(Start::Earliest)
+            .follow(false)
+            .partitions([0])
+            .await?
+            .cursor()
+            .keyspace)
+    }
+
+    /// Where a member starts in these partitions of the keyspace `id`, and what the group has committed there.
+    async fn start(
+        &self,
+        id: u64,
+        partitions: &[u32],
+    ) -> Result<(Checkpoint, BTreeMap<u32, u64>), ClientError> {
+        let known = ConsumerGroup::new(self.client.clone(), self.settings.group.0.clone())
+            .offsets()
+            .await?;
+        let known = known.iter().filter(|it| it.id == id && partitions.contains(&it.partition));
+        let committed: BTreeMap<_, _> = known.clone().map(|it| (it.partition, it.offset)).collect();
+        let mut offsets = committed.clone();
+        let new: Vec<u32> =
+            partitions.iter().copied().filter(|it| !offsets.contains_key(it)).collect();
+        if self.latest && !new.is_empty() {
+            offsets
+                .extend(self.changes().partitions(new).from(Start::Latest).await?.cursor().offsets);
+        }
+        let mut from = Checkpoint::from(LogCursor { keyspace: id, offsets, snapshot: None });
+        known.for_each(|it| from.add_note(it.partition, &it.note));
+        Ok((from, committed))
+    }
 }
 
 /// A member of a group: the events of the partitions that it is assigned.
@@ -121,12 +154,9 @@ impl Group {
 /// committing; [`GroupStream::close`] commits first.
 #[derive(Debug)]
 pub struct GroupStream {
-    client: Arc<Inner>,
-    keyspace: String,
+    group: Group,
     /// The keyspace's id.
     id: u64,
-    group: Text,
-    latest: bool,
     task: JoinHandle<()>,
     membership: watch::Receiver<Membership>,
     /// Tells the member that nothing of its partitions is being processed any more.
@@ -187,27 +217,15 @@ impl GroupStream {
     }
 
     fn refused(&self, refusal: GroupRefusal) -> ClientError {
-        ClientError::Group { group: self.group.0.clone(), refusal }
+        ClientError::Group { group: self.group.settings.group.0.clone(), refusal }
     }
 
     /// Starts to read the assigned partitions where the group is.
     async fn begin(&mut self) -> Result<(), ClientError> {
-        let partitions = self.assigned.clone();
-        let known = ConsumerGroup::new(self.client.clone(), self.group.0.clone()).offsets().await?;
-        let known =
-            known.iter().filter(|it| it.id == self.id && partitions.contains(&it.partition));
-        self.committed = known.clone().map(|it| (it.partition, it.offset)).collect();
-        let mut offsets = self.committed.clone();
-        let changes = || Changes::new(self.client.clone(), self.keyspace.clone());
-        let new: Vec<u32> =
-            partitions.iter().copied().filter(|it| !offsets.contains_key(it)).collect();
-        if self.latest && !new.is_empty() {
-            let latest = changes().partitions(new).from(Start::Latest).await?;
-            offsets.extend(latest.cursor().offsets);
-        }
-        let mut from = Checkpoint::from(LogCursor { keyspace: self.id, offsets, snapshot: None });
-        known.for_each(|it| from.add_note(it.partition, &it.note));
-        self.changes = Some(changes().partitions(partitions.clone()).resume(from).await?);
+        let (from, committed) = self.group.start(self.id, &self.assigned).await?;
+        self.committed = committed;
+        self.changes =
+            Some(self.group.changes().partitions(self.assigned.clone()).resume(from).await?);
         self.assigned.clear();
         Ok(())
     }
@@ -247,11 +265,10 @@ impl GroupStream {
         if new.is_empty() {
             return Ok(());
         }
-        let noted =
-            |it: GroupOffset| GroupOffset { note: Text(checkpoint.note(it.partition)), ..it };
-        let offsets = offsets(&self.keyspace, self.id, &new).map(noted).collect();
+        let Group { client, settings, .. } = &self.group;
+        let offsets = noted_offsets(&settings.keyspace, &new, &checkpoint);
         let commit = GroupRequest::Commit { member: self.member.clone(), offsets };
-        ask(&self.client, &self.group, commit, None).await?;
+        ask(client, &settings.group, commit, None).await?;
         self.committed = processed;
         Ok(())
     }

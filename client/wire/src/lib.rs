@@ -25,6 +25,7 @@ mod layout;
 mod life;
 mod load;
 mod log;
+mod process;
 mod release;
 mod request;
 mod response;
@@ -53,6 +54,7 @@ pub use layout::{Layout, Topic};
 pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
+pub use process::NodeProcess;
 pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,
     protocol_version,

@@ -464,6 +464,8 @@ pub enum Request {
     },
     /// About all erasures.
     Erasures(crate::ErasuresRequest),
+    /// The node's HTTP address and memory.
+    Process,
 }
 
 impl Request {
@@ -503,6 +505,7 @@ impl Request {
             | Self::Group { .. } => 1,
             Self::Append { keys, .. } if keys.iter().any(|it| it.events.is_empty()) => 3,
             Self::Usage
+            | Self::Process
             | Self::Update { .. }
             | Self::Index { .. }
             | Self::Erase { .. }

@@ -188,6 +188,8 @@ pub enum Response {
     Index(crate::IndexResponse),
     /// To [`Request::Erase`] and [`Request::Erasures`].
     Erase(crate::EraseResponse),
+    /// To [`Request::Process`].
+    Process(crate::NodeProcess),
 }
 
 impl Response {

@@ -129,6 +129,7 @@ impl<'a> Need<'a> {
             | Request::Status
             | Request::Release
             | Request::Usage
+            | Request::Process
             | Request::KeyspaceStates
             | Request::KeyspaceLayouts
             | Request::KeyspaceList => Self::Nothing,

@@ -35,6 +35,7 @@ impl Config {
             file.get_or_insert_with(|| format!("/etc/starling/tls{name}").into());
         }
         all.http.listen.get_or_insert_with(|| address("192.0.2.1:7400"));
+        all.http.advertise.get_or_insert_with(|| address("db-1.example.com:7400"));
         all.http.tls_cert.get_or_insert_with(|| "/etc/starling/http.pem".into());
         all.http.tls_key.get_or_insert_with(|| "/etc/starling/http.key".into());
         all.kafka.listen.get_or_insert_with(|| address("127.0.0.1:9092"));

@@ -77,6 +77,7 @@ impl Asked {
                 return Self { kind: "keyspace_alter", level: "" };
             }
             Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
+            Request::Process => return Self { kind: "process", level: "" },
             Request::Usage => return Self { kind: "usage", level: "" },
             Request::Release => return Self { kind: "release", level: "" },
             Request::Import { .. } => return Self { kind: "import", level: "" },

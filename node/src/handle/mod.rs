@@ -36,8 +36,8 @@ use starling_clock::{HybridTime, NodeId};
 use starling_core::types::{ConnectionId, Instant};
 use starling_event::LogId;
 use starling_wire::{
-    ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, Request, RequestId, Response,
-    RingRequest, RingResponse, WireError,
+    ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, NodeProcess, Request, RequestId,
+    Response, RingRequest, RingResponse, WireError,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -49,6 +49,7 @@ pub(crate) use snapshot::{Member, Publisher, Snapshot};
 pub(crate) use subscription::{Item, Subscription, Wanted};
 
 use crate::access::{Access, Need, Principal, Right};
+use crate::io::process;
 use crate::io::time::Clock;
 use connections::Connections;
 use metrics::{Asked, Metrics};
@@ -80,6 +81,8 @@ pub(crate) struct Parts {
     pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(crate) access: Access,
     pub(crate) limits: Limits,
+    /// See [`NodeProcess::http_url`].
+    pub(crate) http_url: Option<String>,
     /// The core's.
     pub(crate) clock: Clock,
     /// Differs between all runs of all nodes.
@@ -154,7 +157,7 @@ impl Handle {
     }
 
     /// The command for a request: to carry it out, or to count its refusal, which is answered here.
-    /// `None` if it is about the users, whom the core does not know.
+    /// `None` if it is about the users or the process, which the core does not know.
     fn admit(
         &self,
         who: &Principal,
@@ -164,6 +167,14 @@ impl Handle {
         match self.authorize(who, &submission.request) {
             Ok(()) if submission.request == Request::Users => {
                 (submission.reply)(Response::Users(self.access().users_status(self.mono())));
+                None
+            }
+            Ok(()) if submission.request == Request::Process => {
+                let mut told = NodeProcess::default();
+                told.http_url = self.http_url().map(Into::into);
+                (told.memory_bytes, told.memory_bytes_max) =
+                    (process::resident_bytes(), process::given_bytes());
+                (submission.reply)(Response::Process(told));
                 None
             }
             Ok(()) if matches!(submission.request, Request::Index { .. }) => {
@@ -355,6 +366,10 @@ impl Handle {
         let (sender, answer) = oneshot::channel();
         self.inbox().push([Command::Query(query(sender))]);
         answer.await.ok()
+    }
+
+    pub(crate) fn http_url(&self) -> Option<&str> {
+        self.0.parts.http_url.as_deref()
     }
 
     pub(crate) fn limits(&self) -> &Limits {

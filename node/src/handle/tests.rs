@@ -57,8 +57,16 @@ impl Rig {
         let limits = Limits { payload_size_max: 1, changes_age_ms_max: 1, connections_max: [1, 2] };
         let (inbox, snapshots) = (Arc::default(), publisher.subscribe());
         let (indexes, _) = mpsc::channel(1);
-        let handle =
-            Handle::new(Parts { inbox, indexes, snapshots, access, limits, clock, seed: 7 });
+        let handle = Handle::new(Parts {
+            inbox,
+            indexes,
+            snapshots,
+            access,
+            limits,
+            http_url: None,
+            clock,
+            seed: 7,
+        });
         Self { core, publisher, handle }
     }
 

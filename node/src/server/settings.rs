@@ -10,12 +10,12 @@ use starling_ring::{Epoch, Partitions};
 
 use crate::access::Access;
 use crate::access::exposure::Listeners;
-use crate::config::{Address, Config};
+use crate::config::{Address, Config, HttpData};
 use crate::data_dir::{DataDir, DataDirError, draw_seed, tls_dir};
 use crate::error::{JoinError, NodeError};
 use crate::handle::Limits;
 use crate::io::time::wall_s;
-use crate::listeners::kafka;
+
 use crate::tls;
 
 /// The node's certificate files. Without settings, development certificates are created, unless it
@@ -49,6 +49,30 @@ pub(super) fn own_address(config: &Config, node: NodeId, bound: SocketAddr) -> A
     set.cloned().unwrap_or_else(|| bound.into())
 }
 
+/// The address of a listener that clients are told, as `host:port`. `own` is that of the node.
+fn advertised(set: Option<&Address>, listener: SocketAddr, own: &str) -> String {
+    match (set, own.rsplit_once(':')) {
+        (Some(address), _) => address.to_string(),
+        (None, Some((host, _))) if listener.ip().is_unspecified() => {
+            format!("{host}:{}", listener.port())
+        }
+        _ => listener.to_string(),
+    }
+}
+
+/// Where the clients of any node can use this one over HTTP.
+pub(super) fn http_url(config: &Config, node: NodeId, bound: Listeners) -> Option<String> {
+    let (http, listener, own) = (&config.http, bound.http?, own_address(config, node, bound.node));
+    // On another machine, a loopback address would lead to another program.
+    let is_local = http.data == HttpData::Loopback || listener.ip().is_loopback();
+    let is_reached = http.advertise.is_some() || !is_local || own.is_loopback();
+    let (scheme, address) = (
+        if http.tls { "https" } else { "http" },
+        advertised(http.advertise.as_ref(), listener, &own.to_string()),
+    );
+    (http.data != HttpData::Off && is_reached).then(|| format!("{scheme}://{address}"))
+}
+
 /// Whether some other member seems to be on another machine.
 pub(super) fn is_spread(config: &Config, data_dir: &DataDir) -> bool {
     let listed = config.cluster.members.0.iter().map(|member| &member.address);
@@ -76,7 +100,8 @@ pub(super) fn core_config(
     let mut addresses: BTreeMap<_, _> =
         listed.map(|member| (NodeId(member.id), member.address.to_string())).collect();
     let own = own_address(config, node, bound.node).to_string();
-    let kafka = bound.kafka.map(|listener| kafka::advertised(&config.kafka, listener, &own));
+    let kafka =
+        bound.kafka.map(|listener| advertised(config.kafka.advertise.as_ref(), listener, &own));
     addresses.insert(node, own);
     let members = identity.members.iter().map(starling_ring::Member::from).collect();
     let partitions =

@@ -17,7 +17,7 @@ use starling_wire::{
 
 use crate::ring;
 use starling_wire::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
-use starling_wire::{KeyspaceUsage, Layout, NodeUsage, Topic};
+use starling_wire::{KeyspaceUsage, Layout, NodeProcess, NodeUsage, Topic};
 
 /// Is shown each sample, with the name of its type.
 pub(crate) trait Visitor {
@@ -158,7 +158,7 @@ fn requests() -> Vec<Request> {
     let group = |request| Request::Group { group: "billing".into(), request };
     requests.extend(group_requests().into_iter().map(group));
     requests.extend(ring::requests().into_iter().map(Request::Ring));
-    requests.extend([Request::Users, Request::Load]);
+    requests.extend([Request::Users, Request::Load, Request::Process]);
     requests.extend(layout_requests());
     requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
@@ -389,7 +389,9 @@ fn responses() -> Vec<Response> {
     responses.extend(group_responses().into_iter().map(Response::Group));
     responses.extend(ring::responses().into_iter().map(|it| Response::Ring(Box::new(it))));
     let users = UsersStatus { partitions: 16, unread: 1, stale: 2, age_ms: NUMBERS[3] };
-    responses.extend([Response::Users(users), Response::Load(load())]);
+    let mut process = NodeProcess::default();
+    (process.http_url, process.memory_bytes) = (Some("http://db-1:7400".into()), Some(NUMBERS[3]));
+    responses.extend([Response::Users(users), Response::Load(load()), Response::Process(process)]);
     responses
         .extend(crate::backup::responses(&Row { key: b"k".to_vec().into(), version: version() }));
     let (offset, revision) = (Some(NUMBERS[3]), None);

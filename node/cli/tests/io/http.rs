@@ -139,7 +139,7 @@ async fn what_http_clients_do_is_bounded() {
         dir.path(),
         &["--listen", &format!("127.0.0.1:{port}"), "--set", "http.connections_max=8"],
     );
-    assert_eq!(get(&node, "/").await.0, 404);
+    assert_eq!((get(&node, "/").await.0, get(&node, "/nothing").await.0), (307, 404));
     assert_eq!(
         ask(node.address, "POST /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
             .await

@@ -70,6 +70,7 @@ impl Core {
                 kernel.answer(client, Response::Users(UsersStatus::default()));
                 Ok(())
             }
+            Request::Process => Err(Refusal::Malformed("the core does not know its process")),
             // Answered outside the core, which does not measure the load.
             Request::Load => {
                 kernel.answer(client, Response::Load(NodeLoad::default()));

@@ -125,17 +125,6 @@ pub(crate) async fn open(
     Ok(Some(KafkaListener { listener, config: config.clone() }))
 }
 
-/// The address that clients are told, as `host:port`. `own` is that of the node.
-pub(crate) fn advertised(config: &KafkaConfig, listener: SocketAddr, own: &str) -> String {
-    if let Some(address) = &config.advertise {
-        return address.to_string();
-    }
-    match own.rsplit_once(':') {
-        Some((host, _)) if listener.ip().is_unspecified() => format!("{host}:{}", listener.port()),
-        _ => listener.to_string(),
-    }
-}
-
 /// Warns if clients will refuse the node's certificate at the address that they are told. `now_s`
 /// is in seconds since the Unix epoch.
 pub(crate) fn check_certificate(credentials: &Credentials, advertised: &str, now_s: u64) {

@@ -13,7 +13,7 @@ use super::conditions::{Conditions, NO_VERSION};
 use super::content;
 use super::idempotency::IdempotencyKey;
 use super::keys::{check_revisions, etag};
-use super::operations::{self, Element, Header, List, NoText};
+use super::operations::{self, Element, Header, JsonText, List, NoText};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::access::{Principal, Right};
@@ -100,6 +100,8 @@ struct Event {
     action: Action,
     payload: Option<JsonBytes>,
     #[serde(default)]
+    json: JsonText,
+    #[serde(default)]
     headers: NoText<List<Header>>,
     ttl: Option<JsonTtl>,
 }
@@ -129,7 +131,7 @@ pub(super) async fn run(
     target.check(Right::Write)?;
     query.end()?;
     content::check_plain(&headers)?;
-    super::keys::check_no_ttl(&headers)?;
+    super::headers::check_no_ttl(&headers)?;
     if !Conditions::of(&headers).is_empty() {
         let detail = "this resource has no ETag: give the append if_version or if_absent";
         return Err(Problem::conflict(detail));
@@ -168,8 +170,11 @@ pub(super) async fn run(
     let of_several = has_more_keys.then(|| append.clone());
     // The body holds the room for the events until here.
     let appended = match (append.await, of_several) {
-        (Err(ClientError::Conflict { .. }), Some(append)) => return Err(conflict(append).await),
-        (result, _) => result.map_err(|error| Problem::from(error).of_key(&target.key))?,
+        (Err(ClientError::Conflict { .. }), Some(append)) => {
+            return Err(conflict(&target, append).await);
+        }
+        (Err(error), _) => return Err(Problem::from(error).of_key(&target, &target.key).await),
+        (Ok(appended), _) => appended,
     };
     let mut response = target.data.json(json::appended(&appended))?;
     response.headers_mut().insert(header::ETAG, etag(appended.version));
@@ -177,10 +182,10 @@ pub(super) async fn run(
 }
 
 /// Says which of several keys is not as expected. The right to write is enough to learn that.
-async fn conflict(append: Append) -> Problem {
+async fn conflict(target: &Target, append: Append) -> Problem {
     match acting_as(Principal::Node, Box::pin(append.conflict())).await {
         Ok(Some(KeyConflict { key, newest, .. })) => {
-            Problem::from(ClientError::Conflict { newest }).of_key(&key)
+            Problem::from(ClientError::Conflict { newest }).of_key(target, &key).await
         }
         Ok(None) => Problem::conflict("another write to one of the keys came between: try again"),
         Err(error) => {
@@ -246,19 +251,16 @@ impl OfKey {
         if events.is_cut {
             return Err(too_many());
         }
-        for Event { action, payload, headers: NoText(headers), ttl } in events.elements {
+        for Event { action, payload, json, headers: NoText(headers), ttl } in events.elements {
+            let payload = json.or(payload)?;
             append = match action {
-                Action::Put => append.event_with(
-                    payload.unwrap_or_default().0,
-                    operations::attributes(headers, ttl),
-                ),
-                Action::Delete
-                    if payload.is_none() && headers.elements.is_empty() && ttl.is_none() =>
-                {
-                    append.delete()
+                Action::Put => append
+                    .event_with(payload.unwrap_or_default(), operations::attributes(headers, ttl)),
+                Action::Delete if payload.is_none() && ttl.is_none() => {
+                    append.delete_with(operations::attributes(headers, None))
                 }
                 Action::Delete => {
-                    return Err(Problem::malformed("only a put has a payload, headers or a ttl"));
+                    return Err(Problem::malformed("only a put has a payload or a ttl"));
                 }
             };
         }

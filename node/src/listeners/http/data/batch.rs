@@ -14,12 +14,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use serde_json::{Map, Value};
-use starling_client::{Action, Bytes, EventInfo, Keyspace, RequestId, Row};
+use starling_client::{Action, Bytes, EventInfo, RequestId, Row};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::conditions::Conditions;
 use super::idempotency::IdempotencyKey;
-use super::keys::{WriteOptions, deleted_key, unknown_key};
+use super::keys::{WriteOptions, deleted_key, row, unknown_key};
 use super::operations::{self, Operation, OperationKind};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
@@ -43,7 +43,7 @@ pub(super) async fn run(
 ) -> Result<Response, Problem> {
     let options = WriteOptions::of_query(query)?;
     content::check_plain(&headers)?;
-    super::keys::check_no_ttl(&headers)?;
+    super::headers::check_no_ttl(&headers)?;
     if !Conditions::of(&headers).is_empty() {
         let detail = "a batch has no ETag: give its operations if_version or if_absent";
         return Err(Problem::conflict(detail));
@@ -61,8 +61,7 @@ pub(super) async fn run(
     let name = IdempotencyKey::of(&headers);
     let writes = operations.iter().filter(|it| it.action != OperationKind::Get).count();
     let only_id = name.as_ref().filter(|_| writes == 1).and_then(IdempotencyKey::literal_id);
-    let batch =
-        Batch { keyspace: &target.keyspace, name, only_id, options, room, gets, read, answered };
+    let batch = Batch { target: &target, name, only_id, options, room, gets, read, answered };
     let mut results = stream::iter(operations).map(|it| batch.run(it)).buffered(CONCURRENCY);
     let (mut answer, mut taken) = (String::from(r#"{"results":["#), Vec::new());
     while let Some(result) = results.next().await {
@@ -93,7 +92,7 @@ fn check(operations: &[Operation], target: &Target) -> Result<(), Problem> {
 
 /// What the operations of a batch share.
 struct Batch<'a> {
-    keyspace: &'a Keyspace,
+    target: &'a Target,
     name: Option<IdempotencyKey>,
     /// The id of its only write, if the name is the `unknown` of an answer.
     only_id: Option<RequestId>,
@@ -114,10 +113,12 @@ impl Batch<'_> {
     ) -> Result<(String, Option<OwnedSemaphorePermit>), Problem> {
         if operation.action != OperationKind::Get {
             let key = operation.key.0.clone();
-            let written = self.write(operation).await.map_err(|problem| problem.of_key(&key))?;
-            return Ok((succeeded(written), None));
+            return match self.write(operation).await {
+                Ok(written) => Ok((succeeded(written), None)),
+                Err(problem) => Err(problem.of_key(self.target, &key).await),
+            };
         }
-        let text = succeeded(json::read_row(&self.get(operation.key.0).await?));
+        let text = succeeded(row(&self.get(operation.key.0).await?));
         if self.answered.fetch_add(text.len(), Ordering::Relaxed) + text.len() <= SMALL {
             return Ok((text, None));
         }
@@ -128,14 +129,16 @@ impl Batch<'_> {
 
     async fn write(&self, mut operation: Operation) -> Result<Map<String, Value>, Problem> {
         let (attributes, key) = (operation.take_attributes(), operation.key.0.clone());
-        let write = match (operation.action, operation.payload.take()) {
-            (OperationKind::Put, payload) => self.keyspace.put(key, payload.unwrap_or_default().0),
-            (_, None) if operation.ttl.is_none() => self.keyspace.delete(key),
+        let write = match (operation.action, operation.json.or(operation.payload)?) {
+            (OperationKind::Put, payload) => {
+                self.target.keyspace.put(key, payload.unwrap_or_default())
+            }
+            (_, None) if operation.ttl.is_none() => self.target.keyspace.delete(key),
             _ => return Err(Problem::malformed("only a put has a payload or a ttl")),
         };
         let mut write = self.options.apply(write.attributes(attributes));
         if let Some(name) = &self.name {
-            let derived = name.derived_id(self.keyspace.name(), "batch", &operation.key.0);
+            let derived = name.derived_id(self.target.keyspace.name(), "batch", &operation.key.0);
             write = write.repeating(self.only_id.unwrap_or(derived));
         }
         let write = match (operation.if_absent.0, operation.if_version) {
@@ -153,7 +156,7 @@ impl Batch<'_> {
         let _turn = self.gets.acquire().await.expect("never closed");
         // Once the answer is full, no more values are fetched.
         self.count(0)?;
-        let mut get = self.keyspace.get(key.clone()).with_deletes();
+        let mut get = self.target.keyspace.get(key.clone()).with_deletes();
         if let Some(level) = self.options.level {
             get = get.level(level);
         }

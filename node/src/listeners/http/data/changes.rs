@@ -5,12 +5,17 @@
 //! - Every event carries a cursor, with which the client continues at any node. `Last-Event-ID`,
 //!   which browsers send by themselves, wins over `from`.
 
+use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::Extension;
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
 use starling_client::{Action, Changes, Checkpoint, Start};
+use tokio::time::timeout;
 
 use super::content;
 use super::delivery::{self, Delivery};
@@ -23,6 +28,7 @@ use crate::listeners::http::connections::Connection;
 use crate::listeners::local::{acting_as, principal};
 use crate::when::When;
 
+const HEARTBEAT_MS: RangeInclusive<u64> = 100..=15_000;
 const EVENT_STREAM: &str = "text/event-stream";
 const JSON_LINES: &str = "application/x-ndjson";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -70,6 +76,8 @@ pub(super) async fn follow(
     }
     let offset: Option<u64> = query.take("offset")?;
     let follows = query.take_flag("follow")?.unwrap_or(true);
+    let marks = query.take_flag("marks")?.unwrap_or(false);
+    let heartbeat = query.take_ms("heartbeat_ms", HEARTBEAT_MS)?;
     let wanted =
         filtered(client.keyspace(target.keyspace.name()).changes(), query)?.follow(follows);
     if let Some(offset) = offset.filter(|_| !matches!(start, From::Cursor(_))) {
@@ -106,6 +114,8 @@ pub(super) async fn follow(
         cursor,
         pace,
         follows,
+        marks,
+        owes_caught_up: marks,
         format,
         out,
         delivery,
@@ -119,7 +129,28 @@ pub(super) async fn follow(
     let content_type = if format == Format::JsonLines { JSON_LINES } else { EVENT_STREAM };
     let headers =
         [(header::CONTENT_TYPE, content_type), (header::VARY, "accept"), (BUFFERING, "no")];
+    let body = match heartbeat {
+        Some(interval) => with_heartbeat(body, format, interval),
+        None => body,
+    };
     Ok((headers, body).into_response())
+}
+
+/// Fills each silence between two lines, whatever the follower waits for, so that its client can tell a frozen node.
+fn with_heartbeat(body: Body, format: Format, interval: Duration) -> Body {
+    let line = if format == Format::JsonLines { "{}\n" } else { ":\n" };
+    Body::from_stream(stream::unfold(
+        (body.into_data_stream(), true),
+        move |(mut pieces, is_between)| async move {
+            let piece = match timeout(interval, pieces.next()).await {
+                Ok(piece) => piece?,
+                Err(_) if is_between => Ok(line.into()),
+                Err(_) => pieces.next().await?,
+            };
+            let is_between = piece.as_ref().is_ok_and(|it| it.ends_with(b"\n"));
+            Some((piece, (pieces, is_between)))
+        },
+    ))
 }
 
 fn filtered(mut changes: Changes, mut query: Parameters) -> Result<Changes, Problem> {
@@ -134,6 +165,9 @@ fn filtered(mut changes: Changes, mut query: Parameters) -> Result<Changes, Prob
     }
     if query.take_flag("hidden")?.unwrap_or(false) {
         changes = changes.with_hidden();
+    }
+    if query.take_flag("watermarks")?.unwrap_or(false) {
+        changes = changes.watermarks();
     }
     query.end()?;
     Ok(changes)

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use starling_client::transport::BudgetShare;
 use starling_client::{
     Bytes, ChangeStream, Changes, ChangesEvent, Checkpoint, ClientError, EventInfo, LogCursor,
-    Start,
+    Start, StreamItem,
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
@@ -32,6 +32,8 @@ use crate::json;
 const CHUNK_SIZE: usize = 32 << 10;
 /// How long a stream may be silent: proxies close silent connections.
 const SILENCE: Duration = Duration::from_secs(15);
+/// The same with marks. A member of a group commits past events that were left out only once it has such a cursor.
+const MARKED_SILENCE: Duration = Duration::from_secs(1);
 /// How long to look for the ends of the logs, while events may wait.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,6 +54,9 @@ pub(super) struct Follower {
     pub(super) pace: Pace,
     /// Whether it waits for new events, and for partitions that are lost.
     pub(super) follows: bool,
+    /// Whether it says when it has caught up, and when it has ended.
+    pub(super) marks: bool,
+    pub(super) owes_caught_up: bool,
     pub(super) format: Format,
     pub(super) out: mpsc::Sender<Bytes>,
     /// For large events.
@@ -93,12 +98,16 @@ impl Follower {
             ended = self.follow(changes, is_behind) => ended,
         };
         self.pace.rest();
-        if let Err(problem) = ended {
-            let mut text = Vec::new();
-            self.format.push("problem", &json!({ "problem": problem.json() }), &mut text);
-            // The client may have left.
-            let _ = out.send(text.into()).await;
+        let mut text = Vec::new();
+        match ended {
+            Err(problem) => {
+                self.format.push("problem", &json!({ "problem": problem.json() }), &mut text);
+            }
+            Ok(()) if self.marks => self.push_line(("end", field("end", true)), &mut text),
+            Ok(()) => return,
         }
+        // The client may have left.
+        let _ = out.send(text.into()).await;
     }
 
     async fn follow(&mut self, mut changes: ChangeStream, is_behind: bool) -> Result<(), Problem> {
@@ -187,19 +196,29 @@ impl Follower {
     /// Waits for an event, and adds those that have arrived with it.
     async fn fill(&mut self, changes: &mut ChangeStream, chunk: &mut Chunk) -> Result<(), Stop> {
         // A page of a snapshot would be asked for again after every interruption.
-        let may_rest = self.pace.has_turn() && self.cursor.cursor().snapshot.is_none();
+        let is_in_log = self.cursor.cursor().snapshot.is_none();
+        let may_rest = self.pace.has_turn() && is_in_log;
+        let silence = if self.marks && is_in_log { MARKED_SILENCE } else { SILENCE };
         let next = tokio::select! {
             biased;
             Ok(()) = self.rights.changed() => {
                 return self.target.check(Right::Read).map_err(Stop::Failed);
             }
-            next = timeout(if may_rest { QUIET } else { SILENCE }, changes.next()) => next,
+            next = timeout(if may_rest { QUIET } else { silence }, changes.next_item()) => next,
         };
         match next {
-            Ok(Ok(Some(event))) => {
+            Ok(Ok(Some(StreamItem::Event(event)))) => {
                 self.push(event, (changes.checkpoint(), changes.info()), chunk).await?;
             }
-            Ok(Ok(None)) => return Err(Stop::End),
+            Ok(Ok(Some(StreamItem::CaughtUp))) if self.owes_caught_up => {
+                (self.cursor, self.owes_caught_up) = (changes.checkpoint(), false);
+                self.push_line(("caught-up", field("caught_up", true)), &mut chunk.text);
+            }
+            Ok(Ok(Some(_))) => {}
+            Ok(Ok(None)) => {
+                self.cursor = changes.checkpoint();
+                return Err(Stop::End);
+            }
             Ok(Err(ClientError::PartitionsLost { partitions, .. })) if self.follows => {
                 self.format.push("lost", &json!({ "lost": partitions }), &mut chunk.text);
             }
@@ -233,17 +252,22 @@ impl Follower {
             chunk.text.reserve(size);
         }
         self.cursor = cursor;
-        let Some((name, mut json)) = fields(&event) else { return Ok(()) };
+        let (name, mut json) = fields(&event);
         if matches!(event, ChangesEvent::Change(_)) {
             json.extend(json::info(info));
         }
+        self.push_line((name, json), &mut chunk.text);
+        Ok(())
+    }
+
+    /// Adds the cursor to an event's name and fields.
+    fn push_line(&self, (name, mut json): (&str, Map<String, Value>), text: &mut Vec<u8>) {
         let cursor = self.cursor.to_string();
         if self.format == Format::ServerSentEvents {
-            chunk.text.extend(format!("id: {cursor}\n").as_bytes());
+            text.extend(format!("id: {cursor}\n").as_bytes());
         }
         json.insert("cursor".to_owned(), cursor.into());
-        self.format.push(name, &json.into(), &mut chunk.text);
-        Ok(())
+        self.format.push(name, &json.into(), text);
     }
 }
 
@@ -281,22 +305,24 @@ fn text_size(event: &ChangesEvent) -> usize {
     size + size / 3
 }
 
-/// The name of an event, and its fields but for the cursor; `None` if it was not asked for.
-fn fields(event: &ChangesEvent) -> Option<(&'static str, Map<String, Value>)> {
-    Some(match event {
+/// The name of an event, and its fields but for the cursor.
+fn fields(event: &ChangesEvent) -> (&'static str, Map<String, Value>) {
+    match event {
         ChangesEvent::Change(change) => ("", json::change(change)),
         ChangesEvent::Snapshot(row) => {
-            let mut json = Map::from_iter([("snapshot".to_owned(), true.into())]);
+            let mut json = field("snapshot", true);
             json.extend(json::row(row));
             ("", json)
         }
-        ChangesEvent::SnapshotEnd => {
-            ("snapshot-end", Map::from_iter([("snapshot".to_owned(), false.into())]))
-        }
+        ChangesEvent::SnapshotEnd => ("snapshot-end", field("snapshot", false)),
         ChangesEvent::Gap { partition, from, to } => {
             let gap = json!({ "partition": partition, "from": from, "to": to });
-            ("gap", Map::from_iter([("gap".to_owned(), gap)]))
+            ("gap", field("gap", gap))
         }
-        ChangesEvent::Watermark(_) => return None,
-    })
+        ChangesEvent::Watermark(stamp) => ("watermark", field("watermark", stamp.to_string())),
+    }
+}
+
+fn field(name: &str, value: impl Into<Value>) -> Map<String, Value> {
+    Map::from_iter([(name.to_owned(), value.into())])
 }

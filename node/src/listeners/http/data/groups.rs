@@ -26,7 +26,7 @@ const LISTED_MAX: usize = 2000;
 const ASKED_MAX: usize = 16;
 
 /// The group in the path.
-fn name_in(uri: &Uri) -> Result<String, Problem> {
+pub(super) fn name_in(uri: &Uri) -> Result<String, Problem> {
     segment(uri, 2, "the group")
 }
 
@@ -124,9 +124,8 @@ pub(super) async fn reset(
     mut query: Parameters,
 ) -> Result<Response, Problem> {
     let name = name_in(&uri)?;
-    let missing = |what| Problem::malformed(format!("the parameter {what} is missing"));
-    let topic: String = query.take("keyspace")?.ok_or_else(|| missing("keyspace"))?;
-    let To(place) = query.take("to")?.ok_or_else(|| missing("to"))?;
+    let topic: String = query.require("keyspace")?;
+    let To(place) = query.require("to")?;
     let partitions = query.take_list("partition")?.unwrap_or_default();
     let is_dry_run = query.take_flag("dry_run")?.unwrap_or(false);
     query.end()?;

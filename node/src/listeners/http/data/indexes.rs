@@ -9,12 +9,11 @@ use starling_client::Index;
 
 use super::conditions::Conditions;
 use super::content;
-use super::keys::texts;
+use super::keys::{row, texts};
 use super::operations::NoText;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::access::Right;
-use crate::json;
 use crate::json::fields::{self, Selection};
 
 const BODY_BYTES_MAX: usize = 4 << 10;
@@ -93,6 +92,6 @@ pub(super) async fn query(target: Target, mut query: Parameters) -> Result<Respo
     query.end()?;
     let _turn = target.data.0.queries.acquire().await.expect("never closed");
     let mut pages = wanted.pages();
-    let rows = texts(pages.next_with_info().await?.unwrap_or_default().iter().map(json::read_row));
+    let rows = texts(pages.next_with_info().await?.unwrap_or_default().iter().map(row));
     target.data.page("keys", rows, pages.cursor().map(|it| it.to_string())).await
 }

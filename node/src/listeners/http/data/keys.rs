@@ -3,36 +3,22 @@
 use std::str::FromStr;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde_json::{Map, Value};
 use starling_client::{
-    Action, Attributes, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Stamp, Version,
-    Write,
+    Action, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Row, Stamp, Version, Write,
 };
 
 use super::conditions::Conditions;
 use super::idempotency::IdempotencyKey;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
+use super::{headers, json_response};
 use crate::io::time::utc;
 use crate::json;
-use crate::units;
 use crate::when::When;
-use starling_wire::Ttl;
-
-/// Headers that describe a value, and are kept under their own names.
-const OF_VALUE: [HeaderName; 2] = [header::CONTENT_TYPE, header::CONTENT_ENCODING];
-/// Begins the names of all other headers of an event.
-const HEADER_PREFIX: &str = "starling-header-";
-/// What `curl -d` says of every body.
-const FORM: &[u8] = b"application/x-www-form-urlencoded";
-/// The time to live of a put.
-const TTL: &str = "starling-ttl";
-/// When the value of a get expires, and in how many milliseconds.
-const EXPIRES: HeaderName = HeaderName::from_static("starling-expires");
-const TIME_LEFT: HeaderName = HeaderName::from_static("starling-time-left-ms");
 
 pub(super) fn etag(stamp: Stamp) -> HeaderValue {
     HeaderValue::try_from(format!("\"{stamp}\"")).expect("digits and a few signs")
@@ -45,29 +31,38 @@ pub(super) async fn list_or_get(target: Target, query: Parameters) -> Result<Res
 
 pub(super) async fn get(mut target: Target, mut query: Parameters) -> Result<Response, Problem> {
     target.find_key(&mut query)?;
-    let mut get = target.keyspace.get(target.key).with_deletes();
+    let mut get = target.keyspace.get(target.key.clone()).with_deletes();
     if let Some(level) = query.take("level")? {
         get = get.level(level);
     }
     if let Some(at) = query.take::<When>("at")? {
         get = get.at(at.last());
     }
+    let is_row = query.take_flag("row")?.unwrap_or(false);
     query.end()?;
     let Some((version, info)) = get.send_with_info().await? else { return Err(unknown_key()) };
     let tag = etag(version.stamp);
     if version.action == Action::Delete {
         return Err(deleted_key(version.stamp, info));
     }
-    let payload = target.data.0.room.hold_value(version.payload.clone()).await?;
-    let mut response = Body::from(payload).into_response();
-    let headers = response.headers_mut();
-    headers.insert(header::ETAG, tag);
-    put_headers(&version, headers);
-    if let (Some(at_ms), Some(left)) = (json::expires_ms(info), info.time_left) {
-        headers.insert(EXPIRES, utc(at_ms).try_into().expect("digits and a few signs"));
-        headers.insert(TIME_LEFT, json::milliseconds(left).into());
+    let room = &target.data.0.room;
+    let mut response;
+    if is_row {
+        let text = Value::from(row(&(Row { key: target.key, version }, info))).to_string();
+        response = json_response(room.hold_value(text.into()).await?);
+    } else {
+        response = Body::from(room.hold_value(version.payload.clone()).await?).into_response();
+        headers::describe(&version, info, response.headers_mut());
     }
+    response.headers_mut().insert(header::ETAG, tag);
     Ok(response)
+}
+
+/// The fields of a key and its value.
+pub(super) fn row(read: &(Row, EventInfo)) -> Map<String, Value> {
+    let mut json = json::read_row(read);
+    json.extend(read.1.revision.map(|it| ("revision".to_owned(), it.into())));
+    json
 }
 
 pub(super) fn unknown_key() -> Problem {
@@ -83,57 +78,7 @@ pub(super) fn deleted_key(deleted: Stamp, info: EventInfo) -> Problem {
         ),
         None => Problem::new(StatusCode::NOT_FOUND, "KeyDeleted", "the key is deleted"),
     };
-    problem.newest(Some(deleted))
-}
-
-/// Adds the headers of an event, as far as HTTP can express them.
-fn put_headers(version: &Version, headers: &mut HeaderMap) {
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    for (name, value) in &version.attributes.headers {
-        let Some(value) = value.as_ref().and_then(|value| HeaderValue::from_bytes(value).ok())
-        else {
-            continue;
-        };
-        if name.eq_ignore_ascii_case(header::CONTENT_TYPE.as_str()) {
-            headers.insert(header::CONTENT_TYPE, value);
-        } else if name.eq_ignore_ascii_case(header::CONTENT_ENCODING.as_str()) {
-            headers.append(header::CONTENT_ENCODING, value);
-        } else if let Ok(name) = HeaderName::try_from(format!("{HEADER_PREFIX}{name}")) {
-            headers.append(name, value);
-        }
-    }
-}
-
-/// The headers of the event that a request writes.
-fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
-    headers.iter().filter_map(|(name, value)| {
-        if name == header::CONTENT_TYPE && value.as_bytes() == FORM {
-            return None;
-        }
-        let is_of_value = OF_VALUE.contains(name);
-        let name = name.as_str();
-        let name = if is_of_value { name } else { name.strip_prefix(HEADER_PREFIX)? };
-        Some((name.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
-    })
-}
-
-/// The time to live that a put asks for.
-pub(super) fn ttl(headers: &HeaderMap) -> Result<Option<Ttl>, Problem> {
-    // Join repeated headers, so that parsing rejects them.
-    let lines = headers.get_all(TTL).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
-    let text = headers.contains_key(TTL).then(|| lines.collect::<Vec<_>>().join(";"));
-    let ttl = text.as_deref().map(units::ttl).transpose();
-    ttl.map_err(|error| Problem::malformed(format!("Starling-TTL: {error}")))
-}
-
-/// Refuses `Starling-TTL` where it would have no effect.
-pub(super) fn check_no_ttl(headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.contains_key(TTL) {
-        return Err(Problem::malformed(
-            "Starling-TTL is for a single value: give each put the field ttl",
-        ));
-    }
-    Ok(())
+    problem.newest(Some(deleted)).revision(info.revision)
 }
 
 /// How to write.
@@ -199,7 +144,10 @@ impl Writing {
             let queue = target.data.0.queues.of(&target);
             queue.write(&target, &conditions, write, repeated.is_some()).await
         };
-        let written = written.map_err(|problem| problem.of_key(&target.key))?;
+        let written = match written {
+            Ok(written) => written,
+            Err(problem) => return Err(problem.of_key(&target, &target.key).await),
+        };
         let mut response = target.data.json(json::written(&written))?;
         response.headers_mut().insert(header::ETAG, etag(written.stamp));
         Ok(response)
@@ -213,14 +161,9 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     let writing = Writing::of(target, query, &headers, Action::Put)?;
-    let ttl = ttl(&headers)?;
+    let attributes = headers::of_put(&headers)?;
     let data = &writing.target.data;
     let payload = data.0.room.read(body, data.handle().limits().payload_size_max).await?;
-    let own = event_headers(&headers).map(|(name, value)| (name, Some(value)));
-    let mut attributes = Attributes { headers: own.collect(), produced_ms: None };
-    if let Some(ttl) = ttl {
-        json::set_ttl(&mut attributes, ttl);
-    }
     let write = writing.target.keyspace.put(writing.target.key.clone(), payload);
     writing.send(write.attributes(attributes)).await
 }
@@ -232,7 +175,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     let writing = Writing::of(target, query, &headers, Action::Delete)?;
     let write = writing.target.keyspace.delete(writing.target.key.clone());
-    writing.send(write).await
+    writing.send(write.attributes(headers::of_write(&headers)?)).await
 }
 
 pub(super) async fn history(
@@ -322,7 +265,7 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
     let mut pages = scan.pages();
     let rows = pages.next_with_info().await?.unwrap_or_default();
     let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone()).to_string());
-    let rows = texts(rows.iter().map(json::read_row));
+    let rows = texts(rows.iter().map(row));
     target.data.page("keys", rows, cursor).await
 }
 

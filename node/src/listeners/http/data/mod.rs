@@ -12,6 +12,7 @@
 
 mod append;
 mod batch;
+mod catalog;
 mod changes;
 mod cluster;
 mod conditions;
@@ -22,10 +23,13 @@ mod erasing;
 mod follower;
 mod groups;
 mod guard;
+mod headers;
 mod idempotency;
 mod indexes;
 mod keys;
 mod keyspaces;
+mod members;
+mod nodes;
 mod operations;
 mod pace;
 mod parameters;
@@ -83,6 +87,7 @@ struct Shared {
     turns: Turns,
     queues: Queues,
     receipts: Receipts,
+    processes: nodes::Processes,
     pages: Semaphore,
     /// Apart from other pages, since they may wait long for their index.
     queries: Semaphore,
@@ -97,7 +102,9 @@ struct LazyClient {
 }
 
 impl Data {
-    pub(super) fn new(config: HttpConfig, context: Context) -> Self {
+    pub(super) fn new(mut config: HttpConfig, context: Context) -> Self {
+        let advertised = context.handle.http_url().and_then(|it| it.parse::<Uri>().ok());
+        config.hosts.0.extend(advertised.as_ref().and_then(Uri::host).map(str::to_owned));
         let client = || LazyClient {
             client: OnceCell::new(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
@@ -106,7 +113,7 @@ impl Data {
         let clients = std::iter::repeat_with(client).take(clients).collect();
         let received = LargeFrameBudget::new(room::ROOM_BYTES);
         let pages = Semaphore::new(PAGES_MAX);
-        let (room, turns, queues, receipts) = Default::default();
+        let (room, turns, queues, receipts, processes) = Default::default();
         Self(Arc::new(Shared {
             config,
             context,
@@ -115,6 +122,7 @@ impl Data {
             turns,
             queues,
             receipts,
+            processes,
             pages,
             queries: Semaphore::new(PAGES_MAX),
             clients,
@@ -203,6 +211,12 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}", keyspace)
         .route("/v1/keyspaces/{keyspace}/indexes/{index}", index)
         .route("/v1/keyspaces/{keyspace}/erase", post(erasing::erase))
+        .route(
+            "/v1/keyspaces/{keyspace}/protection",
+            put(catalog::protect).delete(catalog::protect),
+        )
+        .route("/v1/keyspaces/{keyspace}/undrop", post(catalog::undrop))
+        .route("/v1/keyspaces/{keyspace}/purge", post(catalog::purge))
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
         .route("/v1/groups/{group}/reset", post(groups::reset))
         .route("/v1/ring/changes", post(ring::change))
@@ -225,6 +239,13 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/erasures", get(erasing::status))
         .route("/v1/erasures/hurry", post(erasing::hurry))
         .route("/v1/groups", get(groups::list))
+        .route("/v1/groups/{group}/join", post(members::join))
+        .route("/v1/groups/{group}/heartbeat", post(members::heartbeat))
+        .route("/v1/groups/{group}/commit", post(members::commit))
+        .route("/v1/groups/{group}/leave", post(members::leave))
+        .route("/v1/groups/{group}/wait", get(members::wait))
+        .route("/v1/catalog", get(catalog::list))
+        .route("/v1/nodes", get(nodes::list))
         .route("/v1/status", get(cluster::status))
         .route("/v1/load", get(cluster::load))
         .route("/v1/hot", get(cluster::hot))

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, IgnoredAny, IntoDeserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 use starling_client::{Attributes, Bytes};
 
 use super::problem::Problem;
@@ -32,6 +33,8 @@ pub(super) struct Operation {
     pub(super) key: JsonBytes,
     pub(super) payload: Option<JsonBytes>,
     #[serde(default)]
+    pub(super) json: JsonText,
+    #[serde(default)]
     headers: NoText<List<Header>>,
     pub(super) ttl: Option<JsonTtl>,
     /// Write only if the key has no value.
@@ -47,6 +50,30 @@ pub(super) enum OperationKind {
     Get,
     Put,
     Delete,
+}
+
+/// A payload that is given as JSON, and stored as it was written. `null` is one too.
+#[derive(Debug, Default)]
+pub(super) struct JsonText(Option<Bytes>);
+
+impl<'de> Deserialize<'de> for JsonText {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        <&RawValue>::deserialize(from)
+            .map(|it| Self(Some(Bytes::copy_from_slice(it.get().as_bytes()))))
+    }
+}
+
+impl JsonText {
+    pub(super) fn or(self, payload: Option<JsonBytes>) -> Result<Option<Bytes>, Problem> {
+        match (self.0, payload) {
+            (Some(_), Some(_)) => Err(Problem::new(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                "Malformed",
+                "an event has either payload or json",
+            )),
+            (json, payload) => Ok(json.or(payload.map(|it| it.0))),
+        }
+    }
 }
 
 pub(super) type Header = (String, Option<JsonBytes>);

@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -106,6 +108,27 @@ impl Parameters {
         let value = text(name, &value)?;
         let wrong = |error| Problem::malformed(format!("{name}: {error}, not {value:?}"));
         value.parse().map(Some).map_err(wrong)
+    }
+
+    pub(super) fn require<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<T, Problem> {
+        self.take(name)?
+            .ok_or_else(|| Problem::malformed(format!("the parameter {name} is missing")))
+    }
+
+    /// A number of milliseconds within bounds.
+    pub(super) fn take_ms(
+        &mut self,
+        name: &str,
+        bounds: RangeInclusive<u64>,
+    ) -> Result<Option<Duration>, Problem> {
+        match self.take(name)? {
+            Some(ms) if !bounds.contains(&ms) => Err(Problem::malformed(format!(
+                "{name}: expected {} to {}, not {ms}",
+                bounds.start(),
+                bounds.end()
+            ))),
+            ms => Ok(ms.map(Duration::from_millis)),
+        }
     }
 
     /// `true` or `false`, in any letter case: Python writes `True`.

@@ -3,10 +3,13 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use starling_client::{ClientError, ErrorCode, ErrorKind, RequestId, Stamp};
+use starling_client::{Bytes, ClientError, ErrorCode, ErrorKind, Level, RequestId, Stamp};
 use starling_wire::REQUEST_ID_REUSED;
 
-use super::keys::etag;
+use super::keys::{check_revisions, etag};
+use super::parameters::Target;
+use crate::access::Principal;
+use crate::listeners::local::acting_as;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// When to try again, in seconds.
@@ -23,8 +26,8 @@ pub(super) struct Problem {
     detail: String,
     /// The key whose condition does not hold.
     key: Option<Box<[u8]>>,
-    /// The newest version of the key.
-    newest: Option<Stamp>,
+    /// The stamp and the revision of the key's newest version.
+    newest: Option<Box<(Stamp, Option<u64>)>>,
     /// The write that may have happened or may yet happen.
     unknown: Option<RequestId>,
 }
@@ -57,10 +60,27 @@ impl Problem {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "IdempotencyKeyReused", detail)
     }
 
-    /// Names the key, if this is a conflict.
-    pub(super) fn of_key(self, key: &[u8]) -> Self {
-        let key = (self.status == StatusCode::PRECONDITION_FAILED).then(|| key.into());
-        Self { key, ..self }
+    /// Names the key and its revision, if this is a conflict. The right to write is enough to learn that.
+    pub(super) async fn of_key(mut self, target: &Target, key: &Bytes) -> Self {
+        if self.status != StatusCode::PRECONDITION_FAILED {
+            return self;
+        }
+        if let Some((stamp, revision)) = self.newest.as_deref_mut()
+            && check_revisions(target).is_ok()
+        {
+            let mut pages = target
+                .keyspace
+                .history(key.clone())
+                .level(Level::Quorum)
+                .from(*stamp)
+                .to(*stamp)
+                .pages();
+            // The conflict stands, even if this fails.
+            let found =
+                acting_as(Principal::Node, Box::pin(pages.next_with_info())).await.ok().flatten();
+            *revision = found.and_then(|page| page.first()?.1.revision);
+        }
+        Self { key: Some(key[..].into()), ..self }
     }
 
     /// It came after this write had happened, which must only be repeated under its id.
@@ -70,7 +90,12 @@ impl Problem {
 
     /// With the newest version of the key.
     pub(super) fn newest(self, newest: Option<Stamp>) -> Self {
-        Self { newest, ..self }
+        Self { newest: newest.map(|stamp| Box::new((stamp, None))), ..self }
+    }
+
+    /// With the revision of that.
+    pub(super) fn revision(self, revision: Option<u64>) -> Self {
+        Self { newest: self.newest.map(|it| Box::new((it.0, revision))), ..self }
     }
 
     pub(super) fn json(&self) -> serde_json::Value {
@@ -83,8 +108,11 @@ impl Problem {
         if let Some(key) = &self.key {
             json["key"] = crate::json::bytes(key);
         }
-        if let Some(newest) = self.newest {
+        if let Some(&(newest, revision)) = self.newest.as_deref() {
             json["newest"] = newest.to_string().into();
+            if let Some(revision) = revision {
+                json["revision"] = revision.into();
+            }
         }
         if let Some(request) = self.unknown {
             json["unknown"] = crate::json::request(request).into();
@@ -99,7 +127,7 @@ impl IntoResponse for Problem {
         let mut response = (self.status, content_type, self.json().to_string()).into_response();
         let headers = response.headers_mut();
         if let Some(newest) = self.newest {
-            headers.insert(header::ETAG, etag(newest));
+            headers.insert(header::ETAG, etag(newest.0));
         }
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(header::RETRY_AFTER, RETRY_AFTER);

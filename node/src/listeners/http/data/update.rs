@@ -7,8 +7,9 @@ use starling_client::{Bytes, RejectionReason, Update, UpdateError};
 use starling_wire::APPEND_BYTES_MAX;
 
 use super::conditions::Conditions;
+use super::headers::ttl;
 use super::idempotency::IdempotencyKey;
-use super::keys::{etag, ttl};
+use super::keys::etag;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{content, json_response};
@@ -41,7 +42,10 @@ pub(super) async fn run(
         update = update.max(&field, number);
     }
     query.end()?;
-    let updated = update.await.map_err(|error| problem(error).of_key(&target.key))?;
+    let updated = match update.await {
+        Ok(updated) => updated,
+        Err(error) => return Err(problem(error).of_key(&target, &target.key).await),
+    };
     drop(body);
     let mut response = match updated.payload {
         Some(value) => {

@@ -1,0 +1,212 @@
+//! The steps of a consumer group's member, and the wait for a group. Members read their events with `changes.rs`.
+//!
+//! Invariants:
+//!
+//! - The node keeps nothing between two steps, so a member loses nothing with it.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::Response;
+use serde_json::json;
+use starling_client::{
+    Assignment, Checkpoint, ClientError, ConsumerGroup, GroupRefusal, HybridTime, Keyspace,
+    LogCursor, NodeId, Stamp,
+};
+use tokio::time::sleep;
+
+use super::groups::name_in;
+use super::parameters::Parameters;
+use super::problem::Problem;
+use super::{Data, keyspaces};
+use crate::access::{Need, Right};
+
+const MEMBER_TIMES_MS: RangeInclusive<u64> = 1000..=1_800_000;
+/// Shorter than the silence after which proxies close a connection.
+const WAIT_MS: RangeInclusive<u64> = 0..=30_000;
+const WAIT_DEFAULT: Duration = Duration::from_secs(10);
+/// The first and the longest pause between two looks at a group's offsets.
+const PAUSE_FIRST: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+async fn group(data: &Data, uri: &Uri) -> Result<ConsumerGroup, Problem> {
+    Ok(data.client().await?.group(name_in(uri)?))
+}
+
+/// Logs are read with the node's rights (`local.rs`), so the user's are checked here.
+async fn keyspace(data: &Data, query: &mut Parameters) -> Result<Keyspace, Problem> {
+    let name: String = query.require("keyspace")?;
+    data.check(Need::In(Right::Read, &name))?;
+    Ok(data.client().await?.keyspace(name))
+}
+
+fn member(query: &mut Parameters) -> Result<(String, u32), Problem> {
+    Ok((query.require("member")?, query.require("generation")?))
+}
+
+/// With a code that says what the member has to do.
+fn problem(error: ClientError) -> Problem {
+    let ClientError::Group { refusal, .. } = &error else { return error.into() };
+    let (status, code) = match refusal {
+        GroupRefusal::Moved(_) => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
+        GroupRefusal::Rebalancing => (StatusCode::CONFLICT, "Rebalancing"),
+        GroupRefusal::UnknownMember | GroupRefusal::OldGeneration | GroupRefusal::UnknownGroup => {
+            (StatusCode::CONFLICT, "NoMember")
+        }
+        GroupRefusal::Replaced
+        | GroupRefusal::OtherProtocol
+        | GroupRefusal::NotEmpty
+        | GroupRefusal::Full => return error.into(),
+    };
+    Problem::new(status, code, error.to_string())
+}
+
+pub(super) async fn join(
+    State(data): State<Data>,
+    uri: Uri,
+    mut query: Parameters,
+) -> Result<Response, Problem> {
+    let mut group = keyspace(&data, &mut query).await?.group(name_in(&uri)?);
+    match query.take::<String>("from")?.as_deref() {
+        None | Some("earliest") => {}
+        Some("latest") => group = group.from_latest(),
+        Some(_) => return Err(Problem::malformed("from: expected earliest or latest")),
+    }
+    if let Some(session) = query.take_ms("session_ms", MEMBER_TIMES_MS)? {
+        group = group.session(session);
+    }
+    if let Some(rebalance) = query.take_ms("rebalance_ms", MEMBER_TIMES_MS)? {
+        group = group.rebalance(rebalance);
+    }
+    if let Some(instance) = query.take::<String>("instance")?.filter(|it| !it.is_empty()) {
+        group = group.instance(instance);
+    }
+    let member = query.take("member")?.unwrap_or_default();
+    query.end()?;
+    let Assignment { member, generation, partitions, from } =
+        Box::pin(group.join_once(member)).await.map_err(problem)?;
+    data.json(json!({ "member": member, "generation": generation, "partitions": partitions, "cursor": from.to_string() }))
+}
+
+pub(super) async fn heartbeat(
+    State(data): State<Data>,
+    uri: Uri,
+    mut query: Parameters,
+) -> Result<StatusCode, Problem> {
+    let member = member(&mut query)?;
+    query.end()?;
+    group(&data, &uri).await?.heartbeat(member).await.map_err(problem)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn commit(
+    State(data): State<Data>,
+    uri: Uri,
+    mut query: Parameters,
+) -> Result<StatusCode, Problem> {
+    let (keyspace, member) = (keyspace(&data, &mut query).await?, member(&mut query)?);
+    let processed: Checkpoint = query.require("cursor")?;
+    query.end()?;
+    check_cursor(&keyspace, logs(&data, &keyspace).await?, processed.cursor())?;
+    group(&data, &uri)
+        .await?
+        .commit_as(member, keyspace.name(), &processed)
+        .await
+        .map_err(problem)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn leave(
+    State(data): State<Data>,
+    uri: Uri,
+    mut query: Parameters,
+) -> Result<StatusCode, Problem> {
+    let member = query.require("member")?;
+    query.end()?;
+    group(&data, &uri).await?.leave(member).await.map_err(problem)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// The id of a keyspace, and its number of partitions.
+async fn logs(data: &Data, keyspace: &Keyspace) -> Result<(u64, u32), Problem> {
+    if let Some(known) = data.handle().snapshot().keyspaces.get(keyspace.name()) {
+        return Ok((known.id.0, known.partitions()));
+    }
+    let found = data.client().await?.keyspace_definition(keyspace.name()).await?;
+    found.map(|(id, it)| (id, it.partitions())).ok_or_else(|| keyspaces::unknown(keyspace.name()))
+}
+
+fn check_cursor(
+    keyspace: &Keyspace,
+    (id, count): (u64, u32),
+    cursor: &LogCursor,
+) -> Result<(), Problem> {
+    if cursor.keyspace != id {
+        return Err(ClientError::OtherKeyspace { keyspace: keyspace.name().to_owned() }.into());
+    }
+    if cursor.offsets.keys().any(|it| count <= *it) {
+        return Err(Problem::malformed(format!("the keyspace has partitions 0 to {}", count - 1)));
+    }
+    Ok(())
+}
+
+/// Waits until the group has committed an event, all before a cursor, or all that were written until now.
+pub(super) async fn wait(
+    State(data): State<Data>,
+    uri: Uri,
+    mut query: Parameters,
+) -> Result<Response, Problem> {
+    let (group, keyspace) = (group(&data, &uri).await?, keyspace(&data, &mut query).await?);
+    let wanted = (
+        query.take::<LogCursor>("cursor")?,
+        query.take::<u32>("partition")?,
+        query.take::<u64>("offset")?,
+    );
+    let timeout = query.take_ms("timeout_ms", WAIT_MS)?.unwrap_or(WAIT_DEFAULT);
+    query.end()?;
+    let until = data.handle().mono().plus_ms(crate::json::milliseconds(timeout));
+    let logs = logs(&data, &keyspace).await?;
+    let goal = match wanted {
+        (Some(cursor), None, None) => cursor,
+        (None, Some(partition), Some(offset)) => LogCursor {
+            keyspace: logs.0,
+            offsets: [(partition, offset.saturating_add(1))].into(),
+            snapshot: None,
+        },
+        (None, None, None) => ends(&data, &keyspace).await?,
+        _ => {
+            return Err(Problem::malformed(
+                "expected a cursor, or a partition and an offset, or neither",
+            ));
+        }
+    };
+    check_cursor(&keyspace, logs, &goal)?;
+    let (mut open, mut pause) = (goal.offsets.clone(), PAUSE_FIRST);
+    open.retain(|_, end| 0 < *end);
+    loop {
+        for it in group.offsets().await.map_err(problem)? {
+            if it.id == goal.keyspace
+                && open.get(&it.partition).is_some_and(|end| *end <= it.offset)
+            {
+                open.remove(&it.partition);
+            }
+        }
+        let left = data.handle().time_until(until);
+        if open.is_empty() || left.is_zero() {
+            return data.json(json!({ "reached": open.is_empty(), "cursor": goal.to_string() }));
+        }
+        sleep(pause.min(left)).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+}
+
+async fn ends(data: &Data, keyspace: &Keyspace) -> Result<LogCursor, ClientError> {
+    let _turn = data.0.pages.acquire().await.expect("never closed");
+    // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
+    let mut changes =
+        keyspace.changes().from(Stamp::new(HybridTime::MAX, NodeId(0))).follow(false).await?;
+    while changes.next().await?.is_some() {}
+    Ok(changes.cursor())
+}
