@@ -9,8 +9,8 @@ export function address(view, query = {}) {
 }
 
 /** @param {string} keyspace @param {Bytes} key */
-export const keyAddress = (keyspace, key, at = "") =>
-  address("key", { keyspace, ...(typeof key === "string" ? { key } : key), at });
+export const keyAddress = (keyspace, key, at = "", show = "") =>
+  address("key", { keyspace, ...(typeof key === "string" ? { key } : key), at, show });
 
 /** Shows an address, anew if it is the current one. @param {string} to */
 export function go(to = location.hash) {

@@ -57,3 +57,28 @@ export const get = async (path, query = {}) => (await request(path, query)).json
 
 /** @param {number} ms */
 export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** A node sends a cursor every 15 s, so a stream that is silent for this long is dead. */
+const SILENCE_MS = 40_000;
+
+/** The lines of a stream. @param {string} path @param {Query} query @param {AbortSignal} signal */
+export async function* lines(path, query, signal) {
+  const own = new AbortController();
+  const watch = () => setTimeout(() => own.abort(), SILENCE_MS);
+  let [timer, rest] = [watch(), ""];
+  try {
+    const response = await request(path, query, { signal: AbortSignal.any([signal, own.signal]) });
+    const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+    for (let read; (read = await reader?.read()) && !read.done; ) {
+      clearTimeout(timer);
+      timer = watch();
+      const complete = read.value.split("\n");
+      complete[0] = rest + complete[0];
+      rest = complete.pop() ?? "";
+      yield complete;
+    }
+  } finally {
+    clearTimeout(timer);
+    own.abort();
+  }
+}

@@ -3,15 +3,20 @@
 /**
  * @typedef {string | {base64: string}} Bytes
  * @typedef {{stamp: string, action: string, payload: Bytes, headers: [string, Bytes | null][],
- *   erased?: boolean, expired?: boolean, expires?: string, time_left_ms?: number}} Version
+ *   revision?: number, continued?: boolean, erased?: boolean, expired?: boolean, expires?: string, time_left_ms?: number}} Version
  * @typedef {Version & {key: Bytes}} Row
  * @typedef {Row & {partition: number, offset: number}} Change
  * @typedef {{name: string, replication: number, partitions: number, write_level: string, read_level: string,
  *   durability: string, history_versions_max: number | null, history_age_ms_max: number | null,
- *   conditional_only: boolean, log_age_ms: number | "forever" | null, log_bytes: number | null, ttl_ms?: number}} Settings
+ *   conditional_only: boolean, log_age_ms: number | "forever" | null, log_bytes: number | null, ttl_ms?: number,
+ *   key_separator?: string, topic?: boolean, key_index?: boolean, compacted?: boolean}} Settings
+ * @typedef {{name: string, stage: string, dropped: string | null, protected: boolean, backup_age_ms: number | null, rights: string[]}} Entry
+ * @typedef {{keyspaces: Entry[], may_create: boolean}} Catalog
+ * @typedef {{name: string, path: string, settings: Settings, hasKeys: boolean, isProtected: boolean, mayWrite: boolean, isAdmin: boolean}} Keyspace
+ * @typedef {{node: number, memory_bytes: number | null, memory_bytes_max: number | null}} Process
  * @typedef {{keyspace: string, reads_per_second: number, writes_per_second: number, refused_per_second: number}} Rates
  * @typedef {{keys: (Rates & {key: Bytes})[], partitions: (Rates & {partition: number})[], keyspaces: Rates[]}} Hot
- * @typedef {{node: number, version: string, uptime_ms: number, hints: {pending: number}[],
+ * @typedef {{node: number, version: string, release: {commit: string | null}, uptime_ms: number, hints: {pending: number}[],
  *   storage: {table_bytes: number, wal_bytes: number, change_bytes: number, free_bytes: number}}} Report
  * @typedef {{node: number, serious: boolean, problem: string, advice: string}} Finding
  * @typedef {{node: number, nodes: Report[], attention: Finding[],

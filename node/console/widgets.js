@@ -22,6 +22,10 @@ export const link = (href, text) => h("a", { href }, text);
 export const button = (text, onclick, className = "") => h("button", { type: "button", onclick, className }, text);
 /** @param {string} label @param {HTMLElement} control */
 export const field = (label, control) => h("label", {}, label, control);
+/** @param {string[]} values @param {string} chosen @param {string} none The text of the empty value. */
+export const select = (values, chosen, none = "all") => h("select", {}, ...values.map((value) => h("option", { value, selected: value === chosen }, value || none)));
+/** @param {Child[]} text */
+export const note = (...text) => h("p", { className: "muted" }, ...text);
 /** @param {[string, string][]} figures */
 export const tiles = (figures) =>
   box("tiles", ...figures.map(([name, value]) => box("card", h("span", { className: "muted" }, name), h("strong", {}, value))));

@@ -1,39 +1,15 @@
 // The live tail of a keyspace. It continues at its cursor after a pause, and after a broken connection.
 
-/** @import {Change, Settings, View} from "../types.js" */
+/** @import {Change, Placement, Settings, View} from "../types.js" */
 import { address, go, keyAddress } from "../address.js";
-import { Problem, get, pathOf, pause, request } from "../api.js";
+import { Problem, get, lines, pathOf, pause } from "../api.js";
 import { show } from "../bytes.js";
 import { box, fill, h } from "../dom.js";
 import { count, time } from "../format.js";
-import { actionBadge, badge, button, data, empty, field, form, heading, link, loaded, notice, problem, table } from "../widgets.js";
+import { actionBadge, badge, button, data, empty, field, form, heading, link, loaded, notice, problem, select, table } from "../widgets.js";
 
 const ROWS_MAX = 100;
 const RENDER_MS = 250;
-/** A node sends a cursor every 15 s, so a stream that is silent for this long is dead. */
-const SILENCE_MS = 40_000;
-
-/** The lines of a stream. @param {string} path @param {Record<string, string>} query @param {AbortSignal} signal */
-async function* lines(path, query, signal) {
-  const own = new AbortController();
-  const watch = () => setTimeout(() => own.abort(), SILENCE_MS);
-  let [timer, rest] = [watch(), ""];
-  try {
-    const response = await request(path, query, { signal: AbortSignal.any([signal, own.signal]) });
-    const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
-    for (let read; (read = await reader?.read()) && !read.done; ) {
-      clearTimeout(timer);
-      timer = watch();
-      const complete = read.value.split("\n");
-      complete[0] = rest + complete[0];
-      rest = complete.pop() ?? "";
-      yield complete;
-    }
-  } finally {
-    clearTimeout(timer);
-    own.abort();
-  }
-}
 
 /** After a jump, it pauses at each full page. @param {string} keyspace @param {Record<string, string>} wanted @param {AbortSignal} signal */
 function tail(keyspace, wanted, signal) {
@@ -93,8 +69,13 @@ function tail(keyspace, wanted, signal) {
   return [box("row middle", toggle, state), trouble, gaps, list];
 }
 
-/** @param {string[]} values @param {string} chosen */
-const select = (values, chosen) => h("select", {}, ...values.map((value) => h("option", { value, selected: value === chosen }, value || "all")));
+/** The one with the most data. @param {string[]} names */
+async function fullest(names) {
+  /** @type {Placement} */
+  const { keyspaces } = await get("ring/placement");
+  const sizes = new Map(keyspaces.map((it) => [it.keyspace, it.bytes]));
+  return names.filter((name) => !name.startsWith("_")).sort((one, other) => (sizes.get(other) ?? 0) - (sizes.get(one) ?? 0))[0];
+}
 
 /** @type {View} */
 export function changes(query, signal) {
@@ -102,7 +83,7 @@ export function changes(query, signal) {
     /** @type {{keyspaces: Settings[]}} */
     const { keyspaces } = await get("keyspaces");
     const names = keyspaces.map((it) => it.name);
-    const keyspace = query.get("keyspace") ?? names.find((name) => !name.startsWith("_"));
+    const keyspace = query.get("keyspace") ?? (await fullest(names));
     if (!keyspace) return [empty("There is no keyspace that you may read.")];
     const input = (/** @type {string} */ name, size = 14, placeholder = "") => h("input", { value: query.get(name) ?? "", size, placeholder });
     const only = select(["", "put", "delete"], query.get("only") ?? "");

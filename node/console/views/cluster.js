@@ -1,6 +1,6 @@
 // The health of the nodes, their rates and latencies, and the hottest keys.
 
-/** @import {Finding, Hot, NodeLoad, Status, View} from "../types.js" */
+/** @import {Catalog, Finding, Hot, NodeLoad, Process, Status, View} from "../types.js" */
 import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { box, h } from "../dom.js";
@@ -14,17 +14,28 @@ function advice({ serious, problem, advice }) {
   return notice(serious ? "bad" : "warn", problem[0].toUpperCase() + problem.slice(1), ...parts);
 }
 
-/** @param {Status} status */
-function nodes(status) {
-  const rows = status.topology.members.map(({ node, zone }) => {
+/** @param {Status} status @param {Process[]} processes */
+function nodes(status, processes) {
+  const rows = status.topology.members.map(({ node, address, zone }) => {
     const report = status.nodes.find((it) => it.node === node);
     const name = dotted(`Node ${node}`, colour(node));
-    if (!report) return [name, badge("Does not answer", "bad"), zone, "–", "–"];
+    if (!report) return [name, badge("Does not answer", "bad"), address, zone, "–", "–", "–", "–", "–"];
     const health = status.attention.some((it) => it.node === node) ? badge("Needs attention", "warn") : badge("Healthy", "good");
-    const { table_bytes, wal_bytes, change_bytes } = report.storage;
-    return [name, health, zone, duration(report.uptime_ms), size(table_bytes + wal_bytes + change_bytes)];
+    const { table_bytes, wal_bytes, change_bytes, free_bytes } = report.storage;
+    const process = processes.find((it) => it.node === node);
+    const memory = [process?.memory_bytes, process?.memory_bytes_max].flatMap((it) => (it ? [size(it)] : [])).join(" of ") || "–";
+    const release = `${report.version} ${report.release.commit?.slice(0, 8) ?? ""}`;
+    return [name, health, address, zone, release, duration(report.uptime_ms), memory, size(table_bytes + wal_bytes + change_bytes), size(free_bytes)];
   });
-  return card("Nodes", table(["Node", "Health", "Zone", "#Up", "#On disk"], rows));
+  return card("Nodes", table(["Node", "Health", "Address", "Zone", "Release", "#Up", "#Memory", "#On disk", "#Free disk"], rows));
+}
+
+/** A backup may have left out some keyspaces. @param {Catalog} catalog @returns {[string, string]} */
+function lastBackup({ keyspaces }) {
+  const ages = keyspaces.filter((it) => it.stage === "live").map((it) => it.backup_age_ms ?? Infinity);
+  const last = Math.min(...ages);
+  const covered = ages.filter((age) => age === last).length;
+  return [covered < ages.length ? `Last backup, ${covered} of ${ages.length} keyspaces` : "Last backup", last < Infinity ? `${duration(last)} ago` : "None"];
 }
 
 /** @param {NodeLoad[]} loads @param {string} title @param {(load: NodeLoad) => (number | null)[]} values @param {(value: number) => string} format */
@@ -39,8 +50,8 @@ function byNode(loads, title, values, format) {
 
 /** @returns {Promise<Node[]>} */
 async function overview() {
-  /** @type {[Status, {nodes: NodeLoad[]}, Hot]} */
-  const [status, { nodes: loads }, hot] = await Promise.all([get("status"), get("load"), get("hot", { limit: "5" })]);
+  /** @type {[Status, {nodes: NodeLoad[]}, Hot, {nodes: Process[]}, Catalog]} */
+  const [status, { nodes: loads }, hot, processes, catalog] = await Promise.all([get("status"), get("load"), get("hot", { limit: "5" }), get("nodes"), get("catalog")]);
   const now = (/** @type {(load: NodeLoad) => number[]} */ of) => compact(sum(loads.map((load) => of(load).at(-1) ?? 0)));
   return [
     ...status.attention.map(advice),
@@ -49,11 +60,12 @@ async function overview() {
       ["Reads per second", now((load) => load.reads.per_second)],
       ["Writes per second", now((load) => load.writes.per_second)],
       ["Errors per second", now((load) => load.errors_per_second)],
+      lastBackup(catalog),
     ]),
+    nodes(status, processes.nodes),
+    hotKeys(hot.keys),
     box(
       "columns",
-      nodes(status),
-      hotKeys(hot.keys),
       byNode(loads, "Reads per second", (load) => load.reads.per_second, compact),
       byNode(loads, "Writes per second", (load) => load.writes.per_second, compact),
       byNode(loads, "Read latency, 99th percentile", (load) => load.reads.p99_us, latency),

@@ -1,30 +1,15 @@
 // One keyspace: its keys, its settings, what each node keeps, and the load of its partitions.
 
-/** @import {Hot, NodeUsage, Place, Row, Settings, Usage, View} from "../types.js" */
+/** @import {Hot, Keyspace, NodeUsage, Place, Settings, Usage, View} from "../types.js" */
 import { address, go, keyAddress } from "../address.js";
 import { get, pathOf, request } from "../api.js";
-import { show } from "../bytes.js";
+import { describe, kindOf } from "../catalog.js";
 import { box, h } from "../dom.js";
-import { duration, number, size, time } from "../format.js";
-import { ask, askName, badge, bar, button, card, data, field, form, heading, link, live, loaded, notice, table, ttlInput } from "../widgets.js";
+import { duration, number, size } from "../format.js";
+import { ask, askName, badge, bar, button, card, field, heading, link, live, loaded, notice, table, ttlInput } from "../widgets.js";
+import { records } from "./find.js";
 import { hotKeys, rateCells, total } from "./hot.js";
-
-const PAGE = 15;
-
-/** @param {string} name @param {string} prefix @param {string | null} cursor */
-async function keys(name, prefix, cursor) {
-  /** @type {Row[]} */
-  const found = [];
-  // A page may be short although more keys follow.
-  for (let pages = 0; pages < 20 && found.length < PAGE && (cursor || !pages); pages++) {
-    /** @type {{keys: Row[], cursor: string | null}} */
-    const page = await get(`${pathOf("keyspaces", name)}/keys`, { prefix, cursor, limit: String(PAGE - found.length) });
-    found.push(...page.keys);
-    cursor = page.cursor;
-  }
-  const rows = found.map((it) => [link(keyAddress(name, it.key), data(show(it.key))), data(show(it.payload)), time(it.stamp)]);
-  return [table(["Key", "Value", "Written"], rows, "No keys here."), cursor && link(address("keyspace", { name, prefix, cursor }), "Next page")];
-}
+import { askAlter } from "./settings.js";
 
 /** @param {Settings} it */
 function logKept({ log_age_ms: age, log_bytes: bytes }) {
@@ -35,11 +20,13 @@ function logKept({ log_age_ms: age, log_bytes: bytes }) {
 /** @param {Settings} it */
 function settings(it) {
   const entries = Object.entries({
+    Kind: kindOf(it),
     Replicas: String(it.replication),
     Partitions: String(it.partitions),
     "Write level": it.write_level,
     "Read level": it.read_level,
     Durability: it.durability,
+    "Key separator": it.key_separator ?? "none",
     "Conditional only": it.conditional_only ? "yes" : "no",
     "Versions kept": String(it.history_versions_max ?? "all"),
     "History kept": it.history_age_ms_max === null ? "forever" : duration(it.history_age_ms_max),
@@ -89,11 +76,9 @@ async function retention(name) {
   return card("Retention", ...notices, table(["Node", "State", "#Tables", "#Log", "Oldest record", "Keeps"], rows));
 }
 
-/** @type {View} */
-export function keyspace(query, signal) {
-  const name = query.get("name") ?? "";
-  const path = pathOf("keyspaces", name);
-  const prefix = h("input", { type: "search", value: query.get("prefix") ?? "" });
+/** @param {Keyspace} keyspace */
+function actions(keyspace) {
+  const { name, path, isAdmin, isProtected } = keyspace;
   const add = () => {
     const [key, value, ttl] = [h("input", { required: true }), h("textarea"), ttlInput()];
     const put = async () => {
@@ -105,15 +90,23 @@ export function keyspace(query, signal) {
     ask("Add the key", put, field("Key", key), field("Value", value), field("Time to live", ttl));
   };
   const drop = () => request(path, {}, { method: "DELETE" }).then(() => go(address("keyspaces")));
-  const askDrop = () => askName("Drop the keyspace", name, drop, h("p", {}, "This deletes all of its keys and their history."));
-  const actions = [h("button", {}, "Search"), button("New key", add), button("Drop keyspace", askDrop, "danger")];
-  return [
-    heading(name, link(address("keyspaces"), "All keyspaces"), " · ", link(address("changes", { keyspace: name }), "Follow its changes")),
-    card(
-      "Keys",
-      form("row", () => go(address("keyspace", { name, prefix: prefix.value })), field("Prefix", prefix), ...actions),
-      loaded(() => keys(name, prefix.value, query.get("cursor"))),
-    ),
-    live(signal, () => details(name)),
-  ];
+  const askDrop = () => askName("Drop the keyspace", name, drop, h("p", {}, "This deletes all of its keys and their history. It can be brought back for a day."));
+  return box(
+    "row middle",
+    badge(kindOf(keyspace.settings), "muted"),
+    isProtected && badge("Protected", "good"),
+    keyspace.mayWrite && keyspace.hasKeys && button("New key", add),
+    isAdmin && button("Change settings", () => askAlter(keyspace)),
+    isAdmin && !isProtected && name !== "default" && button("Drop keyspace", askDrop, "danger"),
+  );
+}
+
+/** @type {View} */
+export function keyspace(query, signal) {
+  const name = query.get("name") ?? "";
+  const load = async () => {
+    const keyspace = await describe(name);
+    return [actions(keyspace), records(keyspace, query, signal), live(signal, () => details(name))];
+  };
+  return [heading(name, link(address("keyspaces"), "All keyspaces"), " · ", link(address("changes", { keyspace: name }), "Follow its changes")), loaded(load)];
 }

@@ -3,15 +3,13 @@
 /** @import {Bytes, Version} from "../types.js" */
 import { pretty, show } from "../bytes.js";
 import { diff } from "../diff.js";
-import { h } from "../dom.js";
+import { note } from "../widgets.js";
 
 /** About how many characters are shown before a difference. */
 const CONTEXT = 24;
 
 /** @param {Bytes} bytes */
 const raw = (bytes) => (typeof bytes === "string" ? bytes : bytes.base64);
-/** @param {string} text */
-const note = (text) => h("p", { className: "muted" }, text);
 
 /** The surroundings of the first difference. @param {Bytes} before @param {Bytes} after */
 function firstDifference(before, after) {

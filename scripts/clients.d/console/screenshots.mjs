@@ -23,6 +23,13 @@ const load = hosts.map(async (host, at) => {
   }
 });
 await put("orders", "order/1", "{}");
+await api("PUT", "keyspaces/orders/indexes/by-state", '{"field":"state"}');
+await api("PUT", "keyspaces/ledger", '{"conditional_only":true}');
+for (const amounts of [[100], [-40, -2]]) {
+  await api("POST", "keyspaces/ledger/append", JSON.stringify({ key: "account/7", events: amounts.map((amount) => ({ json: { amount }, headers: [["type", "booked"]] })) }));
+}
+for (const method of ["PUT", "DELETE"]) await api(method, "keyspaces/scratch");
+await cluster("starling", "backup", "create", `${process.env.STARLING_CLUSTER_DIR}/backups`);
 await pause(WARM_UP_MS);
 
 const views = ["cluster", "ring", "keyspaces", "keyspace?name=orders", "key?keyspace=orders&key=order/1", "changes?keyspace=orders&from=5s", "groups", "group?name=billing"];
@@ -35,6 +42,12 @@ for (const look of ["light", "dark", "narrow"]) {
     await page.waitForFunction(() => !document.body.textContent?.includes("Loading…"));
     await page.screenshot({ path: `${process.argv[2]}/${view.split("?")[0]}-${look}.png` });
   }
+  await open(page, "key?keyspace=ledger&key=account/7");
+  await page.locator(".append").first().waitFor();
+  await page.screenshot({ path: `${process.argv[2]}/events-${look}.png` });
+  await open(page, "keyspaces");
+  await page.getByRole("button", { name: "New keyspace" }).click();
+  await page.screenshot({ path: `${process.argv[2]}/create-${look}.png` });
 }
 isRunning = false;
 await Promise.all([imported, ...load]);

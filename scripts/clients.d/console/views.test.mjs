@@ -1,7 +1,9 @@
 // Uses each view of the console. Keys, values, headers and the group's name are markup, which must stay text.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
+import { readFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import { after, afterEach, test } from "node:test";
 import { api, browser, cluster, host, open, put } from "./support.mjs";
@@ -130,7 +132,7 @@ test("different versions never look equal", async () => {
   const pairs = [...values.map((pair) => pair.map((payload) => ({ payload }))), [{ headers: [["a", ""]] }, { headers: [["a", null]] }]];
   for (const [at, events] of pairs.entries()) {
     await api("POST", "keyspaces/default/append", JSON.stringify({ key: `pair-${at}`, events }));
-    await open(page, `key?keyspace=default&key=pair-${at}`);
+    await open(page, `key?keyspace=default&key=pair-${at}&show=differences`);
     await page.locator("del").waitFor();
   }
 });
@@ -218,6 +220,95 @@ test("the tail pauses, and goes on when its node is killed and restarted", async
   assert.equal(await page.locator("tbody tr").count(), 3);
 });
 
+test("a keyspace is created, altered, protected and brought back", async () => {
+  await page.goto(`http://${host}/`);
+  await follow("Keyspaces");
+  await press("New keyspace");
+  await page.getByLabel("Kind").selectOption("Event streams");
+  await page.getByLabel("Name", { exact: true }).fill("orders");
+  await enter("Log kept", "7");
+  await see("Log kept: expected a whole number");
+  await enter("Log kept", "7d");
+  await see("A keyspace of this name exists.");
+  await page.getByLabel("Name", { exact: true }).fill("streams");
+  await press("Create the keyspace");
+  await press("Drop keyspace");
+  await enter("to confirm", "streams");
+  await page.getByRole("row", { name: /^streams/ }).getByRole("button", { name: "Undrop" }).click();
+  await press("Bring it back");
+  await press("Change settings");
+  await page.getByLabel("Protected").selectOption("yes");
+  await enter("Versions kept", "50");
+  await see(/^Protected$/);
+  await see("Event streams");
+  const { conditional_only, log_age_ms, history_versions_max } = JSON.parse(await api("GET", "keyspaces/streams"));
+  assert.deepEqual([conditional_only, log_age_ms, history_versions_max], [true, 7 * 86_400_000, 50]);
+  await assert.rejects(api("DELETE", "keyspaces/streams"), /protected/);
+});
+
+test("a stream is shown as events, and is erased", async () => {
+  for (const events of [[{ json: "placed" }], [{ json: "paid", headers: [["by", HOSTILE]] }, { payload: HOSTILE }]]) {
+    await api("POST", "keyspaces/streams/append", JSON.stringify({ key: "order", events }));
+  }
+  await open(page, "key?keyspace=streams&key=order");
+  await see(`by: ${HOSTILE}`);
+  const appends = (await page.locator(".append").allTextContents()).map((it) => it.match(/Revision \d|ends its append/g));
+  assert.deepEqual(appends, [["Revision 2", "ends its append", "Revision 1"], ["Revision 0", "ends its append"]]);
+  assert.equal(await page.locator("del, ins").count(), 0);
+  await press("Erase");
+  await enter("to confirm", "order");
+  await see("The key is erased.");
+  assert.doesNotMatch(await api("GET", "keyspaces/streams/changes?follow=false"), /paid/);
+});
+
+test("records are found by a text, a bounded number at a time, or by an index, and are downloaded", async () => {
+  await api("PUT", "keyspaces/people", '{"partitions":1}');
+  for (let thousand = 10; thousand < 21; thousand++) {
+    const operations = Array.from({ length: 1000 }, (_, at) => ({ action: "put", key: `${thousand}-${at}`, json: thousand === 20 && at < 2 ? "Ørsta" : "Rome" }));
+    await api("POST", "keyspaces/people/batch", JSON.stringify({ operations }));
+  }
+  await open(page, "keyspace?name=people");
+  await enter("Contains", "ørs");
+  await see("Searched 10,000 records.");
+  await follow("Search further");
+  await see("20-1");
+  const [file] = await Promise.all([page.waitForEvent("download"), press("Download")]);
+  assert.deepEqual((await readFile(await file.path(), "utf8")).trim().split("\n").map((it) => JSON.parse(it).key), ["20-0", "20-1"]);
+  await follow("Changes");
+  assert.equal(await page.getByLabel("Keyspace").inputValue(), "people");
+  await cluster("starling", "keyspace", "drop", "people", "--yes");
+
+  await api("PUT", "keyspaces/sizes", '{"partitions":1}');
+  for (const size of [1, 2, 10]) await put("sizes", `size-${size}`, JSON.stringify({ size }));
+  await cluster("starling", "index", "create", "-k", "sizes", "by-size", "--field", "size");
+  await open(page, "keyspace?name=sizes");
+  const found = page.locator("section", { hasText: "Download" });
+  await found.waitFor();
+  await page.getByLabel("Index").selectOption("by-size");
+  await enter("Equals", "2");
+  await found.getByRole("link", { name: "size-10" }).waitFor({ state: "detached" });
+  assert.equal(await found.getByRole("link").innerText(), "size-2");
+});
+
+test("a log-only topic shows its records, and no error", async () => {
+  await api("PUT", "keyspaces/clicks", '{"topic":true,"key_index":false,"partitions":1}');
+  const broker = await readFile(`${process.env.STARLING_CLUSTER_DIR}/node-1/kafka`, "utf8");
+  execFileSync("kcat", ["-P", "-b", broker.trim(), "-t", "clicks", "-k", "home"], { input: HOSTILE });
+  await open(page, "keyspace?name=clicks");
+  for (const text of [HOSTILE, "Log-only topic", "Retention"]) await see(text);
+  assert.equal(await page.getByRole("alert").count(), 0);
+  await follow("home");
+  await see("This topic keeps only its log");
+});
+
+test("the first page shows each node's machine, and the last backup", async () => {
+  await open(page, "cluster");
+  await page.getByRole("row", { name: new RegExp(`${host} zone-1 \\d+\\.\\d+\\.\\d+ .*iB of .*iB .*B .*iB$`) }).waitFor();
+  await see("Last backupNone");
+  await cluster("starling", "backup", "create", `${process.env.STARLING_CLUSTER_DIR}/backups`, "-k", "sizes");
+  await see(/Last backup, 1 of \d+ keyspaces\d+ s ago/);
+});
+
 test("long latencies are in seconds", async () => {
   await open(page, "cluster");
   const shown = await page.evaluate(`import("./format.js").then(({ latency }) => [1500, 999_000, 999_900, 2_000_000].map(latency))`);
@@ -259,6 +350,15 @@ test("with TLS and rights, a user logs in and sees only what was granted", async
   await enter("Password or token", token);
   await page.getByRole("link", { name: "orders" }).waitFor();
   assert.equal(await page.locator("tbody tr").count(), 1);
+
+  const buttons = () => page.locator("main").getByRole("button").allTextContents();
+  assert.deepEqual(await buttons(), []);
+  await follow("orders");
+  await see("Download");
+  assert.deepEqual(await buttons(), ["Search", "Download"]);
+  await follow("paused");
+  await see("History");
+  assert.deepEqual(await buttons(), ["Show", "Now"]);
 
   await Promise.all(["default", "orders"].map((name) => cluster("starling", "put", "-k", name, "secret", "")));
   const named = await page.evaluate(async (token) => {

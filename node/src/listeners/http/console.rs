@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = files![
     "address.js",
     "api.js",
     "bytes.js",
+    "catalog.js",
     "chart.js",
     "diff.js",
     "dom.js",
@@ -33,10 +34,13 @@ const FILES: &[(&str, &str)] = files![
     "index.html",
     "login.js",
     "main.js",
+    "search.js",
     "style.css",
     "types.js",
     "views/changes.js",
     "views/cluster.js",
+    "views/events.js",
+    "views/find.js",
     "views/group.js",
     "views/groups.js",
     "views/hot.js",
@@ -44,6 +48,7 @@ const FILES: &[(&str, &str)] = files![
     "views/keyspace.js",
     "views/keyspaces.js",
     "views/ring.js",
+    "views/settings.js",
     "views/versions.js",
     "widgets.js",
 ];
@@ -63,7 +68,9 @@ const PROTECTION: [(HeaderName, &str); 5] = [
 
 pub(super) fn routes() -> Router {
     // Relative, so that it works below the path of a proxy too.
-    let routes = Router::new().route("/console", get(async || Redirect::permanent("console/")));
+    let routes = Router::new()
+        .route("/console", get(async || Redirect::permanent("console/")))
+        .route("/", get(async || Redirect::temporary("console/")));
     FILES.iter().fold(routes, |routes, &(name, text)| {
         let path = format!("/console/{}", name.trim_end_matches("index.html"));
         let serve = async move |Extension(connection): Extension<Connection>, asked: HeaderMap| {
