@@ -1,0 +1,51 @@
+"""The tutorial's shop: it sells lamps, ships them with two workers, finds orders by city, and forgets a customer.
+
+Run it while a node is up: python shop.py http://127.0.0.1:7400 [LAMPS]
+"""
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import starling
+
+CUSTOMERS = [("ada", "Oslo"), ("bob", "Oslo"), ("cy", "Rome"), ("di", "Lima")]
+lamps = int(sys.argv[2]) if len(sys.argv) > 2 else 40
+
+client = starling.Client(sys.argv[1])
+products = client.create_keyspace("shop-products", conditional_only=True)
+orders = client.create_keyspace("shop-orders", conditional_only=True)
+
+
+def sell(number: int, customer: str, city: str) -> None:
+    products.update("lamp", add={"stock": -1}, min={"stock": 0})
+    orders.append(f"{customer}/{number}", [{"product": "lamp", "city": city}], if_absent=True)
+
+
+def ship(worker: starling.Member) -> None:
+    for order in worker:
+        if order.action == "put":
+            # After a crash an event may come again. Under the same id, it still counts once.
+            products.update(order.json()["product"], add={"shipped": 1}, request_id=order.stamp)
+
+
+orders.create_index("by-city", "city")
+products.update("lamp", add={"stock": lamps})
+workers = [orders.group("shop-shipping") for _ in range(2)]
+with ThreadPoolExecutor() as pool:
+    shipping = pool.map(ship, workers)
+    try:
+        for number in range(lamps):
+            sell(number, *CUSTOMERS[number % len(CUSTOMERS)])
+        orders.wait_for_group("shop-shipping", timeout=120)
+    finally:
+        for worker in workers:
+            worker.stop()
+        list(shipping)
+
+for product in products.scan():
+    print(product.text)
+print(len(list(orders.query("by-city", "Oslo"))), "orders in Oslo")
+orders.erase_prefix("ada/")
+print(len(list(orders.query("by-city", "Oslo"))), "without Ada's")
+for keyspace in (products, orders):
+    client.drop_keyspace(keyspace.name)

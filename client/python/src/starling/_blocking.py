@@ -1,0 +1,166 @@
+"""The classes for programs without asyncio. Their methods take their signatures from the asynchronous ones."""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator
+from functools import wraps
+from typing import Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+
+from ._client import DEFAULT_ADDRESS, AsyncClient, Options
+from ._group import AsyncMember
+from ._keyspace import AsyncKeyspace
+from ._lease import AsyncLease
+from ._records import Change, Settings
+from ._runtime import Threads, complete
+
+Inner = TypeVar("Inner")
+P = ParamSpec("P")
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class Wrapper(Generic[Inner]):
+    def __init__(self, inner: Inner) -> None:
+        self._inner = inner
+
+
+def adapted(
+    method: Callable[Concatenate[Inner, P], T], convert: Callable[[T], R]
+) -> Callable[Concatenate[Wrapper[Inner], P], R]:
+    @wraps(method)
+    def call(self: Wrapper[Inner], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return convert(method(self._inner, *args, **kwargs))
+
+    return call
+
+
+def blocking(method: Callable[Concatenate[Inner, P], Awaitable[T]]) -> Callable[Concatenate[Wrapper[Inner], P], T]:
+    return adapted(method, complete)
+
+
+def iterating(
+    method: Callable[Concatenate[Inner, P], AsyncGenerator[T, None]],
+) -> Callable[Concatenate[Wrapper[Inner], P], Generator[T, None, None]]:
+    return adapted(method, iterate_and_close)
+
+
+def iterate(items: AsyncIterator[T]) -> Iterator[T]:
+    while True:
+        try:
+            yield complete(anext(items))
+        except StopAsyncIteration:
+            return
+
+
+def iterate_and_close(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    try:
+        yield from iterate(items)
+    finally:
+        complete(items.aclose())
+
+
+class Member(Wrapper[AsyncMember]):
+    """Iterate over it. An event counts as processed when the loop asks for the next, or a `with` ends without error."""
+
+    commit = blocking(AsyncMember.commit)
+    stop = adapted(AsyncMember.stop, lambda _: None)
+
+    @property
+    def partitions(self) -> list[int]:
+        """Those that this member reads now."""
+        return self._inner.partitions
+
+    def __enter__(self) -> Self:
+        complete(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        complete(self._inner.__aexit__(*error))
+
+    def __iter__(self) -> Iterator[Change]:
+        # The end of a `with` closes its loop, once it is known whether the last event has failed.
+        return iterate(self._inner._loop) if self._inner._loop else iterate_and_close(self._inner._run())
+
+
+class Lease(Wrapper[AsyncLease]):
+    """A context manager that takes the lease, renews it, and gives it up. Its end raises `LeaseLost` if it was lost."""
+
+    wait_lost = blocking(AsyncLease.wait_lost)
+
+    @property
+    def held(self) -> bool:
+        return self._inner.held
+
+    @property
+    def token(self) -> int:
+        """A fencing token: that of each later holder is greater."""
+        return self._inner.token
+
+    def __enter__(self) -> Self:
+        complete(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        complete(self._inner.__aexit__(*error))
+
+
+class Keyspace(Wrapper[AsyncKeyspace]):
+    """Times are in seconds. Writes with the same `request_id` and key happen once within an hour."""
+
+    get = blocking(AsyncKeyspace.get)
+    put = blocking(AsyncKeyspace.put)
+    delete = blocking(AsyncKeyspace.delete)
+    append = blocking(AsyncKeyspace.append)
+    update = blocking(AsyncKeyspace.update)
+    batch = blocking(AsyncKeyspace.batch)
+    erase = blocking(AsyncKeyspace.erase)
+    erase_prefix = blocking(AsyncKeyspace.erase_prefix)
+    wait_for_group = blocking(AsyncKeyspace.wait_for_group)
+    create_index = blocking(AsyncKeyspace.create_index)
+    drop_index = blocking(AsyncKeyspace.drop_index)
+    indexes = blocking(AsyncKeyspace.indexes)
+    history = iterating(AsyncKeyspace.history)
+    scan = iterating(AsyncKeyspace.scan)
+    query = iterating(AsyncKeyspace.query)
+    changes = iterating(AsyncKeyspace.changes)
+    group = adapted(AsyncKeyspace.group, Member)
+    lease = adapted(AsyncKeyspace.lease, Lease)
+
+    @property
+    def name(self) -> str:
+        return self._inner.name
+
+
+class ThreadedClient(AsyncClient):
+    _runtime = Threads
+
+
+class Client(Wrapper[AsyncClient]):
+    """A client of a cluster. One is enough for all threads of a process."""
+
+    def __init__(self, addresses: str | Iterable[str] = DEFAULT_ADDRESS, **options: Unpack[Options]) -> None:
+        """Connects at the first request. The options are those of `AsyncClient`."""
+        super().__init__(ThreadedClient(addresses, **options))
+
+    keyspace = adapted(AsyncClient.keyspace, Keyspace)
+    keyspaces = blocking(AsyncClient.keyspaces)
+    drop_keyspace = blocking(AsyncClient.drop_keyspace)
+    undrop_keyspace = blocking(AsyncClient.undrop_keyspace)
+    protect_keyspace = blocking(AsyncClient.protect_keyspace)
+    close = blocking(AsyncClient.close)
+
+    def create_keyspace(self, name: str, **settings: Unpack[Settings]) -> Keyspace:
+        """Creates a keyspace, or gives these settings to the one that exists."""
+        return Keyspace(complete(self._inner.create_keyspace(name, **settings)))
+
+    def alter_keyspace(self, name: str, **settings: Unpack[Settings]) -> None:
+        complete(self._inner.alter_keyspace(name, **settings))
+
+    @property
+    def nodes(self) -> list[str]:
+        """The addresses that it knows. It uses the first."""
+        return self._inner.nodes
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

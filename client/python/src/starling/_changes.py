@@ -1,0 +1,84 @@
+"""Reads a stream of changes, and continues it at another node."""
+
+import inspect
+import json
+from collections.abc import AsyncGenerator, Callable
+from time import monotonic
+
+import httpx
+
+from ._cluster import Call, Cluster, log
+from ._encoding import Json
+from ._errors import Error, Gap, Unavailable, Unreachable, of_problem
+
+OnGap = Callable[[Gap], object]
+
+HEARTBEAT_MS = 400
+
+
+async def notify(callback: Callable[..., object] | None, *arguments: object) -> None:
+    if callback and inspect.isawaitable(result := callback(*arguments)):
+        await result
+
+
+async def report_gap(line: Json, on_gap: OnGap | None) -> None:
+    partition, first, end = (line["gap"][name] for name in ("partition", "from", "to"))
+    gap = Gap(f"partition {partition} has lost events before offset {end}: start at a snapshot, or pass on_gap", "Gap")
+    gap.partition, gap.first, gap.end, gap.cursor = partition, first, end, line["cursor"]
+    if not on_gap:
+        raise gap
+    await notify(on_gap, gap)
+
+
+def parse(pending: bytearray, chunk: bytes) -> list[Json]:
+    """The lines that this chunk completes. `iter_lines` would also split at U+2028 within a value."""
+    whole, newline, rest = chunk.rpartition(b"\n")
+    lines: list[Json] = []
+    if newline:
+        lines = json.loads(b"[" + pending + whole.replace(b"\n", b",") + b"]")
+        pending.clear()
+    pending += rest
+    return lines
+
+
+async def read(cluster: Cluster, keyspace: str, query: Json) -> AsyncGenerator[list[Json], None]:
+    """Yields lines as they arrive, and none after each failure. A stream that follows waits out any outage."""
+    query = query | {"marks": True, "heartbeat_ms": HEARTBEAT_MS}
+    deadline = None
+    while True:
+        call = Call("GET", f"{keyspace}/changes", query, answer="stream")
+        response, pending = None, bytearray()
+        error: Error = Unavailable("the stream of changes broke off")
+        try:
+            response = await cluster.request(call)
+            async for chunk in cluster.runtime.chunks(response):
+                lines = parse(pending, chunk)
+                cursor = next((line["cursor"] for line in reversed(lines) if "cursor" in line), query["from"])
+                if cursor != query["from"]:
+                    query["from"], deadline = cursor, None
+                cluster.refresh()
+                yield lines
+                for line in (line for line in lines if "key" not in line):
+                    if "end" in line:
+                        return
+                    if "problem" in line:
+                        raise of_problem(line["problem"])
+                    if "lost" in line:
+                        # This node may be the one that is cut off.
+                        raise Unavailable(f"no node serves the partitions {line['lost']}", "PartitionsLost")
+        except (Unavailable, Unreachable) as cause:
+            if not cluster.has_connected or not (response or query["follow"]):
+                raise
+            error = cause
+            log.warning("waiting for the changes of %s: %s", keyspace, cause)
+        except httpx.TransportError as cause:
+            log.debug("the changes from %s broke off: %r", call.node, cause)
+        finally:
+            if response:
+                await cluster.runtime.discard(response)
+        deadline = deadline or cluster.deadline(None)
+        if not query["follow"] and deadline < monotonic():
+            raise error
+        cluster.nodes.fail(call.node)
+        await cluster.pause()
+        yield []

@@ -1,0 +1,112 @@
+"""A client of a cluster, and the requests that manage its keyspaces."""
+
+import base64
+import os
+import ssl
+from collections.abc import Iterable
+from typing import ClassVar, Self, TypedDict, Unpack
+
+import httpx
+
+from ._cluster import Call, Cluster, named
+from ._encoding import dumps, segment
+from ._errors import Conflict, OutcomeUnknown, Refused
+from ._keyspace import AsyncKeyspace
+from ._nodes import Nodes
+from ._records import Settings
+from ._runtime import Asyncio, Runtime
+
+DEFAULT_ADDRESS = "http://127.0.0.1:7400"
+
+
+class Options(TypedDict, total=False):
+    user: str | None
+    password: str
+    token: str | None
+    ca: str | os.PathLike[str] | ssl.SSLContext | None
+    timeout: float
+    discover: bool
+
+
+class AsyncClient:
+    """A client for asyncio. One is enough for all tasks of an event loop."""
+
+    _runtime: ClassVar[type[Runtime]] = Asyncio
+
+    def __init__(
+        self,
+        addresses: str | Iterable[str] = DEFAULT_ADDRESS,
+        *,
+        user: str | None = None,
+        password: str = "",
+        token: str | None = None,
+        ca: str | os.PathLike[str] | ssl.SSLContext | None = None,
+        timeout: float = 15,
+        discover: bool = True,
+    ) -> None:
+        """Connects at the first request, and then finds the other nodes, unless `discover` is false.
+
+        `ca` names the authority that signs the nodes' certificates. `timeout` is for a request with all its retries.
+        """
+        nodes, headers = Nodes([addresses] if isinstance(addresses, str) else addresses), {}
+        if token is not None:
+            headers["authorization"] = f"Bearer {token.strip()}"
+        elif user is not None:
+            headers["authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+        if not isinstance(ca, ssl.SSLContext):
+            ca = httpx.create_ssl_context() if ca is None else ssl.create_default_context(cafile=ca)
+        self._cluster = Cluster(self._runtime(ca), nodes, headers, timeout, discover)
+
+    @property
+    def nodes(self) -> list[str]:
+        """The addresses that it knows. It uses the first."""
+        return list(self._cluster.nodes.order)
+
+    def keyspace(self, name: str = "default") -> AsyncKeyspace:
+        """Sends nothing, so the keyspace need not exist yet."""
+        return AsyncKeyspace(self._cluster, name)
+
+    async def keyspaces(self) -> dict[str, Settings]:
+        listed = (await self._cluster.request(Call("GET", "keyspaces"))).json()["keyspaces"]
+        return {settings.pop("name"): settings for settings in listed}
+
+    async def create_keyspace(self, name: str, **settings: Unpack[Settings]) -> AsyncKeyspace:
+        """Creates a keyspace, or gives these settings to the one that exists."""
+        await self._change("PUT", segment(name), dumps(settings))
+        return self.keyspace(name)
+
+    async def alter_keyspace(self, name: str, **settings: Unpack[Settings]) -> None:
+        try:
+            await self._change("PUT", segment(name), dumps(settings), if_match="*")
+        except Conflict:
+            raise Refused(f"no such keyspace: {name!r}", "KeyspaceUnknown") from None
+
+    async def drop_keyspace(self, name: str) -> None:
+        try:
+            await self._change("DELETE", segment(name))
+        except OutcomeUnknown as error:
+            # An earlier attempt has dropped it.
+            if error.code not in ("KeyspaceUnknown", "KeyspaceDropped"):
+                raise
+
+    async def undrop_keyspace(self, name: str) -> None:
+        """Brings back a keyspace that was dropped within the last day."""
+        await self._change("POST", f"{segment(name)}/undrop")
+
+    async def protect_keyspace(self, name: str, protected: bool = True) -> None:
+        """Makes a keyspace refuse to be dropped, or lifts that."""
+        await self._change("PUT" if protected else "DELETE", f"{segment(name)}/protection")
+
+    async def close(self) -> None:
+        await self._cluster.runtime.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _change(self, method: str, path: str, body: bytes = b"", if_match: str | None = None) -> None:
+        await self._cluster.request(
+            Call(method, f"keyspaces/{path}", {}, body, {"if-match": if_match}, named(), answer="slow")
+        )

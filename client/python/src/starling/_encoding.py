@@ -1,0 +1,85 @@
+"""How keys, values and options are written in requests and answers."""
+
+import base64
+import json
+import math
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any, Literal
+from urllib.parse import quote
+
+Json = dict[str, Any]
+Key = str | bytes
+# Bytes and text are stored as they are, and everything else as JSON.
+Value = bytes | bytearray | memoryview | str | Mapping[str, Any] | Sequence[Any] | float | None
+Headers = Mapping[str, Key | None] | Sequence[tuple[str, Key | None]]
+Level = Literal["any", "one", "two", "quorum", "all"] | int
+Durability = Literal["sync", "interval"]
+Ttl = float | timedelta | Literal["forever"]
+# A stamp, a time, or an age such as "5m".
+When = str | datetime
+
+
+def dumps(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+
+def key_bytes(key: Key) -> bytes:
+    if isinstance(key, str):
+        return key.encode(errors="surrogateescape")
+    if isinstance(key, bytes | bytearray | memoryview):
+        return bytes(key)
+    raise TypeError(f"expected str or bytes, not {type(key).__name__}")
+
+
+def key_text(key: str | Json) -> str:
+    """As with file names, bytes that are not UTF-8 become surrogates, which `key_bytes` turns back."""
+    return key if isinstance(key, str) else from_json(key).decode(errors="surrogateescape")
+
+
+def value_bytes(value: Value) -> bytes:
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    return key_bytes(value) if isinstance(value, str) else dumps(value)
+
+
+def to_json(data: Key) -> Json:
+    return {"base64": base64.b64encode(key_bytes(data)).decode()}
+
+
+def from_json(data: str | Json) -> bytes:
+    return data.encode() if isinstance(data, str) else base64.b64decode(data["base64"])
+
+
+def headers_json(headers: Headers) -> list[tuple[str, Json | None]]:
+    pairs = headers.items() if isinstance(headers, Mapping) else headers
+    return [(name, None if value is None else to_json(value)) for name, value in pairs]
+
+
+def milliseconds(seconds: float) -> int:
+    return math.ceil(seconds * 1000)
+
+
+def ttl_text(ttl: Ttl | None) -> str | None:
+    if ttl is None or isinstance(ttl, str):
+        return ttl
+    return f"{milliseconds(ttl.total_seconds() if isinstance(ttl, timedelta) else ttl)}ms"
+
+
+def segment(name: str) -> str:
+    # In a URL, these would name the resource above.
+    if name in ("", ".", ".."):
+        raise ValueError(f"{name!r} cannot be the name of a keyspace, an index or a group")
+    return quote(name, safe="")
+
+
+def query_string(query: Mapping[str, object]) -> str:
+    """Leaves out what is None, and repeats the name for a list."""
+    pairs = []
+    for name, values in query.items():
+        for value in values if isinstance(values, list) else [values]:
+            if isinstance(value, datetime):
+                value = value.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+            if value is not None:
+                pairs.append(f"{name}={quote(value if isinstance(value, bytes) else key_bytes(str(value)), safe='')}")
+    return "&".join(pairs)

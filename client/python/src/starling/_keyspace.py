@@ -1,0 +1,334 @@
+"""The requests about one keyspace."""
+
+import json
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from contextlib import aclosing
+from decimal import Decimal
+from time import monotonic
+from typing import Any, Literal
+
+from . import _batch, _changes
+from ._cluster import Call, Cluster, named
+from ._encoding import (
+    Durability,
+    Headers,
+    Json,
+    Key,
+    Level,
+    Ttl,
+    Value,
+    When,
+    dumps,
+    headers_json,
+    key_bytes,
+    milliseconds,
+    segment,
+    to_json,
+    ttl_text,
+    value_bytes,
+)
+from ._errors import Refused, Unavailable
+from ._group import AsyncMember
+from ._lease import AsyncLease
+from ._records import Appended, Change, Index, Record, Updated, Written
+from ._writes import Delete, Events, Get, Part, Put
+
+Amounts = Mapping[str, float | Decimal]
+Scalar = str | float | Decimal
+
+# The longest wait for a group in one request, in seconds.
+POLL = 10
+
+
+def tag(stamp: str | None) -> str | None:
+    return None if stamp is None else f'"{stamp}"'
+
+
+class AsyncKeyspace:
+    """Times are in seconds. Writes with the same `request_id` and key happen once within an hour."""
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self.name, self._cluster, self._path = name, cluster, f"keyspaces/{segment(name)}"
+
+    async def get(
+        self, key: Key, *, at: When | None = None, level: Level | None = None, timeout: float | None = None
+    ) -> Record | None:
+        """The value of a key, now or `at` an earlier time; None if it has none."""
+        query = {"key": key_bytes(key), "row": True, "at": at, "level": level}
+        try:
+            return Record(await self._json(Call("GET", f"{self._path}/keys", query, timeout=timeout)))
+        except Refused as error:
+            if error.code in _batch.ABSENT:
+                return None
+            raise
+
+    async def put(
+        self,
+        key: Key,
+        value: Value,
+        *,
+        headers: Headers = (),
+        ttl: Ttl | None = None,
+        if_absent: bool = False,
+        if_version: str | None = None,
+        level: Level | None = None,
+        durability: Durability | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> Written:
+        """Stores bytes and text as they are, and other values as JSON. Raises `Conflict` if a condition fails."""
+        query = {"key": key_bytes(key), "level": level, "durability": durability}
+        head = {
+            "if-match": tag(if_version),
+            "if-none-match": "*" if if_absent else None,
+            "starling-ttl": ttl_text(ttl),
+            "starling-headers": json.dumps(headers_json(headers)) if headers else None,
+        }
+        call = Call("PUT", f"{self._path}/keys", query, value_bytes(value), head, named(request_id), timeout)
+        return Written.of(await self._json(call))
+
+    async def delete(
+        self,
+        key: Key,
+        *,
+        if_version: str | None = None,
+        level: Level | None = None,
+        durability: Durability | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> Written:
+        """Deletes a key, and keeps its history."""
+        query, head = {"key": key_bytes(key), "level": level, "durability": durability}, {"if-match": tag(if_version)}
+        return Written.of(
+            await self._json(Call("DELETE", f"{self._path}/keys", query, b"", head, named(request_id), timeout))
+        )
+
+    async def append(
+        self,
+        key: Key,
+        events: Events,
+        *,
+        if_absent: bool = False,
+        if_version: str | None = None,
+        if_revision: int | None = None,
+        also: Iterable[Part] = (),
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> Appended:
+        """Writes all events or none. `also` writes or checks further keys of the same partition key."""
+        body = Part(key, events, if_absent=if_absent, if_version=if_version, if_revision=if_revision).encode()
+        for part in map(Part.encode, also):
+            body.setdefault("more_keys" if "events" in part else "checks", []).append(part)
+        call = Call("POST", f"{self._path}/append", body=dumps(body), request_id=named(request_id), timeout=timeout)
+        done = await self._json(call)
+        return Appended(done["stamp"], done["revision"], done["partition"], done["offsets"])
+
+    async def update(
+        self,
+        key: Key,
+        *,
+        merge: Mapping[str, Any] | None = None,
+        add: Amounts | None = None,
+        min: Amounts | None = None,
+        max: Amounts | None = None,
+        ttl: Ttl | None = None,
+        if_exists: bool = False,
+        if_version: str | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> Updated:
+        """Changes fields of a JSON value atomically. Raises `Rejected` if the result would break a bound."""
+        if if_exists and if_version is not None:
+            raise TypeError("expected either if_exists or if_version")
+        query: Json = {"key": key_bytes(key)}
+        for name, amounts in [("add", add), ("min", min), ("max", max)]:
+            query[name] = [f"{field}={number}" for field, number in (amounts or {}).items()]
+        head = {"if-match": "*" if if_exists else tag(if_version), "starling-ttl": ttl_text(ttl)}
+        body = b"" if merge is None else dumps(merge)
+        call = Call("PATCH", f"{self._path}/keys", query, body, head, named(request_id), timeout)
+        response = await self._cluster.request(call)
+        return Updated(response.headers["etag"].split('"')[1], response.content or None)
+
+    async def batch(
+        self,
+        operations: Iterable[Get | Put | Delete],
+        *,
+        level: Level | None = None,
+        durability: Durability | None = None,
+        request_id: str | None = None,
+        timeout: float | None = None,
+    ) -> list[Record | Written | None]:
+        """Up to 1,000 operations on different keys. It is no transaction: `BatchError` says which have failed."""
+        encoded, query = [it.encode() for it in operations], {"level": level, "durability": durability}
+        request_id = named(request_id) if any(it["action"] != "get" for it in encoded) else None
+        call = Call("POST", f"{self._path}/batch", query, request_id=request_id, timeout=timeout)
+        return await _batch.run(self._cluster, call, encoded)
+
+    async def erase(self, *keys: Key, request_id: str | None = None, timeout: float | None = None) -> int:
+        """Deletes keys with all their earlier values, for good. Returns how many."""
+        return await self._erase({"keys": [to_json(key) for key in keys]}, request_id, timeout)
+
+    async def erase_prefix(self, prefix: Key, *, request_id: str | None = None, timeout: float | None = None) -> int:
+        """The same for all keys that begin with this. Give it a longer `timeout` if they are very many."""
+        return await self._erase({"prefix": to_json(prefix)}, request_id, timeout)
+
+    def history(
+        self,
+        key: Key,
+        *,
+        after: str | None = None,
+        since: When | None = None,
+        until: When | None = None,
+        from_revision: int | None = None,
+        descending: bool = False,
+        level: Level | None = None,
+        page_size: int | None = None,
+    ) -> AsyncGenerator[Record, None]:
+        """The events of a key, oldest first."""
+        bounds = {"after": after, "from": since, "to": until, "from_revision": from_revision, "reverse": descending}
+        query = {"key": key_bytes(key), **bounds, "level": level, "limit": page_size}
+        return self._pages("history", query, "versions", {"key": to_json(key)})
+
+    def scan(
+        self,
+        prefix: Key = "",
+        *,
+        gte: Key | None = None,
+        lt: Key | None = None,
+        descending: bool = False,
+        level: Level | None = None,
+        page_size: int | None = None,
+    ) -> AsyncGenerator[Record, None]:
+        """The values of the keys with a prefix. Order and bounds apply within one partition key."""
+        bounds = {"prefix": key_bytes(prefix), "from": gte, "before": lt, "descending": descending}
+        return self._pages("keys", {**bounds, "level": level, "limit": page_size}, "keys", {})
+
+    def query(
+        self,
+        index: str,
+        *equal_to: Scalar,
+        gte: Scalar | None = None,
+        gt: Scalar | None = None,
+        lte: Scalar | None = None,
+        lt: Scalar | None = None,
+        descending: bool = False,
+        wait: bool = True,
+        page_size: int | None = None,
+    ) -> AsyncGenerator[Record, None]:
+        """The values whose indexed field equals one value, or is within bounds, in the order of that field."""
+        # A value that is missing by mistake must not select everything.
+        if len(equal_to) > 1 or None in equal_to:
+            raise TypeError("expected one text, number or boolean to look for")
+        bounds = {"value": next(iter(equal_to), None), "from": gte, "after": gt, "to": lte, "before": lt}
+        query: Json = {name: it if it is None or isinstance(it, Decimal) else dumps(it) for name, it in bounds.items()}
+        query |= {"descending": descending, "wait": wait, "limit": page_size}
+        return self._pages(f"indexes/{segment(index)}/keys", query, "keys", {})
+
+    async def changes(
+        self,
+        *,
+        start: When = "earliest",
+        follow: bool = True,
+        prefix: Key | None = None,
+        partitions: Iterable[int] | None = None,
+        only: Literal["put", "delete"] | None = None,
+        hidden: bool = False,
+        on_caught_up: Callable[[], object] | None = None,
+        on_gap: _changes.OnGap | None = None,
+    ) -> AsyncGenerator[Change, None]:
+        """The events of all keys, from "earliest", "latest", "snapshot", a time, or the `cursor` of a change.
+
+        Raises `Gap` where events are no longer kept, unless `on_gap` takes it.
+        """
+        chosen = None if partitions is None else ",".join(map(str, partitions))
+        query = {"from": start, "follow": follow, "prefix": prefix, "partition": chosen, "only": only, "hidden": hidden}
+        async with aclosing(_changes.read(self._cluster, self._path, query)) as stream:
+            async for lines in stream:
+                for line in lines:
+                    if "key" in line:
+                        yield Change(line)
+                    elif "gap" in line:
+                        await _changes.report_gap(line, on_gap)
+                    elif "caught_up" in line:
+                        await _changes.notify(on_caught_up)
+                        on_caught_up = None
+
+    def group(
+        self,
+        name: str,
+        *,
+        start: Literal["earliest", "latest"] = "earliest",
+        instance: str | None = None,
+        session: float = 10,
+        rebalance: float = 60,
+        on_gap: _changes.OnGap | None = None,
+    ) -> AsyncMember:
+        """A member of a consumer group, which joins when its loop begins.
+
+        The group waits for `session` if the member falls silent, and for `rebalance` while it processes an event.
+        """
+        times = {"session_ms": milliseconds(session), "rebalance_ms": milliseconds(rebalance)}
+        return AsyncMember(
+            self._cluster, name, {"keyspace": self.name, "from": start, "instance": instance, **times}, on_gap
+        )
+
+    async def wait_for_group(self, name: str, *, until: Appended | None = None, timeout: float | None = None) -> None:
+        """Waits until a group has committed an append, or all that was written so far. Else raises `Unavailable`."""
+        goal: Json = {"partition": until.partition, "offset": until.offsets[-1]} if until and until.offsets else {}
+        deadline = self._cluster.deadline(timeout)
+        while True:
+            wait = max(0, min(POLL, deadline - monotonic()))
+            query = {"keyspace": self.name, "timeout_ms": milliseconds(wait), **goal}
+            call = Call(
+                "GET", f"groups/{segment(name)}/wait", query, timeout=2 * wait + self._cluster.timeout, answer="slow"
+            )
+            answer = await self._json(call)
+            if answer["reached"]:
+                return
+            if deadline <= monotonic():
+                raise Unavailable(f"the group {name!r} is behind: wait longer, or check its members", "GroupBehind")
+            goal = {"cursor": answer["cursor"]}
+
+    def lease(
+        self,
+        key: Key,
+        *,
+        ttl: float = 10,
+        holder: Value = "",
+        wait: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> AsyncLease:
+        """A lease, with `holder` as its value. Entering it raises `Conflict` if another has it for all of `wait`."""
+        return AsyncLease(self._cluster, f"{self._path}/keys", key_bytes(key), value_bytes(holder), ttl, wait, on_lost)
+
+    async def create_index(self, name: str, field: str, *, wait: bool = True) -> None:
+        """Creates an index unless it exists, and waits until it is built."""
+        path, body = f"{self._path}/indexes/{segment(name)}", dumps({"field": field})
+        index = await self._json(Call("PUT", path, body=body, request_id=named(), answer="slow"))
+        while wait and not index["ready"]:
+            await self._cluster.pause()
+            index = await self._json(Call("GET", path))
+
+    async def drop_index(self, name: str) -> None:
+        await self._cluster.request(
+            Call("DELETE", f"{self._path}/indexes/{segment(name)}", request_id=named(), answer="slow")
+        )
+
+    async def indexes(self) -> list[Index]:
+        return list((await self._json(Call("GET", f"{self._path}/indexes")))["indexes"])
+
+    async def _erase(self, wanted: Json, request_id: str | None, timeout: float | None) -> int:
+        call = Call("POST", f"{self._path}/erase", {}, dumps(wanted), {}, named(request_id), timeout, "slow")
+        return int((await self._json(call))["keys"])
+
+    async def _json(self, call: Call) -> Any:
+        return (await self._cluster.request(call)).json()
+
+    async def _pages(self, path: str, query: Json, rows: str, shared: Json) -> AsyncGenerator[Record, None]:
+        while True:
+            page = await self._json(Call("GET", f"{self._path}/{path}", query))
+            for row in page[rows]:
+                yield Record(row | shared)
+            if page["cursor"] is None:
+                return
+            query["cursor"] = page["cursor"]

@@ -1,0 +1,107 @@
+"""A key that one holder at a time has, and that expires unless it is renewed."""
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from time import monotonic
+from typing import Self
+
+from ._changes import notify
+from ._cluster import Call, Cluster, named
+from ._encoding import ttl_text
+from ._errors import Conflict, Error, LeaseLost
+
+# The holder gives up after this share of the time to live, since clocks run at different rates.
+TRUSTED = 0.9
+
+
+class AsyncLease:
+    """A context manager that takes the lease, renews it, and gives it up. Its end raises `LeaseLost` if it was lost."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        path: str,
+        key: bytes,
+        holder: bytes,
+        ttl: float,
+        wait: float | None,
+        on_lost: Callable[[], object] | None,
+    ) -> None:
+        self._cluster, self._path, self._key, self._holder = cluster, path, key, holder
+        self._ttl, self._wait, self._on_lost = ttl, math.inf if wait is None else wait, on_lost
+        self._stamp, self._token, self._until = "", 0, -math.inf
+        self._released, self._lost = cluster.runtime.Flag(), cluster.runtime.Flag()
+        self._writing = cluster.runtime.Semaphore(1)
+
+    @property
+    def held(self) -> bool:
+        return monotonic() < self._until and not self._lost.is_set() and not self._released.is_set()
+
+    @property
+    def token(self) -> int:
+        """A fencing token: that of each later holder is greater."""
+        return self._token
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Returns True once the lease is lost, or False after so many seconds."""
+        return await self._lost.within(timeout)
+
+    async def __aenter__(self) -> Self:
+        if self._stamp:
+            raise RuntimeError("a lease is taken once: call lease() again")
+        deadline = monotonic() + self._wait
+        while not self._stamp:
+            try:
+                await self._write({"if-none-match": "*"}, None)
+            except Conflict:
+                if deadline <= monotonic():
+                    raise
+                await self._cluster.runtime.sleep(max(0, min(self._ttl / 10, 1, deadline - monotonic())))
+        if not self.held:
+            raise LeaseLost("taking the lease took as long as it lasts: try again, or give it a longer ttl")
+        time, counter = self._stamp.partition("@")[0].split(".")
+        self._token = int(time) << 16 | int(counter)
+        self._cluster.runtime.spawn(self._renew())
+        self._cluster.runtime.spawn(self._watch())
+        return self
+
+    async def __aexit__(self, error: object, *_: object) -> None:
+        was_held = self.held
+        self._released.set()
+        if was_held:
+            async with self._writing:
+                call = Call("DELETE", self._path, {"key": self._key}, headers=self._unchanged(), request_id=named())
+                # Otherwise it expires.
+                with suppress(Error):
+                    await self._cluster.request_now(call)
+        elif error is None:
+            raise LeaseLost("the lease was lost before its work ended: somebody else may have done that too")
+
+    def _unchanged(self) -> dict[str, str]:
+        return {"if-match": f'"{self._stamp}"'}
+
+    async def _write(self, condition: dict[str, str], timeout: float | None) -> None:
+        sent_at, headers = monotonic(), {**condition, "starling-ttl": ttl_text(self._ttl)}
+        call = Call("PUT", self._path, {"key": self._key}, self._holder, headers, named(), timeout)
+        self._stamp = (await self._cluster.request_now(call)).json()["stamp"]
+        self._until = sent_at + TRUSTED * self._ttl
+
+    async def _renew(self) -> None:
+        try:
+            # After a quarter of its time, counted from when the last write was sent.
+            while not await self._released.within(self._until - (TRUSTED - 0.25) * self._ttl - monotonic()):
+                async with self._writing:
+                    if not self.held:
+                        return
+                    await self._write(self._unchanged(), self._until - monotonic())
+        except Error:
+            self._lost.set()
+
+    async def _watch(self) -> None:
+        """Apart from `_renew`, so that a request that hangs does not delay the news."""
+        while self.held:
+            await self._lost.within(min(1, self._until - monotonic()))
+        if not self._released.is_set():
+            self._lost.set()
+            await notify(self._on_lost)

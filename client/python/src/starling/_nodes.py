@@ -1,0 +1,61 @@
+"""The addresses of the nodes, in the order in which they are tried."""
+
+import random
+import re
+import threading
+from collections.abc import Iterable
+
+import httpx
+
+from ._encoding import Json
+
+LOOPBACK = re.compile(r"localhost|127\.[\d.]+|::1")
+
+
+def normalize(address: str) -> str:
+    url = httpx.URL(address if "://" in address else "")
+    if url.scheme not in ("http", "https") or not url.host or url.userinfo or url.query or url.fragment:
+        raise ValueError("expected an address such as http://db-1:7400, without a password or a query")
+    return str(url).rstrip("/")
+
+
+def reachable(asked: str, answer: Json) -> dict[str, bool]:
+    """The addresses in an answer of /v1/nodes that mean the same to this client, and whether each node is alive."""
+    used, own = httpx.URL(asked), httpx.URL(answer["url"] or "")
+    # Otherwise a proxy or a tunnel is in between.
+    if (used.scheme, used.port, used.path) != (own.scheme, own.port, own.path):
+        return {}
+    found = {}
+    for node in answer["nodes"]:
+        url = httpx.URL(asked if node["url"] == answer["url"] else node["url"] or "")
+        if url.scheme == used.scheme and (LOOPBACK.fullmatch(used.host) or not LOOPBACK.fullmatch(url.host)):
+            found[normalize(str(url))] = node["liveness"] == "alive"
+    return found
+
+
+class Nodes:
+    """A client stays at the first node until that fails, so a node that is away costs it one delay."""
+
+    def __init__(self, seeds: Iterable[str]) -> None:
+        self.seeds = self.order = list(dict.fromkeys(map(normalize, seeds)))
+        self.lock = threading.Lock()
+        self.has_chosen = False
+        if not self.seeds:
+            raise ValueError("expected at least one address")
+
+    def fail(self, node: str) -> None:
+        with self.lock:
+            self.order = sorted(self.order, key=lambda it: it == node)
+            self.has_chosen = True
+
+    def learn(self, asked: str, answer: Json) -> None:
+        alive = reachable(asked, answer)
+        # While the address of a member is not told, it may be one of those that are known.
+        is_whole = len(alive) == len(answer["nodes"])
+        with self.lock:
+            known = [it for it in self.order if it in alive or it in self.seeds or not is_whole]
+            order = known[:1] + [it for it in alive if it not in known] + known[1:]
+            if not self.has_chosen:
+                # Clients spread over the nodes, even if all were given the same one.
+                random.SystemRandom().shuffle(order)
+            self.order, self.has_chosen = sorted(order, key=lambda it: not alive.get(it, it == asked)), True

@@ -1,0 +1,91 @@
+"""The parts of appends and batches."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import KW_ONLY, dataclass
+
+from ._encoding import Headers, Json, Key, Ttl, Value, headers_json, to_json, ttl_text, value_bytes
+
+
+@dataclass(frozen=True)
+class Event:
+    """In an append, a value with headers or a time to live."""
+
+    value: Value
+    _: KW_ONLY
+    headers: Headers = ()
+    ttl: Ttl | None = None
+
+    def encode(self) -> Json:
+        payload = to_json(value_bytes(self.value))
+        return {"action": "put", "payload": payload, "headers": headers_json(self.headers), "ttl": ttl_text(self.ttl)}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Tombstone:
+    """In an append, a delete."""
+
+    headers: Headers = ()
+
+    def encode(self) -> Json:
+        return {"action": "delete", "headers": headers_json(self.headers)}
+
+
+Events = Iterable[Value | Event | Tombstone]
+
+
+@dataclass(frozen=True)
+class Part:
+    """What an append does to one key. Without events, it only checks the condition."""
+
+    key: Key
+    events: Events = ()
+    _: KW_ONLY
+    if_absent: bool = False
+    if_version: str | None = None
+    if_revision: int | None = None
+
+    def encode(self) -> Json:
+        if isinstance(self.events, str | bytes | bytearray | memoryview | Mapping):
+            raise TypeError("expected a list of events, not a single value")
+        events = [(it if isinstance(it, Event | Tombstone) else Event(it)).encode() for it in self.events]
+        conditions = {"if_absent": self.if_absent, "if_version": self.if_version, "if_revision": self.if_revision}
+        return {"key": to_json(self.key), **conditions, **({"events": events} if events else {})}
+
+
+@dataclass(frozen=True)
+class Get:
+    """In a batch, `Keyspace.get`."""
+
+    key: Key
+
+    def encode(self) -> Json:
+        return {"action": "get", "key": to_json(self.key)}
+
+
+@dataclass(frozen=True)
+class Put:
+    """In a batch, `Keyspace.put`."""
+
+    key: Key
+    value: Value
+    _: KW_ONLY
+    headers: Headers = ()
+    ttl: Ttl | None = None
+    if_absent: bool = False
+    if_version: str | None = None
+
+    def encode(self) -> Json:
+        event = Event(self.value, headers=self.headers, ttl=self.ttl).encode()
+        return {"key": to_json(self.key), **event, "if_absent": self.if_absent, "if_version": self.if_version}
+
+
+@dataclass(frozen=True)
+class Delete:
+    """In a batch, `Keyspace.delete`."""
+
+    key: Key
+    _: KW_ONLY
+    if_version: str | None = None
+
+    def encode(self) -> Json:
+        return {"action": "delete", "key": to_json(self.key), "if_version": self.if_version}
