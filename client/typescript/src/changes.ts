@@ -1,0 +1,84 @@
+// Reads a stream of changes, and continues it at another node.
+
+import { type Cluster, SILENCE_MS } from "./cluster.js";
+import type { Query } from "./encoding.js";
+import { Gap, type Problem, Unavailable, errorOf, isOutage } from "./errors.js";
+import type { ChangeFields } from "./rows.js";
+import { later, now, onAbort, pause } from "./waiting.js";
+
+const HEARTBEAT_MS = 400;
+
+export type OnGap = (gap: Gap) => unknown;
+
+export interface Line extends Partial<ChangeFields> {
+  gap?: { partition: number; from: number; to: number };
+  caught_up?: true;
+  end?: true;
+  lost?: number[];
+  problem?: Problem;
+}
+
+export const isChange = (line: Line): line is ChangeFields => line.key !== undefined;
+
+export async function reportGap({ partition, from, to }: NonNullable<Line["gap"]>, cursor = "", onGap?: OnGap): Promise<void> {
+  const gap = new Gap(partition, from, to, cursor);
+  if (!onGap) throw gap;
+  await onGap(gap);
+}
+
+/** Ends when the connection does, or falls silent. */
+async function* linesOf({ body }: Response, signal?: AbortSignal): AsyncGenerator<Line[]> {
+  if (!body) throw new TypeError("this fetch cannot read a stream");
+  const [reader, decoder] = [body.getReader(), new TextDecoder()];
+  const cancel = (): void => void reader.cancel().catch(() => {});
+  const forget = onAbort(signal, cancel);
+  try {
+    for (let pending = ""; ; ) {
+      const timer = later(cancel, SILENCE_MS);
+      const read = await reader.read().catch(() => undefined);
+      clearTimeout(timer);
+      if (!read?.value) return;
+      const lines = decoder.decode(read.value, { stream: true }).split("\n");
+      lines[0] = pending + lines[0];
+      pending = lines.pop() ?? "";
+      yield lines.map((line) => JSON.parse(line));
+    }
+  } finally {
+    forget();
+    cancel();
+  }
+}
+
+/** Yields lines as they arrive, and none after each failure. A stream that follows waits out any outage. */
+export async function* read(cluster: Cluster, keyspace: string, wanted: Query, signal?: AbortSignal): AsyncGenerator<Line[]> {
+  const query: Query = { ...wanted, marks: true, heartbeat_ms: HEARTBEAT_MS };
+  for (let deadline: number | undefined; ; ) {
+    let [node, error]: [string, Error] = ["", new Unavailable("the stream of changes broke off")];
+    try {
+      const answer = await cluster.requestNow({ path: `${keyspace}/changes`, query, isStream: true, signal });
+      node = answer.node;
+      for await (const lines of linesOf(answer.response, signal)) {
+        const cursor = lines.findLast((line) => line.cursor)?.cursor ?? query.from;
+        if (cursor !== query.from) [query.from, deadline] = [cursor, undefined];
+        cluster.refresh();
+        yield lines;
+        for (const { end, problem, lost } of lines) {
+          if (end) return;
+          if (problem) throw errorOf(problem);
+          // This node may be the one that is cut off.
+          if (lost) throw new Unavailable(`no node serves the partitions ${lost}`, "PartitionsLost");
+        }
+      }
+    } catch (cause) {
+      if (!isOutage(cause) || !cluster.hasConnected || !(node || query.follow)) throw cause;
+      error = cause;
+      cluster.warn(`waiting for the changes of ${keyspace}: ${cause.message}`);
+    }
+    signal?.throwIfAborted();
+    deadline ??= now() + cluster.timeout;
+    if (!query.follow && deadline < now()) throw error;
+    cluster.nodes.fail(node);
+    await pause(signal);
+    yield [];
+  }
+}

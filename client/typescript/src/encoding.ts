@@ -1,0 +1,111 @@
+// How keys, values and options are written in requests and answers.
+
+export type Key = string | Uint8Array;
+/** Bytes and text are stored as they are, and everything else as JSON. */
+export type Value = Key | object | number | boolean | null;
+export type EventHeaders = Record<string, Key | null> | Iterable<readonly [string, Key | null]>;
+export type Level = "any" | "one" | "two" | "quorum" | "all" | number;
+/** In milliseconds. */
+export type Ttl = number | "forever";
+/** A stamp, a time, or an age such as "5m". */
+export type When = string | Date;
+export type JsonBytes = string | { base64: string };
+export type Bytes = Uint8Array<ArrayBuffer>;
+export type Query = Record<string, Key | number | boolean | Date | string[] | undefined>;
+
+const encoder = new TextEncoder();
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const LONE_SURROGATE = /\p{Surrogate}/u;
+/** In the text of a key that is not UTF-8, each byte from 0x80 on stands at this offset. */
+const ESCAPED = 0xdc00;
+/** A function takes only so many arguments. */
+const PIECE = 8192;
+
+export const text = (bytes: Uint8Array): string => decoder.decode(bytes);
+export const hex = (bytes: Uint8Array, before = ""): string => bytes.reduce((all, byte) => all + before + byte.toString(16).padStart(2, "0"), "");
+
+export function keyBytes(key: Key): Bytes {
+  // A copy, so that all attempts send the same.
+  if (ArrayBuffer.isView(key)) return new Uint8Array(key.buffer, key.byteOffset, key.byteLength).slice();
+  if (typeof key !== "string") throw new TypeError(`expected a string or bytes, not ${typeof key}`);
+  if (!LONE_SURROGATE.test(key)) return encoder.encode(key);
+  const bytesOf = (letter: string): number[] => {
+    if (!LONE_SURROGATE.test(letter)) return [...encoder.encode(letter)];
+    if (letter < "\udc80" || letter > "\udcff") throw new TypeError("the text has half of a surrogate pair");
+    return [letter.charCodeAt(0) - ESCAPED];
+  };
+  return Uint8Array.from([...key].flatMap(bytesOf));
+}
+
+export function keyText(key: JsonBytes): string {
+  if (typeof key === "string") return key;
+  const bytes = fromJson(key);
+  try {
+    return text(bytes);
+  } catch {
+    return String.fromCharCode(...Array.from(bytes, (byte) => (byte < 0x80 ? byte : ESCAPED + byte)));
+  }
+}
+
+/** Refuses what `JSON.stringify` would silently turn into `null` or `{}`. */
+export function stringify(value: unknown): string {
+  const json: string | undefined = JSON.stringify(value, (_, it: unknown) => {
+    const isLost = typeof it === "number" ? !Number.isFinite(it) : it instanceof Map || it instanceof Set || it instanceof Promise || it instanceof Blob;
+    if (isLost) throw new TypeError(`JSON cannot express ${String(it)}`);
+    return it;
+  });
+  if (json === undefined) throw new TypeError(`JSON cannot express ${typeof value}`);
+  return json;
+}
+
+export function valueBytes(value: Value): Bytes {
+  if (value instanceof ArrayBuffer) return new Uint8Array(value).slice();
+  return keyBytes(typeof value === "string" || ArrayBuffer.isView(value) ? (value as Key) : stringify(value));
+}
+
+export function toJson(data: Key): { base64: string } {
+  const bytes = keyBytes(data);
+  let binary = "";
+  for (let at = 0; at < bytes.length; at += PIECE) binary += String.fromCharCode(...bytes.subarray(at, at + PIECE));
+  return { base64: btoa(binary) };
+}
+
+export function fromJson(data: JsonBytes): Bytes {
+  if (typeof data === "string") return encoder.encode(data);
+  const binary = atob(data.base64);
+  return new Uint8Array(binary.length).map((_, at) => binary.charCodeAt(at));
+}
+
+export function headersJson(headers: EventHeaders = []): [string, JsonBytes | null][] {
+  const pairs = Symbol.iterator in headers ? [...headers] : Object.entries(headers);
+  return pairs.map(([name, value]) => [name, value === null ? null : toJson(value)]);
+}
+
+/** JSON that fits into a header. */
+export const ascii = (value: unknown): string => JSON.stringify(value).replace(/[^ -~]/g, (it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, "0")}`);
+export const ttlText = (ttl?: Ttl): string | undefined => (typeof ttl === "number" ? `${Math.ceil(ttl)}ms` : ttl);
+export const tag = (stamp?: string): string | undefined => (stamp === undefined ? undefined : `"${stamp}"`);
+
+export function segment(name: string): string {
+  // In a URL, these would name the resource above.
+  if (!name || name === "." || name === "..") throw new TypeError(`"${name}" cannot be the name of a keyspace, an index or a group`);
+  return encodeURIComponent(name);
+}
+
+/** Leaves out what is undefined, and repeats the name for a list. */
+export function queryString(query: Query = {}): string {
+  const pairs: string[] = [];
+  for (const [name, values] of Object.entries(query)) {
+    for (const value of Array.isArray(values) ? values : [values]) {
+      if (value === undefined) continue;
+      const it = value instanceof Date ? value.toISOString() : ArrayBuffer.isView(value) ? value : String(value);
+      pairs.push(`${name}=${typeof it === "string" && !LONE_SURROGATE.test(it) ? encodeURIComponent(it) : hex(keyBytes(it), "%")}`);
+    }
+  }
+  return pairs.join("&");
+}
+
+/** Refuses an option that does not exist: without types, a misspelt condition would pass for none. */
+export function checkOptions(rest: object, ...known: string[]): void {
+  for (const name in rest) if (!known.includes(name)) throw new TypeError(`there is no option "${name}" here`);
+}

@@ -1,0 +1,14 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+// A client for Starling, for Node.js and browsers. Begin with `Client`.
+
+export type { Operation } from "./batch.js";
+export { Client, type Settings } from "./client.js";
+export type { ClientOptions, RequestOptions } from "./cluster.js";
+export type { EventHeaders, Key, Level, Ttl, Value, When } from "./encoding.js";
+export { BatchError, Conflict, Gap, type Kind, LeaseLost, OutcomeUnknown, Refused, Rejected, StarlingError, Unavailable, Unreachable } from "./errors.js";
+export { Event, type Part, Tombstone } from "./events.js";
+export type { GroupOptions, Member } from "./group.js";
+export type { Keyspace } from "./keyspace.js";
+export type { Lease, LeaseOptions } from "./lease.js";
+export type * from "./options.js";
+export { type Appended, Change, type Index, Row, Updated, type Written } from "./rows.js";

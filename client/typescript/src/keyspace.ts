@@ -1,0 +1,193 @@
+// The requests about one keyspace.
+
+import { type Operation, type Result, runBatch } from "./batch.js";
+import { isChange, read, reportGap } from "./changes.js";
+import { type Call, type Cluster, type RequestOptions, named } from "./cluster.js";
+import { type Key, type Query, type Value, ascii, checkOptions, headersJson, keyBytes, segment, stringify, tag, toJson, ttlText, valueBytes } from "./encoding.js";
+import { Refused, Unavailable, isAbsent } from "./errors.js";
+import { type Part, encodePart } from "./events.js";
+import { type GroupOptions, Member } from "./group.js";
+import { Lease, type LeaseOptions } from "./lease.js";
+import type * as options from "./options.js";
+import { type Appended, Change, type Fields, type Index, Row, Updated, type Written } from "./rows.js";
+import { now, pause } from "./waiting.js";
+
+/** The longest wait for a group in one request. */
+const POLL_MS = 10_000;
+
+type Page = { keys?: Fields[]; versions?: Fields[]; cursor: string | null };
+
+const checked = (key: Key): Key => (typeof key === "string" ? key : keyBytes(key));
+const amounts = (all: options.Amounts = {}): string[] => Object.entries(all).map(([field, number]) => `${field}=${number}`);
+const scalar = (value?: options.Scalar): string | undefined => (value === undefined || typeof value === "bigint" ? value?.toString() : stringify(value));
+
+/** Times are in milliseconds. */
+export class Keyspace {
+  readonly #cluster: Cluster;
+  readonly #path: string;
+
+  constructor(cluster: Cluster, readonly name: string) {
+    this.#cluster = cluster;
+    this.#path = `keyspaces/${segment(name)}`;
+  }
+
+  /** The value of a key, now or `at` an earlier time; undefined if it has none. */
+  async get(key: Key, { at, level, ...rest }: options.GetOptions = {}): Promise<Row | undefined> {
+    try {
+      return new Row(await this.#cluster.json(this.#read("keys", { key: checked(key), row: true, at, level }, rest)));
+    } catch (error) {
+      if (!(error instanceof Refused && isAbsent(error.code))) throw error;
+    }
+  }
+
+  /** Stores bytes and text as they are, and other values as JSON. Throws `Conflict` if a condition fails. */
+  async put(key: Key, value: Value, { headers, ttl, ifAbsent, ifVersion, level, durability, ...rest }: options.PutOptions = {}): Promise<Written> {
+    const call = this.#write("PUT", "keys", { key: checked(key), level, durability }, rest, valueBytes(value));
+    call.headers = {
+      "if-match": tag(ifVersion),
+      "if-none-match": ifAbsent ? "*" : undefined,
+      "starling-ttl": ttlText(ttl),
+      "starling-headers": headers && ascii(headersJson(headers)),
+    };
+    return this.#cluster.json(call);
+  }
+
+  /** Deletes a key, and keeps its history. */
+  async delete(key: Key, { ifVersion, level, durability, ...rest }: options.DeleteOptions = {}): Promise<Written> {
+    return this.#cluster.json({ ...this.#write("DELETE", "keys", { key: checked(key), level, durability }, rest), headers: { "if-match": tag(ifVersion) } });
+  }
+
+  /** Writes all events or none. */
+  async append(key: Key, events: Required<Part>["events"], { ifAbsent, ifVersion, ifRevision, also = [], ...rest }: options.AppendOptions = {}): Promise<Appended> {
+    const [first, ...parts] = [{ key, events, ifAbsent, ifVersion, ifRevision }, ...also].map(encodePart);
+    const body = stringify({ ...first, more_keys: parts.filter((it) => "events" in it), checks: parts.filter((it) => !("events" in it)) });
+    const { stamp, revision, partition, offsets } = await this.#cluster.json<Appended>(this.#write("POST", "append", {}, rest, body));
+    return { stamp, revision: revision ?? undefined, partition, offsets: offsets ?? undefined };
+  }
+
+  /** Changes fields of a JSON value atomically. Throws `Rejected` if the result would break a bound. */
+  async update(key: Key, { merge, add, min, max, ttl, ifExists, ifVersion, ...rest }: options.UpdateOptions): Promise<Updated> {
+    if (ifExists && ifVersion !== undefined) throw new TypeError("expected either ifExists or ifVersion");
+    const query = { key: checked(key), add: amounts(add), min: amounts(min), max: amounts(max) };
+    const call = this.#write("PATCH", "keys", query, rest, merge && stringify(merge));
+    call.headers = { "if-match": ifExists ? "*" : tag(ifVersion), "starling-ttl": ttlText(ttl) };
+    const { response, text } = await this.#cluster.request(call);
+    return new Updated(String(response.headers.get("etag")).split('"')[1], text || undefined);
+  }
+
+  /** Up to 1,000 operations on different keys. It is no transaction: `BatchError` says which have failed. */
+  async batch<const T extends readonly Operation[]>(operations: T, { level, durability, ...rest }: options.BatchOptions = {}): Promise<{ [At in keyof T]: Result<T[At]> }> {
+    const call = this.#write("POST", "batch", { level, durability }, rest);
+    if (operations.every((it) => it.action === "get")) call.requestId = undefined;
+    return (await runBatch(this.#cluster, call, operations)) as { [At in keyof T]: Result<T[At]> };
+  }
+
+  /** Deletes keys with all their earlier values, for good. Returns how many. */
+  async erase(keys: Key | Key[], rest: options.WriteOptions = {}): Promise<number> {
+    return this.#erase({ keys: [keys].flat().map(toJson) }, rest);
+  }
+
+  /** The same for all keys that begin with this. Give it a longer `timeout` if they are very many. */
+  async erasePrefix(prefix: Key, rest: options.WriteOptions = {}): Promise<number> {
+    return this.#erase({ prefix: toJson(prefix) }, rest);
+  }
+
+  /** The events of a key, oldest first. */
+  history(key: Key, { after, since, until, fromRevision, descending, level, ...rest }: options.HistoryOptions = {}): AsyncGenerator<Row> {
+    const query = { key: checked(key), after, from: since, to: until, from_revision: fromRevision, reverse: descending, level };
+    return this.#pages("history", query, rest, { key: toJson(key) });
+  }
+
+  /** The values of the keys with a prefix. Order and bounds apply within one partition key. */
+  scan(prefix: Key = "", { gte, lt, descending, level, ...rest }: options.ScanOptions = {}): AsyncGenerator<Row> {
+    return this.#pages("keys", { prefix: checked(prefix), from: gte, before: lt, descending, level }, rest);
+  }
+
+  /** The values whose indexed field equals one value, or is within bounds, in the order of that field. */
+  query(index: string, wanted: options.Scalar | options.QueryOptions, more: options.QueryOptions = {}): AsyncGenerator<Row> {
+    // A value that is missing by mistake must not select everything.
+    if (wanted === undefined || wanted === null || Array.isArray(wanted) || wanted instanceof Date) throw new TypeError("expected a value to look for, or bounds");
+    const { gte, gt, lte, lt, descending, wait, ...rest } = { ...(typeof wanted === "object" ? wanted : { gte: wanted, lte: wanted }), ...more };
+    const query = { from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt), descending, wait };
+    return this.#pages(`indexes/${segment(index)}/keys`, query, rest);
+  }
+
+  /** The events of all keys. */
+  async *changes({ start, follow = true, prefix, partitions, only, hidden, onCaughtUp, onGap, signal, ...rest }: options.ChangesOptions = {}): AsyncGenerator<Change> {
+    checkOptions(rest);
+    for await (const lines of read(this.#cluster, this.#path, { from: start, follow, prefix, partition: partitions?.join(), only, hidden }, signal)) {
+      for (const line of lines) {
+        signal?.throwIfAborted();
+        if (line.gap) await reportGap(line.gap, line.cursor, onGap);
+        if (line.caught_up) {
+          await onCaughtUp?.();
+          onCaughtUp = undefined;
+        }
+        if (isChange(line)) yield new Change(line);
+      }
+    }
+  }
+
+  /** A member of a consumer group, which joins when its loop begins. */
+  group(name: string, settings: GroupOptions = {}): Member {
+    return new Member(this.#cluster, this.name, name, settings);
+  }
+
+  /** Waits until a group has committed an append, or all that was written so far. Else throws `Unavailable`. */
+  async waitForGroup(name: string, { until, timeout = this.#cluster.timeout, signal }: { until?: Appended } & RequestOptions = {}): Promise<void> {
+    let goal: Query = until?.offsets ? { partition: until.partition, offset: until.offsets.at(-1) } : {};
+    for (const deadline = now() + timeout; ; ) {
+      const wait = Math.ceil(Math.max(0, Math.min(POLL_MS, deadline - now())));
+      const query = { keyspace: this.name, timeout_ms: wait, ...goal };
+      const { text } = await this.#cluster.requestNow({ path: `groups/${segment(name)}/wait`, query, timeout: 2 * wait + this.#cluster.timeout, signal });
+      const { reached, cursor } = JSON.parse(text);
+      if (reached) return;
+      if (deadline <= now()) throw new Unavailable(`the group "${name}" is behind: wait longer, or check its members`, "GroupBehind");
+      goal = { cursor };
+    }
+  }
+
+  /** Takes a lease. */
+  async lease(key: Key, settings: LeaseOptions = {}): Promise<Lease> {
+    return Lease.take(this.#cluster, `${this.#path}/keys`, checked(key), settings);
+  }
+
+  /** Creates an index unless it exists, and waits until it is built. */
+  async createIndex(name: string, field: string, { wait = true, ...rest }: { wait?: boolean } & RequestOptions = {}): Promise<void> {
+    const path = `indexes/${segment(name)}`;
+    let index = await this.#cluster.json<Index>(this.#write("PUT", path, {}, rest, JSON.stringify({ field })));
+    while (wait && !index.ready) {
+      await pause(rest.signal);
+      index = await this.#cluster.json(this.#read(path, {}, rest));
+    }
+  }
+
+  async dropIndex(name: string, rest: RequestOptions = {}): Promise<void> {
+    await this.#cluster.request(this.#write("DELETE", `indexes/${segment(name)}`, {}, rest));
+  }
+
+  async indexes(rest: RequestOptions = {}): Promise<Index[]> {
+    return (await this.#cluster.json<{ indexes: Index[] }>(this.#read("indexes", {}, rest))).indexes;
+  }
+
+  #read(path: string, query: Query, rest: RequestOptions): Call {
+    checkOptions(rest, "timeout", "signal");
+    return { path: `${this.#path}/${path}`, query, timeout: rest.timeout, signal: rest.signal };
+  }
+
+  #write(method: string, path: string, query: Query, { requestId, ...rest }: options.WriteOptions, body?: Call["body"]): Call {
+    return { ...this.#read(path, query, rest), method, body, requestId: named(requestId) };
+  }
+
+  async #erase(wanted: object, rest: options.WriteOptions): Promise<number> {
+    return (await this.#cluster.json<{ keys: number }>(this.#write("POST", "erase", {}, rest, JSON.stringify(wanted)))).keys;
+  }
+
+  async *#pages(path: string, query: Query, { pageSize, ...rest }: options.PageOptions, shared?: Partial<Fields>): AsyncGenerator<Row> {
+    for (let cursor: string | null | undefined; cursor !== null; ) {
+      const page: Page = await this.#cluster.json(this.#read(path, { ...query, limit: pageSize, cursor }, rest));
+      for (const row of page.keys ?? page.versions ?? []) yield new Row(Object.assign(row, shared));
+      cursor = page.cursor;
+    }
+  }
+}

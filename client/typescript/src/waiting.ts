@@ -1,0 +1,68 @@
+// Pauses and turns that a signal can end.
+
+const PAUSE_MS = 200;
+/** A longer timer would fire at once. */
+const TIMER_MS_MAX = 2 ** 31 - 1;
+
+export const now = (): number => performance.now();
+export const later = (action: () => void, ms: number): ReturnType<typeof setTimeout> => setTimeout(action, Math.max(0, Math.min(ms, TIMER_MS_MAX)));
+
+/** Calls `action` once the signal is aborted. Returns a function that takes this back. */
+export function onAbort(signal: AbortSignal | undefined, action: () => void): () => void {
+  if (signal?.aborted) queueMicrotask(action);
+  signal?.addEventListener("abort", action, { once: true });
+  return () => signal?.removeEventListener("abort", action);
+}
+
+/** Whether the signal is aborted within this time. */
+export function within(ms: number, signal?: AbortSignal): Promise<boolean> {
+  return new Promise((resolve) => {
+    const end = (): void => {
+      clearTimeout(timer);
+      forget();
+      resolve(signal?.aborted ?? false);
+    };
+    const [timer, forget] = [later(end, ms), onAbort(signal, end)];
+  });
+}
+
+/** The milliseconds between two attempts. */
+export const backoff = (): number => (PAUSE_MS * (1 + Math.random())) / 2;
+
+export async function pause(signal?: AbortSignal, ms = backoff()): Promise<void> {
+  await within(ms, signal);
+  signal?.throwIfAborted();
+}
+
+export class Semaphore {
+  #free: number;
+  readonly #waiting = new Set<() => void>();
+
+  constructor(count: number) {
+    this.#free = count;
+  }
+
+  async run<T>(work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+    if (this.#free > 0) this.#free--;
+    else await this.#turn(signal);
+    try {
+      return await work();
+    } finally {
+      const [next] = this.#waiting;
+      if (next) next();
+      else this.#free++;
+    }
+  }
+
+  #turn(signal?: AbortSignal): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const begin = (): void => {
+        this.#waiting.delete(begin);
+        forget();
+        resolve();
+      };
+      const forget = onAbort(signal, () => this.#waiting.delete(begin) && reject(signal?.reason));
+      this.#waiting.add(begin);
+    });
+  }
+}
