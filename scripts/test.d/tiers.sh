@@ -8,13 +8,13 @@ cores=$(nproc)
 tools_of() {
   echo cargo cc
   case $1 in
-    lint) echo rustfmt clippy shellcheck python3 python3-venv python-linters node npm javascript-linters gofmt ;;
+    lint) echo rustfmt clippy shellcheck python3 python3-venv python-linters node npm javascript-linters typescript-linters gofmt ;;
     system)
-      echo curl jq kcat rsync faketime python3 node javac
+      echo curl jq kcat rsync faketime python3 python3-venv node npm javac
       # The tests that use these are skipped without root.
       [ "$EUID" != 0 ] || echo ip nft mkfs.ext4 ;;
     release) echo curl jq kcat faketime git git-history dpkg fakeroot readelf systemd-analyze prometheus cargo-semver-checks ;;
-    clients) echo curl kcat python3 python3-venv node npm go javac mvn chromium playwright openapi-tools minio kafka-clients ;;
+    clients) echo curl kcat git python3 python3-venv node npm go javac mvn chromium playwright openapi-tools minio kafka-clients ;;
     quick) echo rustfmt clippy git ;;
     soak) echo curl jq kcat faketime git git-history python3 javac mvn make c++ nightly cargo-fuzz ;;
   esac
@@ -105,7 +105,9 @@ tier_release() {
 
 tier_clients() {
   build_starling
+  lane step scenarios client/scenarios/run
   step clients scripts/clients --no-slow
+  wait
 }
 
 # Both tiers share a build. A deliberate bug does nothing until a test switches it on.

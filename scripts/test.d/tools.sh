@@ -7,11 +7,14 @@ tools=$target/tools
 PATH=$PATH:$tools/prometheus/usr/bin:$tools/minio/bin:/usr/sbin:/sbin
 
 playwright='playwright-core@1.66.1'
+python_libraries='httpx==0.29.0 pytest==9.2.0'
 declare -A pinned=(
-  [python-linters]="ruff==0.17.8 mypy==2.5.0"
+  [python-linters]="ruff==0.17.8 mypy==2.5.0 $python_libraries"
   [openapi-tools]="schemathesis==4.32.5 openapi-python-client==0.29.1"
   [javascript-linters]="eslint@10.17.0 @eslint/js@10.0.1 globals@17.15.1 typescript@7.1.2 @types/node@20.19.0 $playwright"
   [playwright]=$playwright
+  # Apart, because typescript-eslint needs the compiler's interface of version 6.
+  [typescript-linters]="eslint@10.17.0 @eslint/js@10.0.1 typescript@6.0.3 typescript-eslint@8.79.0"
 )
 semver_checks_version=0.51.0
 
@@ -83,7 +86,7 @@ install_tool() {
     cargo-semver-checks) cargo_install "$1@$semver_checks_version" ;;
     python-linters | openapi-tools)
       python3 -m venv --clear "$folder" && "$folder/bin/pip" install --quiet --no-compile --disable-pip-version-check "${wanted[@]}" ;;
-    javascript-linters | playwright)
+    javascript-linters | playwright | typescript-linters)
       mkdir -p "$folder" && npm install --prefix "$folder" --loglevel error --no-audit --no-fund --save-exact "${wanted[@]}" ;;
     # Only unpacked, because installing it would start a service.
     prometheus)
@@ -115,4 +118,14 @@ install_tools() {
     echo "installing $tool"
     install_tool "$tool" || echo "could not install $tool" >&2
   done
+}
+
+# Installs the clients for Python and TypeScript from their packages into FOLDER, as a user would: `venv` and `node_modules`.
+install_clients() {
+  local libraries
+  read -ra libraries <<<"$python_libraries"
+  "$root/scripts/package" --clients --out "$1" >/dev/null
+  python3 -m venv "$1/venv"
+  "$1/venv/bin/pip" install --quiet --disable-pip-version-check "$1"/*.whl "${libraries[@]}"
+  npm install --prefix "$1" --silent --no-audit --no-fund "$1"/*.tgz tsx@4.23.18 "$playwright"
 }

@@ -1,0 +1,43 @@
+"""Gives `starling.AsyncClient` the shape of `starling.Client`, with an event loop in another thread."""
+
+import asyncio
+import inspect
+import threading
+
+import starling
+
+LOOP = asyncio.new_event_loop()
+threading.Thread(target=LOOP.run_forever, daemon=True).start()
+WRAPPED = (starling.AsyncKeyspace, starling.AsyncMember, starling.AsyncLease)
+
+
+def run(function, *args, **kwargs):
+    async def call():
+        result = function(*args, **kwargs)
+        return await result if inspect.isawaitable(result) else result
+
+    result = asyncio.run_coroutine_threadsafe(call(), LOOP).result()
+    return Awaited(result) if isinstance(result, WRAPPED) or inspect.isasyncgen(result) else result
+
+
+class Awaited:
+    def __init__(self, inner):
+        self.inner = inner
+
+    def __getattr__(self, name):
+        found = getattr(self.inner, name)
+        return (lambda *args, **kwargs: run(found, *args, **kwargs)) if callable(found) else found
+
+    def __iter__(self):
+        items = aiter(self.inner)
+        try:
+            while item := run(anext, items, None):
+                yield item
+        finally:
+            run(items.aclose)
+
+    def __enter__(self):
+        return run(self.inner.__aenter__)
+
+    def __exit__(self, *error):
+        run(self.inner.__aexit__, *error)

@@ -1,0 +1,52 @@
+import uuid
+from contextlib import closing
+
+import pytest
+import starling
+
+from awaited import Awaited
+from remote import Host
+from support import Cluster
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster"), 3) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def clients():
+    """What makes a client, by its kind."""
+    with closing(Host("node")) as node, closing(Host("browser")) as browser:
+        yield {
+            "python": starling.Client,
+            "asyncio": lambda *args, **options: Awaited(starling.AsyncClient(*args, **options)),
+            "node": node.client,
+            "browser": browser.client,
+        }
+
+
+@pytest.fixture(params=["python", "asyncio", "node", "browser"])
+def connect(request, clients):
+    return clients[request.param]
+
+
+@pytest.fixture
+def client(connect, cluster):
+    return connect(cluster.url())
+
+
+@pytest.fixture
+def create(cluster):
+    """Creates keyspaces that last for one scenario."""
+    names = []
+
+    def create(client, **settings):
+        names.append(uuid.uuid4().hex)
+        return client.create_keyspace(names[-1], **{"partitions": 2, **settings})
+
+    yield create
+    with starling.Client(cluster.url()) as client:
+        for name in client.keyspaces().keys() & names:
+            client.drop_keyspace(name)
