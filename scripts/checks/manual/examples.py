@@ -11,9 +11,10 @@ a crate includes as a doc test. Comments right above a block, `<!-- check-docs: 
   omit TEXT      leave out the lines that begin with this text
   node stopped   stop the page's node first
   cluster        direct `starling` to three nodes
-  exports        the block sets variables: repeat it before each later shell example
+  exports        the block sets variables: repeat it before each later example
   fails CODE     the example must exit with this code
   output         the block is all that the example before it prints, apart from what VARYING matches
+  quotes FILE    do not run it. Each of its lines must be in this program, which other tests run
   skip REASON    do not run it. The commands and flags of `starling` in it must still exist
 
 An example that needs a missing tool is skipped.
@@ -31,7 +32,20 @@ from .pages import Block, Page
 from .results import Outcome, Result, verdict
 from .sandbox import CommandError, Sandbox
 
-DIRECTIVES = {"prints", "until", "setup", "input", "omit", "node", "cluster", "exports", "output", "fails", "skip"}
+DIRECTIVES = {
+    "prints",
+    "until",
+    "setup",
+    "input",
+    "omit",
+    "node",
+    "cluster",
+    "exports",
+    "output",
+    "fails",
+    "quotes",
+    "skip",
+}
 # Their commands build programs, and run for minutes or hours.
 NOT_RUN = {"docs/performance.md", "docs/internals/benchmarks.md", "docs/internals/testing.md"}
 # By language: the file for an example, and the command that runs it.
@@ -42,7 +56,7 @@ RUNNERS = {
     "toml": ("example.toml", "starling node --print-config --config example.toml"),
 }
 TOOL_OF_LANGUAGE = {"js": "node", "java": "javac"}
-SHELL_TOOLS = re.compile(r"\b(?:curl|gzip|jq|kcat)\b")
+SHELL_TOOLS = re.compile(r"\b(?:curl|gzip|jq|kcat|npm)\b")
 # What differs from run to run: stamps, times, process ids, and whether the third node has answered yet.
 VARYING = re.compile(r"\d+\.\d+@\d+|\d{4}-\d\d-\d\dT[\d:.]+Z|pid \d+|on [23] replicas|[23] nodes confirmed")
 PAGES_AT_ONCE = 3
@@ -69,7 +83,7 @@ def script_of(block: Block, box: Sandbox) -> str:
         return script
     file, command = RUNNERS[block.language]
     (box.folder / file).write_text(source_of(block, box))
-    return command
+    return box.exports + command
 
 
 def run(block: Block, box: Sandbox) -> None:
@@ -97,7 +111,7 @@ def compare_output(shown: list[str], printed: list[str]) -> None:
 
 
 def is_runnable(block: Block) -> bool:
-    if block.arguments("skip") or block.lines[:1] == ["[dependencies]"]:
+    if block.arguments("skip") or block.arguments("quotes") or block.lines[:1] == ["[dependencies]"]:
         return False
     return block.language == "sh" or block.language in RUNNERS
 
@@ -136,6 +150,9 @@ def check_text(page: Page, block: Block) -> Iterator[str]:
     for name, _ in block.directives:
         if name not in DIRECTIVES:
             yield f"{block.place}: there is no directive {name!r}"
+    for file in block.arguments("quotes"):
+        program = {line.strip() for line in (pages.ROOT / file).read_text().splitlines()}
+        yield from (f"{block.place}: {file} lacks {line!r}" for line in block.lines if line.strip() not in program)
     if block.language == "rust" and not block.arguments("skip") and not is_doc_test(page):
         yield f"{block.place}: no crate compiles this page: see the end of client/src/lib.rs"
     if block.language == "sh":

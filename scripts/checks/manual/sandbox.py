@@ -83,7 +83,8 @@ class Sandbox:
         self.http = self.kafka = self.exports = ""
         (folder / "bin").mkdir()
         (folder / "bin/starling").symlink_to(STARLING)
-        (folder / "scripts").symlink_to(ROOT / "scripts")
+        for name in ("scripts", "client"):
+            (folder / name).symlink_to(ROOT / name)
         self.environment = ENVIRONMENT | {
             "PATH": f"{folder / 'bin'}:{os.environ['PATH']}",
             "STARLING_BIN": str(STARLING),
