@@ -55,15 +55,16 @@ class Service:
 def test_all_happens_once_when_the_node_in_use_fails(clients, cluster, create, fault):
     used = [client_at(connect, cluster, 1, timeout=60) for connect in clients.values()]
     services = [Service(create(client, partitions=1)) for client in used]
+    elsewhere = starling.Client(cluster.url(2), discover=False).keyspace(services[0].table.name)
     try:
         for_all(Service.advance, services)
         with getattr(cluster, fault)(1):
-            # The groups' coordinator may be gone too. A join must not wait for that one until its timeout.
-            late = Worker(services[0].table.group(f"late-{fault}", rebalance=600))
+            # It was the coordinator of some of these groups. Their joins must not wait for it until their timeout.
+            late = [Worker(elsewhere.group(f"late-{fault}-{at}", rebalance=600)) for at in range(8)]
             for_all(Service.advance, services)
-            until(lambda: late.keys)
+            until(lambda: all(it.keys for it in late))
             assert all(client.nodes[0] != cluster.url(1) for client in used)
-        late.stop()
+        for_all(Worker.stop, late)
         for_all(Service.advance, services)
     finally:
         for_all(Service.check, services)
