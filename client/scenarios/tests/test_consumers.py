@@ -1,5 +1,6 @@
 """Changes, groups and leases on a healthy cluster."""
 
+import asyncio
 import os
 import subprocess
 from contextlib import closing
@@ -97,6 +98,27 @@ def test_a_with_block_commits_its_last_event_unless_it_fails(cluster, create):
     with table.group(table.name) as member:
         assert next(iter(member)).key == "a"
     table.wait_for_group(table.name, timeout=0)
+
+
+def test_closing_a_client_commits_for_a_loop_that_was_left(cluster, create):
+    table = create(starling.Client(cluster.url()), partitions=1)
+    first, _ = table.append("a", [""]), table.append("b", [""])
+
+    async def consume():
+        async with starling.AsyncClient(cluster.url()) as client:
+            async for change in client.keyspace(table.name).group(table.name):
+                if change.key == "b":
+                    break
+
+    asyncio.run(consume())
+    table.wait_for_group(table.name, until=first, timeout=0)
+
+
+def test_many_requests_share_a_signal_without_a_warning(cluster):
+    program = f"""import {{ Client }} from "starling-client";
+    const [table, {{ signal }}] = [new Client("{cluster.url()}").keyspace(), new AbortController()];
+    await Promise.all(Array.from({{ length: 100 }}, () => table.get("a", {{ signal }})));"""
+    assert subprocess.check_output(["node", "--input-type=module", "-e", program], stderr=subprocess.STDOUT) == b""
 
 
 def test_members_share_a_group_with_those_of_rust_and_kafka(clients, cluster, create):

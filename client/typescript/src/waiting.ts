@@ -7,11 +7,17 @@ const TIMER_MS_MAX = 2 ** 31 - 1;
 export const now = (): number => performance.now();
 export const later = (action: () => void, ms: number): ReturnType<typeof setTimeout> => setTimeout(action, Math.max(0, Math.min(ms, TIMER_MS_MAX)));
 
+/** Requests that share a signal share a listener, because Node.js warns of more than ten. */
+const listeners = new WeakMap<AbortSignal, { actions: Set<() => void>; handleEvent(): void }>();
+
 /** Calls `action` once the signal is aborted. Returns a function that takes this back. */
 export function onAbort(signal: AbortSignal | undefined, action: () => void): () => void {
   if (signal?.aborted) queueMicrotask(action);
-  signal?.addEventListener("abort", action, { once: true });
-  return () => signal?.removeEventListener("abort", action);
+  if (!signal || signal.aborted) return () => {};
+  const listener = listeners.get(signal) ?? { actions: new Set<() => void>(), handleEvent: (): void => listener.actions.forEach((it) => it()) };
+  listeners.set(signal, listener);
+  if (listener.actions.add(action).size === 1) signal.addEventListener("abort", listener);
+  return () => listener.actions.delete(action) && !listener.actions.size && signal.removeEventListener("abort", listener);
 }
 
 /** Whether the signal is aborted within this time. */

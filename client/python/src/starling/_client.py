@@ -98,7 +98,8 @@ class AsyncClient:
         await self._change("PUT" if protected else "DELETE", f"{segment(name)}/protection")
 
     async def close(self) -> None:
-        await self._cluster.runtime.close()
+        """Members of groups commit what they have processed, and leave."""
+        await self._cluster.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -4,7 +4,7 @@ import logging
 import math
 import os
 import random
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -65,6 +65,13 @@ class Cluster:
         self.discover_at = -math.inf if discover else math.inf
         self.has_connected = False
         self.turns = runtime.Semaphore(REQUESTS_MAX)
+        # How each member leaves its group. After a `break`, asyncio ends its loop only some time later.
+        self.farewells: set[Callable[[], Awaitable[None]]] = set()
+
+    async def close(self) -> None:
+        for farewell in list(self.farewells):
+            await farewell()
+        await self.runtime.close()
 
     async def request(self, call: Call) -> httpx.Response:
         if call.answer != "quick":

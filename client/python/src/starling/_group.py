@@ -122,6 +122,7 @@ class AsyncMember:
         return self._loop or self._run()
 
     async def _run(self) -> AsyncGenerator[Change, None]:
+        self._cluster.farewells.add(self._farewell)
         try:
             while generation := await self._join():
                 self._generation = generation
@@ -131,15 +132,25 @@ class AsyncMember:
                         async for change in changes:
                             yield change
                 finally:
-                    self._generation = None
                     await generation.end()
+                    self._generation = None
                 if generation.refusal and generation.refusal.code not in ("Rebalancing", "NoMember"):
                     raise generation.refusal
         finally:
-            # An instance keeps its place. If the group does not hear this, the session ends by itself.
-            if self._id and not self._settings["instance"]:
-                with suppress(Error):
-                    await self._cluster.request_now(Call("POST", f"{self._path}/leave", {"member": self._id}))
+            await self._leave()
+            self._cluster.farewells.discard(self._farewell)
+
+    async def _farewell(self) -> None:
+        self.stop()
+        await self._leave()
+
+    async def _leave(self) -> None:
+        if generation := self._generation:
+            await generation.end()
+        # An instance keeps its place. If the group does not hear this, the session ends by itself.
+        if self._id and not self._settings["instance"]:
+            with suppress(Error):
+                await self._cluster.request_now(Call("POST", f"{self._path}/leave", {"member": self._id}))
 
     async def _join(self) -> Generation | None:
         timeout = (self._settings["session_ms"] + self._settings["rebalance_ms"]) / 1000
