@@ -1,6 +1,7 @@
 //! What HTTP offers to libraries in other languages. `client/scenarios` crosses it with faults.
 
 use serde_json::{Value, json};
+use starling_client::RequestId;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::in_time;
@@ -112,4 +113,37 @@ async fn a_node_tells_its_advertised_address_and_answers_to_that_name() {
             .contains(r#""node":1,"url":"http://db-1.example:8000""#)
     );
     assert_eq!(nodes("Host: db-2.example:8000").await.0, 403);
+}
+
+#[tokio::test]
+async fn a_wait_does_not_expect_a_commit_past_hidden_events() {
+    let mut cluster = Cluster::start(&[]);
+    // After a restart, the node does not take the same id for a repetition.
+    for _ in 0..2 {
+        cluster
+            .client()
+            .await
+            .keyspace("default")
+            .put("a", "1")
+            .named(RequestId { client: 7, sequence: 1 })
+            .await
+            .unwrap();
+        cluster.succeeds("changes default");
+        cluster.nodes.remove(&1).unwrap().terminate();
+        cluster.start_node(1, &["--cluster", "shop", "--set", "cluster.partitions=64"]);
+    }
+    assert!(cluster.succeeds("--json changes default --hidden").contains(r#""hidden":true"#));
+    let (_, shown) = json(&cluster, "GET /v1/keyspaces/default/changes?follow=false", "").await;
+    for (to, is_reached) in [("earliest", false), (shown["cursor"].as_str().unwrap(), true)] {
+        assert_eq!(
+            json(&cluster, &format!("POST /v1/groups/g/reset?keyspace=default&to={to}"), "")
+                .await
+                .0,
+            200
+        );
+        assert_eq!(
+            json(&cluster, "GET /v1/groups/g/wait?keyspace=default&timeout_ms=0", "").await.1["reached"],
+            is_reached
+        );
+    }
 }

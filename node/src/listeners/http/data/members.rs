@@ -12,8 +12,8 @@ use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use serde_json::json;
 use starling_client::{
-    Assignment, Checkpoint, ClientError, ConsumerGroup, GroupRefusal, HybridTime, Keyspace,
-    LogCursor, NodeId, Stamp,
+    Assignment, Change, ChangesEvent, Checkpoint, ClientError, ConsumerGroup, GroupRefusal,
+    HybridTime, Keyspace, LogCursor, NodeId, Stamp,
 };
 use tokio::time::sleep;
 
@@ -183,22 +183,70 @@ pub(super) async fn wait(
         }
     };
     check_cursor(&keyspace, logs, &goal)?;
-    let (mut open, mut pause) = (goal.offsets.clone(), PAUSE_FIRST);
-    open.retain(|_, end| 0 < *end);
+    let (mut pause, mut before) = (PAUSE_FIRST, None);
     loop {
-        for it in group.offsets().await.map_err(problem)? {
-            if it.id == goal.keyspace
-                && open.get(&it.partition).is_some_and(|end| *end <= it.offset)
-            {
-                open.remove(&it.partition);
-            }
-        }
+        let known =
+            group.offsets().await.map_err(problem)?.into_iter().filter(|it| it.id == goal.keyspace);
+        let committed = LogCursor {
+            offsets: known.map(|it| (it.partition, it.offset)).collect(),
+            snapshot: None,
+            ..goal
+        };
         let left = data.handle().time_until(until);
-        if open.is_empty() || left.is_zero() {
-            return data.json(json!({ "reached": open.is_empty(), "cursor": goal.to_string() }));
+        let mut is_reached = behind(&committed, &goal).next().is_none();
+        if !is_reached
+            && (pause == PAUSE_MAX || left.is_zero())
+            && before.as_ref() != Some(&committed)
+        {
+            is_reached = is_rest_hidden(&data, &keyspace, &committed, &goal).await?;
+            before = Some(committed);
+        }
+        if is_reached || left.is_zero() {
+            return data.json(json!({ "reached": is_reached, "cursor": goal.to_string() }));
         }
         sleep(pause.min(left)).await;
         pause = PAUSE_MAX.min(2 * pause);
+    }
+}
+
+/// The partitions in which a cursor is before the goal.
+fn behind(at: &LogCursor, goal: &LogCursor) -> impl Iterator<Item = u32> {
+    goal.offsets
+        .iter()
+        .filter(|(partition, end)| at.offsets.get(partition).unwrap_or(&0) < end)
+        .map(|(partition, _)| *partition)
+}
+
+/// Kafka's consumers commit only up to the last event that they have got, and they get no hidden ones.
+async fn is_rest_hidden(
+    data: &Data,
+    keyspace: &Keyspace,
+    committed: &LogCursor,
+    goal: &LogCursor,
+) -> Result<bool, ClientError> {
+    let _turn = data.0.pages.acquire().await.expect("never closed");
+    let mut changes = keyspace
+        .changes()
+        .partitions(behind(committed, goal))
+        .from(committed.clone())
+        .follow(false)
+        .await?;
+    loop {
+        let event = changes.next().await?;
+        if let Some(
+            ChangesEvent::Change(Change { partition, offset, .. })
+            | ChangesEvent::Gap { partition, from: offset, .. },
+        ) = event
+            && offset < goal.offsets[&partition]
+        {
+            return Ok(false);
+        }
+        let at = changes.cursor();
+        let is_past =
+            behind(committed, goal).all(|it| at.offsets.get(&it) >= goal.offsets.get(&it));
+        if is_past || event.is_none() {
+            return Ok(is_past);
+        }
     }
 }
 
