@@ -314,13 +314,13 @@ fn a_node_heals_a_damaged_archive() {
 }
 
 #[test]
-fn a_node_heals_a_damaged_change_log() {
-    let mut cluster = ProcessCluster::prepare(3, SETTINGS).unwrap();
+fn a_node_heals_a_damaged_change_log_but_not_while_another_is_down() {
+    // Deaths go unnoticed for seconds, and the first node waits for no turn.
+    let mut cluster = ProcessCluster::prepare(3, "[gossip]\nprobe_interval_ms = 2000\n").unwrap();
     cluster.start_all().unwrap();
     wait_until_complete(&cluster);
     let (file, mut value) = (cluster.path().join("value"), vec![0; 1 << 20]);
-    let segment =
-        cluster.nodes()[VICTIM].data_dir().join("storage/changes/00000000000000000001.log");
+    let segment = cluster.nodes()[0].data_dir().join("storage/changes/00000000000000000001.log");
     ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut value);
     std::fs::write(&file, &value).unwrap();
     let at = wait_for("a value that has left the memory", || {
@@ -329,20 +329,27 @@ fn a_node_heals_a_damaged_change_log() {
         bytes.windows(16).position(|it| *it == value[5000..5016])
     })
     .unwrap();
+    cluster.kill(2).unwrap();
     File::options()
         .write(true)
         .open(&segment)
         .unwrap()
         .write_all_at(&[!value[5000]], at as u64)
         .unwrap();
-    let node = cluster.nodes()[VICTIM].id.to_string();
-    let read = || {
-        run(&cluster, &["--timeout", "1s", "changes", "--node", &node, "--prefix", "none"])
+    let node = cluster.nodes()[0].id.to_string();
+    let read = |cluster: &ProcessCluster| {
+        run(cluster, &["--timeout", "1s", "changes", "--node", &node, "--prefix", "none"])
             .status
             .success()
     };
-    assert!(!read());
-    wait_for("the repair", || read().then_some(())).unwrap();
+    assert!(!read(&cluster));
+    wait_for("the death to be noticed", || {
+        cluster.nodes()[0].log().lines().any(|it| it.contains("was lost peer=3")).then_some(())
+    })
+    .unwrap();
+    succeeds(&cluster, &["--timeout", "30s", "put", "other", "", "--if-absent"]);
+    cluster.start(2).unwrap();
+    wait_for("the repair", || read(&cluster).then_some(())).unwrap();
     wait_until_complete(&cluster);
     succeeds(&cluster, &["status"]);
 }

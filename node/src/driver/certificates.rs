@@ -35,7 +35,7 @@ const DAY_S: u64 = 24 * 60 * 60;
 /// A peer is considered lost after this long without a packet; SWIM notices sooner.
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of keep-alive packets on idle connections.
-const PEER_KEEP_ALIVE: Duration = Duration::from_millis(1500);
+pub(super) const PEER_KEEP_ALIVE: Duration = Duration::from_millis(1500);
 /// The options of all connections of a node.
 const TRANSPORT: TransportOptions =
     TransportOptions { jumbo_frames: true, ..TransportOptions::DEFAULT };

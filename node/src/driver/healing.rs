@@ -24,10 +24,13 @@ use starling_storage::OsDisk;
 use starling_storage::offline::{self, RepairOptions};
 
 use super::Driver;
+use super::certificates::PEER_KEEP_ALIVE;
+use super::link::Links;
 use crate::data_dir::{DataDir, draw_seed};
 use crate::error::NodeError;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LISTEN_EVERY: Duration = Duration::from_millis(50);
 /// Looks between the turns of two members, so that two with damage do not stop together.
 const LOOKS_APART: usize = 3;
 /// After this many looks it no longer waits for a member to complete its data: that may be what the
@@ -44,20 +47,46 @@ pub(crate) async fn is_due(driver: &Driver) {
     let (mut looks, mut good_looks) = (0, 0);
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let core = driver.core();
-        let is_wanted = driver.config().damage.has_damaged_table_or_log()
-            && IN_VAIN.load(Ordering::Relaxed) < IN_VAIN_MAX
-            && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
-            && core.cluster().peers().all(|peer| core.is_reachable(peer));
-        looks = if is_wanted { looks + 1 } else { 0 };
-        let is_good = is_wanted && (LOOKS_MAX < looks || are_others_complete(&core));
-        good_looks = if is_good { good_looks + 1 } else { 0 };
-        let before = core.cluster().peers().filter(|peer| *peer < core.node()).count();
-        if before * LOOKS_APART < good_looks {
+        let is_its_turn = {
+            let core = driver.core();
+            let is_wanted = driver.config().damage.has_damaged_table_or_log()
+                && IN_VAIN.load(Ordering::Relaxed) < IN_VAIN_MAX
+                && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
+                && core.cluster().peers().all(|peer| core.is_reachable(peer));
+            looks = if is_wanted { looks + 1 } else { 0 };
+            let is_good = is_wanted && (LOOKS_MAX < looks || are_others_complete(&core));
+            good_looks = if is_good { good_looks + 1 } else { 0 };
+            core.cluster().peers().filter(|peer| *peer < core.node()).count() * LOOKS_APART
+                < good_looks
+        };
+        if is_its_turn && hears_all_peers(driver).await {
             tracing::warn!("a table or a log is damaged: the node restarts to repair it");
             return;
         }
     }
+}
+
+/// Waits for a new packet of each peer. Damage is often found by the consumers of a node that has just died, and that
+/// one still counts as reachable.
+async fn hears_all_peers(driver: &Driver) -> bool {
+    let packets = |it: &quinn::Connection| it.stats().udp_rx.datagrams;
+    let before: Vec<_> = driver
+        .state
+        .borrow()
+        .peers
+        .values()
+        .filter_map(Links::connection)
+        .map(|it| (packets(&it), it))
+        .collect();
+    let heard = async {
+        while !before.iter().all(|(count, it)| *count < packets(it) && it.close_reason().is_none())
+        {
+            tokio::time::sleep(LISTEN_EVERY).await;
+        }
+    };
+    let are_heard = tokio::time::timeout(2 * PEER_KEEP_ALIVE, heard).await.is_ok();
+    let core = driver.core();
+    are_heard && core.cluster().peers().all(|peer| core.is_reachable(peer))
 }
 
 fn are_others_complete(core: &Core) -> bool {
