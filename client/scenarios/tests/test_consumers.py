@@ -3,12 +3,13 @@
 import asyncio
 import os
 import subprocess
+import threading
 from contextlib import closing
 
 import httpx
 import pytest
 import starling
-from starling import Conflict, Gap, LeaseLost, Put, Unavailable
+from starling import Conflict, Gap, LeaseLost, Put, Refused, Unavailable
 
 from remote import Host
 from support import Worker, background, paused, until
@@ -87,6 +88,28 @@ def test_a_group_commits_only_whole_appends_that_were_processed(client, create):
         assert [next(loop).text for _ in range(2)] == ["2", "3"]
         member.commit()
         table.wait_for_group(table.name, timeout=0)
+
+
+def test_an_instance_starts_at_the_latest_event_and_is_replaced_by_its_successor(client, create):
+    table = create(client, partitions=1)
+    table.append("old", [""], if_absent=True)
+    # Any replica may say where the log ends.
+    table.get("old", level="all")
+    list(table.changes(follow=False))
+    first = Worker(table.group(table.name, instance="one", start="latest"))
+    table.wait_for_group(table.name, timeout=60)
+    second = Worker(table.group(table.name, instance="one"))
+    assert isinstance(first.done.exception(60), Refused)
+    table.wait_for_group(table.name, until=table.append("new", [""]), timeout=60)
+    assert (first.keys, second.stop()) == ([], ["new"])
+
+
+def test_python_calls_back_when_a_lease_is_lost(clients, cluster, create):
+    for kind in ["python", "asyncio"]:
+        table, lost = create(clients[kind](cluster.url())), threading.Event()
+        with pytest.raises(LeaseLost), table.lease("leader", ttl=5, on_lost=lost.set):
+            table.delete("leader")
+            assert lost.wait(60)
 
 
 def test_a_with_block_commits_its_last_event_unless_it_fails(cluster, create):
