@@ -207,14 +207,12 @@ pub(super) fn routes(data: Data) -> Router {
     let keys = get(keys::list_or_get).put(keys::put).patch(update::run).delete(keys::delete);
     let keyspace = get(keyspaces::show).put(keyspaces::set).delete(keyspaces::drop);
     let index = get(indexes::show).put(indexes::create).delete(indexes::drop);
+    let protection = put(catalog::protect).delete(catalog::protect);
     Router::new()
         .route("/v1/keyspaces/{keyspace}", keyspace)
         .route("/v1/keyspaces/{keyspace}/indexes/{index}", index)
         .route("/v1/keyspaces/{keyspace}/erase", post(erasing::erase))
-        .route(
-            "/v1/keyspaces/{keyspace}/protection",
-            put(catalog::protect).delete(catalog::protect),
-        )
+        .route("/v1/keyspaces/{keyspace}/protection", protection)
         .route("/v1/keyspaces/{keyspace}/undrop", post(catalog::undrop))
         .route("/v1/keyspaces/{keyspace}/purge", post(catalog::purge))
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
