@@ -1,7 +1,7 @@
 //! What HTTP offers to libraries in other languages. `client/scenarios` crosses it with faults.
 
 use serde_json::{Value, json};
-use starling_client::RequestId;
+use starling_client::{HybridTime, NodeId, RequestId, Row, Stamp, Version};
 
 use crate::harness::cluster::Cluster;
 use crate::harness::in_time;
@@ -117,21 +117,20 @@ async fn a_node_tells_its_advertised_address_and_answers_to_that_name() {
 
 #[tokio::test]
 async fn a_wait_does_not_expect_a_commit_past_hidden_events() {
-    let mut cluster = Cluster::start(&[]);
-    // After a restart, the node does not take the same id for a repetition.
-    for _ in 0..2 {
-        cluster
-            .client()
-            .await
-            .keyspace("default")
-            .put("a", "1")
-            .named(RequestId { client: 7, sequence: 1 })
-            .await
-            .unwrap();
-        cluster.succeeds("changes default");
-        cluster.nodes.remove(&1).unwrap().terminate();
-        cluster.start_node(1, &["--cluster", "shop", "--set", "cluster.partitions=64"]);
-    }
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("status --wait-complete --wait-format 3");
+    let client = cluster.client().await;
+    let mut import = client.import("default", 1).await.unwrap();
+    // This hides the older event of its key.
+    cluster.succeeds("put a 1 --if-absent");
+    let newer = client.keyspace("default").get("a").await.unwrap().unwrap();
+    let version = Version {
+        stamp: Stamp::new(HybridTime::new(1, 0), NodeId(9)),
+        request: RequestId::default(),
+        ..newer
+    };
+    import.write([Row { key: "a".into(), version }]).await.unwrap();
+    import.finish().await.unwrap();
     assert!(cluster.succeeds("--json changes default --hidden").contains(r#""hidden":true"#));
     let (_, shown) = json(&cluster, "GET /v1/keyspaces/default/changes?follow=false", "").await;
     for (to, is_reached) in [("earliest", false), (shown["cursor"].as_str().unwrap(), true)] {
