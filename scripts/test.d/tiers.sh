@@ -105,9 +105,8 @@ tier_release() {
 
 tier_clients() {
   build_starling
-  lane step scenarios client/scenarios/run
+  step scenarios client/scenarios/run
   step clients scripts/clients --no-slow
-  wait
 }
 
 # Both tiers share a build. A deliberate bug does nothing until a test switches it on.
