@@ -14,7 +14,7 @@ use starling_mutation::{self as mutation, Mutation};
 use crate::log::write_failed;
 use crate::{DamageLog, Disk, DiskFile, Erasure, Error, FoundBy};
 
-const PATH: &str = "erasures";
+pub(crate) const PATH: &str = "erasures";
 const NEW_PATH: &str = "erasures.new";
 const CHECKED_SIZE: usize = Erasure::SIZE + 8;
 const RECORD_SIZE: usize = CHECKED_SIZE + 4;

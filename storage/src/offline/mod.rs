@@ -27,7 +27,8 @@ pub use repair::{KeyPlace, Loss, Repair, RepairOptions, Step, repair};
 
 pub use crate::damage::{Damage, FINDINGS_MAX};
 pub use crate::damaged_files::DAMAGED_SUFFIX;
-use crate::{Disk, Error, Identity, identity};
+use crate::erasure_file::{self, ErasureFile};
+use crate::{DamageLog, Disk, Error, Identity, identity};
 
 /// Leftovers of a crash that the next start cleans up.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,5 +134,23 @@ pub fn renew<D: Disk>(disk: &D, id: DiskId) -> Result<(), Error> {
 /// [`Error::NewerFormat`], or a directory that cannot be listed: there is no report. Damage is part
 /// of the report.
 pub fn verify<D: Disk>(disk: &D, mut progress: impl FnMut(&str, u64)) -> Result<Report, Error> {
-    examine::examine(disk, &mut progress).map(|(report, _)| report)
+    let (mut report, _) = examine::examine(disk, &mut progress)?;
+    // Not part of what a repair examines, because only the other members can mend this file.
+    if disk.exists(erasure_file::PATH).map_err(Error::io("look for", erasure_file::PATH))? {
+        progress(erasure_file::PATH, report.bytes);
+        verify_erasures(disk, &mut report);
+    }
+    Ok(report)
+}
+
+fn verify_erasures(disk: &impl Disk, report: &mut Report) {
+    let damage = DamageLog::default();
+    match ErasureFile::read(disk, &damage) {
+        Ok(_) => report.read(examine::file_size(disk, erasure_file::PATH)),
+        Err(error) => report.damaged(erasure_file::PATH, 0, error.to_string(), examine::NO_START),
+    }
+    for place in damage.status().latest {
+        let consequence = "it needs no repair: at its next start, the node gets the lost erasures from the other members";
+        report.damaged(&place.file, place.offset, place.what, consequence);
+    }
 }

@@ -2,7 +2,7 @@
 
 use starling_storage::{
     Config, CrashMode, Disk, Erasure, Event, Fault, HistoryRetention, Progress, PurgeStage, Scope,
-    SimDisk, Storage,
+    SimDisk, Storage, offline,
 };
 
 use crate::support::large::*;
@@ -117,10 +117,17 @@ fn a_damaged_record_costs_no_other_erasure_and_can_be_brought_again() {
     let (disk, mut storage) = erased();
     let digest = storage.erase(&[erasure(b"bob")], false).digest;
     drop(storage);
+    let damaged = || {
+        let report = offline::verify(&disk, |_, _| {}).unwrap();
+        report.damage.into_iter().map(|it| it.file).collect::<Vec<_>>()
+    };
+    assert!(damaged().is_empty());
     disk.flip_bit("erasures", 30, 0);
+    assert_eq!(damaged(), ["erasures"]);
     let mut storage = start(&disk);
     assert_eq!(storage.erasures(), [erasure(b"bob")]);
     storage.erase(&[erasure(b"ada")], false);
     drop(storage);
+    assert!(damaged().is_empty());
     assert_eq!(start(&disk).erasure_report().digest, digest);
 }
