@@ -100,7 +100,7 @@ install_tool() {
 
 # An optimized build takes far longer than it saves, and cargo-semver-checks asks for one even with `--debug`.
 cargo_install() {
-  CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+  CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false CARGO_INCREMENTAL=0 \
     cargo install --quiet --locked --debug --config 'profile.dev.package."*".opt-level=0' "$1"
 }
 

@@ -43,7 +43,9 @@ pub(super) struct Rig {
 
 fn open(disk: &SimDisk, node: NodeId) -> Storage<SimDisk> {
     let identity = Identity { cluster: "test".into(), node, disk: DiskId(node.0) };
-    Storage::open(Arc::new(disk.clone()), Config::default(), identity).unwrap()
+    // Filling the default reserve would take most of a test's time.
+    let config = Config { reserve_bytes: 64 << 10, ..Config::default() };
+    Storage::open(Arc::new(disk.clone()), config, identity).unwrap()
 }
 
 /// The table of disks in a cluster whose nodes have all met.

@@ -94,7 +94,8 @@ impl Network {
     fn start(&mut self, node: NodeId) {
         let (disk, files) = self.disks[&node].clone();
         let identity = Identity { cluster: "test".into(), node, disk };
-        let storage = Storage::open(Arc::new(files), Config::default(), identity).unwrap();
+        let config = Config { reserve_bytes: 64 << 10, ..Config::default() };
+        let storage = Storage::open(Arc::new(files), config, identity).unwrap();
         let member = |node| Member { node: NodeId(node), zone: String::new(), weight: 1 };
         let members = (1..=self.founders).map(member).collect();
         let config = CoreConfig {

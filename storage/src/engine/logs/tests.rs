@@ -26,7 +26,9 @@ const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
 
 fn open_as(disk: &SimDisk, id: u64) -> Storage<SimDisk> {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(id) };
-    Storage::open(Arc::new(disk.clone()), Config::default(), identity).unwrap()
+    // Filling the default reserve would take most of a test's time.
+    let config = Config { reserve_bytes: 64 << 10, ..Config::default() };
+    Storage::open(Arc::new(disk.clone()), config, identity).unwrap()
 }
 
 fn open(disk: &SimDisk) -> Storage<SimDisk> {
