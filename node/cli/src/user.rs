@@ -50,8 +50,9 @@ pub(crate) enum Command {
         /// The keyspace; with `*` at its end, all whose names begin like it. `'*'` stands for all.
         /// `group:NAME` is a consumer group, and may end in `*` too.
         keyspaces: String,
-        /// Comma-separated rights: read, write, admin. Admins may also create, alter and drop the
-        /// keyspace. In a group, read allows using it, and admin also deleting it.
+        /// Comma-separated rights: read, write, admin. Admins may also erase keys, manage indexes,
+        /// and create, alter and drop the keyspace. In a group, read allows using it, and admin also
+        /// deleting it.
         #[arg(value_delimiter = ',', required = true, value_parser = |text: &str| text.trim().to_lowercase().parse::<Right>())]
         rights: Vec<Right>,
     },

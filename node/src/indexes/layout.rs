@@ -1,4 +1,4 @@
-//! The keyspace of an index: see `docs/internals/formats.md`, "Secondary index". DO NOT CHANGE: it is stored.
+//! The keyspace of an index: see `docs/internals/formats.md`, "`_index.`". DO NOT CHANGE: it is stored.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
