@@ -121,6 +121,49 @@ ring_3a4b8b1() {
   for name in pair single; do starling --json ring --partitions -k $name | fields "keyspace: \"$name\", partition, home_replicas"; done
 }
 
+# The keyspaces in the backup of 1b5acac8. Its cluster has more, which were created later.
+# shellcheck disable=SC2034 # for the scripts that source this
+{
+  backed_up_1b5acac8=(orders ledger sessions people visits clicks stream prices trimmed plain topic large long inherited restored)
+  later_1b5acac8=(missed)
+}
+
+# view_1b5acac8 KEYSPACE VIEW: the views of 3a4b8b1 with the marks of erasures, and also the `places` of the events in its log, and
+# its `indexes` with their rows. The generated keys of records are compared whole, because a restore now keeps them.
+view_1b5acac8() {
+  local event="key, $version, headers, produced, revision, continued, expires, expired, erased" lasting=. from=beginning
+  case $1 in
+    # Each replica compacts when it likes.
+    prices) lasting='group_by([.partition, .key]) | map(max_by(.offset))' ;;
+    # The end of its only batch shows that all offsets of the batch count.
+    long) from=-3 ;;
+  esac
+  case $2 in
+    values) starling --json scan -k "$1" | fields "$event" ;;
+    history) starling export -k "$1" --history 2>/dev/null |
+      jq -cS 'select(.stamp) | {key, key_base64, stamp, value, value_base64, deleted, headers, produced}' | sort ;;
+    log) starling --json changes "$1" --hidden |
+      jq -csS "map(select(.offset)) | $lasting | .[] | {partition, offset, $event, late, hidden, again}" | sort ;;
+    places) starling --json changes "$1" --hidden | jq -c 'select(.offset)' | fields 'partition, offset, key, stamp' ;;
+    kafka) kafka "${login[@]}" -C -t "$1" -o $from -e -q -J -X fetch.wait.max.ms=10 -X check.crcs=true |
+      jq -csS "$lasting | .[] | {partition, offset, key, payload, ts, headers}" | sort ;;
+    indexes) indexes_1b5acac8 "$1" ;;
+  esac | case $1 in large) digest "$2 of $1" | jq -R . ;; *) cat ;; esac
+}
+
+# indexes_1b5acac8 KEYSPACE: for each index, the rows of a range of each type, in the order of the index. Then the definitions.
+indexes_1b5acac8() {
+  local index least
+  for index in $(starling --json index list -k "$1" | jq -r .name | sort); do
+    for least in '""' -1e99 false; do starling --json query -k "$1" "$index" "--from=$least"; done |
+      jq -cS --arg index "$index" 'select(.key) | {$index, key, stamp, payload}'
+  done
+  starling --json index list -k "$1" | fields 'name, field, ready'
+}
+
+# The keyspaces that hold the entries of indexes are left out: a restore gives them other names.
+keyspaces_1b5acac8() { keyspaces_3a4b8b1 | jq -c 'select(.name | startswith("_index.") | not)'; }
+
 # eventually COMMAND..: repeats it until it succeeds, for up to two minutes.
 eventually() {
   local deadline=$((SECONDS + 120))
