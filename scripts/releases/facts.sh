@@ -268,6 +268,101 @@ routes_of_3a4b8b1() {
   http console /console/
 }
 
+# What 1b5acac8 offered for the first time.
+commands_of_1b5acac8() {
+  local stamp cursor
+  run "wait for format 4" status --wait-format 4
+  run "status as a table" status --style table
+  run "create for updates" keyspace create shop -p 1 --key-separator '#'
+  cli update update -k shop lamp --merge '{"city":"Oslo"}' --add stock=2.5 --min stock=0 --max stock=9 --ttl 1h; says 'map(.payload)'
+  stamp=$(jq -r .stamp out)
+  prints "update if version" update -k shop lamp --add stock=-1 --if-version "$stamp"
+  run "update if another version" update -k shop lamp --add stock=-1 --if-version "$stamp"
+  run "update past a bound" update -k shop lamp --add stock=-2 --min stock=0
+  run "update if exists, but absent" update -k shop nothing --add stock=1 --if-exists
+  cli "append with a check" append -k shop '7#items' book --check '7#closed=absent'
+  run "append with a check that fails" append -k shop '7#closed' yes --check '7#items=absent'
+  run "put a row" put -k shop desk '{"city":"Bergen","stock":4}'
+  cli "index create" index create -k shop by-stock --field stock
+  cli "index create, no wait" index create -k shop by-city --field city --no-wait
+  cli query query -k shop by-city Oslo; says 'map(.key)'
+  cli "query a page" query -k shop by-stock --from 1 --before 5 --descending --limit 1; says 'map(.key // empty)'
+  cursor=$(jq -r '.cursor // empty' out | tail -n 1)
+  prints "query from a cursor" query -k shop by-stock --from 1 --before 5 --descending --cursor "$cursor" --keys
+  prints "query without waiting" query -k shop by-stock --after 1.5 --to 4 --no-wait --keys
+  cli "index list" index list -k shop; says 'map([.name, .field, .ready]) | sort'
+  cli "index drop" index drop -k shop by-city
+  run "query of no index" query -k shop by-city Oslo
+  cli "show usage" keyspace show shop
+  cli erase erase -k shop lamp; says 'map(.keys)'
+  cli "erase a prefix" erase -k shop --prefix '7#' --yes; says 'map(.keys)'
+  run "erase a prefix without consent" erase -k shop --prefix d
+  run "get what is erased" get -k shop lamp
+  cli "history of what is erased" history -k shop lamp; says 'map([.action, .erased])'
+  cli "changes with an erasure" changes shop --prefix lamp --follow --limit 3; says 'map([.offset, .action, .erased, .headers[0][0]])'
+  cli "erase status" erase --status; says 'map(.done)'
+  run "put a formula" put -k shop formula '{"sum":"=1+1"}'
+  prints "export a formula" export -k shop --prefix formula --format csv
+  prints "export verbatim" export -k shop --prefix formula --format csv --verbatim
+  mkdir parts; printf 'a,b\nx,1\n' >parts/1.csv; printf 'a,b\nx,2\n' >parts/2.csv
+  cli "import a folder" import parts -k shop --key a --key b --key-separator /
+  prints "keys of several fields" scan -k shop --from x/ --before y --keys
+  run "backup with erasures" backup create shop-backups -k shop
+  cli "backup prune dropped" backup prune shop-backups --keep 1ms --dropped --dry-run
+  run "a time with two readings" keyspace alter shop --log-age 86,400s
+}
+
+routes_of_1b5acac8() {
+  local db=/v1/keyspaces/store group=/v1/groups/readers json='Content-Type: application/json' member generation cursor
+  http "create for updates" $db -X PUT -H "$json" -d '{"partitions":1,"key_separator":"#","conditional_only":true}'
+  http update "$db/keys/lamp?add=stock=5&min=stock=0&max=stock=9" -X PATCH -H 'Idempotency-Key: one' -d '{"city":"Oslo"}'; says .
+  http "update, repeated" "$db/keys?key=lamp&add=stock=5" -X PATCH -H 'Idempotency-Key: one'; says .
+  http "update past a bound" "$db/keys/lamp?add=stock=5&max=stock=9" -X PATCH; says 'map(.code)'
+  http "append with checks" $db/append -H "$json" -d '{"key":"7#items","if_absent":true,"events":[{"json":{"stock":1}}],
+    "checks":[{"key":"7#closed","if_absent":true}]}'
+  http "append, check fails" $db/append -H "$json" -d '{"key":"7#closed","if_absent":true,"events":[{"payload":"yes"}],
+    "checks":[{"key":"7#items","if_revision":5}]}'; says 'map([.key, .revision])'
+  http "put with headers" $db/keys/desk -X PUT -H 'If-None-Match: *' -H 'Starling-Header-Trace: 7' -H 'Content-Type:' -d one
+  http "get a row" "$db/keys/desk?row=true"; says 'map([.payload, .revision, .headers])'
+  http "get a revision" $db/keys/desk
+  grep -ioE '^starling-revision' headers | sed "s/.*/header $last: \L&/"
+  http "create index" $db/indexes/by-stock -X PUT -H "$json" -d '{"field":"stock"}'
+  http query "$db/indexes/by-stock/keys?from=1&to=5&descending=true&limit=9"; says '[.. | .key? // empty]'
+  http index $db/indexes/by-stock
+  http indexes $db/indexes
+  http "drop index" $db/indexes/by-stock -X DELETE
+  http "changes with marks" "$db/changes?follow=false&marks=true&heartbeat_ms=5000"; says 'map(select(.caught_up or .end) | del(.cursor))'
+  http join "$group/join?keyspace=store&from=earliest&session_ms=60000" -X POST; says 'map(.partitions)'
+  member=$(jq -r '.member | @uri' out) generation=$(jq -r .generation out)
+  cursor=$(starling --json changes store | jq -rs 'last.cursor')
+  http heartbeat "$group/heartbeat?member=$member&generation=$generation" -X POST
+  http commit "$group/commit?member=$member&generation=$generation&keyspace=store&cursor=$cursor" -X POST
+  http "wait for a group" "$group/wait?keyspace=store"; says 'map(.reached)'
+  http leave "$group/leave?member=$member" -X POST
+  http "heartbeat of no member" "$group/heartbeat?member=$member&generation=$generation" -X POST; says 'map(.code)'
+  http usage $db/usage
+  http erase $db/erase -H "$json" -d '{"keys":["lamp"]}'; says 'map(.keys)'
+  http "erase a prefix" $db/erase -H "$json" -d '{"prefix":"7#"}'; says 'map(.keys)'
+  http erasures /v1/erasures
+  http protect $db/protection -X PUT
+  http "drop what is protected" $db -X DELETE
+  http unprotect $db/protection -X DELETE
+  http "drop for a day" $db -X DELETE
+  http catalog /v1/catalog
+  http undrop $db/undrop -X POST
+  http "drop for a day" $db -X DELETE
+  http purge $db/purge -X POST
+  http nodes /v1/nodes
+  http root /
+}
+
+# This drops the index that has metrics, and makes the nodes drop their change logs, so it comes after everything that reads those.
+purging_of_1b5acac8() {
+  cli "index drop" index drop -k shop by-stock
+  http "hurry erasures" /v1/erasures/hurry -X POST
+  cli "erase now" erase --now; says 'map(.done)'
+}
+
 ring_of_3a4b8b1() {
   local json='Content-Type: application/json'
   cli "ring set, dry run" ring set 1 --weight 2 --dry-run
