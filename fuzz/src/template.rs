@@ -149,7 +149,7 @@ fn event(n: u64) -> Event {
 fn fill(disk: &SimDisk) {
     let mut storage =
         Storage::open(Arc::new(disk.clone()), config(), identity()).expect("an empty disk");
-    let commit = |storage: &mut Storage<SimDisk>, write| {
+    let commit = |storage: &mut Storage, write| {
         storage.commit(vec![write], Sync::Now, 1).expect("nothing fails");
     };
     for n in 0..120 {
@@ -166,7 +166,7 @@ fn fill(disk: &SimDisk) {
 }
 
 /// Every way to read.
-pub fn read_all(storage: &Storage<SimDisk>) {
+pub fn read_all(storage: &Storage) {
     let view = storage.view();
     for partition in 0..3 {
         let _ = view.partition_events(partition, None, 1000, 1 << 20);

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::dirs::CHANGES_DIR;
 use crate::log::{Mark, Segment, Use};
 use crate::tree::Bloom;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error, OpenFile};
 use starling_event::array;
 
 pub(crate) const INDEX_MAGIC: [u8; 8] = *b"STARIDX\0";
@@ -320,10 +320,7 @@ type Index = (IndexHead, IndexPlace, Vec<Mark>);
 ///
 /// # Errors
 /// A failed read.
-pub(crate) fn read_index<D: Disk>(
-    disk: &D,
-    segment: &Segment<D::File>,
-) -> Result<Option<Index>, Error> {
+pub(crate) fn read_index(disk: &dyn Disk, segment: &Segment) -> Result<Option<Index>, Error> {
     let path = index_path(segment.head.first);
     if !disk.exists(&path).map_err(Error::io("look for", &path))? {
         return Ok(None);
@@ -338,7 +335,7 @@ pub(crate) fn read_index<D: Disk>(
 ///
 /// # Errors
 /// A failed read.
-pub(crate) fn read_head<D: Disk>(disk: &D, path: &str) -> Result<Option<Index>, Error> {
+pub(crate) fn read_head(disk: &dyn Disk, path: &str) -> Result<Option<Index>, Error> {
     let file = disk.open_read(path).map_err(Error::io("open", path))?;
     let mut header = [0; INDEX_HEADER_SIZE];
     let read = file.read_full_at(&mut header, 0).map_err(Error::io("read", path))?;
@@ -381,9 +378,9 @@ impl IndexPlace {
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
-    pub(crate) fn find<D: Disk>(
+    pub(crate) fn find(
         self,
-        disk: &D,
+        disk: &dyn Disk,
         head: &IndexHead,
         hash: u64,
     ) -> Result<Vec<u64>, Error> {
@@ -423,9 +420,9 @@ impl IndexPlace {
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
-    pub(crate) fn each<D: Disk>(
+    pub(crate) fn each(
         self,
-        disk: &D,
+        disk: &dyn Disk,
         head: &IndexHead,
         mut visit: impl FnMut(u64, u64),
     ) -> Result<(), Error> {
@@ -443,13 +440,13 @@ impl IndexPlace {
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
-    pub(crate) fn filter<D: Disk>(self, disk: &D, head: &IndexHead) -> Result<IndexFilter, Error> {
+    pub(crate) fn filter(self, disk: &dyn Disk, head: &IndexHead) -> Result<IndexFilter, Error> {
         let mut hashes = Vec::new();
         self.each(disk, head, |half, _| hashes.push(IndexFilter::spread(half)))?;
         Ok(IndexFilter(Bloom::build(&hashes, FILTER_BITS)))
     }
 
-    fn page<F: DiskFile>(self, file: &F, path: &str, number: u64) -> Result<Vec<u64>, Error> {
+    fn page(self, file: &OpenFile, path: &str, number: u64) -> Result<Vec<u64>, Error> {
         let offset = self.offset + number * PAGE_SIZE as u64;
         let entries = (self.entries - number * PAGE_ENTRIES as u64).min(PAGE_ENTRIES as u64);
         let mut buffer = [0; PAGE_SIZE];

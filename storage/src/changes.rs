@@ -95,13 +95,13 @@ impl Sealed {
 }
 
 /// See the module documentation.
-pub(crate) struct ChangeLog<D: Disk> {
-    disk: Arc<D>,
-    log: RecordLog<D>,
+pub(crate) struct ChangeLog {
+    disk: Arc<dyn Disk>,
+    log: RecordLog,
     /// By first sequence.
     sealed: BTreeMap<u64, Sealed>,
     /// Of segments that were dropped early.
-    pub(crate) request_ids: RequestIds<D>,
+    pub(crate) request_ids: RequestIds,
     last_writes: LastWrites,
     /// Oldest first.
     unindexed: VecDeque<Unindexed>,
@@ -125,12 +125,12 @@ pub(crate) struct ChangeLog<D: Disk> {
     age_ms_max: u64,
 }
 
-impl<D: Disk> ChangeLog<D> {
+impl ChangeLog {
     /// Opens the change log, whose directory must exist.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::NewerFormat`] or failed IO.
-    pub(crate) fn open(disk: &Arc<D>, config: &Config) -> Result<Self, Error> {
+    pub(crate) fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Self, Error> {
         let options = LogOptions {
             dir: DIR.to_owned(),
             kind: LogKind::Changes,
@@ -140,7 +140,7 @@ impl<D: Disk> ChangeLog<D> {
         };
         let mut sealed = BTreeMap::new();
         let mut collected: BTreeMap<u64, Ids> = BTreeMap::new();
-        let known = |segment: &Segment<D::File>| {
+        let known = |segment: &Segment| {
             let Some((head, place, marks)) = read_index(&**disk, segment)? else { return Ok(None) };
             let entry = LogSegment { segment: segment.clone(), next: head.next, marks };
             sealed.insert(head.first, Sealed::new(head, place));
@@ -298,7 +298,7 @@ impl<D: Disk> ChangeLog<D> {
     ///
     /// # Errors
     /// As [`Self::write_out`].
-    pub(crate) fn begin_write(&mut self) -> Result<Option<LogWrite<D::File>>, Error> {
+    pub(crate) fn begin_write(&mut self) -> Result<Option<LogWrite>, Error> {
         if self.log.is_writing() || self.log.pending_bytes() < self.write_bytes_min {
             return Ok(None);
         }
@@ -316,7 +316,7 @@ impl<D: Disk> ChangeLog<D> {
     /// # Errors
     /// [`Error::Full`], [`Error::Io`]: nothing changed. [`Error::WriteFailed`]: the log is unusable
     /// until restart.
-    pub(crate) fn finish_write(&mut self, write: LogWrite<D::File>) -> Result<(), Error> {
+    pub(crate) fn finish_write(&mut self, write: LogWrite) -> Result<(), Error> {
         self.log.finish_write(write).map(|_| ())
     }
 
@@ -329,7 +329,7 @@ impl<D: Disk> ChangeLog<D> {
     }
 
     /// A reader for any thread.
-    pub(crate) fn reader(&self) -> ChangeReader<D::File> {
+    pub(crate) fn reader(&self) -> ChangeReader {
         let (stamps, cache) = (Arc::clone(&self.stamps), Arc::clone(&self.cache));
         ChangeReader { log: self.log.reader(), stamps, cache }
     }

@@ -2,7 +2,7 @@
 //! the disk needs their room.
 
 use crate::log::remove_durably;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error};
 
 /// The suffix that a repair appends to the names of damaged files.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
@@ -16,7 +16,7 @@ pub struct DamagedFiles {
 
 impl DamagedFiles {
     /// Lists every directory of storage, and passes over what cannot be read.
-    pub fn find<D: Disk>(disk: &D) -> Self {
+    pub fn find(disk: &dyn Disk) -> Self {
         let list = |dir: &str| -> Vec<String> {
             let names = disk.list(dir).unwrap_or_default().into_iter();
             names.map(|name| if dir.is_empty() { name } else { format!("{dir}/{name}") }).collect()
@@ -42,7 +42,7 @@ impl DamagedFiles {
     ///
     /// # Errors
     /// Failed IO: the next call goes on with the next file.
-    pub fn remove_oldest<D: Disk>(&mut self, disk: &D) -> Result<bool, Error> {
+    pub fn remove_oldest(&mut self, disk: &dyn Disk) -> Result<bool, Error> {
         let Some((_, path, _)) = self.files.pop() else { return Ok(false) };
         match remove_durably(disk, parent(&path), &path) {
             // It may have gone with its directory.
@@ -61,7 +61,7 @@ pub(crate) fn parent(file: &str) -> &str {
     file.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-fn unused_name<D: Disk>(disk: &D, file: &str) -> Result<String, Error> {
+fn unused_name(disk: &dyn Disk, file: &str) -> Result<String, Error> {
     let mut name = format!("{file}{DAMAGED_SUFFIX}");
     let mut copies = 1;
     while disk.exists(&name).map_err(Error::io("look for", &name))? {
@@ -72,7 +72,7 @@ fn unused_name<D: Disk>(disk: &D, file: &str) -> Result<String, Error> {
 }
 
 /// Renames a file, if it is there, to an unused name that storage ignores.
-pub(crate) fn quarantine<D: Disk>(disk: &D, file: &str) -> Result<(), Error> {
+pub(crate) fn quarantine(disk: &dyn Disk, file: &str) -> Result<(), Error> {
     if !disk.exists(file).map_err(Error::io("look for", file))? {
         return Ok(());
     }
@@ -82,7 +82,7 @@ pub(crate) fn quarantine<D: Disk>(disk: &D, file: &str) -> Result<(), Error> {
 
 /// As [`quarantine`], for a file that is about to be replaced. Where files can have two names it
 /// keeps its own until then, so that a crash leaves the old file or the new one.
-pub(crate) fn quarantine_replaced<D: Disk>(disk: &D, file: &str) -> Result<(), Error> {
+pub(crate) fn quarantine_replaced(disk: &dyn Disk, file: &str) -> Result<(), Error> {
     match disk.link(file, &unused_name(disk, file)?) {
         Ok(()) => disk.sync_dir(parent(file)).map_err(Error::io("sync", file)),
         Err(_) => quarantine(disk, file),

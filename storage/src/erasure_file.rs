@@ -12,7 +12,7 @@ use starling_event::array;
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::log::write_failed;
-use crate::{DamageLog, Disk, DiskFile, Erasure, Error, FoundBy};
+use crate::{DamageLog, Disk, Erasure, Error, FoundBy};
 
 pub(crate) const PATH: &str = "erasures";
 const NEW_PATH: &str = "erasures.new";
@@ -54,7 +54,7 @@ impl ErasureFile {
     ///
     /// # Errors
     /// A failed read.
-    pub(crate) fn read(disk: &impl Disk, damage: &DamageLog) -> Result<Self, Error> {
+    pub(crate) fn read(disk: &dyn Disk, damage: &DamageLog) -> Result<Self, Error> {
         let mut read = Self::default();
         if !disk.exists(PATH).map_err(Error::io("look for", PATH))? {
             return Ok(read);
@@ -116,7 +116,7 @@ impl ErasureFile {
     ///
     /// # Errors
     /// [`Error::Full`], [`Error::Io`]: the next call tries again. [`Error::WriteFailed`]: a sync failed.
-    pub(crate) fn store(&mut self, disk: &impl Disk) -> Result<bool, Error> {
+    pub(crate) fn store(&mut self, disk: &dyn Disk) -> Result<bool, Error> {
         if self.stored == self.list.len() && !self.is_ragged {
             return Ok(false);
         }

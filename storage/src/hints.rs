@@ -29,16 +29,16 @@ pub const HINTS_PARKED: NodeId = NodeId(0);
 const DIR: &str = "hints";
 
 /// Hints for one node.
-struct Target<D: Disk> {
-    log: RecordLog<D>,
+struct Target {
+    log: RecordLog,
     /// The target has all hints up to and including this one.
     done: u64,
 }
 
 /// Hints for all nodes. See the module documentation.
-pub(crate) struct Hints<D: Disk> {
-    disk: Arc<D>,
-    targets: BTreeMap<NodeId, Target<D>>,
+pub(crate) struct Hints {
+    disk: Arc<dyn Disk>,
+    targets: BTreeMap<NodeId, Target>,
     salt: u32,
     segment_bytes_max: u64,
     /// Fewer bytes for one target wait for more, so that they compress together.
@@ -51,14 +51,14 @@ fn target_dir(target: NodeId) -> String {
     format!("{DIR}/{:020}", target.0)
 }
 
-impl<D: Disk> Hints<D> {
+impl Hints {
     /// Opens the hints, whose directory must exist. `marks` come from the state file; damage is
     /// recorded in `damage`.
     ///
     /// # Errors
     /// [`Error::NewerFormat`] or failed IO.
     pub(crate) fn open(
-        disk: &Arc<D>,
+        disk: &Arc<dyn Disk>,
         config: &Config,
         marks: &BTreeMap<NodeId, HintMark>,
         damage: DamageLog,
@@ -85,7 +85,7 @@ impl<D: Disk> Hints<D> {
         Ok(hints)
     }
 
-    fn open_target(&self, target: NodeId, mark: HintMark) -> Result<Target<D>, Error> {
+    fn open_target(&self, target: NodeId, mark: HintMark) -> Result<Target, Error> {
         let dir = target_dir(target);
         // The directory may have been lost with its contents, if they were never acknowledged.
         self.disk.create_dir(&dir).map_err(Error::io("create", &dir))?;
@@ -300,12 +300,12 @@ impl<D: Disk> Hints<D> {
 
     /// What the state file has to keep.
     pub(crate) fn marks(&self) -> BTreeMap<NodeId, HintMark> {
-        let mark = |target: &Target<D>| HintMark { done: target.done, next: target.log.next() };
+        let mark = |target: &Target| HintMark { done: target.done, next: target.log.next() };
         self.targets.iter().map(|(node, target)| (*node, mark(target))).collect()
     }
 }
 
-impl<D: Disk> Target<D> {
+impl Target {
     /// Continues at hint `start` and records the missing ones before it as lost.
     fn pass_over(&mut self, dir: &str, start: u64, damage: &DamageLog) -> Result<(), Error> {
         let (file, offset) = self.log.end().unwrap_or_else(|| (dir.to_owned(), 0));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use starling_clock::{DiskId, NodeId};
 
 use crate::types::{CLUSTER_NAME_SIZE_MAX, Identity};
-use crate::{Disk, DiskFile, Error, small_file};
+use crate::{Disk, Error, small_file};
 use starling_event::Reader;
 
 const PATH: &str = "identity";
@@ -50,11 +50,11 @@ pub(crate) fn decode(contents: &Bytes) -> Option<(Identity, u64)> {
 ///
 /// # Errors
 /// [`Error::NewerFormat`], [`Error::Corrupt`] or a failed read.
-pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, Error> {
+pub(crate) fn read(disk: &dyn Disk) -> Result<Option<Identity>, Error> {
     read_birth(disk).map(|found| found.map(|(identity, _)| identity))
 }
 
-fn read_birth<D: Disk>(disk: &D) -> Result<Option<(Identity, u64)>, Error> {
+fn read_birth(disk: &dyn Disk) -> Result<Option<(Identity, u64)>, Error> {
     let Some(contents) = small_file::read(disk, PATH, MAGIC)? else { return Ok(None) };
     decode(&contents).map(Some).ok_or_else(|| Error::corrupt(PATH, 0, "identity"))
 }
@@ -64,7 +64,7 @@ fn read_birth<D: Disk>(disk: &D) -> Result<Option<(Identity, u64)>, Error> {
 /// # Errors
 /// [`Error::WrongNode`], [`Error::WrongCluster`], [`Error::NewerFormat`], [`Error::Corrupt`] or a
 /// failed read.
-pub(crate) fn check<D: Disk>(disk: &D, expected: &Identity) -> Result<Owner, Error> {
+pub(crate) fn check(disk: &dyn Disk, expected: &Identity) -> Result<Owner, Error> {
     let Some((found, birth)) = read_birth(disk)? else { return Ok(Owner::Nobody) };
     if found.cluster != expected.cluster {
         let expected = expected.cluster.clone();
@@ -82,7 +82,7 @@ pub(crate) fn check<D: Disk>(disk: &D, expected: &Identity) -> Result<Owner, Err
 ///
 /// # Errors
 /// As [`small_file::replace`].
-pub(crate) fn write<D: Disk>(disk: &D, identity: &Identity) -> Result<(), Error> {
+pub(crate) fn write(disk: &dyn Disk, identity: &Identity) -> Result<(), Error> {
     small_file::replace(disk, PATH, MAGIC, |file| Ok(encode(identity, file.birth()?)))
 }
 

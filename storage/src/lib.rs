@@ -58,9 +58,7 @@ pub use damage::{
     ScrubStatus,
 };
 pub use damaged_files::DamagedFiles;
-pub use disk::{
-    CrashMode, Disk, DiskFile, Fault, OsDisk, OsFile, OsLock, SimDisk, SimFile, SimLock,
-};
+pub use disk::{CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk};
 pub use engine::{Due, Job, KeyspaceUsage, LogBytes, Storage, Usage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;

@@ -14,7 +14,7 @@ use starling_clock::Stamp;
 use starling_event::array;
 
 use crate::tree::Addresses;
-use crate::{Change, Disk, DiskFile, Error, KeyspaceId, LogId, RequestId};
+use crate::{Change, Disk, Error, KeyspaceId, LogId, OpenFile, RequestId};
 
 const DIR: &str = "requests";
 const UNFINISHED: &str = "requests/new";
@@ -119,18 +119,18 @@ impl Origin {
 }
 
 /// See the module documentation.
-pub(crate) struct RequestIds<D> {
-    disk: Arc<D>,
+pub(crate) struct RequestIds {
+    disk: Arc<dyn Disk>,
     /// With their sizes in bytes.
     files: BTreeMap<Origin, u64>,
     /// A file for which there was no room. Its segment need not be read again.
     unwritten: Option<(Origin, Vec<u8>)>,
 }
 
-impl<D: Disk> RequestIds<D> {
+impl RequestIds {
     /// # Errors
     /// A failed read.
-    pub(crate) fn open(disk: &Arc<D>) -> Result<Self, Error> {
+    pub(crate) fn open(disk: &Arc<dyn Disk>) -> Result<Self, Error> {
         let mut files = BTreeMap::new();
         if disk.exists(DIR).map_err(Error::io("look for", DIR))? {
             let names = disk.list(DIR).map_err(Error::io("list", DIR))?;
@@ -225,7 +225,7 @@ impl<D: Disk> RequestIds<D> {
 }
 
 fn search(
-    file: &impl DiskFile,
+    file: &OpenFile,
     count: u64,
     requests: &RangeInclusive<RequestId>,
     visit: &mut impl FnMut(Applied),

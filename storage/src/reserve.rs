@@ -17,27 +17,27 @@ use std::sync::Arc;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error, OpenFile};
 
 const PATH: &str = "reserve";
 /// The file grows and shrinks in pieces of this many bytes.
 const PIECE: u64 = 256 << 10;
 
 /// See the module documentation.
-pub(crate) struct Reserve<D: Disk> {
-    disk: Arc<D>,
+pub(crate) struct Reserve {
+    disk: Arc<dyn Disk>,
     /// `None` until there was room to create it.
-    file: Option<D::File>,
+    file: Option<OpenFile>,
     len: u64,
     size: u64,
 }
 
-impl<D: Disk> Reserve<D> {
+impl Reserve {
     /// Opens the file, if it exists, and fills it up to `size` bytes, as far as there is room.
     ///
     /// # Errors
     /// Failed IO other than a full disk.
-    pub(crate) fn open(disk: &Arc<D>, size: u64) -> Result<Self, Error> {
+    pub(crate) fn open(disk: &Arc<dyn Disk>, size: u64) -> Result<Self, Error> {
         let mut reserve = Self { disk: Arc::clone(disk), file: None, len: 0, size };
         if disk.exists(PATH).map_err(Error::io("look for", PATH))? {
             let file = disk.open(PATH).map_err(Error::io("open", PATH))?;

@@ -40,16 +40,16 @@ enum Target {
 }
 
 /// The file being read.
-enum Current<D: Disk> {
-    Table(ManifestTable, Box<Walk<D::File>>),
-    Segment { segment: Segment<D::File>, offset: u64, number: u64, until: u64 },
+enum Current {
+    Table(ManifestTable, Box<Walk>),
+    Segment { segment: Segment, offset: u64, number: u64, until: u64 },
 }
 
 /// See the module documentation.
-pub struct Scrub<D: Disk> {
-    disk: Arc<D>,
+pub struct Scrub {
+    disk: Arc<dyn Disk>,
     queue: VecDeque<Target>,
-    current: Option<Current<D>>,
+    current: Option<Current>,
     /// In this round.
     damaged: u64,
     status: ScrubStatus,
@@ -64,9 +64,9 @@ pub struct Scrubbed {
     pub round_ended: bool,
 }
 
-impl<D: Disk> Scrub<D> {
+impl Scrub {
     /// Creates a scrub of a disk that storage has open.
-    pub fn new(disk: Arc<D>) -> Self {
+    pub fn new(disk: Arc<dyn Disk>) -> Self {
         let (queue, current) = (VecDeque::new(), None);
         Self { disk, queue, current, damaged: 0, status: ScrubStatus::default() }
     }

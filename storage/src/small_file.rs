@@ -11,7 +11,7 @@ use std::io;
 use bytes::Bytes;
 
 use crate::log::write_failed;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error, OpenFile};
 use starling_event::array;
 
 /// The version written, and the newest that can be read.
@@ -76,7 +76,7 @@ pub(crate) fn decode(path: &str, magic: [u8; 8], bytes: &Bytes) -> Result<Bytes,
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::NewerFormat`] or a failed read.
-pub(crate) fn read<D: Disk>(disk: &D, path: &str, magic: [u8; 8]) -> Result<Option<Bytes>, Error> {
+pub(crate) fn read(disk: &dyn Disk, path: &str, magic: [u8; 8]) -> Result<Option<Bytes>, Error> {
     if !disk.exists(path).map_err(Error::io("look for", path))? {
         return Ok(None);
     }
@@ -98,11 +98,11 @@ pub(crate) fn read<D: Disk>(disk: &D, path: &str, magic: [u8; 8]) -> Result<Opti
 /// # Errors
 /// [`Error::Full`], [`Error::Io`]: the file is unchanged. [`Error::WriteFailed`]: it has the old or
 /// the new contents.
-pub(crate) fn replace<D: Disk>(
-    disk: &D,
+pub(crate) fn replace(
+    disk: &dyn Disk,
     path: &str,
     magic: [u8; 8],
-    contents: impl FnOnce(&D::File) -> io::Result<Vec<u8>>,
+    contents: impl FnOnce(&OpenFile) -> io::Result<Vec<u8>>,
 ) -> Result<(), Error> {
     let new = format!("{path}.new");
     if disk.exists(&new).map_err(Error::io("look for", &new))? {

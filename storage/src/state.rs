@@ -94,7 +94,7 @@ impl State {
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::NewerFormat`] or a failed read.
-    pub(crate) fn read<D: Disk>(disk: &D) -> Result<Self, Error> {
+    pub(crate) fn read(disk: &dyn Disk) -> Result<Self, Error> {
         match small_file::read(disk, PATH, MAGIC)? {
             Some(contents) => Self::decode(&contents)
                 .map_err(|_| Error::corrupt(PATH, 0, "contents of the state")),
@@ -107,7 +107,7 @@ impl State {
     ///
     /// # Errors
     /// As [`small_file::replace`].
-    pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<bool, Error> {
+    pub(crate) fn write(&self, disk: &dyn Disk) -> Result<bool, Error> {
         let contents = self.encode();
         if small_file::SMALL_FILE_SIZE_MAX < contents.len() {
             return Ok(false);

@@ -22,36 +22,32 @@ use crate::changes::ChangeReader;
 use crate::partition_log::LogsReader;
 use crate::tree::{Limits, TreeView};
 use crate::{
-    Action, Change, Digest, Disk, Error, Event, EventId, Horizon, KeyspaceDigest, KeyspaceId,
-    LogId, LogSlice, Order, PartitionCursor, Scan, ScanPage, SpanPage,
+    Action, Change, Digest, Error, Event, EventId, Horizon, KeyspaceDigest, KeyspaceId, LogId,
+    LogSlice, Order, PartitionCursor, Scan, ScanPage, SpanPage,
 };
 
 pub use crate::tree::{NotCached, Page};
 
 /// A snapshot for reads. See the module documentation.
-pub struct View<D: Disk> {
-    tree: TreeView<D>,
-    changes: ChangeReader<D::File>,
-    logs: LogsReader<D>,
+pub struct View {
+    tree: TreeView,
+    changes: ChangeReader,
+    logs: LogsReader,
 }
 
-impl<D: Disk> Clone for View<D> {
+impl Clone for View {
     fn clone(&self) -> Self {
         let (changes, logs) = (self.changes.clone(), self.logs.clone());
         Self { tree: self.tree.clone(), changes, logs }
     }
 }
 
-impl<D: Disk> View<D> {
-    pub(crate) fn new(
-        tree: TreeView<D>,
-        changes: ChangeReader<D::File>,
-        logs: LogsReader<D>,
-    ) -> Self {
+impl View {
+    pub(crate) fn new(tree: TreeView, changes: ChangeReader, logs: LogsReader) -> Self {
         Self { tree, changes, logs }
     }
 
-    pub(crate) fn tree(&self) -> &TreeView<D> {
+    pub(crate) fn tree(&self) -> &TreeView {
         &self.tree
     }
 
@@ -422,7 +418,7 @@ impl<D: Disk> View<D> {
     }
 
     /// The logs with their deleted records: replicas need them until they are gone.
-    pub(crate) fn logs(&self) -> &LogsReader<D> {
+    pub(crate) fn logs(&self) -> &LogsReader {
         &self.logs
     }
 

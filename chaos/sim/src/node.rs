@@ -172,8 +172,8 @@ pub(super) struct Running {
     pub(super) noted: Noted,
     /// The files that each keyspace had given up when that was last noted.
     pub(super) given_way: BTreeMap<KeyspaceId, u64>,
-    pub(super) writer: Writer<SimDisk>,
-    pub(super) reader: Reader<SimDisk>,
+    pub(super) writer: Writer,
+    pub(super) reader: Reader,
     /// Writes for the next commit.
     pub(super) writes: Vec<(Ticket, StorageRequest)>,
     /// A commit is running or scheduled.
@@ -188,8 +188,8 @@ pub(super) struct Running {
     /// A helper thread flushes and merges.
     pub(super) has_helper: bool,
     /// Jobs of the helper thread: pending and finished.
-    pub(super) jobs: VecDeque<Job<SimDisk>>,
-    pub(super) jobs_ended: Vec<Job<SimDisk>>,
+    pub(super) jobs: VecDeque<Job>,
+    pub(super) jobs_ended: Vec<Job>,
     /// The helper thread has a step scheduled.
     pub(super) stepping: bool,
     /// The core's thread is busy until then.
@@ -203,7 +203,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    fn new(core: Core, storage: Storage<SimDisk>, seed: u64) -> Self {
+    fn new(core: Core, storage: Storage, seed: u64) -> Self {
         let changes_end = storage.change_range().1;
         let writer = Writer::new(storage);
         let reader = writer.reader();

@@ -44,7 +44,7 @@ pub(super) fn read(
     }
 }
 
-fn open(data: &Path, node: NodeId) -> Result<Storage<OsDisk>, String> {
+fn open(data: &Path, node: NodeId) -> Result<Storage, String> {
     let disk = OsDisk::new(data.join("storage")).map_err(|error| error.to_string())?;
     // The directory already has an id, which is used instead.
     let identity = Identity { cluster: CLUSTER.to_owned(), node, disk: DiskId(1) };

@@ -74,7 +74,7 @@ pub(super) type Ticketed = (Ticket, StorageRequest);
 
 /// The threads and their queues.
 pub(crate) struct StorageThreads {
-    reader: Reader<OsDisk>,
+    reader: Reader,
     pub(super) writes: Arc<Mailbox<Ticketed>>,
     /// Reads of single keys.
     pub(super) points: Arc<Mailbox<Ticketed>>,
@@ -116,10 +116,10 @@ impl StorageThreads {
     /// # Errors
     /// The system's error if it cannot create a thread.
     pub(crate) fn start(
-        writer: Writer<OsDisk>,
+        writer: Writer,
         clock: Clock,
         sync_interval: Duration,
-        scrub: Option<(Scrub<OsDisk>, u64)>,
+        scrub: Option<(Scrub, u64)>,
     ) -> std::io::Result<Self> {
         let writes = Arc::new(Mailbox::new());
         let (points, ranges) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
@@ -215,7 +215,7 @@ impl Drop for LostGuard {
 
 /// The writing thread.
 struct WriteLane {
-    writer: Writer<OsDisk>,
+    writer: Writer,
     clock: Clock,
     sync_interval: Duration,
     /// When writes without a sync must be on disk.
@@ -332,7 +332,7 @@ impl WriteLane {
         self.answer();
     }
 
-    fn begin(&mut self, job: Job<OsDisk>) {
+    fn begin(&mut self, job: Job) {
         if job.is_sync() {
             (self.is_syncing, self.sync_due) = (true, None);
         }
@@ -358,7 +358,7 @@ impl WriteLane {
         self.events.send(&mut events);
     }
 
-    fn due_sync(&mut self) -> Option<Job<OsDisk>> {
+    fn due_sync(&mut self) -> Option<Job> {
         let (storage, now) = (self.writer.storage_mut(), self.clock.mono());
         if !storage.unsynced() {
             self.sync_due = None;
@@ -420,7 +420,7 @@ fn later(now: Instant, pause: Duration) -> Instant {
 }
 
 /// Scrubs the disk repeatedly and slowly, and logs damage, each place once per round.
-fn scrub_lane(mut scrub: Scrub<OsDisk>, bytes_per_second: u64, log: &DamageLog, end: &Mailbox<()>) {
+fn scrub_lane(mut scrub: Scrub, bytes_per_second: u64, log: &DamageLog, end: &Mailbox<()>) {
     let steps_per_second = u64::try_from(1000 / SCRUB_STEP.as_millis()).expect("a few");
     let bytes = usize::try_from(bytes_per_second / steps_per_second).unwrap_or(usize::MAX);
     let mut pause = SCRUB_STEP;
@@ -451,7 +451,7 @@ fn scrub_lane(mut scrub: Scrub<OsDisk>, bytes_per_second: u64, log: &DamageLog, 
     }
 }
 
-fn read_lane(reader: &Reader<OsDisk>, mailbox: &Mailbox<Ticketed>, back: &Events) {
+fn read_lane(reader: &Reader, mailbox: &Mailbox<Ticketed>, back: &Events) {
     let mut requests = Vec::new();
     let mut events = Vec::new();
     while mailbox.take(&mut requests, None) == Taken::Items {

@@ -21,10 +21,10 @@ const SLOW_SYNC_US: u64 = 1500;
 type Thread = (&'static str, fn(&Jobs));
 
 pub(super) struct Jobs {
-    syncs: Mailbox<Job<OsDisk>>,
-    yielding: Mailbox<Job<OsDisk>>,
-    others: Mailbox<Job<OsDisk>>,
-    ended: Mailbox<Job<OsDisk>>,
+    syncs: Mailbox<Job>,
+    yielding: Mailbox<Job>,
+    others: Mailbox<Job>,
+    ended: Mailbox<Job>,
     has_yielding: AtomicBool,
     usual_sync_us: AtomicU64,
     writer: Arc<Mailbox<Ticketed>>,
@@ -55,7 +55,7 @@ impl Jobs {
         }
     }
 
-    pub(super) fn begin(&self, job: Job<OsDisk>) {
+    pub(super) fn begin(&self, job: Job) {
         let queue = if job.is_sync() {
             &self.syncs
         } else if job.is_merge() && !self.has_yielding.swap(true, Ordering::Relaxed) {
@@ -67,7 +67,7 @@ impl Jobs {
     }
 
     /// Waits up to `wait` for the first.
-    pub(super) fn take_ended(&self, wait: Duration) -> Vec<Job<OsDisk>> {
+    pub(super) fn take_ended(&self, wait: Duration) -> Vec<Job> {
         let mut ended = Vec::new();
         self.ended.take(&mut ended, Some(wait));
         ended
@@ -85,7 +85,7 @@ impl Jobs {
     }
 
     /// Runs a sync on this thread. There is only one at a time.
-    pub(super) fn sync(&self, job: &mut Job<OsDisk>) {
+    pub(super) fn sync(&self, job: &mut Job) {
         let began = self.clock.mono();
         job.step();
         let us = (self.clock.mono().0 - began.0).min(4 * SLOW_SYNC_US);
@@ -105,7 +105,7 @@ impl Jobs {
     }
 
     /// Runs jobs in steps by rank, alternating between those of equal rank.
-    fn run(&self, queue: &Mailbox<Job<OsDisk>>, on_end: impl Fn()) {
+    fn run(&self, queue: &Mailbox<Job>, on_end: impl Fn()) {
         let mut out = Vec::new();
         loop {
             let wait = if out.is_empty() { None } else { Some(Duration::ZERO) };

@@ -91,7 +91,7 @@ fn open_storage(
     disk: &Arc<OsDisk>,
     config: starling_storage::Config,
     identity: starling_storage::Identity,
-) -> Result<Storage<OsDisk>, NodeError> {
+) -> Result<Storage, NodeError> {
     if witness::is_restored(disk.root()).map_err(NodeError::System)? {
         match starling_storage::offline::renew(&**disk, identity.disk) {
             // Opening reports it.

@@ -8,23 +8,23 @@ use starling_clock::Stamp;
 
 use super::{DIR, bad_record, decode};
 use crate::log::{FrameCache, Kept, LogReader, Record};
-use crate::{Change, DiskFile, Error};
+use crate::{Change, Error};
 
 /// Reads the change log from any thread.
-pub(crate) struct ChangeReader<F> {
-    pub(super) log: LogReader<F>,
+pub(crate) struct ChangeReader {
+    pub(super) log: LogReader,
     pub(super) stamps: Arc<RwLock<BTreeMap<u64, Stamp>>>,
     pub(super) cache: Arc<FrameCache>,
 }
 
-impl<F> Clone for ChangeReader<F> {
+impl Clone for ChangeReader {
     fn clone(&self) -> Self {
         let (stamps, cache) = (Arc::clone(&self.stamps), Arc::clone(&self.cache));
         Self { log: self.log.clone(), stamps, cache }
     }
 }
 
-impl<F: DiskFile> ChangeReader<F> {
+impl ChangeReader {
     /// The first change kept, and one past the last.
     pub(crate) fn range(&self) -> (u64, u64) {
         self.log.range()

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 use super::{ChangeLog, SEGMENT_CHANGES_MAX, collect_ids, unlocked};
+use crate::Error;
 use crate::log::Segment;
-use crate::{Disk, Error};
 
 /// A shared segment ends at this many changes. Its memtable ends with it, so they are more than in
 /// another segment.
 const SHARED_CHANGES_MAX: usize = 4 * SEGMENT_CHANGES_MAX;
 
-impl<D: Disk> ChangeLog<D> {
+impl ChangeLog {
     /// Whether new changes stay in the write-ahead log's segment.
     pub(crate) fn is_sharing(&self) -> bool {
         self.log.is_sharing()
@@ -58,7 +58,7 @@ impl<D: Disk> ChangeLog<D> {
     ///
     /// # Errors
     /// Failed IO: they are written here instead.
-    pub(crate) fn share(&mut self, wal: &Segment<D::File>) -> Result<(), Error> {
+    pub(crate) fn share(&mut self, wal: &Segment) -> Result<(), Error> {
         self.log.share(wal)
     }
 
@@ -78,7 +78,7 @@ impl<D: Disk> ChangeLog<D> {
     ///
     /// # Errors
     /// [`Error::Corrupt`], a failed read, or [`Error::WriteFailed`].
-    pub(crate) fn adopt(&mut self, wal: &Segment<D::File>) -> Result<(), Error> {
+    pub(crate) fn adopt(&mut self, wal: &Segment) -> Result<(), Error> {
         self.publish();
         let view = self.log.view_of(wal);
         let shared =

@@ -7,9 +7,9 @@ use super::{
 use crate::change_ids::{IndexPlace, encode_index, index_path};
 use crate::request_ids::{Applied, Origin};
 use crate::tree::Addresses;
-use crate::{Disk, DiskFile, Error, Retentions};
+use crate::{Error, Retentions};
 
-impl<D: Disk> ChangeLog<D> {
+impl ChangeLog {
     /// Does one step of indexing or sealing; returns whether there was any.
     ///
     /// # Errors

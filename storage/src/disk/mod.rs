@@ -13,33 +13,37 @@
 mod os;
 mod sim;
 
+use std::fmt::Debug;
 use std::io;
 
-pub use os::{OsDisk, OsFile, OsLock};
-pub use sim::{CrashMode, Fault, SimDisk, SimFile, SimLock};
+pub use os::OsDisk;
+pub use sim::{CrashMode, Fault, SimDisk};
+
+/// An open file of any [`Disk`].
+pub type OpenFile = Box<dyn DiskFile>;
+/// A held lock of any [`Disk`]. Dropping it releases the lock.
+pub type DiskLock = Box<dyn Debug + Send + Sync>;
 
 /// A directory tree.
-pub trait Disk: Send + Sync + 'static {
-    /// An open file.
-    type File: DiskFile;
-    /// A held lock; released when dropped.
-    type Lock: Send + Sync + 'static;
-
+///
+/// The engine uses this trait only as `dyn Disk`. A type parameter would make every crate that
+/// opens a storage compile the engine again, and nearly every call is a system call anyway.
+pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates a file and opens it for reading and writing.
     ///
     /// # Errors
     /// [`io::ErrorKind::AlreadyExists`] if it exists; any other error of the system.
-    fn create(&self, path: &str) -> io::Result<Self::File>;
+    fn create(&self, path: &str) -> io::Result<OpenFile>;
     /// Opens a file for reading and writing.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`] if it does not exist; any other error of the system.
-    fn open(&self, path: &str) -> io::Result<Self::File>;
+    fn open(&self, path: &str) -> io::Result<OpenFile>;
     /// Opens a file read-only.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`] if it does not exist; any other error of the system.
-    fn open_read(&self, path: &str) -> io::Result<Self::File>;
+    fn open_read(&self, path: &str) -> io::Result<OpenFile>;
     /// The names in a directory, sorted.
     ///
     /// # Errors
@@ -99,7 +103,7 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if it is held; [`io::ErrorKind::NotFound`] if it does not
     /// exist and cannot be created; any other error of the system.
-    fn lock(&self, path: &str) -> io::Result<Self::Lock>;
+    fn lock(&self, path: &str) -> io::Result<DiskLock>;
 }
 
 /// An open file. Reads may run concurrently with writes.
@@ -107,7 +111,7 @@ pub trait Disk: Send + Sync + 'static {
     clippy::len_without_is_empty,
     reason = "a file's length is asked of the system and can fail"
 )]
-pub trait DiskFile: Send + Sync + 'static {
+pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Reads up to `buf.len()` bytes, possibly fewer; 0 means the end of the file.
     ///
     /// # Errors

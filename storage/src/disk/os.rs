@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 
-use super::{Disk, DiskFile};
+use super::{Disk, DiskFile, DiskLock, OpenFile};
 use crate::error::is_out_of_files;
 
 static SYNCS: AtomicU64 = AtomicU64::new(0);
@@ -46,11 +46,11 @@ pub struct OsDisk {
 
 /// An open file of the operating system.
 #[derive(Debug)]
-pub struct OsFile(Option<File>);
+struct OsFile(Option<File>);
 
 impl OsFile {
-    fn new(file: File) -> Self {
-        Self(Some(file))
+    fn boxed(file: File) -> OpenFile {
+        Box::new(Self(Some(file)))
     }
 
     fn file(&self) -> &File {
@@ -70,7 +70,7 @@ impl Drop for OsFile {
 
 /// A held lock of the operating system (`flock`): released when the process ends, however it ends.
 #[derive(Debug)]
-pub struct OsLock {
+struct OsLock {
     _file: File,
 }
 
@@ -127,22 +127,19 @@ fn touch_if_linked(path: &Path) {
 }
 
 impl Disk for OsDisk {
-    type File = OsFile;
-    type Lock = OsLock;
-
-    fn create(&self, path: &str) -> io::Result<OsFile> {
+    fn create(&self, path: &str) -> io::Result<OpenFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true);
-        Ok(OsFile::new(patient(|| options.open(self.path(path))).map_err(no_room)?))
+        Ok(OsFile::boxed(patient(|| options.open(self.path(path))).map_err(no_room)?))
     }
 
-    fn open(&self, path: &str) -> io::Result<OsFile> {
+    fn open(&self, path: &str) -> io::Result<OpenFile> {
         let open = || OpenOptions::new().read(true).write(true).open(self.path(path));
-        Ok(OsFile::new(patient(open)?))
+        Ok(OsFile::boxed(patient(open)?))
     }
 
-    fn open_read(&self, path: &str) -> io::Result<OsFile> {
-        Ok(OsFile::new(patient(|| File::open(self.path(path)))?))
+    fn open_read(&self, path: &str) -> io::Result<OpenFile> {
+        Ok(OsFile::boxed(patient(|| File::open(self.path(path)))?))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -160,7 +157,7 @@ impl Disk for OsDisk {
     fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.path(path);
         // While it is open, only its name goes.
-        let _open = File::open(&path).map(OsFile::new);
+        let _open = File::open(&path).map(OsFile::boxed);
         touch_if_linked(&path);
         fs::remove_file(path)
     }
@@ -204,7 +201,7 @@ impl Disk for OsDisk {
         Ok(space.f_bavail.saturating_mul(space.f_frsize))
     }
 
-    fn lock(&self, path: &str) -> io::Result<OsLock> {
+    fn lock(&self, path: &str) -> io::Result<DiskLock> {
         let path = self.path(path);
         let opened =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
@@ -216,7 +213,7 @@ impl Disk for OsDisk {
             result => result.map_err(|(_, error)| error)?,
         };
         file.try_lock().map_err(io::Error::from)?;
-        Ok(OsLock { _file: file })
+        Ok(Box::new(OsLock { _file: file }))
     }
 }
 

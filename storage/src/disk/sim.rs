@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
-use super::{Disk, DiskFile};
+use super::{Disk, DiskFile, DiskLock, OpenFile};
 use inode::{Inode, below, index};
 
 /// What goes wrong at a call.
@@ -88,7 +88,7 @@ pub struct SimDisk {
 
 /// An open file of a [`SimDisk`].
 #[derive(Debug)]
-pub struct SimFile {
+struct SimFile {
     disk: SimDisk,
     inode: u64,
     life: u64,
@@ -96,7 +96,7 @@ pub struct SimFile {
 
 /// A held lock of a [`SimDisk`].
 #[derive(Debug)]
-pub struct SimLock {
+struct SimLock {
     disk: SimDisk,
     path: String,
     life: u64,
@@ -218,8 +218,8 @@ impl SimDisk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn handle(&self, inode: u64, life: u64) -> SimFile {
-        SimFile { disk: self.clone(), inode, life }
+    fn handle(&self, inode: u64, life: u64) -> OpenFile {
+        Box::new(SimFile { disk: self.clone(), inode, life })
     }
 }
 
@@ -352,10 +352,7 @@ impl Entry {
 }
 
 impl Disk for SimDisk {
-    type File = SimFile;
-    type Lock = SimLock;
-
-    fn create(&self, path: &str) -> io::Result<SimFile> {
+    fn create(&self, path: &str) -> io::Result<OpenFile> {
         let mut state = self.state();
         let life = state.life;
         state.call_whole(life, true)?;
@@ -370,7 +367,7 @@ impl Disk for SimDisk {
         Ok(self.handle(inode, life))
     }
 
-    fn open(&self, path: &str) -> io::Result<SimFile> {
+    fn open(&self, path: &str) -> io::Result<OpenFile> {
         let mut state = self.state();
         let life = state.life;
         state.call_whole(life, false)?;
@@ -381,7 +378,7 @@ impl Disk for SimDisk {
         }
     }
 
-    fn open_read(&self, path: &str) -> io::Result<SimFile> {
+    fn open_read(&self, path: &str) -> io::Result<OpenFile> {
         self.open(path)
     }
 
@@ -477,14 +474,14 @@ impl Disk for SimDisk {
         Ok(state.capacity.map_or(u64::MAX, |all| all.saturating_sub(state.used())))
     }
 
-    fn lock(&self, path: &str) -> io::Result<SimLock> {
+    fn lock(&self, path: &str) -> io::Result<DiskLock> {
         let mut state = self.state();
         let life = state.life;
         state.call_whole(life, false)?;
         if !state.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(SimLock { disk: self.clone(), path: path.to_owned(), life })
+        Ok(Box::new(SimLock { disk: self.clone(), path: path.to_owned(), life }))
     }
 }
 
@@ -577,7 +574,7 @@ impl DiskFile for SimFile {
 mod tests {
     use super::*;
 
-    fn synced(disk: &SimDisk, path: &str, bytes: &[u8]) -> SimFile {
+    fn synced(disk: &SimDisk, path: &str, bytes: &[u8]) -> OpenFile {
         let file = disk.create(path).unwrap();
         file.write_at(bytes, 0).unwrap();
         file.sync().unwrap();

@@ -12,7 +12,7 @@ use super::Storage;
 use super::commit::FROZEN_MAX;
 use super::job::Task;
 use crate::state::State;
-use crate::{Disk, Error, Job, Lsn, Progress};
+use crate::{Error, Job, Lsn, Progress};
 
 /// With this many runs of tables reads begin to suffer, and writers are slowed down.
 const RUNS_EASY_MAX: usize = 24;
@@ -29,9 +29,9 @@ pub(super) struct MemtableDrop {
 }
 
 /// A unit of background work; returns whether there was anything to do.
-type Unit<D> = fn(&mut Storage<D>, now_ms: u64) -> Result<bool, Error>;
+type Unit = fn(&mut Storage, now_ms: u64) -> Result<bool, Error>;
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// Does one bounded unit of background work; `now_ms` is milliseconds since the Unix epoch.
     ///
     /// # Errors
@@ -56,7 +56,7 @@ impl<D: Disk> Storage<D> {
     /// # Errors
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
-        let units: [Unit<D>; 14] = [
+        let units: [Unit; 14] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
@@ -80,7 +80,7 @@ impl<D: Disk> Storage<D> {
     /// there is none, or storage is poisoned. Several jobs may be in progress at once. From the
     /// first call on, a commit that finds no room is refused with [`Error::Busy`] instead of doing
     /// the work itself.
-    pub fn begin_job(&mut self, now_ms: u64) -> Option<Job<D>> {
+    pub fn begin_job(&mut self, now_ms: u64) -> Option<Job> {
         self.has_background_workers = true;
         if self.wal.is_poisoned() {
             return None;
@@ -110,7 +110,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// [`Self::sync`] as a job, beside which commits go on; `None` if there is nothing to sync, or such a job is in progress.
-    pub fn begin_sync(&mut self) -> Option<Job<D>> {
+    pub fn begin_sync(&mut self) -> Option<Job> {
         if self.wal.is_poisoned() {
             return None;
         }
@@ -124,7 +124,7 @@ impl<D: Disk> Storage<D> {
     ///
     /// # Errors
     /// As [`Self::work`]; a later job starts the failed work again.
-    pub fn finish_job(&mut self, job: Job<D>) -> Result<(), Error> {
+    pub fn finish_job(&mut self, job: Job) -> Result<(), Error> {
         match job.task {
             Task::Sync(sync) => {
                 if self.wal.finish_sync(sync)? {
@@ -182,7 +182,7 @@ impl<D: Disk> Storage<D> {
         self.poison_on(result)
     }
 
-    fn run_units(&mut self, units: &[Unit<D>], now_ms: u64) -> Result<Progress, Error> {
+    fn run_units(&mut self, units: &[Unit], now_ms: u64) -> Result<Progress, Error> {
         self.check_poison()?;
         let mut failed = None;
         for unit in units {

@@ -18,7 +18,6 @@ use starling_event::{Event, LogId, RequestId};
 use super::Storage;
 use crate::batch;
 use crate::cut_rules::{EarlierBatch, LastRecord};
-use crate::disk::Disk;
 use crate::tree::TreeView;
 use crate::{Error, Outcome};
 
@@ -57,11 +56,7 @@ impl Batches {
 }
 
 /// The entries of a batch or an expiry in the key index, without those that the tree has if it `may_have` any.
-pub(super) fn new_entries<D: Disk>(
-    view: &TreeView<D>,
-    batch: &Event,
-    may_have: bool,
-) -> Vec<Event> {
+pub(super) fn new_entries(view: &TreeView, batch: &Event, may_have: bool) -> Vec<Event> {
     let mut entries = batch::index_entries(batch);
     if may_have {
         // If a table is damaged, twice is better than never.
@@ -70,7 +65,7 @@ pub(super) fn new_entries<D: Disk>(
     entries
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// The outcome of a batch or an expiry that no earlier write of its commit has, and that would be change
     /// `sequence`.
     pub(super) fn evaluate_log_only(

@@ -27,8 +27,8 @@ use crate::partition_log::{LogRecord, Waiting};
 use crate::tree::TreeView;
 use crate::types::{META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX};
 use crate::{
-    ATTRIBUTES_SIZE_MAX, Action, Disk, Error, Event, EventId, HistoryRetention, KEY_SIZE_MAX,
-    KeyspaceId, Mode, Outcome, Provenance, RequestId, Write,
+    ATTRIBUTES_SIZE_MAX, Action, Error, Event, EventId, HistoryRetention, KEY_SIZE_MAX, KeyspaceId,
+    Mode, Outcome, Provenance, RequestId, Write,
 };
 use starling_event::{Annotation, Role};
 
@@ -76,7 +76,7 @@ impl<'a> Planned<'a> {
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// Refuses writes that exceed a limit, before anything is written.
     pub(super) fn validate(&self, writes: &[Write]) -> Result<(), Error> {
         let mut hints: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
@@ -272,7 +272,7 @@ impl<D: Disk> Storage<D> {
     /// Decides the outcome of the event of write `index`, and logs the event if it is new.
     fn plan_event<'a>(
         &mut self,
-        view: &TreeView<D>,
+        view: &TreeView,
         planned: &mut Planned<'a>,
         index: usize,
         event: &'a Event,
@@ -370,7 +370,7 @@ impl<D: Disk> Storage<D> {
 
     fn evaluate(
         &self,
-        view: &TreeView<D>,
+        view: &TreeView,
         batch: &BTreeSet<EventId<'_>>,
         (address, event): (usize, &Event),
         (mode, provenance): (Mode, Provenance),

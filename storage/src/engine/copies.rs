@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::Stamp;
 
 use crate::changes::ChangeLog;
-use crate::{Change, Disk, Error, ErrorKind, Provenance, RequestId};
+use crate::{Change, Error, ErrorKind, Provenance, RequestId};
 
 /// Copied events remembered.
 const COPIES_MAX: usize = 8192;
@@ -28,7 +28,7 @@ impl Copies {
     ///
     /// # Errors
     /// A failed read.
-    pub(super) fn recall<D: Disk>(changes: &ChangeLog<D>) -> Result<Self, Error> {
+    pub(super) fn recall(changes: &ChangeLog) -> Result<Self, Error> {
         let mut copies = Self::default();
         let reader = changes.reader();
         let (first, end) = (reader.kept().whole_from(), reader.range().1);

@@ -3,9 +3,9 @@
 
 use super::Storage;
 use crate::tree::{Addresses, TreeView};
-use crate::{Disk, Error, Event, Provenance};
+use crate::{Error, Event, Provenance};
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// The change that applied this event, if it is within retention and its log has not been
     /// dropped since.
     pub(super) fn published(&self, event: &Event) -> Result<Option<u64>, Error> {
@@ -17,7 +17,7 @@ impl<D: Disk> Storage<D> {
     /// may not say so.
     pub(super) fn counts_as_dropped(
         &self,
-        view: &TreeView<D>,
+        view: &TreeView,
         event: &Event,
         provenance: Provenance,
     ) -> Result<bool, Error> {
@@ -79,7 +79,7 @@ impl<D: Disk> Storage<D> {
 }
 
 /// Whether retention has dropped the event, or would do so at once.
-fn is_gone<D: Disk>(view: &TreeView<D>, event: &Event) -> Result<bool, Error> {
+fn is_gone(view: &TreeView, event: &Event) -> Result<bool, Error> {
     let horizon = view.horizon(event.partition, event.keyspace, &event.key)?;
     Ok(horizon.is_some_and(|horizon| event.stamp <= horizon.gone))
 }

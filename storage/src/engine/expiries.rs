@@ -15,9 +15,7 @@ use starling_clock::Stamp;
 use super::Storage;
 use crate::expiry::{Slot, Sweep};
 use crate::tree::schedule;
-use crate::{
-    Action, Annotation, Disk, Error, Event, Expected, LogId, OrderedWrite, RequestId, Role,
-};
+use crate::{Action, Annotation, Error, Event, Expected, LogId, OrderedWrite, RequestId, Role};
 
 /// Most entries of the schedule that one call looks at. Writes wait meanwhile.
 const STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
@@ -55,7 +53,7 @@ fn expiry(log: LogId, slot: Slot, key: &[u8]) -> Event {
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// The expiries of values whose deadlines are at or before `now_ms`, in other logs than the `skipped`
     /// ones. The logs take turns.
     ///
@@ -133,11 +131,7 @@ impl<D: Disk> Storage<D> {
 }
 
 /// Schedules an event that enters the tree, if it is a value that expires.
-pub(super) fn schedule<D: Disk>(
-    tree: &mut crate::tree::Tree<D>,
-    sweep: Option<&mut Sweep>,
-    event: &Event,
-) {
+pub(super) fn schedule(tree: &mut crate::tree::Tree, sweep: Option<&mut Sweep>, event: &Event) {
     let Some(slot) = Slot::of(&event.borrow()) else { return };
     tree.insert_all(&[slot.entry(&event.borrow())]);
     if let Some(sweep) = sweep {

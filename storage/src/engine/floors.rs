@@ -22,9 +22,7 @@ use starling_event::{DecodeError, Provenance, Reader};
 use starling_mutation::{self as mutation, Mutation};
 
 use super::Storage;
-use crate::{
-    Disk, Error, FloorRequest, KeyspaceId, LogAnswer, LogId, Mode, Sync, TombstoneFloor, Write,
-};
+use crate::{Error, FloorRequest, KeyspaceId, LogAnswer, LogId, Mode, Sync, TombstoneFloor, Write};
 
 /// Names of the values that hold the floors, before the number of the value.
 const META_FLOORS: &str = "tombstone-floors/";
@@ -64,7 +62,7 @@ impl Tombstones {
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// The tombstone floors, in the order of their partitions.
     pub fn tombstone_floors(&self) -> Vec<TombstoneFloor> {
         let floor = |(&partition, &settled): (&u32, &Stamp)| {

@@ -11,11 +11,9 @@ use starling_event::cut::CUT_EVENTS_MAX;
 use super::Storage;
 use super::logs::Reply;
 use crate::partition_log::{Followed, Place};
-use crate::{
-    Annotation, Disk, Error, Event, LogAnswer, LogEnd, LogId, LogPage, LogSlice, Logged, Marks,
-};
+use crate::{Annotation, Error, Event, LogAnswer, LogEnd, LogId, LogPage, LogSlice, Logged, Marks};
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// A page of a log, for a replica that is behind.
     pub(super) fn read_log(
         &mut self,

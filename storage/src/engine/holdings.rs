@@ -16,12 +16,12 @@ use starling_event::Reader;
 use super::Storage;
 use crate::tree::Dropped;
 use crate::tree::schedule::owner;
-use crate::{Disk, Error, KeyspaceId, LogId, Sync, Write, varint};
+use crate::{Error, KeyspaceId, LogId, Sync, Write, varint};
 
 /// Name of the value that holds the flagged logs.
 const META_LEARNING: &str = "learning-logs";
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// Drops those of the logs in [`Self::log_sizes`] for which `keep` is false: their events,
     /// positions, votes and archives. One small write makes this durable before it returns, and
     /// background work then frees the space. Events applied afterwards are kept and published, even

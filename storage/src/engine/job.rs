@@ -7,34 +7,34 @@
 //! - Jobs in progress at the same time are disjoint: one sync, one write of the change log, one
 //!   flush, merges of different runs, one job on archives.
 
+use crate::Progress;
 use crate::log::LogWrite;
 use crate::partition_log::ArchiveJob;
 use crate::tree::TreeJob;
 use crate::wal::WalSync;
-use crate::{Disk, Progress};
 
 /// A piece of background work. Step it on any thread until it is [`Progress::Idle`], then return it
 /// to [`crate::Storage::finish_job`]. A job returned earlier is abandoned: its output is removed,
 /// and another job starts over. A job that is dropped instead blocks its inputs until storage is
 /// reopened.
 #[must_use = "what it works on is blocked until it is handed back"]
-pub struct Job<D: Disk> {
-    pub(super) task: Task<D>,
+pub struct Job {
+    pub(super) task: Task,
 }
 
 /// The work of a job.
-pub(super) enum Task<D: Disk> {
+pub(super) enum Task {
     /// Syncs the write-ahead log, for the votes, changes and hints that wait for it.
-    Sync(WalSync<D::File>),
+    Sync(WalSync),
     /// Compresses and writes changes, and occasionally syncs them.
-    Changes(LogWrite<D::File>),
+    Changes(LogWrite),
     /// Flushes, merges, or removes tables.
-    Tree(Box<TreeJob<D>>),
+    Tree(Box<TreeJob>),
     /// Copies events to archives, expires or compacts them.
-    Archive(Box<ArchiveJob<D>>),
+    Archive(Box<ArchiveJob>),
 }
 
-impl<D: Disk> std::fmt::Debug for Job<D> {
+impl std::fmt::Debug for Job {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let task: &dyn std::fmt::Debug = match &self.task {
             Task::Sync(_) => &"sync",
@@ -46,7 +46,7 @@ impl<D: Disk> std::fmt::Debug for Job<D> {
     }
 }
 
-impl<D: Disk> Job<D> {
+impl Job {
     /// Whether it writes a memtable to tables.
     pub fn is_flush(&self) -> bool {
         matches!(&self.task, Task::Tree(job) if job.is_flush())

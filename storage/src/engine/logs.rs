@@ -17,7 +17,7 @@ use starling_mutation::{self as mutation, Mutation};
 use super::Storage;
 use crate::cut_rules::{CutBuilder, Proposal, ReplicaView};
 use crate::partition_log::{LogRecord, Verdict, Waiting};
-use crate::{Ballot, Cut, Disk, Error, FoundBy, LogAnswer, LogId, LogRequest, Lsn};
+use crate::{Ballot, Cut, Error, FoundBy, LogAnswer, LogId, LogRequest, Lsn};
 
 /// Pending events in all reports of a call, and in each one however many there are.
 const REPORTED_MAX: usize = 1 << 16;
@@ -41,7 +41,7 @@ pub(super) struct Slot {
     pub(super) number: u64,
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// Refuses direct writes stamped at or below `stamp` from now on ([`Outcome::Closed`]). The
     /// closed stamp never falls. A restart may forget it: the caller must then close at least what
     /// was closed before.

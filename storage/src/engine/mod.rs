@@ -52,8 +52,9 @@ use crate::tree::{Addresses, Tree};
 use crate::types::CLUSTER_NAME_SIZE_MAX;
 use crate::wal::Wal;
 use crate::{
-    Config, DamageLog, Disk, Error, Event, HintPage, HistoryRetention, Identity, KeyspaceId, Lack,
-    LogId, LogPolicy, Lsn, Outcome, Retentions, Status, Sync, View, Write, Writes,
+    Config, DamageLog, Disk, DiskLock, Error, Event, HintPage, HistoryRetention, Identity,
+    KeyspaceId, Lack, LogId, LogPolicy, Lsn, Outcome, Retentions, Status, Sync, View, Write,
+    Writes,
 };
 use background::MemtableDrop;
 use copies::Copies;
@@ -88,15 +89,15 @@ enum Logged {
 }
 
 /// The storage of one node. One thread drives it; any number of threads read through [`View`]s.
-pub struct Storage<D: Disk> {
-    disk: Arc<D>,
+pub struct Storage {
+    disk: Arc<dyn Disk>,
     disk_id: DiskId,
     config: Config,
-    tree: Tree<D>,
-    wal: Wal<D>,
-    changes: ChangeLog<D>,
-    hints: Hints<D>,
-    logs: PartitionLogs<D>,
+    tree: Tree,
+    wal: Wal,
+    changes: ChangeLog,
+    hints: Hints,
+    logs: PartitionLogs,
     /// The last record of a promise or vote.
     voted: Lsn,
     /// The logs of the votes that may not be on disk yet, each with the record of its last one.
@@ -122,10 +123,10 @@ pub struct Storage<D: Disk> {
     stuck: bool,
     /// Whether the last job on the tables did.
     tables_stuck: bool,
-    reserve: Reserve<D>,
+    reserve: Reserve,
     space: space::Space,
     /// The job that [`Self::upkeep`] is doing itself.
-    archive_job: Option<ArchiveJob<D>>,
+    archive_job: Option<ArchiveJob>,
     drop: MemtableDrop,
     /// Settled stamps by partition.
     settled: BTreeMap<u32, Stamp>,
@@ -133,10 +134,10 @@ pub struct Storage<D: Disk> {
     purges: purge::Purges,
     damage: DamageLog,
     /// Released when this value is dropped or the process ends.
-    _lock: D::Lock,
+    _lock: DiskLock,
 }
 
-fn lock<D: Disk>(disk: &D) -> Result<D::Lock, Error> {
+fn lock(disk: &dyn Disk) -> Result<DiskLock, Error> {
     disk.lock("lock").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => Error::Locked,
         _ => Error::io("lock", "lock")(error),
@@ -144,14 +145,14 @@ fn lock<D: Disk>(disk: &D) -> Result<D::Lock, Error> {
 }
 
 /// The id of the directory. A new or copied one gets that of `identity`.
-fn claim<D: Disk>(disk: &D, owner: &Owner, identity: &Identity) -> Result<DiskId, Error> {
+fn claim(disk: &dyn Disk, owner: &Owner, identity: &Identity) -> Result<DiskId, Error> {
     match owner {
         Owner::Known(known) => Ok(*known),
         Owner::Nobody | Owner::Copied => identity::write(disk, identity).map(|()| identity.disk),
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// Opens the data directory, or creates it if it is empty, and recovers from the logs. A new or
     /// copied directory gets the id `identity.disk`: see [`Self::disk_id`].
     ///
@@ -165,7 +166,7 @@ impl<D: Disk> Storage<D> {
     /// # Panics
     /// If a setting is out of range, or the cluster's name is too long.
     #[expect(clippy::needless_pass_by_value, reason = "who opens storage has no more use for it")]
-    pub fn open(disk: Arc<D>, config: Config, identity: Identity) -> Result<Self, Error> {
+    pub fn open(disk: Arc<dyn Disk>, config: Config, identity: Identity) -> Result<Self, Error> {
         config.check();
         assert!(identity.cluster.len() <= CLUSTER_NAME_SIZE_MAX);
         let lock = lock(&*disk)?;
@@ -331,7 +332,7 @@ impl<D: Disk> Storage<D> {
 
     /// A view for reads on any thread. It also sees later events for as long as it [is
     /// current](Self::is_current).
-    pub fn view(&self) -> View<D> {
+    pub fn view(&self) -> View {
         let changes = self.changes.reader();
         let mut tree = self.tree.view();
         tree.floors = Some(Arc::clone(self.retentions.tombstone_floors()));
@@ -341,7 +342,7 @@ impl<D: Disk> Storage<D> {
     /// Whether a new view would show nothing that `view` does not, so that callers need not take
     /// one for each commit. A view stops being current when a memtable is frozen, a floor rises or
     /// a job [is finished](Self::finish_job).
-    pub fn is_current(&self, view: &View<D>) -> bool {
+    pub fn is_current(&self, view: &View) -> bool {
         let is_same = |floors| Arc::ptr_eq(floors, self.retentions.tombstone_floors());
         self.tree.is_current(view.tree()) && view.tree().floors.as_ref().is_some_and(is_same)
     }

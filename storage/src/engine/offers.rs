@@ -13,9 +13,9 @@ use starling_mutation::{self as mutation, Mutation};
 use super::Storage;
 use super::logs::{Reply, Slot};
 use crate::cut_rules::{CutBuilder, Proposal};
-use crate::{Disk, Draft, Error, LogAnswer, StampedWrite};
+use crate::{Draft, Error, LogAnswer, StampedWrite};
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// See [`LogRequest::Draft`](crate::LogRequest::Draft).
     pub(super) fn draft(
         &mut self,

@@ -20,9 +20,7 @@ use super::commit::FROZEN_MAX;
 use crate::erasure_file::ErasureFile;
 use crate::erasures::{Erasures, Extent};
 use crate::state::HintMark;
-use crate::{
-    Disk, Erasure, ErasureReport, Error, Event, LogId, Lsn, PurgeStage, Scope, Sync, Write,
-};
+use crate::{Erasure, ErasureReport, Error, Event, LogId, Lsn, PurgeStage, Scope, Sync, Write};
 
 /// Name of the value that says how far erasures are purged.
 const META_PURGED: &str = "purged-erasures";
@@ -136,7 +134,7 @@ impl Purges {
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// Erases values: no later read returns them, and background work removes them from the disk. With `hurry`, that
     /// begins at once for all erasures so far, and the change log drops its older segments. If the erasures cannot be
     /// stored they hold all the same, and [`Self::upkeep`] tries again.

@@ -37,7 +37,7 @@ use starling_event::{Annotation, EventRef};
 const MANIFEST: &str = "tables/MANIFEST";
 
 /// Creates the directories of a new disk, and syncs the names in them.
-pub(super) fn prepare_directories<D: Disk>(disk: &D, is_new: bool) -> Result<(), Error> {
+pub(super) fn prepare_directories(disk: &dyn Disk, is_new: bool) -> Result<(), Error> {
     if is_new {
         for dir in [WAL_DIR, CHANGES_DIR, HINTS_DIR, partition_log::DIR, TABLES_DIR] {
             disk.create_dir(dir).map_err(Error::io("create", dir))?;
@@ -51,9 +51,9 @@ pub(super) fn prepare_directories<D: Disk>(disk: &D, is_new: bool) -> Result<(),
 }
 
 /// The tombstone floors, and the settled stamp of each partition.
-pub(super) fn restore_floors<D: Disk>(
+pub(super) fn restore_floors(
     state: &State,
-    tree: &Tree<D>,
+    tree: &Tree,
     disk_id: DiskId,
 ) -> (Retentions, BTreeMap<u32, Stamp>) {
     let mut retentions = Retentions::default();
@@ -79,7 +79,7 @@ pub(super) fn restore_floors<D: Disk>(
 ///
 /// # Errors
 /// [`Error::Missing`] or [`Error::Corrupt`] for the file that ends too early, or failed IO.
-fn check_begin<D: Disk>(disk: &D, state: &State) -> Result<(), Error> {
+fn check_begin(disk: &dyn Disk, state: &State) -> Result<(), Error> {
     let names = disk.list(WAL_DIR).map_err(Error::io("list", WAL_DIR))?;
     // Without segments, opening the log decides.
     let Some(first) = names.iter().find_map(|name| parse_segment_name(name)) else { return Ok(()) };
@@ -106,7 +106,7 @@ fn check_begin<D: Disk>(disk: &D, state: &State) -> Result<(), Error> {
 }
 
 /// The first record of the newest segment of the write-ahead log, if that is shared.
-fn shared_from<D: Disk>(disk: &D) -> Result<Option<Lsn>, Error> {
+fn shared_from(disk: &dyn Disk) -> Result<Option<Lsn>, Error> {
     let names = disk.list(WAL_DIR).map_err(Error::io("list", WAL_DIR))?;
     let Some(first) = names.iter().filter_map(|name| parse_segment_name(name)).max() else {
         return Ok(None);
@@ -124,7 +124,7 @@ fn schedule(bulk: &mut Bulk, event: &EventRef<'_>) {
 }
 
 /// Adds what a batch or an expiry has added to the key index. See [`new_entries`].
-fn add_records<D: Disk>(bulk: &mut Bulk, tree: &Tree<D>, batch: &EventRef<'_>, may_have: bool) {
+fn add_records(bulk: &mut Bulk, tree: &Tree, batch: &EventRef<'_>, may_have: bool) {
     if mutation::is(Mutation::ForgetRecords) {
         return;
     }
@@ -136,11 +136,11 @@ fn add_records<D: Disk>(bulk: &mut Bulk, tree: &Tree<D>, batch: &EventRef<'_>, m
 }
 
 /// The state restored so far.
-pub(super) struct Recovery<D: Disk> {
-    pub(super) tree: Tree<D>,
-    pub(super) changes: ChangeLog<D>,
-    pub(super) hints: Hints<D>,
-    pub(super) logs: PartitionLogs<D>,
+pub(super) struct Recovery {
+    pub(super) tree: Tree,
+    pub(super) changes: ChangeLog,
+    pub(super) hints: Hints,
+    pub(super) logs: PartitionLogs,
     pub(super) state: State,
     pub(super) buffer_bytes_max: usize,
     pub(super) memtable_bytes_max: usize,
@@ -157,9 +157,13 @@ pub(super) struct Recovery<D: Disk> {
     pub(super) greatest: Stamp,
 }
 
-impl<D: Disk> Recovery<D> {
+impl Recovery {
     /// Opens everything but the write-ahead log, as it was last saved.
-    pub(super) fn begin(disk: &Arc<D>, config: &Config, damage: &DamageLog) -> Result<Self, Error> {
+    pub(super) fn begin(
+        disk: &Arc<dyn Disk>,
+        config: &Config,
+        damage: &DamageLog,
+    ) -> Result<Self, Error> {
         let mut state = State::read(&**disk)?;
         check_begin(&**disk, &state)?;
         let tree = Tree::open(Arc::clone(disk), TABLES_DIR, config.tree.clone())?;
@@ -283,7 +287,7 @@ impl<D: Disk> Recovery<D> {
 
     /// Inserts the remaining events, and checks that the write-ahead log has everything that other
     /// files refer to.
-    pub(super) fn finish(&mut self, wal: &Wal<D>) -> Result<(), Error> {
+    pub(super) fn finish(&mut self, wal: &Wal) -> Result<(), Error> {
         self.fill_memtable();
         let last = wal.last();
         let lost = "the end of the log is missing: later files know of it";

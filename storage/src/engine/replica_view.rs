@@ -5,11 +5,9 @@ use starling_clock::Stamp;
 use super::Storage;
 use crate::cut_rules::{EarlierBatch, LastRecord, ReplicaView};
 use crate::tree::{Addresses, Limits};
-use crate::{
-    Change, Disk, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor,
-};
+use crate::{Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor};
 
-impl<D: Disk> ReplicaView for Storage<D> {
+impl ReplicaView for Storage {
     fn logged_up_to(&self, log: LogId) -> Stamp {
         self.logs.position(log).up_to
     }

@@ -4,9 +4,9 @@ use starling_clock::Stamp;
 
 use super::Storage;
 use crate::tree::Addresses;
-use crate::{Disk, Error, Event, EventId, KeyspaceId, LogId, RequestId};
+use crate::{Error, Event, EventId, KeyspaceId, LogId, RequestId};
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// The event that counts among those `request` made of a key, if one was applied here and is
     /// still remembered. Costs a few small reads for each segment of the log, however many
     /// versions the key has.

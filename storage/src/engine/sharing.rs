@@ -16,7 +16,7 @@ use super::commit::FROZEN_MAX;
 use crate::log::Stretch;
 use crate::tree::{Address, Placeable};
 use crate::wal::Tally;
-use crate::{Action, Disk, Error, Event, KeyspaceId, Sharing};
+use crate::{Action, Error, Event, KeyspaceId, Sharing};
 
 /// What was written is evaluated after this many times `log_buffer_bytes_max`.
 const WINDOW_BUFFERS: u64 = 4;
@@ -88,7 +88,7 @@ impl Sharer {
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// Lets the write-ahead log share its segments with the change log and the tables, so that an event is
     /// written once; must be called after each start. Releases before data format 3 cannot read such a
     /// directory.

@@ -62,11 +62,11 @@ pub(super) struct Space {
 
 impl Space {
     /// Looks for them when they are first asked about, so that a start need not.
-    pub(super) fn damaged(&self, disk: &impl Disk) -> &DamagedFiles {
+    pub(super) fn damaged(&self, disk: &dyn Disk) -> &DamagedFiles {
         self.damaged.get_or_init(|| DamagedFiles::find(disk))
     }
 
-    pub(super) fn remove_damaged(&mut self, disk: &impl Disk) -> Result<bool, Error> {
+    pub(super) fn remove_damaged(&mut self, disk: &dyn Disk) -> Result<bool, Error> {
         self.damaged(disk);
         self.damaged.get_mut().map_or(Ok(false), |files| files.remove_oldest(disk))
     }
@@ -81,7 +81,7 @@ impl Space {
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// The room beside the reserve.
     fn free_bytes(&self) -> u64 {
         let free = || self.disk.free().unwrap_or(u64::MAX);
@@ -216,10 +216,7 @@ impl<D: Disk> Storage<D> {
         keyspace.flatten().map(|it| *self.space.given_way.entry(it).or_default() += 1).is_some()
     }
 
-    pub(super) fn begin_archive_job(
-        &mut self,
-        now_ms: u64,
-    ) -> Result<Option<ArchiveJob<D>>, Error> {
+    pub(super) fn begin_archive_job(&mut self, now_ms: u64) -> Result<Option<ArchiveJob>, Error> {
         if let Some(job) = self.archive_job.take() {
             return Ok(Some(job));
         }
@@ -233,7 +230,7 @@ impl<D: Disk> Storage<D> {
         Ok(job)
     }
 
-    pub(super) fn finish_archive_job(&mut self, job: ArchiveJob<D>) -> Result<(), Error> {
+    pub(super) fn finish_archive_job(&mut self, job: ArchiveJob) -> Result<(), Error> {
         let (is_handover, now_ms) = (job.is_handover(), self.space.measured_ms.take());
         let result = self.logs.archive.finish_job(job);
         if is_handover && matches!(result, Err(Error::Full { .. })) && self.borrow_room()? {

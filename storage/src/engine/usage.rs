@@ -9,7 +9,7 @@ use starling_mutation::{self as mutation, Mutation};
 
 use super::Storage;
 use crate::tree::schedule::owner;
-use crate::{Disk, Error, KeyspaceId, LogBounds, LogId};
+use crate::{Error, KeyspaceId, LogBounds, LogId};
 
 /// What the disk holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ fn fit<'a>(sizes: impl Iterator<Item = &'a mut u64>, total: u64) {
     }
 }
 
-impl<D: Disk> Storage<D> {
+impl Storage {
     /// The size of tables, change log and archives.
     pub(super) fn used_bytes(&self) -> u64 {
         self.table_bytes() + self.changes.bytes() + self.logs.bytes()

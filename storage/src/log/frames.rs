@@ -14,7 +14,7 @@ use super::frame::{
 };
 use super::segment::{Segment, Use};
 use crate::packed::change_in_record;
-use crate::{DiskFile, Error, varint};
+use crate::{Error, varint};
 use starling_event::DecodeError;
 
 /// Bytes read at once when frames are read in order.
@@ -23,8 +23,8 @@ const CHUNK_SIZE: usize = 1 << 20;
 const _: () = assert!(FRAME_HEADER_SIZE < CHUNK_SIZE);
 
 /// See the module documentation.
-pub(crate) struct Frames<'a, F> {
-    segment: &'a Segment<F>,
+pub(crate) struct Frames<'a> {
+    segment: &'a Segment,
     buffer: Vec<u8>,
     /// Where in the buffer the next frame starts.
     start: usize,
@@ -44,8 +44,8 @@ pub(crate) struct Frames<'a, F> {
     chunk_size: usize,
 }
 
-impl<'a, F: DiskFile> Frames<'a, F> {
-    pub(super) fn new(segment: &'a Segment<F>, offset: u64, number: u64) -> Self {
+impl<'a> Frames<'a> {
+    pub(super) fn new(segment: &'a Segment, offset: u64, number: u64) -> Self {
         Self {
             segment,
             buffer: Vec::new(),
@@ -241,7 +241,7 @@ impl<'a, F: DiskFile> Frames<'a, F> {
     }
 }
 
-impl<F: DiskFile> Segment<F> {
+impl Segment {
     /// Reads some bytes of a frame.
     ///
     /// # Errors

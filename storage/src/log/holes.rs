@@ -45,7 +45,7 @@ impl GivenUp {
     ///
     /// # Errors
     /// Failed IO: a retry is safe.
-    pub(crate) fn note<D: Disk>(disk: &D, dir: &str, records: &Range<u64>) -> Result<(), Error> {
+    pub(crate) fn note(disk: &dyn Disk, dir: &str, records: &Range<u64>) -> Result<(), Error> {
         let path = format!("{dir}/lost-{:020}-{:020}", records.start, records.end);
         match disk.create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

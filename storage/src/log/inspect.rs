@@ -20,7 +20,7 @@ use super::holes::{End, NUMBER_MAX, segments_in};
 use super::segment::{LogKind, SEGMENT_HEADER_SIZE, Segment, SegmentHead, Use, segment_path};
 use crate::error::reason;
 use crate::packed::change_in_record;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error};
 
 /// Bytes read at once while searching for a valid frame after a bad one.
 const SEARCH_CHUNK: usize = 256 << 10;
@@ -61,8 +61,8 @@ pub(crate) struct LogExtent {
 /// # Errors
 /// [`Error::NewerFormat`], a directory that cannot be listed, or any error of `visit`. Failed reads
 /// are reported as damage.
-pub(crate) fn walk_log<D: Disk>(
-    disk: &D,
+pub(crate) fn walk_log(
+    disk: &dyn Disk,
     dir: &str,
     kind: LogKind,
     mut visit: impl FnMut(LogItem<'_>) -> Result<(), Error>,
@@ -102,7 +102,7 @@ pub(crate) fn walk_log<D: Disk>(
 
 /// One past the last valid record of the log in `dir`, by its newest segment alone. `None` if that
 /// cannot be opened.
-pub(crate) fn log_end<D: Disk>(disk: &D, dir: &str, kind: LogKind) -> Option<u64> {
+pub(crate) fn log_end(disk: &dyn Disk, dir: &str, kind: LogKind) -> Option<u64> {
     let names = disk.list(dir).ok()?;
     let (first, end) = segments_in(&names, kind).pop()?;
     let segment = Segment::open_read(disk, dir, kind, first).ok()?;
@@ -114,8 +114,8 @@ pub(crate) fn log_end<D: Disk>(disk: &D, dir: &str, kind: LogKind) -> Option<u64
 ///
 /// # Errors
 /// Any error of `visit`.
-pub(crate) fn walk_segment<F: DiskFile>(
-    segment: &Segment<F>,
+pub(crate) fn walk_segment(
+    segment: &Segment,
     end: End,
     visit: &mut impl FnMut(LogItem<'_>) -> Result<(), Error>,
 ) -> Result<(u64, u64), Error> {
@@ -178,17 +178,13 @@ pub(crate) fn walk_segment<F: DiskFile>(
 }
 
 /// The first readable change of a shared segment.
-pub(crate) fn first_change<F: DiskFile>(segment: &Segment<F>) -> Option<u64> {
+pub(crate) fn first_change(segment: &Segment) -> Option<u64> {
     find_change(segment, SEGMENT_HEADER_SIZE as u64, 1..u64::MAX).map(|(_, sequence)| sequence)
 }
 
 /// Offset and first change of the next readable frame of a shared segment, at or after `from`, whose
 /// first change is `wanted`.
-fn find_change<F: DiskFile>(
-    segment: &Segment<F>,
-    mut from: u64,
-    wanted: Range<u64>,
-) -> Option<(u64, u64)> {
+fn find_change(segment: &Segment, mut from: u64, wanted: Range<u64>) -> Option<(u64, u64)> {
     // Its frames have the numbers of the write-ahead log, whatever its name says.
     let head = SegmentHead { first: 0, ..segment.head };
     let written = Segment { head, usage: Use::Records, ..segment.clone() };
@@ -233,7 +229,7 @@ fn walk_frame(
 }
 
 /// Whether the file holds only zeros from `offset` on: preallocated and unused.
-fn is_zero<F: DiskFile>(segment: &Segment<F>, offset: u64) -> bool {
+fn is_zero(segment: &Segment, offset: u64) -> bool {
     let starts = (offset..segment.len).step_by(SEARCH_CHUNK);
     starts.into_iter().all(|start| {
         let chunk = read(segment, start, SEARCH_CHUNK);
@@ -242,8 +238,8 @@ fn is_zero<F: DiskFile>(segment: &Segment<F>, offset: u64) -> bool {
 }
 
 /// Offset and number of the first valid frame at or after `from` that is `wanted`.
-pub(super) fn find_frame<F: DiskFile>(
-    segment: &Segment<F>,
+pub(super) fn find_frame(
+    segment: &Segment,
     from: u64,
     wanted: impl Fn(&Frame) -> bool,
 ) -> Option<(u64, u64)> {
@@ -278,7 +274,7 @@ pub(super) fn find_frame<F: DiskFile>(
 
 /// Size of the frame with this header, if it can be one. Cheap, as this runs at every byte of a
 /// damaged stretch.
-fn plausible_size<F>(segment: &Segment<F>, offset: u64, header: &[u8]) -> Option<usize> {
+fn plausible_size(segment: &Segment, offset: u64, header: &[u8]) -> Option<usize> {
     let head = decode_header(header).ok()?;
     let size = FRAME_HEADER_SIZE + head.length;
     let fits = segment.head.first <= head.number && size as u64 <= segment.len - offset;
@@ -288,7 +284,7 @@ fn plausible_size<F>(segment: &Segment<F>, offset: u64, header: &[u8]) -> Option
 }
 
 /// Reads up to `size` bytes; fewer at the end of the file or on errors.
-fn read<F: DiskFile>(segment: &Segment<F>, offset: u64, size: usize) -> Bytes {
+fn read(segment: &Segment, offset: u64, size: usize) -> Bytes {
     let left = usize::try_from(segment.len.saturating_sub(offset)).unwrap_or(usize::MAX);
     let mut bytes = vec![0; size.min(left)];
     let read = segment.file.read_full_at(&mut bytes, offset).unwrap_or(0);

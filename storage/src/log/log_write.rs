@@ -154,8 +154,8 @@ impl Batch {
 
 /// Where the frames of a batch go.
 #[derive(Debug)]
-pub(super) struct Target<F> {
-    pub(super) file: Arc<F>,
+pub(super) struct Target {
+    pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: String,
     pub(super) offset: u64,
     pub(super) salt: u32,
@@ -165,9 +165,9 @@ pub(super) struct Target<F> {
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(crate) struct LogWrite<F> {
+pub(crate) struct LogWrite {
     pub(super) batch: Arc<Batch>,
-    target: Target<F>,
+    target: Target,
     syncs: bool,
     outcome: Option<Result<Written, Error>>,
 }
@@ -181,8 +181,8 @@ pub(super) struct Written {
     pub(super) is_synced: bool,
 }
 
-impl<F: DiskFile> LogWrite<F> {
-    pub(super) fn new(batch: Arc<Batch>, target: Target<F>) -> Self {
+impl LogWrite {
+    pub(super) fn new(batch: Arc<Batch>, target: Target) -> Self {
         Self { batch, target, syncs: false, outcome: None }
     }
 

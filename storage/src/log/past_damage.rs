@@ -20,7 +20,7 @@ use super::record_log::{LogOptions, LogSegment, Mark, RecordLog, mark, read_lock
 use super::segment::{
     SEGMENT_HEADER_SIZE, Segment, SegmentHead, Use, list_segments, segment_path, write_failed,
 };
-use crate::{DamageLog, Disk, DiskFile, Error, FoundBy};
+use crate::{DamageLog, Disk, Error, FoundBy};
 
 /// The result of reading past damage.
 pub(crate) struct PastDamage<T> {
@@ -31,13 +31,13 @@ pub(crate) struct PastDamage<T> {
     pub(crate) lost: u64,
 }
 
-impl<D: Disk> RecordLog<D> {
+impl RecordLog {
     /// Opens the log in an existing directory, whatever is damaged in it.
     ///
     /// # Errors
     /// [`Error::NewerFormat`] or failed IO.
     pub(crate) fn open_past_damage(
-        disk: &Arc<D>,
+        disk: &Arc<dyn Disk>,
         options: LogOptions,
         damage: &DamageLog,
     ) -> Result<Self, Error> {
@@ -70,7 +70,7 @@ impl<D: Disk> RecordLog<D> {
         until: Option<u64>,
         start: u64,
         damage: &DamageLog,
-    ) -> Result<LogSegment<D::File>, Error> {
+    ) -> Result<LogSegment, Error> {
         let segment = match Segment::open(&*self.disk, &self.dir, self.kind, first) {
             Ok(segment) => segment,
             Err(error @ Error::Corrupt { .. }) => {
@@ -119,17 +119,17 @@ impl<D: Disk> RecordLog<D> {
 }
 
 /// A segment with a damaged header: nothing in it can be verified.
-fn unreadable<D: Disk>(disk: &D, dir: &str, first: u64) -> Result<Segment<D::File>, Error> {
+fn unreadable(disk: &dyn Disk, dir: &str, first: u64) -> Result<Segment, Error> {
     let path = segment_path(dir, first);
     let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
     let head = SegmentHead { salt: 0, first };
     let file_len = file.len().map_err(Error::io("read", &path))?;
-    Ok(Segment { file: Arc::new(file), path, head, len: 0, file_len, usage: Use::Own })
+    Ok(Segment { file: Arc::from(file), path, head, len: 0, file_len, usage: Use::Own })
 }
 
 /// The places of valid frames, and one past the last record in them.
-fn scan_past_damage<F: DiskFile>(
-    segment: &Segment<F>,
+fn scan_past_damage(
+    segment: &Segment,
     until: Option<u64>,
     damage: &DamageLog,
 ) -> Result<(Vec<Mark>, u64), Error> {
@@ -163,16 +163,11 @@ fn scan_past_damage<F: DiskFile>(
 
 /// Offset and number of the next valid frame after a bad one at `offset`, which should start with
 /// record `number`.
-fn next_good<F: DiskFile>(
-    segment: &Segment<F>,
-    offset: u64,
-    number: u64,
-    until: u64,
-) -> Option<(u64, u64)> {
+fn next_good(segment: &Segment, offset: u64, number: u64, until: u64) -> Option<(u64, u64)> {
     find_frame(segment, offset + 1, |frame| number < frame.number && frame.next() <= until)
 }
 
-impl<F: DiskFile> LogReader<F> {
+impl LogReader {
     /// As [`Self::read`], but skips damage, and records for which `decode` returns `None`.
     ///
     /// # Errors
@@ -232,7 +227,7 @@ impl<F: DiskFile> LogReader<F> {
 
     /// The segment of a written record, the places of its valid frames, and one past its last
     /// record.
-    fn written_segment(&self, number: u64) -> Option<(Segment<F>, Vec<Mark>, u64)> {
+    fn written_segment(&self, number: u64) -> Option<(Segment, Vec<Mark>, u64)> {
         let state = read_lock(&self.shared);
         let index = state.segments.partition_point(|entry| entry.segment.head.first <= number);
         let entry = state.segments.get(index.checked_sub(1)?)?;
@@ -241,9 +236,9 @@ impl<F: DiskFile> LogReader<F> {
 }
 
 /// Fills the page from one segment; returns how many numbers it skipped.
-fn fill_from_segment<F: DiskFile, T>(
+fn fill_from_segment<T>(
     page: &mut Page<T, impl FnMut(&str, u64, Record) -> Result<T, Error>>,
-    segment: &Segment<F>,
+    segment: &Segment,
     mark: Mark,
     next: u64,
     damage: &DamageLog,

@@ -16,7 +16,7 @@ use super::frame_cache::{FrameCache, IndexedFrame};
 use super::reader::{LogReader, Place};
 use super::record_log::{MARK_DISTANCE, Mark, in_memory};
 use super::segment::Segment;
-use crate::{DiskFile, Error};
+use crate::Error;
 
 /// A record behind this many more frames is looked up instead of reading on.
 const FRAMES_FAR: u64 = 8;
@@ -119,9 +119,9 @@ impl Picked {
 
     /// Takes records from `mark` on, at least the next wanted one: to the end of the segment, or
     /// until the next one is far away.
-    fn take_frames<F: DiskFile>(
+    fn take_frames(
         &mut self,
-        segment: &Segment<F>,
+        segment: &Segment,
         mark: Mark,
         cache: &FrameCache,
     ) -> Result<(), Error> {
@@ -186,7 +186,7 @@ impl Picked {
     }
 }
 
-impl<F: DiskFile> LogReader<F> {
+impl LogReader {
     /// The records with these numbers, if all are in memory and have at most `bytes_max` bytes.
     pub(crate) fn pick_recent(&self, numbers: &[u64], mut bytes_max: usize) -> Option<Vec<Bytes>> {
         let state = self.shared.try_read().ok()?;

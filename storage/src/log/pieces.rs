@@ -7,21 +7,21 @@ use super::record_log::COMPRESS_FROM;
 use super::segment::{
     LogKind, SEGMENT_HEADER_SIZE, SegmentHead, encode_segment_header, remove_durably, segment_path,
 };
-use crate::{Disk, DiskFile, Error, varint};
+use crate::{Disk, Error, OpenFile, varint};
 
 /// See the module documentation.
-pub(crate) struct Pieces<'a, D: Disk> {
-    disk: &'a D,
+pub(crate) struct Pieces<'a> {
+    disk: &'a dyn Disk,
     dir: &'a str,
     kind: LogKind,
     salt: u32,
     /// The first record of each piece that has no segment's name yet.
     unnamed: Vec<u64>,
-    open: Option<Piece<D::File>>,
+    open: Option<Piece>,
 }
 
-struct Piece<F> {
-    file: F,
+struct Piece {
+    file: OpenFile,
     path: String,
     len: u64,
     /// The next frame.
@@ -29,7 +29,7 @@ struct Piece<F> {
     records: Vec<u8>,
 }
 
-impl<F: DiskFile> Piece<F> {
+impl Piece {
     fn end_frame(&mut self) -> Result<(), Error> {
         if self.head.count == 0 {
             return Ok(());
@@ -46,8 +46,8 @@ impl<F: DiskFile> Piece<F> {
     }
 }
 
-impl<'a, D: Disk> Pieces<'a, D> {
-    pub(crate) fn new(disk: &'a D, dir: &'a str, kind: LogKind, salt: u32) -> Self {
+impl<'a> Pieces<'a> {
+    pub(crate) fn new(disk: &'a dyn Disk, dir: &'a str, kind: LogKind, salt: u32) -> Self {
         Self { disk, dir, kind, salt, unnamed: Vec::new(), open: None }
     }
 
@@ -110,7 +110,7 @@ impl<'a, D: Disk> Pieces<'a, D> {
     }
 }
 
-impl<D: Disk> Drop for Pieces<'_, D> {
+impl Drop for Pieces<'_> {
     /// A repair that has run out of room must not leave the disk full.
     fn drop(&mut self) {
         for first in &self.unnamed {

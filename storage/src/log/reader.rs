@@ -13,15 +13,15 @@ use bytes::Bytes;
 use super::frame::{Frame, Record, record_span};
 use super::record_log::{MARK_DISTANCE, Mark, State, in_memory, read_lock};
 use super::segment::Segment;
-use crate::{DiskFile, Error};
+use crate::Error;
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(crate) struct LogReader<F> {
-    pub(super) shared: Arc<RwLock<State<F>>>,
+pub(crate) struct LogReader {
+    pub(super) shared: Arc<RwLock<State>>,
 }
 
-impl<F> Clone for LogReader<F> {
+impl Clone for LogReader {
     fn clone(&self) -> Self {
         Self { shared: Arc::clone(&self.shared) }
     }
@@ -124,16 +124,16 @@ impl<T, D: FnMut(&str, u64, Record) -> Result<T, Error>> Page<T, D> {
 }
 
 /// Where to continue reading.
-pub(super) enum Place<F> {
+pub(super) enum Place {
     /// There is nothing more to read yet.
     End,
     /// Records in memory, length-prefixed, starting with the requested one.
     Memory(Bytes),
     /// A segment, and a mark at or before the requested record.
-    Segment(Segment<F>, Mark),
+    Segment(Segment, Mark),
 }
 
-impl<F: DiskFile> LogReader<F> {
+impl LogReader {
     /// The first record kept, and one past the last readable one.
     pub(crate) fn range(&self) -> (u64, u64) {
         let state = read_lock(&self.shared);
@@ -214,7 +214,7 @@ impl<F: DiskFile> LogReader<F> {
         number: u64,
         records_max: usize,
         bytes_max: usize,
-    ) -> Result<Place<F>, Error> {
+    ) -> Result<Place, Error> {
         let state = read_lock(&self.shared);
         let first = state.first();
         if number < first {
@@ -234,13 +234,13 @@ impl<F: DiskFile> LogReader<F> {
     }
 }
 
-impl<F> State<F> {
+impl State {
     fn first(&self) -> u64 {
         self.segments.front().map_or(self.pending.first(), |entry| entry.segment.head.first)
     }
 
     /// The segment of a written record, and a mark at or before the record.
-    fn written(&self, number: u64) -> Result<(Segment<F>, Mark), Error> {
+    fn written(&self, number: u64) -> Result<(Segment, Mark), Error> {
         let index = self.segments.partition_point(|entry| entry.segment.head.first <= number) - 1;
         let entry = &self.segments[index];
         if entry.next <= number {

@@ -28,7 +28,7 @@ use super::segment::{
     LogKind, Segment, SegmentHead, Use, list_segments, remove_durably, write_failed,
 };
 use super::shared::Sharing;
-use crate::{Disk, DiskFile, Error, varint};
+use crate::{Disk, Error, varint};
 
 /// Distance of marks in bytes: a read starts at most this far before its record. A frame holds
 /// about as many bytes of records.
@@ -64,8 +64,8 @@ impl Mark {
 
 /// A segment and its marks.
 #[derive(Debug)]
-pub(crate) struct LogSegment<F> {
-    pub(crate) segment: Segment<F>,
+pub(crate) struct LogSegment {
+    pub(crate) segment: Segment,
     /// One past its last record.
     pub(crate) next: u64,
     /// In order; the first is the first record's.
@@ -73,8 +73,8 @@ pub(crate) struct LogSegment<F> {
 }
 
 #[derive(Debug)]
-pub(super) struct State<F> {
-    pub(super) segments: VecDeque<LogSegment<F>>,
+pub(super) struct State {
+    pub(super) segments: VecDeque<LogSegment>,
     /// Whether the last segment accepts records.
     pub(super) active: bool,
     /// The last batch written. Followers are rarely further behind, and so need not read, verify
@@ -88,14 +88,14 @@ pub(super) struct State<F> {
 }
 
 /// See the module documentation.
-pub(crate) struct RecordLog<D: Disk> {
-    pub(super) disk: Arc<D>,
+pub(crate) struct RecordLog {
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: String,
     pub(super) kind: LogKind,
     /// For new segments.
     pub(super) salt: u32,
     segment_bytes_max: u64,
-    pub(super) shared: Arc<RwLock<State<D::File>>>,
+    pub(super) shared: Arc<RwLock<State>>,
     staged: Vec<u8>,
     staged_marks: Vec<Mark>,
     /// Records before the staged ones, published first.
@@ -130,16 +130,16 @@ pub(crate) struct LogOptions {
     pub(crate) start: u64,
 }
 
-impl<D: Disk> RecordLog<D> {
+impl RecordLog {
     /// Opens the log in an existing directory. `known` may supply the marks of a sealed segment;
     /// all other segments are read, and their frames passed to `visit`.
     ///
     /// # Errors
     /// [`Error::Corrupt`] for damage other than a torn tail, a hole between segments, or failed IO.
     pub(crate) fn open(
-        disk: &Arc<D>,
+        disk: &Arc<dyn Disk>,
         options: LogOptions,
-        mut known: impl FnMut(&Segment<D::File>) -> Result<Option<LogSegment<D::File>>, Error>,
+        mut known: impl FnMut(&Segment) -> Result<Option<LogSegment>, Error>,
         mut visit: impl FnMut(u64, FrameRef<'_>) -> Result<(), Error>,
     ) -> Result<Self, Error> {
         let firsts = list_segments(&**disk, &options.dir)?;
@@ -149,7 +149,7 @@ impl<D: Disk> RecordLog<D> {
         let mut given_up = GivenUp::default();
         if log.kind == LogKind::Changes {
             let names = disk.list(&log.dir).map_err(Error::io("list", &log.dir))?;
-            Self::remove_open(disk, &log.dir, &names)?;
+            Self::remove_open(&**disk, &log.dir, &names)?;
             given_up = GivenUp::of(&names);
         }
         for &first in &firsts {
@@ -177,7 +177,7 @@ impl<D: Disk> RecordLog<D> {
     }
 
     /// A log without segments, whose first record will be `next`.
-    pub(super) fn unopened(disk: &Arc<D>, options: LogOptions, next: u64) -> Self {
+    pub(super) fn unopened(disk: &Arc<dyn Disk>, options: LogOptions, next: u64) -> Self {
         let LogOptions { dir, kind, salt, segment_bytes_max, .. } = options;
         Self {
             disk: Arc::clone(disk),
@@ -232,7 +232,7 @@ impl<D: Disk> RecordLog<D> {
         Ok(())
     }
 
-    pub(super) fn take_segment(&mut self, mut entry: LogSegment<D::File>) -> Result<(), Error> {
+    pub(super) fn take_segment(&mut self, mut entry: LogSegment) -> Result<(), Error> {
         if entry.segment.head.first != self.next {
             return Err(Error::corrupt(&entry.segment.path, 0, "records before it are missing"));
         }
@@ -267,7 +267,7 @@ impl<D: Disk> RecordLog<D> {
     }
 
     /// A reader for any thread.
-    pub(crate) fn reader(&self) -> LogReader<D::File> {
+    pub(crate) fn reader(&self) -> LogReader {
         LogReader { shared: Arc::clone(&self.shared) }
     }
 
@@ -341,7 +341,7 @@ impl<D: Disk> RecordLog<D> {
     ///
     /// # Panics
     /// If another write is in progress.
-    pub(crate) fn begin_write(&mut self) -> Result<Option<LogWrite<D::File>>, Error> {
+    pub(crate) fn begin_write(&mut self) -> Result<Option<LogWrite>, Error> {
         assert!(!self.writing, "one write of a log at a time");
         if self.pending_bytes == 0 {
             return Ok(None);
@@ -390,7 +390,7 @@ impl<D: Disk> RecordLog<D> {
     /// # Errors
     /// [`Error::Full`], [`Error::Io`]: nothing changed. [`Error::WriteFailed`] if its sync failed:
     /// the log is unusable until restart.
-    pub(crate) fn finish_write(&mut self, write: LogWrite<D::File>) -> Result<bool, Error> {
+    pub(crate) fn finish_write(&mut self, write: LogWrite) -> Result<bool, Error> {
         let mut guard = write_lock(&self.shared);
         let state = &mut *guard;
         let entry = state.segments.back_mut().expect("one is active");
@@ -541,22 +541,22 @@ impl<D: Disk> RecordLog<D> {
     pub(crate) fn with_segment<T>(
         &self,
         first: u64,
-        look: impl FnOnce(&LogSegment<D::File>) -> T,
+        look: impl FnOnce(&LogSegment) -> T,
     ) -> Option<T> {
         let state = self.read_state();
         state.segments.iter().find(|entry| entry.segment.head.first == first).map(look)
     }
 
-    fn read_state(&self) -> RwLockReadGuard<'_, State<D::File>> {
+    fn read_state(&self) -> RwLockReadGuard<'_, State> {
         read_lock(&self.shared)
     }
 
-    pub(super) fn write_state(&self) -> RwLockWriteGuard<'_, State<D::File>> {
+    pub(super) fn write_state(&self) -> RwLockWriteGuard<'_, State> {
         write_lock(&self.shared)
     }
 }
 
-impl<F> State<F> {
+impl State {
     /// The first published record that is not written yet; one past the last if all are.
     pub(super) fn memory_first(&self) -> u64 {
         self.writing.as_ref().map_or(self.pending.first(), |batch| batch.first())
@@ -601,10 +601,10 @@ pub(super) fn mark(marks: &mut Vec<Mark>, number: u64, offset: u64) {
 }
 
 /// Reads an entire sealed segment.
-pub(crate) fn scan<F: DiskFile>(
-    segment: Segment<F>,
+pub(crate) fn scan(
+    segment: Segment,
     mut visit: impl FnMut(FrameRef<'_>) -> Result<(), Error>,
-) -> Result<LogSegment<F>, Error> {
+) -> Result<LogSegment, Error> {
     let mut marks = Vec::new();
     let mut frames = segment.all_frames();
     let mut offset = frames.offset;

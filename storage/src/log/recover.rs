@@ -12,14 +12,14 @@ use std::collections::VecDeque;
 
 use super::frame::{FrameRef, decode_frame, find_proof};
 use super::segment::{LogKind, Segment, write_failed};
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error};
 
 /// Bytes read or rewritten at once.
 const PIECE_SIZE: u64 = 1 << 20;
 
 /// The newest segment after recovery.
-pub(crate) struct Recovered<F> {
-    pub(crate) segment: Segment<F>,
+pub(crate) struct Recovered {
+    pub(crate) segment: Segment,
     /// Number of the next record.
     pub(crate) next: u64,
     /// Records below this are known to be on disk; later ones are in the file.
@@ -31,12 +31,12 @@ pub(crate) struct Recovered<F> {
 ///
 /// # Errors
 /// [`Error::Corrupt`] if a record known to be on disk is bad; any error of `take`; failed IO.
-pub(crate) fn recover<D: Disk>(
-    disk: &D,
+pub(crate) fn recover(
+    disk: &dyn Disk,
     (dir, kind, first): (&str, LogKind, u64),
     sync: bool,
     mut take: impl FnMut(&str, u64, FrameRef<'_>) -> Result<(), Error>,
-) -> Result<Recovered<D::File>, Error> {
+) -> Result<Recovered, Error> {
     let mut segment = Segment::open(disk, dir, kind, first)?;
     let mut frames = segment.all_frames();
     // Frames that no later frame proves to be on disk: (next record, offset).
@@ -75,11 +75,7 @@ pub(crate) fn recover<D: Disk>(
 }
 
 /// Whether any valid frame from `from` on says that record `number` was on disk.
-fn proves_durable<F: DiskFile>(
-    segment: &Segment<F>,
-    from: u64,
-    number: u64,
-) -> Result<bool, Error> {
+fn proves_durable(segment: &Segment, from: u64, number: u64) -> Result<bool, Error> {
     let tail = segment.read_bytes(from, segment.len)?;
     let mut at = 0;
     while let Some(found) = find_proof(number, &tail, at) {
@@ -91,7 +87,7 @@ fn proves_durable<F: DiskFile>(
     Ok(false)
 }
 
-impl<F: DiskFile> Segment<F> {
+impl Segment {
     /// Truncates the segment at `end` and rewrites the bytes from `from` on.
     fn keep(&mut self, from: u64, end: u64) -> Result<(), Error> {
         if end < self.len {

@@ -16,7 +16,7 @@ use starling_mutation::{self as mutation, Mutation};
 
 use super::frames::Frames;
 use crate::buffer;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, DiskFile, Error, OpenFile};
 use starling_event::array;
 
 /// Bytes before the first frame.
@@ -89,8 +89,8 @@ pub(crate) enum Use {
 
 /// An open segment.
 #[derive(Debug)]
-pub(crate) struct Segment<F> {
-    pub(crate) file: Arc<F>,
+pub(crate) struct Segment {
+    pub(crate) file: Arc<dyn DiskFile>,
     /// File name, relative to the data directory.
     pub(crate) path: String,
     pub(crate) head: SegmentHead,
@@ -101,7 +101,7 @@ pub(crate) struct Segment<F> {
     pub(crate) usage: Use,
 }
 
-impl<F> Clone for Segment<F> {
+impl Clone for Segment {
     fn clone(&self) -> Self {
         Self { file: Arc::clone(&self.file), path: self.path.clone(), ..*self }
     }
@@ -177,7 +177,7 @@ fn decode_segment_header(
 ///
 /// # Errors
 /// Failed IO: the file may or may not exist, and a retry is safe.
-pub(crate) fn remove_durably<D: Disk>(disk: &D, dir: &str, path: &str) -> Result<(), Error> {
+pub(crate) fn remove_durably(disk: &dyn Disk, dir: &str, path: &str) -> Result<(), Error> {
     match disk.remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         result => result.map_err(Error::io("remove", path))?,
@@ -190,14 +190,14 @@ pub(crate) fn write_failed(operation: &'static str, path: &str) -> impl FnOnce(i
     move |source| Error::WriteFailed { operation, file: path.to_owned(), source }
 }
 
-impl<F: DiskFile> Segment<F> {
+impl Segment {
     /// Creates a segment durably, from the spare file if `reuse` is set and there is one.
     ///
     /// # Errors
     /// [`Error::Full`] or [`Error::Io`]: no segment was created, and a retry may succeed.
     /// [`Error::WriteFailed`]: a sync failed, so the directory cannot be trusted.
-    pub(crate) fn create<D: Disk<File = F>>(
-        disk: &D,
+    pub(crate) fn create(
+        disk: &dyn Disk,
         dir: &str,
         kind: LogKind,
         head: SegmentHead,
@@ -228,15 +228,15 @@ impl<F: DiskFile> Segment<F> {
         }
         let len = SEGMENT_HEADER_SIZE as u64;
         let usage = if kind == LogKind::Shared { Use::Records } else { Use::Own };
-        Ok(Self { file: Arc::new(file), path, head, len, file_len, usage })
+        Ok(Self { file: Arc::from(file), path, head, len, file_len, usage })
     }
 
     /// Opens a segment; its frames count as valid until they are read.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::NewerFormat`] or a failed read.
-    pub(crate) fn open<D: Disk<File = F>>(
-        disk: &D,
+    pub(crate) fn open(
+        disk: &dyn Disk,
         dir: &str,
         kind: LogKind,
         first: u64,
@@ -250,8 +250,8 @@ impl<F: DiskFile> Segment<F> {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub(crate) fn open_read<D: Disk<File = F>>(
-        disk: &D,
+    pub(crate) fn open_read(
+        disk: &dyn Disk,
         dir: &str,
         kind: LogKind,
         first: u64,
@@ -265,16 +265,21 @@ impl<F: DiskFile> Segment<F> {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub(crate) fn of_file(file: F, path: String, kind: LogKind, first: u64) -> Result<Self, Error> {
+    pub(crate) fn of_file(
+        file: OpenFile,
+        path: String,
+        kind: LogKind,
+        first: u64,
+    ) -> Result<Self, Error> {
         let mut header = [0; SEGMENT_HEADER_SIZE];
         let read = file.read_full_at(&mut header, 0).map_err(Error::io("read", &path))?;
         let (head, usage) = decode_segment_header(kind, first, &path, &header[..read])?;
         let len = file.len().map_err(Error::io("read", &path))?;
-        Ok(Self { file: Arc::new(file), path, head, len, file_len: len, usage })
+        Ok(Self { file: Arc::from(file), path, head, len, file_len: len, usage })
     }
 
     /// Opens a file read-only if it is a shared segment, under whichever of its names.
-    pub(crate) fn open_shared<D: Disk<File = F>>(disk: &D, path: &str) -> Option<Self> {
+    pub(crate) fn open_shared(disk: &dyn Disk, path: &str) -> Option<Self> {
         let (file, mut header) = (disk.open_read(path).ok()?, [0; SEGMENT_HEADER_SIZE]);
         file.read_full_at(&mut header, 0).ok()?;
         let first = u64::from_le_bytes(array(&header, 16));
@@ -282,12 +287,12 @@ impl<F: DiskFile> Segment<F> {
     }
 
     /// The frames from `offset`, where record `number` starts, to the end of the valid bytes.
-    pub(crate) fn frames(&self, offset: u64, number: u64) -> Frames<'_, F> {
+    pub(crate) fn frames(&self, offset: u64, number: u64) -> Frames<'_> {
         Frames::new(self, offset, number)
     }
 
     /// All frames.
-    pub(crate) fn all_frames(&self) -> Frames<'_, F> {
+    pub(crate) fn all_frames(&self) -> Frames<'_> {
         self.frames(SEGMENT_HEADER_SIZE as u64, self.head.first)
     }
 
@@ -313,7 +318,7 @@ impl<F: DiskFile> Segment<F> {
 ///
 /// # Errors
 /// Failed IO.
-pub(crate) fn list_segments<D: Disk>(disk: &D, dir: &str) -> Result<Vec<u64>, Error> {
+pub(crate) fn list_segments(disk: &dyn Disk, dir: &str) -> Result<Vec<u64>, Error> {
     let names = disk.list(dir).map_err(Error::io("list", dir))?;
     // A process that died may have left names that are not yet on disk.
     disk.sync_dir(dir).map_err(write_failed("sync", dir))?;

@@ -36,7 +36,7 @@ fn open_path(dir: &str, first: u64) -> String {
     format!("{dir}/{first:020}{OPEN}")
 }
 
-impl<D: Disk> RecordLog<D> {
+impl RecordLog {
     /// Whether the newest segment is shared, and accepts records.
     pub(crate) fn is_sharing(&self) -> bool {
         self.sharing.is_some()
@@ -55,7 +55,7 @@ impl<D: Disk> RecordLog<D> {
     }
 
     /// Removes the names that an earlier process gave segments which it did not seal.
-    pub(super) fn remove_open(disk: &D, dir: &str, names: &[String]) -> Result<(), Error> {
+    pub(super) fn remove_open(disk: &dyn Disk, dir: &str, names: &[String]) -> Result<(), Error> {
         for name in names.iter().filter(|name| name.ends_with(OPEN)) {
             let path = format!("{dir}/{name}");
             disk.remove(&path).map_err(Error::io("remove", &path))?;
@@ -64,7 +64,7 @@ impl<D: Disk> RecordLog<D> {
     }
 
     /// `wal` as the segment that follows the records so far.
-    pub(crate) fn view_of(&self, wal: &Segment<D::File>) -> Segment<D::File> {
+    pub(crate) fn view_of(&self, wal: &Segment) -> Segment {
         let (first, usage) = (self.next, Use::Changes { next: u64::MAX });
         let (path, head) = (segment_path(&self.dir, first), SegmentHead { first, ..wal.head });
         Segment { path, head, usage, file_len: wal.len, ..wal.clone() }
@@ -77,7 +77,7 @@ impl<D: Disk> RecordLog<D> {
     ///
     /// # Panics
     /// If a segment accepts records, or some are not written.
-    pub(crate) fn share(&mut self, wal: &Segment<D::File>) -> Result<(), Error> {
+    pub(crate) fn share(&mut self, wal: &Segment) -> Result<(), Error> {
         assert!(self.active_first().is_none() && self.staged_bytes() + self.pending_bytes() == 0);
         self.name_shared()?;
         let path = open_path(&self.dir, self.next);

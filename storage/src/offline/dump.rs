@@ -21,7 +21,7 @@ use crate::tree::inspect::{
     ManifestTable, inspect_manifest, is_mark_key, open_table, table_number, table_path, walk_table,
 };
 use crate::wal::record::WalRecord;
-use crate::{Disk, DiskFile, Error, Event, KeyspaceId, LogId, identity};
+use crate::{Disk, Error, Event, KeyspaceId, LogId, identity};
 use crate::{changes, packed};
 pub use records::{DumpBounds, DumpLogStep, DumpRecord, DumpTable};
 
@@ -94,8 +94,8 @@ type Sink<'a, E> = &'a mut dyn FnMut(DumpRecord) -> Result<(), E>;
 /// # Errors
 /// [`Error::NewerFormat`] or a directory that cannot be listed, converted to `E`; or an error of
 /// `sink`, which ends the dump.
-pub fn dump<D: Disk, E: From<Error>>(
-    disk: &D,
+pub fn dump<E: From<Error>>(
+    disk: &dyn Disk,
     kind: DumpKind,
     filter: &DumpFilter,
     mut sink: impl FnMut(DumpRecord) -> Result<(), E>,
@@ -129,7 +129,7 @@ fn damaged<E: From<Error>>(file: &str, error: Error, sink: Sink<'_, E>) -> Resul
     sink(DumpRecord::Damaged { file: file.to_owned(), offset, what: reason(&error) })
 }
 
-fn dump_state<D: Disk, E: From<Error>>(disk: &D, sink: Sink<'_, E>) -> Result<(), E> {
+fn dump_state<E: From<Error>>(disk: &dyn Disk, sink: Sink<'_, E>) -> Result<(), E> {
     let state = match State::read(disk) {
         Ok(state) => state,
         Err(error) => return damaged("state", error, sink),
@@ -149,7 +149,7 @@ fn dump_state<D: Disk, E: From<Error>>(disk: &D, sink: Sink<'_, E>) -> Result<()
     Ok(())
 }
 
-fn dump_manifest<D: Disk, E: From<Error>>(disk: &D, sink: Sink<'_, E>) -> Result<(), E> {
+fn dump_manifest<E: From<Error>>(disk: &dyn Disk, sink: Sink<'_, E>) -> Result<(), E> {
     let state = match inspect_manifest(disk, TABLES_DIR) {
         Ok((state, ..)) => state,
         Err(error) => return damaged(MANIFEST, error, sink),
@@ -178,8 +178,8 @@ fn dump_manifest<D: Disk, E: From<Error>>(disk: &D, sink: Sink<'_, E>) -> Result
     Ok(())
 }
 
-fn dump_tables<D: Disk, E: From<Error>>(
-    disk: &D,
+fn dump_tables<E: From<Error>>(
+    disk: &dyn Disk,
     filter: &DumpFilter,
     sink: Sink<'_, E>,
 ) -> Result<(), E> {
@@ -218,8 +218,8 @@ fn dump_tables<D: Disk, E: From<Error>>(
     Ok(())
 }
 
-fn dump_hints<D: Disk, E: From<Error>>(
-    disk: &D,
+fn dump_hints<E: From<Error>>(
+    disk: &dyn Disk,
     filter: &DumpFilter,
     sink: Sink<'_, E>,
 ) -> Result<(), E> {
@@ -292,8 +292,8 @@ fn change_record(record: &Record) -> Option<DumpRecord> {
     changes::decode(record).ok().map(DumpRecord::Change)
 }
 
-fn dump_log<D: Disk, E: From<Error>>(
-    disk: &D,
+fn dump_log<E: From<Error>>(
+    disk: &dyn Disk,
     dir: &str,
     kind: LogKind,
     filter: &DumpFilter,

@@ -18,7 +18,7 @@ use crate::error::reason;
 use crate::log::LogExtent;
 use crate::state::{HintMark, State};
 use crate::tree::inspect::{Bounds, ManifestState, ManifestTable, TableFacts};
-use crate::{Disk, DiskFile, Error, Identity, identity};
+use crate::{Disk, Error, Identity, identity};
 
 /// The consequence of most damage.
 pub(super) const NO_START: &str = "the node does not start";
@@ -114,7 +114,7 @@ impl LogFacts {
     }
 }
 
-pub(super) fn examine<D: Disk>(disk: &D, progress: OnFile<'_>) -> Result<(Report, Facts), Error> {
+pub(super) fn examine(disk: &dyn Disk, progress: OnFile<'_>) -> Result<(Report, Facts), Error> {
     let mut examiner =
         Examiner { disk, progress, report: Report::default(), facts: Facts::default() };
     examiner.small_files()?;
@@ -129,14 +129,14 @@ pub(super) fn examine<D: Disk>(disk: &D, progress: OnFile<'_>) -> Result<(Report
 }
 
 /// Reads the files of a directory, and collects what it finds.
-pub(super) struct Examiner<'a, D> {
-    pub(super) disk: &'a D,
+pub(super) struct Examiner<'a> {
+    pub(super) disk: &'a dyn Disk,
     pub(super) progress: OnFile<'a>,
     pub(super) report: Report,
     pub(super) facts: Facts,
 }
 
-impl<D: Disk> Examiner<'_, D> {
+impl Examiner<'_> {
     fn small_files(&mut self) -> Result<(), Error> {
         let root = self.disk.list("").map_err(Error::io("list", "the data directory"))?;
         for name in
@@ -229,7 +229,7 @@ fn between_changes(report: &mut Report, facts: &mut Facts, promised: u64) {
 }
 
 /// The names in a directory; none if it is missing.
-pub(super) fn list_if_present<D: Disk>(disk: &D, dir: &str) -> Result<Vec<String>, Error> {
+pub(super) fn list_if_present(disk: &dyn Disk, dir: &str) -> Result<Vec<String>, Error> {
     match disk.list(dir).map_err(Error::io("list", dir)) {
         Err(Error::Missing { .. }) => Ok(Vec::new()),
         listed => listed,
@@ -237,6 +237,6 @@ pub(super) fn list_if_present<D: Disk>(disk: &D, dir: &str) -> Result<Vec<String
 }
 
 /// The size of a file; 0 if it is unreadable.
-pub(super) fn file_size<D: Disk>(disk: &D, path: &str) -> u64 {
+pub(super) fn file_size(disk: &dyn Disk, path: &str) -> u64 {
     disk.open_read(path).and_then(|file| file.len()).unwrap_or(0)
 }

@@ -19,7 +19,7 @@ pub enum Layout {
 
 /// The layout that the identity and the state show; `None` if both are unreadable. If they differ
 /// it is [`Layout::Format1`]: the repair of a later release may have replaced one of them.
-pub fn layout<D: Disk>(disk: &D) -> Option<Layout> {
+pub fn layout(disk: &dyn Disk) -> Option<Layout> {
     let state = small_file::read(disk, "state", state::MAGIC).ok().flatten();
     let logs = state.and_then(|state| State::decode_without_logs(&state).ok());
     let has_logs = logs.map(|(_, logs)| !logs.is_empty());
@@ -31,7 +31,7 @@ pub fn layout<D: Disk>(disk: &D) -> Option<Layout> {
 }
 
 /// The node and the cluster's name, if the identity has this format.
-pub(super) fn owner<D: Disk>(disk: &D) -> Option<(NodeId, String)> {
+pub(super) fn owner(disk: &dyn Disk) -> Option<(NodeId, String)> {
     let contents = small_file::read(disk, "identity", identity::MAGIC).ok()??;
     let (node, cluster) = contents.split_first_chunk()?;
     // Later formats have a random id and a time here, which are no text.
@@ -43,7 +43,7 @@ pub(super) fn owner<D: Disk>(disk: &D) -> Option<(NodeId, String)> {
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::NewerFormat`] or a failed read.
-pub(super) fn read_state<D: Disk>(disk: &D) -> Result<State, Error> {
+pub(super) fn read_state(disk: &dyn Disk) -> Result<State, Error> {
     let read = |path| {
         let decode = |contents| match State::decode_without_logs(&contents) {
             Ok((state, _)) => Ok(state),

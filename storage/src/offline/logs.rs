@@ -12,7 +12,7 @@ pub(super) use crate::dirs::CHANGES_DIR;
 use crate::log::{End, LogItem, LogKind, Record, Segment, segment_path, segments_in, walk_log};
 use crate::partition_log::{ARCHIVE_DIR, archive_index, archived_event};
 use crate::wal::record::WalRecord;
-use crate::{Disk, DiskFile, Error, Event, changes, packed, small_file};
+use crate::{Disk, Error, Event, changes, packed, small_file};
 
 pub(super) const WAL_DIR: &str = "wal";
 pub(super) const HINTS_DIR: &str = "hints";
@@ -21,7 +21,7 @@ pub(super) fn hints_dir(target: NodeId) -> String {
     format!("{HINTS_DIR}/{:020}", target.0)
 }
 
-impl<D: Disk> Examiner<'_, D> {
+impl Examiner<'_> {
     /// Walks one log and reports its damage; `examine` checks each record and returns what is wrong
     /// with it. `consequence` says what a damaged record means for the node.
     fn log(
@@ -231,13 +231,13 @@ impl<D: Disk> Examiner<'_, D> {
 }
 
 /// How much of an archive's segment was on disk when its index was written; 0 if there is none.
-fn indexed_bytes<D: Disk>(disk: &D, segment: &str) -> u64 {
+fn indexed_bytes(disk: &dyn Disk, segment: &str) -> u64 {
     let index = small_file::read(disk, &segment.replace(".log", ".idx"), archive_index::MAGIC);
     index.ok().flatten().and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_le_bytes)
 }
 
 /// One past the last record of an archive's segment, according to its index.
-fn indexed_next<D: Disk>(disk: &D, dir: &str, first: u64) -> Option<u64> {
+fn indexed_next(disk: &dyn Disk, dir: &str, first: u64) -> Option<u64> {
     let segment = Segment::open_read(disk, dir, LogKind::Archive, first).ok()?;
     archive_index::read(disk, &segment).ok()?.map(|index| index.next)
 }
@@ -268,8 +268,8 @@ impl Indexed {
 }
 
 /// The fault of an index with a valid header.
-fn index_fault<D: Disk>(
-    disk: &D,
+fn index_fault(
+    disk: &dyn Disk,
     place: IndexPlace,
     head: &IndexHead,
     indexed: Indexed,

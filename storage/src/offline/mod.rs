@@ -121,7 +121,7 @@ impl Report {
 /// # Errors
 /// [`Error::Missing`] if the directory has no owner; any error of reading or replacing the identity
 /// file.
-pub fn renew<D: Disk>(disk: &D, id: DiskId) -> Result<(), Error> {
+pub fn renew(disk: &dyn Disk, id: DiskId) -> Result<(), Error> {
     let identity = identity::read(disk)?;
     let identity = identity.ok_or_else(|| Error::Missing { file: "identity".to_owned() })?;
     identity::write(disk, &Identity { disk: id, ..identity })
@@ -133,7 +133,7 @@ pub fn renew<D: Disk>(disk: &D, id: DiskId) -> Result<(), Error> {
 /// # Errors
 /// [`Error::NewerFormat`], or a directory that cannot be listed: there is no report. Damage is part
 /// of the report.
-pub fn verify<D: Disk>(disk: &D, mut progress: impl FnMut(&str, u64)) -> Result<Report, Error> {
+pub fn verify(disk: &dyn Disk, mut progress: impl FnMut(&str, u64)) -> Result<Report, Error> {
     let (mut report, _) = examine::examine(disk, &mut progress)?;
     // Not part of what a repair examines, because only the other members can mend this file.
     if disk.exists(erasure_file::PATH).map_err(Error::io("look for", erasure_file::PATH))? {
@@ -143,7 +143,7 @@ pub fn verify<D: Disk>(disk: &D, mut progress: impl FnMut(&str, u64)) -> Result<
     Ok(report)
 }
 
-fn verify_erasures(disk: &impl Disk, report: &mut Report) {
+fn verify_erasures(disk: &dyn Disk, report: &mut Report) {
     let damage = DamageLog::default();
     match ErasureFile::read(disk, &damage) {
         Ok(_) => report.read(examine::file_size(disk, erasure_file::PATH)),

@@ -43,8 +43,8 @@ pub use types::{KeyPlace, Loss, Repair, RepairOptions, Step};
 /// # Errors
 /// [`Error::NewerFormat`]; with `write` also a failed write, after which another repair can
 /// continue.
-pub fn repair<D: Disk>(
-    disk: &Arc<D>,
+pub fn repair(
+    disk: &Arc<dyn Disk>,
     options: &RepairOptions,
     mut progress: impl FnMut(&str, u64),
 ) -> Result<Repair, Error> {
@@ -94,7 +94,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn make<D: Disk>(&mut self, disk: &D) -> Result<(), Error> {
+    fn make(&mut self, disk: &dyn Disk) -> Result<(), Error> {
         self.plan_identity();
         let mut state = self.facts.state.clone().unwrap_or_default();
         let state_lost = self.facts.state.is_none();
@@ -201,7 +201,7 @@ impl Plan {
             && self.facts.unsound.values().any(|table| table.named.is_some())
     }
 
-    fn carry_out<D: Disk>(&self, linked: &Linked<D>) -> Result<(), Error> {
+    fn carry_out(&self, linked: &Linked) -> Result<(), Error> {
         let disk = &linked.disk;
         for dir in [WAL_DIR, CHANGES_DIR, HINTS_DIR, TABLES_DIR] {
             disk.create_dir(dir).map_err(Error::io("create", dir))?;

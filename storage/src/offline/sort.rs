@@ -171,6 +171,8 @@ impl<S: Spill> Run<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -184,7 +186,7 @@ mod tests {
             buffer_bytes in prop_oneof![Just(0), 0..2000_usize, Just(usize::MAX)],
         ) {
             let disk = SimDisk::new(1);
-            let scratch = Scratch::new(disk.clone(), buffer_bytes);
+            let scratch = Scratch::new(Arc::new(disk.clone()), buffer_bytes);
             let mut sorter = Sorter::new(&scratch);
             for (key, value) in records.clone() {
                 sorter.push(vec![key], value).unwrap();

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use super::Report;
 use super::examine::{Examiner, Facts, NO_START, UnsoundTable, file_size, list_if_present};
+use crate::Error;
 pub(super) use crate::dirs::TABLES_DIR as DIR;
 use crate::error::reason;
 use crate::tree::inspect::{
     Bounds, ManifestTable, TableFacts, check_table, inspect_manifest, open_table, table_number,
     table_path,
 };
-use crate::{Disk, Error};
 
 pub(super) const MANIFEST: &str = "tables/MANIFEST";
 
-impl<D: Disk> Examiner<'_, D> {
+impl Examiner<'_> {
     pub(super) fn tree(&mut self) -> Result<(), Error> {
         let names = list_if_present(self.disk, DIR)?;
         (self.progress)(MANIFEST, self.report.bytes);

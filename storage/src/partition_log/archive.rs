@@ -52,14 +52,14 @@ pub(crate) const DIR: &str = crate::dirs::ARCHIVE_DIR;
 const COPY: &str = "copy";
 
 /// See the module documentation. This is the part that belongs to the writer.
-pub(crate) struct Archive<D: Disk> {
-    pub(super) store: Arc<Store<D>>,
+pub(crate) struct Archive {
+    pub(super) store: Arc<Store>,
     /// `None` during a recovery.
-    reader: Option<LogsReader<D>>,
+    reader: Option<LogsReader>,
     /// `None` until they are known. A keyspace without one has the default.
     policies: Option<BTreeMap<KeyspaceId, LogPolicy>>,
     trims: BTreeMap<LogId, LogTrim>,
-    schedule: Schedule<D>,
+    schedule: Schedule,
     /// The logs that may lack something.
     suspects: BTreeSet<LogId>,
     /// When the other replicas were last asked for what is lost, in milliseconds.
@@ -76,17 +76,17 @@ fn dir_of(log: LogId) -> String {
     format!("{DIR}/{:020}-{:010}", log.keyspace.0, log.partition)
 }
 
-fn remove_if_there<D: Disk>(disk: &D, path: &str) -> Result<(), Error> {
+fn remove_if_there(disk: &dyn Disk, path: &str) -> Result<(), Error> {
     match disk.remove(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         result => result.map_err(Error::io("remove", path)),
     }
 }
 
-impl<D: Disk> Archive<D> {
+impl Archive {
     /// `drops` has the last record of the write-ahead log before the latest drop of each log.
     pub(super) fn new(
-        disk: &Arc<D>,
+        disk: &Arc<dyn Disk>,
         config: &Config,
         drops: BTreeMap<LogId, Lsn>,
         damage: DamageLog,
@@ -113,7 +113,7 @@ impl<D: Disk> Archive<D> {
     /// [`Error::NewerFormat`] or failed IO.
     pub(crate) fn open(
         &mut self,
-        reader: LogsReader<D>,
+        reader: LogsReader,
         metas: &BTreeMap<String, Bytes>,
     ) -> Result<(), Error> {
         let ends = reader.ends();

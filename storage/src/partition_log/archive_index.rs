@@ -7,7 +7,7 @@ use starling_clock::Stamp;
 use starling_event::Reader;
 
 use crate::log::{Mark, Segment};
-use crate::{Disk, DiskFile, Error, small_file};
+use crate::{Disk, Error, small_file};
 
 pub(crate) const MAGIC: [u8; 8] = *b"STARARX\0";
 /// Bytes before the places.
@@ -32,7 +32,7 @@ pub(crate) fn encode(bytes: u64, next: u64, greatest: Stamp, marks: &[Mark]) -> 
 ///
 /// # Errors
 /// Failed IO.
-pub(super) fn write<D: Disk>(disk: &D, segment: &str, contents: &[u8]) -> std::io::Result<()> {
+pub(super) fn write(disk: &dyn Disk, segment: &str, contents: &[u8]) -> std::io::Result<()> {
     let (path, bytes) = (path(segment), small_file::encode(MAGIC, contents));
     let file = disk.open(&path).or_else(|_| disk.create(&path))?;
     file.write_at(&bytes, 0)?;
@@ -53,10 +53,7 @@ pub(crate) struct SegmentIndex {
 ///
 /// # Errors
 /// [`Error::NewerFormat`] or a failed read.
-pub(crate) fn read<D: Disk>(
-    disk: &D,
-    segment: &Segment<D::File>,
-) -> Result<Option<SegmentIndex>, Error> {
+pub(crate) fn read(disk: &dyn Disk, segment: &Segment) -> Result<Option<SegmentIndex>, Error> {
     let contents = match small_file::read(disk, &path(&segment.path), MAGIC) {
         Err(Error::Corrupt { .. }) => None,
         contents => contents?,

@@ -69,12 +69,12 @@ const SURVEYED_MAX: usize = 4 * CUT_EVENTS_MAX;
 type Indexes = Arc<RwLock<BTreeMap<LogId, Index>>>;
 
 /// See the module documentation.
-pub(crate) struct PartitionLogs<D: Disk> {
+pub(crate) struct PartitionLogs {
     config: LogsConfig,
     replicas: BTreeMap<LogId, Replica>,
     indexes: Indexes,
-    runs: Runs<D>,
-    pub(crate) archive: Archive<D>,
+    runs: Runs,
+    pub(crate) archive: Archive,
     /// New events that are not with their logs yet.
     arrived: Vec<(LogId, Waiting)>,
     /// Pairs of events that one request made.
@@ -104,14 +104,14 @@ pub(crate) struct PartitionLogs<D: Disk> {
     damage: DamageLog,
 }
 
-impl<D: Disk> PartitionLogs<D> {
+impl PartitionLogs {
     /// Opens the logs as saved. Their directory must exist. `drops` has the last record of the
     /// write-ahead log before the latest drop of each log that was ever dropped.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::NewerFormat`] or failed IO.
     pub(crate) fn open(
-        disk: &Arc<D>,
+        disk: &Arc<dyn Disk>,
         config: &Config,
         saved: SavedLogs,
         drops: BTreeMap<LogId, Lsn>,
@@ -153,7 +153,7 @@ impl<D: Disk> PartitionLogs<D> {
     }
 
     /// A reader for any thread.
-    pub(crate) fn reader(&self, changes: ChangeReader<D::File>) -> LogsReader<D> {
+    pub(crate) fn reader(&self, changes: ChangeReader) -> LogsReader {
         let (indexes, runs) = (Arc::clone(&self.indexes), self.runs.reader().clone());
         LogsReader::new(indexes, runs, Arc::clone(&self.archive.store), changes)
     }

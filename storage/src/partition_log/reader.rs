@@ -22,7 +22,7 @@ use super::{Indexes, read};
 use crate::changes::ChangeReader;
 use crate::erasures::Erasures;
 use crate::log::Kept;
-use crate::{Change, Disk, Error};
+use crate::{Change, Error};
 use std::ops::Range;
 
 /// Places looked at in one step of a search.
@@ -44,14 +44,14 @@ pub struct LogSlice {
 }
 
 /// See the module documentation.
-pub(crate) struct LogsReader<D: Disk> {
+pub(crate) struct LogsReader {
     indexes: Indexes,
-    runs: RunReader<D::File>,
-    pub(super) archive: Arc<Store<D>>,
-    pub(super) changes: ChangeReader<D::File>,
+    runs: RunReader,
+    pub(super) archive: Arc<Store>,
+    pub(super) changes: ChangeReader,
 }
 
-impl<D: Disk> Clone for LogsReader<D> {
+impl Clone for LogsReader {
     fn clone(&self) -> Self {
         let (indexes, runs) = (Arc::clone(&self.indexes), self.runs.clone());
         Self { indexes, runs, archive: self.archive.clone(), changes: self.changes.clone() }
@@ -87,12 +87,12 @@ pub(super) fn place_all(
     })
 }
 
-impl<D: Disk> LogsReader<D> {
+impl LogsReader {
     pub(super) fn new(
         indexes: Indexes,
-        runs: RunReader<D::File>,
-        archive: Arc<Store<D>>,
-        changes: ChangeReader<D::File>,
+        runs: RunReader,
+        archive: Arc<Store>,
+        changes: ChangeReader,
     ) -> Self {
         Self { indexes, runs, archive, changes }
     }

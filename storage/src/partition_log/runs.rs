@@ -14,26 +14,26 @@ use super::index::Place;
 use super::pending::Waiting;
 use crate::changes::WRITES_PER_BUFFER;
 use crate::log::{LogKind, LogOptions, LogReader, RecordLog};
-use crate::{Config, Disk, DiskFile, Error};
+use crate::{Config, Disk, Error};
 
 pub(crate) const DIR: &str = "logs";
 /// A segment of runs is this many times smaller than one of changes: so are the runs.
 const SEGMENTS_FACTOR: u64 = 8;
 
 /// See the module documentation.
-pub(super) struct Runs<D: Disk> {
-    log: RecordLog<D>,
-    reader: RunReader<D::File>,
+pub(super) struct Runs {
+    log: RecordLog,
+    reader: RunReader,
     /// Fewer bytes wait for more, so that they compress together.
     write_bytes_min: usize,
 }
 
-impl<D: Disk> Runs<D> {
+impl Runs {
     /// Opens the log, whose directory must exist.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::NewerFormat`] or failed IO.
-    pub(super) fn open(disk: &Arc<D>, config: &Config) -> Result<Self, Error> {
+    pub(super) fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Self, Error> {
         let options = LogOptions {
             dir: DIR.to_owned(),
             kind: LogKind::Runs,
@@ -47,7 +47,7 @@ impl<D: Disk> Runs<D> {
         Ok(Self { log, reader, write_bytes_min })
     }
 
-    pub(super) fn reader(&self) -> &RunReader<D::File> {
+    pub(super) fn reader(&self) -> &RunReader {
         &self.reader
     }
 
@@ -104,15 +104,15 @@ impl<D: Disk> Runs<D> {
 }
 
 /// Reads runs from any thread.
-pub(super) struct RunReader<F>(LogReader<F>);
+pub(super) struct RunReader(LogReader);
 
-impl<F> Clone for RunReader<F> {
+impl Clone for RunReader {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<F: DiskFile> RunReader<F> {
+impl RunReader {
     /// The offset of the first event, and the places, of a run.
     ///
     /// # Errors

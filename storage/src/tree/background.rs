@@ -21,7 +21,6 @@ use super::table::Table;
 use super::values::{self, Placer};
 use super::{Tree, table};
 use crate::Retentions;
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::lsn::Lsn;
 use crate::types::Progress;
@@ -34,18 +33,18 @@ const MERGES_MAX: usize = 2;
 const LOOK_INTERVAL_MS: u64 = 1000;
 
 /// A finished flush or merge whose edit is not durable yet.
-pub(super) struct Install<D: Disk> {
+pub(super) struct Install {
     /// Tables to remove.
     removed: Vec<u64>,
     pick: Pick,
-    written: Written<D>,
+    written: Written,
     /// Set by a flush: its memtable is released.
     flushed: Option<Lsn>,
     /// Number of drops before the job began.
     drops: u64,
 }
 
-impl<D: Disk> Tree<D> {
+impl Tree {
     /// Does one step of background work; `now_ms` is milliseconds since the Unix epoch.
     ///
     /// # Errors
@@ -59,7 +58,7 @@ impl<D: Disk> Tree<D> {
     }
 
     /// The next job that can run alongside those in progress, if there is one.
-    pub(crate) fn begin_job(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob<D>> {
+    pub(crate) fn begin_job(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob> {
         if self.poisoned {
             return None;
         }
@@ -76,7 +75,7 @@ impl<D: Disk> Tree<D> {
     /// # Errors
     /// As [`Self::work`]. If the job ran to its end, [`Error::Full`] means that a later
     /// [`Self::install`] completes it.
-    pub(crate) fn finish_job(&mut self, job: TreeJob<D>) -> Result<(), Error> {
+    pub(crate) fn finish_job(&mut self, job: TreeJob) -> Result<(), Error> {
         self.guarded(|tree| {
             tree.take_back(job)?;
             tree.install().map(|_| ())
@@ -139,11 +138,11 @@ impl<D: Disk> Tree<D> {
         Ok(Progress::Did)
     }
 
-    fn job(&self, task: Task<D>) -> TreeJob<D> {
+    fn job(&self, task: Task) -> TreeJob {
         TreeJob::new(Arc::clone(&self.space), task, self.drops_count)
     }
 
-    fn begin_flush(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob<D>> {
+    fn begin_flush(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob> {
         if self.flushing {
             return None;
         }
@@ -156,7 +155,7 @@ impl<D: Disk> Tree<D> {
         Some(self.job(Task::Flush(flush)))
     }
 
-    fn begin_merge(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob<D>> {
+    fn begin_merge(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob> {
         let full = self.merge_all.is_some_and(|up_to| up_to <= self.flushed());
         if self.merges == MERGES_MAX || (full && 0 < self.merges) {
             return None;
@@ -203,7 +202,7 @@ impl<D: Disk> Tree<D> {
         let mut free =
             version.tables().iter().filter(|it| runs.iter().any(|run| run.number == it.run()));
         let found = free.find(|table| table.values().0.keys().any(|it| sparse.contains(it)));
-        let pick = |table: &Arc<Table<D::File>>| Pick {
+        let pick = |table: &Arc<Table>| Pick {
             runs: vec![table.run()],
             table: Some(table.number()),
             ..Pick::default()
@@ -211,7 +210,7 @@ impl<D: Disk> Tree<D> {
         found.map(pick).unwrap_or_default()
     }
 
-    fn merge(&mut self, pick: Pick, now_ms: u64, retentions: &Retentions) -> TreeJob<D> {
+    fn merge(&mut self, pick: Pick, now_ms: u64, retentions: &Retentions) -> TreeJob {
         self.merges += 1;
         self.merging.extend(&pick.runs);
         let mut writer = RunWriter::new(Arc::clone(&self.space));
@@ -228,7 +227,7 @@ impl<D: Disk> Tree<D> {
     }
 
     /// Queues a job's result to be installed, or lets a later job retry it.
-    fn take_back(&mut self, job: TreeJob<D>) -> Result<(), Error> {
+    fn take_back(&mut self, job: TreeJob) -> Result<(), Error> {
         let drops = job.drops;
         let (task, outcome) = job.end();
         match (task, outcome) {
@@ -334,7 +333,7 @@ impl<D: Disk> Tree<D> {
     }
 
     /// Makes an edit visible that is in the manifest, and gives up the files that it leaves unused.
-    pub(super) fn replace_tables(&mut self, removed: &[u64], added: Vec<Arc<Table<D::File>>>) {
+    pub(super) fn replace_tables(&mut self, removed: &[u64], added: Vec<Arc<Table>>) {
         let version = self.snapshot.version.edited(removed, added);
         let (dir, before) = (&self.space.dir, self.snapshot.version.values().0.keys());
         let unused = before.filter(|segment| !version.values().0.contains_key(segment));
@@ -346,7 +345,7 @@ impl<D: Disk> Tree<D> {
     }
 
     /// Tells the picker how much its merge removed.
-    fn learn(&mut self, install: &Install<D>) {
+    fn learn(&mut self, install: &Install) {
         let runs = self.snapshot.version.runs().iter();
         let before =
             runs.filter(|run| install.pick.runs.contains(&run.number)).map(|run| run.bytes);

@@ -21,7 +21,6 @@ use super::memtable::{Memtable, MemtableCursor};
 use super::stored::{Stored, StoredRef};
 use super::table::TableCursor;
 use super::words;
-use crate::disk::DiskFile;
 use crate::error::Error;
 use crate::types::Order;
 
@@ -29,12 +28,12 @@ use crate::types::Order;
 const STEPS_BEFORE_SEEK: usize = if cfg!(test) { 2 } else { 8 };
 
 /// One sorted source.
-pub(crate) enum Source<'a, F> {
+pub(crate) enum Source<'a> {
     Memtable(&'a Memtable, MemtableCursor<'a>),
-    Table(Box<TableCursor<F>>),
+    Table(Box<TableCursor>),
 }
 
-impl<F: DiskFile> Source<'_, F> {
+impl Source<'_> {
     #[inline]
     fn key(&self) -> Option<&[u8]> {
         match self {
@@ -141,16 +140,16 @@ struct Live {
 }
 
 /// Iterates over the union of its sources.
-pub(crate) struct MergeCursor<'a, F> {
-    sources: Vec<Source<'a, F>>,
+pub(crate) struct MergeCursor<'a> {
+    sources: Vec<Source<'a>>,
     /// Sorted; the next event is that of the last source.
     live: Vec<Live>,
     backwards: bool,
 }
 
-impl<'a, F: DiskFile> MergeCursor<'a, F> {
+impl<'a> MergeCursor<'a> {
     /// An unpositioned cursor: it needs a seek.
-    pub(crate) fn new(sources: Vec<Source<'a, F>>) -> Self {
+    pub(crate) fn new(sources: Vec<Source<'a>>) -> Self {
         let live = Vec::with_capacity(sources.len());
         Self { sources, live, backwards: false }
     }
@@ -189,7 +188,7 @@ impl<'a, F: DiskFile> MergeCursor<'a, F> {
 
     /// Bytes of tables that it keeps in memory.
     pub(crate) fn held_bytes(&self) -> usize {
-        let held = |source: &Source<'_, F>| match source {
+        let held = |source: &Source<'_>| match source {
             Source::Memtable(..) => 0,
             Source::Table(cursor) => cursor.held_bytes(),
         };
@@ -237,7 +236,7 @@ impl<'a, F: DiskFile> MergeCursor<'a, F> {
 
     /// The source of the current event.
     #[inline]
-    fn next(&self) -> &Source<'a, F> {
+    fn next(&self) -> &Source<'a> {
         &self.sources[self.live.last().expect("the cursor is on an event").source]
     }
 
@@ -364,7 +363,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::disk::SimFile;
     use crate::tree::internal_key::prefix_of;
     use crate::tree::table::tests::{built, tiny};
     use crate::tree::tests::{event, internal, stamp};
@@ -396,7 +394,7 @@ mod tests {
         prop::collection::vec(one, 1..30)
     }
 
-    fn table(events: &[Event]) -> TableCursor<SimFile> {
+    fn table(events: &[Event]) -> TableCursor {
         let rows: BTreeMap<_, _> = events
             .iter()
             .map(|event| {
@@ -424,7 +422,7 @@ mod tests {
                 }
                 memtable
             }).collect();
-            let mut sources: Vec<Source<'_, SimFile>> =
+            let mut sources: Vec<Source<'_>> =
                 made.iter().map(|memtable| Source::Memtable(memtable, memtable.none())).collect();
             sources.extend(tables.iter().map(|events| Source::Table(Box::new(table(events)))));
             let mut cursor = MergeCursor::new(sources);

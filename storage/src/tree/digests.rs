@@ -17,7 +17,6 @@ use super::cursor::{MergeCursor, Source};
 use super::table::{Table, TableCursor};
 use super::view::{TreeView, is_in, no_internal_key};
 use super::{internal_key, marks};
-use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::types::{Digest, KeyspaceDigest};
 use starling_event::{EventId, KeyspaceId};
@@ -79,20 +78,12 @@ impl Sums {
         Ok(())
     }
 
-    fn add_table<F: DiskFile>(
-        &mut self,
-        table: &Arc<Table<F>>,
-        partition: u32,
-    ) -> Result<(), Error> {
+    fn add_table(&mut self, table: &Arc<Table>, partition: u32) -> Result<(), Error> {
         let cursor = TableCursor::new(Arc::clone(table), true);
         self.add_source(Source::Table(Box::new(cursor)), partition)
     }
 
-    fn add_source<F: DiskFile>(
-        &mut self,
-        source: Source<'_, F>,
-        partition: u32,
-    ) -> Result<(), Error> {
+    fn add_source(&mut self, source: Source<'_>, partition: u32) -> Result<(), Error> {
         let mut cursor = MergeCursor::new(vec![source]);
         cursor.seek(&partition.to_be_bytes())?;
         while let Some(internal) = cursor.key().filter(|key| is_in(partition, key)) {
@@ -124,7 +115,7 @@ impl Sums {
 }
 
 /// A table's digests of a partition, over all stamps.
-fn digests_of<F: DiskFile>(table: &Arc<Table<F>>, partition: u32) -> Result<TableDigests, Error> {
+fn digests_of(table: &Arc<Table>, partition: u32) -> Result<TableDigests, Error> {
     // A log may have been hidden since. Such a table is rewritten soon.
     if let Some(known) = table.known_digests().get(partition)
         && !table.hidden().has_some_of(partition)
@@ -140,10 +131,7 @@ fn digests_of<F: DiskFile>(table: &Arc<Table<F>>, partition: u32) -> Result<Tabl
 }
 
 /// The digest of a table's events in a partition, without hidden ones.
-pub(super) fn of_partition<F: DiskFile>(
-    table: &Arc<Table<F>>,
-    partition: u32,
-) -> Result<Digest, Error> {
+pub(super) fn of_partition(table: &Arc<Table>, partition: u32) -> Result<Digest, Error> {
     if !table.hidden().has_some_of(partition) {
         return Ok(table.summary(partition)?.unwrap_or_default().digest);
     }
@@ -152,7 +140,7 @@ pub(super) fn of_partition<F: DiskFile>(
     Ok(digest)
 }
 
-impl<D: Disk> TreeView<D> {
+impl TreeView {
     /// A digest of the events up to `up_to` for each keyspace in the partition, ordered by id.
     /// Reads every event in memtables and in tables with newer events.
     ///
@@ -165,7 +153,7 @@ impl<D: Disk> TreeView<D> {
     ) -> Result<Vec<KeyspaceDigest>, Error> {
         let mut sums = Sums::new(up_to);
         for memtable in self.snapshot.memtables() {
-            sums.add_source::<D::File>(Source::Memtable(memtable, memtable.none()), partition)?;
+            sums.add_source(Source::Memtable(memtable, memtable.none()), partition)?;
         }
         for table in self.snapshot.version.tables().iter().filter(|it| it.spans(partition)) {
             if table.bounds().stamp_greatest <= up_to {

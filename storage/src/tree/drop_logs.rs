@@ -16,11 +16,10 @@ use super::Tree;
 use super::manifest::{Dropped, Edit};
 use super::table::Table;
 use crate::LogId;
-use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::lsn::Lsn;
 
-impl<D: Disk> Tree<D> {
+impl Tree {
     /// Visits each log of each memtable and table, with about how many bytes it has there. Passes
     /// over damaged tables, which merges and reads report.
     ///
@@ -104,7 +103,7 @@ impl<D: Disk> Tree<D> {
     }
 
     /// Adds to the edit of new tables the logs to hide in them: those dropped since their job began.
-    pub(super) fn hide_dropped(&self, drops: u64, tables: &[Arc<Table<D::File>>], edit: &mut Edit) {
+    pub(super) fn hide_dropped(&self, drops: u64, tables: &[Arc<Table>], edit: &mut Edit) {
         for (_, logs) in self.drops.iter().filter(|(number, _)| drops < *number) {
             edit.hidden.extend(tables.iter().flat_map(|table| places(table, logs)));
         }
@@ -121,7 +120,7 @@ impl<D: Disk> Tree<D> {
 }
 
 /// Hides logs in the tables that `hidden` names.
-pub(super) fn hide<F: DiskFile>(tables: &[Arc<Table<F>>], hidden: &BTreeSet<(u64, LogId)>) {
+pub(super) fn hide(tables: &[Arc<Table>], hidden: &BTreeSet<(u64, LogId)>) {
     for table in tables {
         let from = hidden.range((table.number(), LogId::default())..);
         let own = from.take_while(|(number, _)| *number == table.number());
@@ -130,7 +129,7 @@ pub(super) fn hide<F: DiskFile>(tables: &[Arc<Table<F>>], hidden: &BTreeSet<(u64
 }
 
 /// Those of `logs` that the table has, each with the table's number.
-fn places<F: DiskFile>(table: &Arc<Table<F>>, logs: &BTreeSet<LogId>) -> Vec<(u64, LogId)> {
+fn places(table: &Arc<Table>, logs: &BTreeSet<LogId>) -> Vec<(u64, LogId)> {
     let place = |log: &LogId| (table.number(), *log);
     match table.logs() {
         Ok(own) => own.iter().filter_map(|(log, _)| logs.get(log)).map(place).collect(),
@@ -140,7 +139,7 @@ fn places<F: DiskFile>(table: &Arc<Table<F>>, logs: &BTreeSet<LogId>) -> Vec<(u6
 }
 
 /// Whether all other logs in the table are hidden already.
-fn has_nothing_but<F: DiskFile>(table: &Arc<Table<F>>, logs: &BTreeSet<LogId>) -> bool {
+fn has_nothing_but(table: &Arc<Table>, logs: &BTreeSet<LogId>) -> bool {
     let is_gone = |(log, _): &(LogId, u64)| logs.contains(log) || table.hidden().has(*log);
     table.logs().is_ok_and(|own| own.iter().all(is_gone))
 }

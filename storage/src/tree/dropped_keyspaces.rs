@@ -17,7 +17,6 @@ use super::Tree;
 use super::pick::Pick;
 use super::table::{Table, portion};
 use crate::Retentions;
-use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
 /// A memtable or table is rewritten if at least this percentage of it was dropped.
@@ -57,7 +56,7 @@ impl Sweeps {
     }
 }
 
-impl<D: Disk> Tree<D> {
+impl Tree {
     /// Whether a good part of the events in the active memtable was dropped.
     pub(crate) fn is_much_of_memtable(&self, retentions: &Retentions) -> bool {
         let is_dropped = |keyspace| retentions.is_dropped(keyspace);
@@ -126,10 +125,7 @@ impl<D: Disk> Tree<D> {
 }
 
 /// About how many bytes of the table were dropped, and how many it has.
-fn dropped_bytes<F: DiskFile>(
-    table: &Arc<Table<F>>,
-    retentions: &Retentions,
-) -> Result<(u64, u64), Error> {
+fn dropped_bytes(table: &Arc<Table>, retentions: &Retentions) -> Result<(u64, u64), Error> {
     let (mut dropped, mut all) = (0, 0);
     for &(log, bytes) in table.logs()? {
         all += bytes.max(1);

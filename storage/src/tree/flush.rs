@@ -13,33 +13,32 @@ use super::internal_key;
 use super::memtable::Memtable;
 use super::run_writer::{RunWriter, Written};
 use super::sieve::{Sieve, Terms};
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::lsn::Lsn;
 
 /// A flush in progress.
-pub(crate) struct Flush<D: Disk> {
+pub(crate) struct Flush {
     memtable: Arc<Memtable>,
     /// The tree's position in the log after this flush.
     pub(crate) up_to: Lsn,
     /// The last event examined.
     after: Option<Vec<u8>>,
     sieve: Sieve,
-    writer: RunWriter<D>,
+    writer: RunWriter,
 }
 
-impl<D: Disk> Flush<D> {
+impl Flush {
     pub(crate) fn new(
         memtable: Arc<Memtable>,
         up_to: Lsn,
         terms: Terms,
-        writer: RunWriter<D>,
+        writer: RunWriter,
     ) -> Self {
         Self { memtable, up_to, after: None, sieve: Sieve::new(terms), writer }
     }
 
     /// Reads about `bytes` more; returns the tables once everything is written.
-    pub(crate) fn step(&mut self, bytes: usize) -> Result<Option<Written<D>>, Error> {
+    pub(crate) fn step(&mut self, bytes: usize) -> Result<Option<Written>, Error> {
         let mut cursor = match &self.after {
             Some(after) => self.memtable.seek_past(after),
             None => self.memtable.seek(&[]),

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Tree;
 use super::table::portion;
-use crate::{Disk, Error, KeyspaceId};
+use crate::{Error, KeyspaceId};
 
-impl<D: Disk> Tree<D> {
+impl Tree {
     /// Bytes of the files of large values that have one of these salts. A shared segment has a salt
     /// of its own, and the same under all its names.
     pub(crate) fn value_bytes_among(&self, salts: &BTreeSet<u32>) -> u64 {

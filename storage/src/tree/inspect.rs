@@ -18,7 +18,7 @@ use super::run_writer::{RunWriter, TableNumbers, TableSpace};
 use super::stored::{Stored, StoredRef};
 use super::table::{self, BlockCache, Table, TableCursor, key_hash};
 use super::values::ValueFiles;
-use crate::{Action, Digest, Disk, DiskFile, Error, Event, EventId, KeyspaceId, TreeConfig};
+use crate::{Action, Digest, Disk, Error, Event, EventId, KeyspaceId, TreeConfig};
 
 pub(crate) use super::manifest::{
     State as ManifestState, TableEntry as ManifestTable, inspect as inspect_manifest,
@@ -51,11 +51,11 @@ fn small_cache() -> Arc<BlockCache> {
 }
 
 /// Opens a table without a shared cache.
-pub(crate) fn open_table<D: Disk>(
-    disk: &D,
+pub(crate) fn open_table(
+    disk: &dyn Disk,
     dir: &str,
     entry: TableEntry,
-) -> Result<Arc<Table<D::File>>, Error> {
+) -> Result<Arc<Table>, Error> {
     let place = (entry.number, entry.run, entry.size);
     Table::open(disk, dir, place, small_cache(), &ValueFiles::default()).map(Arc::new)
 }
@@ -64,7 +64,7 @@ pub(crate) fn open_table<D: Disk>(
 ///
 /// # Errors
 /// [`Error::Corrupt`] or a failed read.
-pub(crate) fn has_event<F: DiskFile>(table: &Arc<Table<F>>, key: &[u8]) -> Result<bool, Error> {
+pub(crate) fn has_event(table: &Arc<Table>, key: &[u8]) -> Result<bool, Error> {
     let found = table.get(key, key_hash(internal_key::prefix_of(key)))?;
     Ok(found.is_some_and(|found| Some(found.stamp) == internal_key::stamp_of(key)))
 }
@@ -73,8 +73,8 @@ pub(crate) fn has_event<F: DiskFile>(table: &Arc<Table<F>>, key: &[u8]) -> Resul
 ///
 /// # Errors
 /// [`Error::Corrupt`] at the first damage, a failed read, or any error of `visit`.
-pub(crate) fn walk_table<F: DiskFile>(
-    table: &Arc<Table<F>>,
+pub(crate) fn walk_table(
+    table: &Arc<Table>,
     mut visit: impl FnMut(&[u8], Stored) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut cursor = TableCursor::seek(Arc::clone(table), &[], false)?;
@@ -86,17 +86,17 @@ pub(crate) fn walk_table<F: DiskFile>(
 }
 
 /// A resumable walk of a table.
-pub(crate) struct Walk<F> {
-    table: Arc<Table<F>>,
-    cursor: TableCursor<F>,
+pub(crate) struct Walk {
+    table: Arc<Table>,
+    cursor: TableCursor,
 }
 
-impl<F: DiskFile> Walk<F> {
+impl Walk {
     /// Starts at the first event.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
-    pub(crate) fn begin(table: Arc<Table<F>>) -> Result<Self, Error> {
+    pub(crate) fn begin(table: Arc<Table>) -> Result<Self, Error> {
         table.summaries()?;
         let cursor = TableCursor::seek(Arc::clone(&table), &[], false)?;
         Ok(Self { table, cursor })
@@ -121,8 +121,8 @@ impl<F: DiskFile> Walk<F> {
 ///
 /// # Errors
 /// [`Error::Corrupt`] at the first damage, or a failed read.
-pub(crate) fn check_table<D: Disk>(
-    disk: &D,
+pub(crate) fn check_table(
+    disk: &dyn Disk,
     dir: &str,
     entry: TableEntry,
 ) -> Result<TableFacts, Error> {
@@ -191,8 +191,8 @@ pub(crate) fn check_table<D: Disk>(
 ///
 /// # Errors
 /// A failed write, which leaves orphaned tables.
-pub(crate) fn write_run<D: Disk>(
-    disk: &Arc<D>,
+pub(crate) fn write_run(
+    disk: &Arc<dyn Disk>,
     dir: &str,
     state: &mut State,
     events: &BTreeMap<Vec<u8>, Event>,
@@ -213,7 +213,7 @@ pub(crate) fn write_run<D: Disk>(
 }
 
 /// Where new tables go, numbered from `next`.
-pub(super) fn table_space<D: Disk>(disk: &Arc<D>, dir: &str, next: u64) -> TableSpace<D> {
+pub(super) fn table_space(disk: &Arc<dyn Disk>, dir: &str, next: u64) -> TableSpace {
     TableSpace {
         disk: Arc::clone(disk),
         dir: dir.to_owned(),

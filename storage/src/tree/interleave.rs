@@ -13,7 +13,6 @@ use super::cursor::MergeCursor;
 use super::internal_key::{self, filter_part, past_key};
 use super::scan::{Walk, start_of};
 use super::view::{TreeView, is_in, no_internal_key};
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::{Order, Scan, ScanPage};
 
@@ -21,26 +20,26 @@ use crate::types::{Order, Scan, ScanPage};
 const HELD_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 32 << 20 };
 
 /// A partition that has more keys in the range.
-struct Lane<'a, F> {
+struct Lane<'a> {
     partition: u32,
     /// The prefix of its next key.
     next: Vec<u8>,
     /// On that key; `None` if it held too much memory.
-    cursor: Option<MergeCursor<'a, F>>,
+    cursor: Option<MergeCursor<'a>>,
 }
 
 /// The partitions of a scan. Keys are compared without their partitions.
-struct Lanes<'a, D: Disk> {
-    view: &'a TreeView<D>,
+struct Lanes<'a> {
+    view: &'a TreeView,
     scan: &'a Scan<'a>,
     /// The scan's `prefix`, `from` and `before`, as beginnings of internal keys.
     bounds: (Vec<u8>, Vec<u8>, Option<Vec<u8>>),
     held_bytes_max: usize,
     /// Sorted; the last one has the next key.
-    waiting: Vec<Lane<'a, D::File>>,
+    waiting: Vec<Lane<'a>>,
 }
 
-impl<D: Disk> TreeView<D> {
+impl TreeView {
     /// A page of `scan` over these partitions instead of its own.
     ///
     /// # Panics
@@ -80,8 +79,8 @@ fn key_of(prefix: &[u8]) -> Result<Bytes, Error> {
     internal_key::key_of(prefix).map(Bytes::from).ok_or_else(no_internal_key)
 }
 
-impl<'a, D: Disk> Lanes<'a, D> {
-    fn new(view: &'a TreeView<D>, scan: &'a Scan<'a>, partitions: &[u32]) -> Result<Self, Error> {
+impl<'a> Lanes<'a> {
+    fn new(view: &'a TreeView, scan: &'a Scan<'a>, partitions: &[u32]) -> Result<Self, Error> {
         let bound = |key| internal_key::keys_from(0, scan.keyspace, key);
         let mut lanes = Self {
             view,
@@ -100,7 +99,7 @@ impl<'a, D: Disk> Lanes<'a, D> {
     }
 
     /// Puts a lane in line, unless its cursor has left the range.
-    fn push(&mut self, mut lane: Lane<'a, D::File>, cursor: MergeCursor<'a, D::File>) {
+    fn push(&mut self, mut lane: Lane<'a>, cursor: MergeCursor<'a>) {
         let Some(internal) = cursor.key().filter(|it| is_in(lane.partition, it)) else { return };
         internal_key::prefix_of(internal).clone_into(&mut lane.next);
         let (key, (prefix, from, before)) = (filter_part(&lane.next), &self.bounds);
@@ -119,7 +118,7 @@ impl<'a, D: Disk> Lanes<'a, D> {
     }
 
     /// Takes the lane with the newest event of the next key, and moves the others past that key.
-    fn pop_newest(&mut self) -> Result<Option<Lane<'a, D::File>>, Error> {
+    fn pop_newest(&mut self) -> Result<Option<Lane<'a>>, Error> {
         let Some(mut newest) = self.waiting.pop() else { return Ok(None) };
         while let Some(mut other) =
             self.waiting.pop_if(|it| filter_part(&it.next) == filter_part(&newest.next))
@@ -141,7 +140,7 @@ impl<'a, D: Disk> Lanes<'a, D> {
         Ok(Some(newest))
     }
 
-    fn take_cursor(&self, lane: &mut Lane<'a, D::File>) -> Result<MergeCursor<'a, D::File>, Error> {
+    fn take_cursor(&self, lane: &mut Lane<'a>) -> Result<MergeCursor<'a>, Error> {
         if let Some(cursor) = lane.cursor.take() {
             return Ok(cursor);
         }

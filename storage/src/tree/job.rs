@@ -15,30 +15,29 @@ use super::flush::Flush;
 use super::merge::Merge;
 use super::run_writer::{TableSpace, Written};
 use super::survey::Survey;
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::Progress;
 
 /// Background work of the tree; see [`crate::Job`].
 #[must_use = "what it works on is blocked until it is handed back"]
-pub(crate) struct TreeJob<D: Disk> {
-    space: Arc<TableSpace<D>>,
-    task: Task<D>,
+pub(crate) struct TreeJob {
+    space: Arc<TableSpace>,
+    task: Task,
     /// Number of drops before it began.
     pub(super) drops: u64,
-    outcome: Option<Result<Written<D>, Error>>,
+    outcome: Option<Result<Written, Error>>,
 }
 
 /// The work of a job.
-pub(super) enum Task<D: Disk> {
-    Flush(Flush<D>),
-    Merge(Merge<D>),
-    Survey(Survey<D::File>),
+pub(super) enum Task {
+    Flush(Flush),
+    Merge(Merge),
+    Survey(Survey),
     /// Files that are in no version any more.
     Remove(VecDeque<String>),
 }
 
-impl<D: Disk> std::fmt::Debug for TreeJob<D> {
+impl std::fmt::Debug for TreeJob {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let task = match self.task {
             Task::Flush(_) => "flush",
@@ -50,8 +49,8 @@ impl<D: Disk> std::fmt::Debug for TreeJob<D> {
     }
 }
 
-impl<D: Disk> TreeJob<D> {
-    pub(super) fn new(space: Arc<TableSpace<D>>, task: Task<D>, drops: u64) -> Self {
+impl TreeJob {
+    pub(super) fn new(space: Arc<TableSpace>, task: Task, drops: u64) -> Self {
         Self { space, task, drops, outcome: None }
     }
 
@@ -82,16 +81,13 @@ impl<D: Disk> TreeJob<D> {
     }
 
     /// The work and its result; `None` if it did not run to its end.
-    pub(super) fn end(self) -> (Task<D>, Option<Result<Written<D>, Error>>) {
+    pub(super) fn end(self) -> (Task, Option<Result<Written, Error>>) {
         (self.task, self.outcome)
     }
 }
 
 /// Removes one file.
-fn remove<D: Disk>(
-    space: &TableSpace<D>,
-    paths: &mut VecDeque<String>,
-) -> Result<Option<Written<D>>, Error> {
+fn remove(space: &TableSpace, paths: &mut VecDeque<String>) -> Result<Option<Written>, Error> {
     if let Some(path) = paths.pop_front() {
         space.disk.remove(&path).map_err(Error::io("remove", &path))?;
     }

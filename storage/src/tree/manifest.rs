@@ -22,7 +22,7 @@ use std::io;
 use starling_clock::Stamp;
 use starling_event::{DecodeError, LogId, Reader, array};
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, OpenFile};
 use crate::error::Error;
 use crate::lsn::Lsn;
 use crate::tree::sync_failed;
@@ -247,10 +247,10 @@ impl Edit {
 }
 
 /// An open manifest.
-pub(crate) struct Manifest<D: Disk> {
+pub(crate) struct Manifest {
     dir: String,
     path: String,
-    file: D::File,
+    file: OpenFile,
     state: State,
     /// Sequence and offset of the next record.
     sequence: u64,
@@ -259,13 +259,13 @@ pub(crate) struct Manifest<D: Disk> {
     poisoned: bool,
 }
 
-impl<D: Disk> Manifest<D> {
+impl Manifest {
     /// Opens the manifest in `dir`, or creates it if there are no tables.
     ///
     /// # Errors
     /// [`Error::Missing`] if there are tables but no manifest, [`Error::Corrupt`],
     /// [`Error::NewerFormat`], [`Error::Io`].
-    pub(crate) fn open(disk: &D, dir: &str) -> Result<Self, Error> {
+    pub(crate) fn open(disk: &dyn Disk, dir: &str) -> Result<Self, Error> {
         let path = format!("{dir}/{NAME}");
         if disk.exists(&path).map_err(Error::io("find", &path))? {
             return Self::recover(disk, dir, path);
@@ -279,7 +279,7 @@ impl<D: Disk> Manifest<D> {
         Ok(Self { dir: dir.to_owned(), path, file, state, sequence: 2, end, poisoned: false })
     }
 
-    fn recover(disk: &D, dir: &str, path: String) -> Result<Self, Error> {
+    fn recover(disk: &dyn Disk, dir: &str, path: String) -> Result<Self, Error> {
         let (file, bytes) = read_file(disk.open(&path), &path)?;
         let (state, sequence, end) = replay(&bytes, &path)?;
         if end < bytes.len() {
@@ -309,7 +309,7 @@ impl<D: Disk> Manifest<D> {
     ///
     /// # Panics
     /// If the edit does not fit the state.
-    pub(crate) fn append(&mut self, disk: &D, edit: &Edit) -> Result<(), Error> {
+    pub(crate) fn append(&mut self, disk: &dyn Disk, edit: &Edit) -> Result<(), Error> {
         if self.poisoned {
             return Err(Error::Poisoned);
         }
@@ -332,7 +332,7 @@ impl<D: Disk> Manifest<D> {
         Ok(())
     }
 
-    fn rewrite(&mut self, disk: &D, state: &State) -> Result<(), Error> {
+    fn rewrite(&mut self, disk: &dyn Disk, state: &State) -> Result<(), Error> {
         let (file, end) = write_new(disk, &self.dir, &self.path, state)?;
         self.file = file;
         self.sequence = 2;
@@ -351,7 +351,7 @@ impl<D: Disk> Manifest<D> {
 }
 
 /// Reads the whole file and checks its header.
-fn read_file<F: DiskFile>(opened: io::Result<F>, path: &str) -> Result<(F, Vec<u8>), Error> {
+fn read_file(opened: io::Result<OpenFile>, path: &str) -> Result<(OpenFile, Vec<u8>), Error> {
     let file = opened.map_err(Error::io("open", path))?;
     let size = file.len().map_err(Error::io("measure", path))?;
     if FILE_SIZE_MAX < size {
@@ -369,7 +369,7 @@ fn read_file<F: DiskFile>(opened: io::Result<F>, path: &str) -> Result<(F, Vec<u
 ///
 /// # Errors
 /// As [`Manifest::open`].
-pub(crate) fn inspect<D: Disk>(disk: &D, dir: &str) -> Result<(State, u64, u64), Error> {
+pub(crate) fn inspect(disk: &dyn Disk, dir: &str) -> Result<(State, u64, u64), Error> {
     let path = format!("{dir}/{NAME}");
     let (_, bytes) = read_file(disk.open_read(&path), &path)?;
     let (state, _, end) = replay(&bytes, &path)?;
@@ -381,7 +381,7 @@ pub(crate) fn inspect<D: Disk>(disk: &D, dir: &str) -> Result<(State, u64, u64),
 /// # Errors
 /// [`Error::Full`], [`Error::Io`]: it is unchanged. [`Error::WriteFailed`]: it is the old or the
 /// new one.
-pub(crate) fn replace<D: Disk>(disk: &D, dir: &str, state: &State) -> Result<(), Error> {
+pub(crate) fn replace(disk: &dyn Disk, dir: &str, state: &State) -> Result<(), Error> {
     write_new(disk, dir, &format!("{dir}/{NAME}"), state).map(drop)
 }
 
@@ -391,12 +391,12 @@ pub(crate) fn is_leftover(name: &str) -> bool {
 }
 
 /// Writes `state` to a new file and renames it to `path`.
-fn write_new<D: Disk>(
-    disk: &D,
+fn write_new(
+    disk: &dyn Disk,
     dir: &str,
     path: &str,
     state: &State,
-) -> Result<(D::File, u64), Error> {
+) -> Result<(OpenFile, u64), Error> {
     let mut bytes = Vec::new();
     encode_header(&mut bytes);
     state.snapshot().encode(1, &mut bytes);

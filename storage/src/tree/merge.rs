@@ -25,40 +25,39 @@ use super::survey::{Evaluator, is_large};
 use super::table::{self, Table, TableCursor};
 use super::values::{Placer, Values};
 use crate::TreeConfig;
-use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
 /// Events of a dropped keyspace to step over before searching for its end.
 const DROPPED_BEFORE_SEEK: usize = if cfg!(test) { 2 } else { 64 };
 
 /// A merge in progress.
-pub(crate) struct Merge<D: Disk> {
+pub(crate) struct Merge {
     pub(crate) pick: Pick,
     /// Numbers of the input tables.
     pub(crate) inputs: Vec<u64>,
-    tables: Vec<Arc<Table<D::File>>>,
+    tables: Vec<Arc<Table>>,
     /// Created by the first step, as that does IO.
-    cursor: Option<MergeCursor<'static, D::File>>,
+    cursor: Option<MergeCursor<'static>>,
     sieve: Sieve,
     /// Consecutive events dropped with their keyspace.
     dropped: usize,
     /// Where to look for older versions of a key; `None` if no tombstone can be dropped.
-    elsewhere: Option<Arc<Snapshot<D::File>>>,
+    elsewhere: Option<Arc<Snapshot>>,
     /// For a table that is rewritten alone.
-    evaluator: Option<Evaluator<D::File>>,
-    writer: RunWriter<D>,
+    evaluator: Option<Evaluator>,
+    writer: RunWriter,
 }
 
-impl<D: Disk> Merge<D> {
+impl Merge {
     /// The payloads in the `sparse` segments go into the new tables.
     pub(crate) fn new(
-        snapshot: &Arc<Snapshot<D::File>>,
+        snapshot: &Arc<Snapshot>,
         pick: Pick,
         terms: Terms,
-        writer: RunWriter<D>,
+        writer: RunWriter,
         sparse: BTreeSet<u64>,
     ) -> Self {
-        let is_input = |table: &&Arc<Table<D::File>>| {
+        let is_input = |table: &&Arc<Table>| {
             pick.runs.contains(&table.run())
                 && pick.table.is_none_or(|number| number == table.number())
         };
@@ -78,7 +77,7 @@ impl<D: Disk> Merge<D> {
     }
 
     /// Reads about `work_bytes` more; returns the tables once everything is written.
-    pub(crate) fn step(&mut self, config: &TreeConfig) -> Result<Option<Written<D>>, Error> {
+    pub(crate) fn step(&mut self, config: &TreeConfig) -> Result<Option<Written>, Error> {
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
             none => none.insert(walk(&self.tables)?),
@@ -122,7 +121,7 @@ impl<D: Disk> Merge<D> {
 }
 
 /// All events of the tables in order, bypassing the cache.
-fn walk<F: DiskFile>(tables: &[Arc<Table<F>>]) -> Result<MergeCursor<'static, F>, Error> {
+fn walk(tables: &[Arc<Table>]) -> Result<MergeCursor<'static>, Error> {
     let source = |table| Source::Table(Box::new(TableCursor::new(Arc::clone(table), false)));
     let mut cursor = MergeCursor::new(tables.iter().map(source).collect());
     cursor.seek(&[])?;
@@ -130,12 +129,7 @@ fn walk<F: DiskFile>(tables: &[Arc<Table<F>>]) -> Result<MergeCursor<'static, F>
 }
 
 /// Whether an older version of this event's key may exist outside the merge.
-fn has_older<F: DiskFile>(
-    snapshot: &Snapshot<F>,
-    inputs: &[u64],
-    candidate: Candidate,
-    internal: &[u8],
-) -> bool {
+fn has_older(snapshot: &Snapshot, inputs: &[u64], candidate: Candidate, internal: &[u8]) -> bool {
     let prefix = internal_key::prefix_of(internal);
     let hash = table::key_hash(prefix);
     let mut outside =

@@ -92,16 +92,16 @@ pub use view::Page;
 pub(crate) use view::{Limits, TreeView};
 
 /// Everything readable at one moment.
-pub(crate) struct Snapshot<F> {
+pub(crate) struct Snapshot {
     active: Arc<Memtable>,
     /// Newest first.
     frozen: Vec<Arc<Memtable>>,
-    version: Arc<Version<F>>,
+    version: Arc<Version>,
     /// Shared by all snapshots with this active memtable.
     dead: Arc<Mutex<DeadRanges>>,
 }
 
-impl<F> Snapshot<F> {
+impl Snapshot {
     fn dead(&self) -> MutexGuard<'_, DeadRanges> {
         self.dead.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -138,10 +138,10 @@ pub(crate) struct TreeStatus {
 }
 
 /// The tree of one node.
-pub(crate) struct Tree<D: Disk> {
-    space: Arc<TableSpace<D>>,
-    manifest: Manifest<D>,
-    snapshot: Arc<Snapshot<D::File>>,
+pub(crate) struct Tree {
+    space: Arc<TableSpace>,
+    manifest: Manifest,
+    snapshot: Arc<Snapshot>,
     /// Oldest first, each with the tree's position once it is flushed.
     frozen: VecDeque<(Arc<Memtable>, Lsn)>,
     /// The large payloads of those that have any, by that position.
@@ -152,10 +152,10 @@ pub(crate) struct Tree<D: Disk> {
     merges: usize,
     merging: BTreeSet<u64>,
     /// Jobs of [`Tree::work`].
-    own_flush: Option<TreeJob<D>>,
-    own_merge: Option<TreeJob<D>>,
+    own_flush: Option<TreeJob>,
+    own_merge: Option<TreeJob>,
     merge_turn: bool,
-    installs: VecDeque<Install<D>>,
+    installs: VecDeque<Install>,
     /// Files that are in no version any more, to be removed.
     obsolete: VecDeque<String>,
     /// Jobs in progress that remove such files.
@@ -177,13 +177,13 @@ pub(crate) struct Tree<D: Disk> {
     poisoned: bool,
 }
 
-impl<D: Disk> Tree<D> {
+impl Tree {
     /// Opens the tree in `dir`, which is created if necessary, and removes leftovers of a crash.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::Missing`], [`Error::NewerFormat`], [`Error::Full`],
     /// [`Error::Io`], or [`Error::WriteFailed`] if a sync failed.
-    pub(crate) fn open(disk: Arc<D>, dir: &str, config: TreeConfig) -> Result<Self, Error> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &str, config: TreeConfig) -> Result<Self, Error> {
         assert!(2 <= config.merge_width_min && config.merge_width_min <= config.merge_width_max);
         disk.create_dir(dir).map_err(Error::io("create", dir))?;
         // Names left by an earlier process may not be on disk yet.
@@ -331,12 +331,12 @@ impl<D: Disk> Tree<D> {
     }
 
     /// A view of everything readable now. It does not see inserts after the next [`Self::rotate`].
-    pub(crate) fn view(&self) -> TreeView<D> {
+    pub(crate) fn view(&self) -> TreeView {
         TreeView::new(Arc::clone(&self.snapshot))
     }
 
     /// Whether a new view would show the same as `view`.
-    pub(crate) fn is_current(&self, view: &TreeView<D>) -> bool {
+    pub(crate) fn is_current(&self, view: &TreeView) -> bool {
         Arc::ptr_eq(&self.snapshot, &view.snapshot)
     }
 
@@ -384,7 +384,7 @@ impl<D: Disk> Tree<D> {
         status
     }
 
-    fn publish(&mut self, active: Arc<Memtable>, version: Arc<Version<D::File>>) {
+    fn publish(&mut self, active: Arc<Memtable>, version: Arc<Version>) {
         let frozen = self.frozen.iter().rev().map(|(memtable, _)| Arc::clone(memtable)).collect();
         let dead = if Arc::ptr_eq(&active, &self.snapshot.active) {
             Arc::clone(&self.snapshot.dead)

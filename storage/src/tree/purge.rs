@@ -13,7 +13,7 @@ use starling_mutation::{self as mutation, Mutation};
 use super::pick::Pick;
 use super::{Tree, table, values};
 use crate::erasures::Extent;
-use crate::{Disk, Error, LogId, Lsn, Retentions};
+use crate::{Error, LogId, Lsn, Retentions};
 
 /// A purge that is under way.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Purge {
     }
 }
 
-impl<D: Disk> Tree<D> {
+impl Tree {
     /// Begins a purge. The write-ahead log must be flushed up to `wal`, and have no erased values after that.
     pub(crate) fn begin_purge(&mut self, extent: Extent, wal: Lsn) {
         self.drops_count += 1;

@@ -13,7 +13,7 @@ use super::pick::Pick;
 use super::sieve::Terms;
 use super::survey::{Finding, Survey, is_worth};
 use super::table::Table;
-use crate::{Disk, DiskFile, Retentions};
+use crate::Retentions;
 
 /// Least time between two surveys, in milliseconds.
 const INTERVAL_MS: u64 = 3000;
@@ -50,22 +50,18 @@ impl Reclaim {
 }
 
 /// Whether to rewrite a table for so many dead bytes.
-fn pays<F: DiskFile>(table: &Table<F>, dead: u64) -> bool {
+fn pays(table: &Table, dead: u64) -> bool {
     (table.size() / 2).max(table.weight() / 8) <= dead
 }
 
-impl<D: Disk> Tree<D> {
+impl Tree {
     /// Whether flushing the active memtable would free much more than that holds. Says so once.
     pub(crate) fn take_wish_to_flush(&mut self) -> bool {
         std::mem::take(&mut self.reclaim.wants_flush)
     }
 
     /// A survey, if one is due and may find something new.
-    pub(super) fn begin_survey(
-        &mut self,
-        now_ms: u64,
-        retentions: &Retentions,
-    ) -> Option<Survey<D::File>> {
+    pub(super) fn begin_survey(&mut self, now_ms: u64, retentions: &Retentions) -> Option<Survey> {
         let reclaim = &mut self.reclaim;
         if now_ms < reclaim.due_ms || reclaim.is_surveying {
             return None;
@@ -90,7 +86,7 @@ impl<D: Disk> Tree<D> {
     }
 
     /// Acts on what a survey has found.
-    pub(super) fn end_survey(&mut self, survey: Survey<D::File>, is_complete: bool) {
+    pub(super) fn end_survey(&mut self, survey: Survey, is_complete: bool) {
         let reclaim = &mut self.reclaim;
         reclaim.due_ms = reclaim.due_ms.saturating_add(survey.cost() / BYTES_PER_MS);
         (reclaim.is_surveying, reclaim.findings) = (false, survey.findings);
@@ -148,7 +144,7 @@ impl<D: Disk> Tree<D> {
     /// frees any, so it waits for the work that only frees.
     pub(super) fn sparse(&self) -> BTreeSet<u64> {
         let Reclaim { pending, findings, .. } = &self.reclaim;
-        let has_dead = |table: &Arc<Table<D::File>>| {
+        let has_dead = |table: &Arc<Table>| {
             pending.contains_key(&table.number())
                 && findings.get(&table.number()).is_some_and(|found| pays(table, found.dead))
         };

@@ -45,49 +45,49 @@ impl TableNumbers {
 }
 
 /// What all writers of tables share.
-pub(crate) struct TableSpace<D: Disk> {
-    pub(crate) disk: Arc<D>,
+pub(crate) struct TableSpace {
+    pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: String,
     pub(crate) config: TreeConfig,
     pub(crate) cache: Arc<BlockCache>,
     pub(crate) numbers: TableNumbers,
-    pub(crate) values: ValueFiles<D::File>,
+    pub(crate) values: ValueFiles,
 }
 
 /// Durable tables that are not in the manifest yet.
-pub(crate) struct Written<D: Disk> {
+pub(crate) struct Written {
     pub(crate) entries: Vec<TableEntry>,
-    pub(crate) tables: Vec<Arc<Table<D::File>>>,
+    pub(crate) tables: Vec<Arc<Table>>,
     /// Tombstones below these were dropped, by partition: no event at or below may be accepted.
     pub(crate) floors: BTreeMap<u32, Stamp>,
 }
 
-impl<D: Disk> Default for Written<D> {
+impl Default for Written {
     fn default() -> Self {
         Self { entries: Vec::new(), tables: Vec::new(), floors: BTreeMap::new() }
     }
 }
 
 /// A run being written.
-pub(crate) struct RunWriter<D: Disk> {
-    space: Arc<TableSpace<D>>,
-    builder: Option<TableBuilder<D>>,
+pub(crate) struct RunWriter {
+    space: Arc<TableSpace>,
+    builder: Option<TableBuilder>,
     finished: Vec<TableEntry>,
     run: Option<u64>,
     /// Partition of the last event.
     partition: Option<u32>,
     unsynced: usize,
-    placer: Placer<D::File>,
+    placer: Placer,
 }
 
-impl<D: Disk> RunWriter<D> {
-    pub(crate) fn new(space: Arc<TableSpace<D>>) -> Self {
+impl RunWriter {
+    pub(crate) fn new(space: Arc<TableSpace>) -> Self {
         let (finished, placer) = (Vec::new(), Placer::default());
         Self { space, builder: None, finished, run: None, partition: None, unsynced: 0, placer }
     }
 
     /// Lets `placer` decide where large payloads go.
-    pub(crate) fn placing(self, placer: Placer<D::File>) -> Self {
+    pub(crate) fn placing(self, placer: Placer) -> Self {
         Self { placer, ..self }
     }
 
@@ -125,7 +125,7 @@ impl<D: Disk> RunWriter<D> {
     }
 
     /// Finishes the last table and makes everything durable. Without events there are no tables.
-    pub(crate) fn finish(&mut self) -> Result<Written<D>, Error> {
+    pub(crate) fn finish(&mut self) -> Result<Written, Error> {
         self.end_table()?;
         let TableSpace { disk, dir, cache, values, .. } = &*self.space;
         if !self.finished.is_empty() {

@@ -50,7 +50,7 @@ pub(crate) struct Kept {
 ///
 /// # Errors
 /// A file that cannot be opened.
-pub(crate) fn count_kept<D: Disk>(disk: &D, dir: &str, entry: TableEntry) -> Result<Kept, Error> {
+pub(crate) fn count_kept(disk: &dyn Disk, dir: &str, entry: TableEntry) -> Result<Kept, Error> {
     let mut kept = Kept::default();
     let mut last: Option<Vec<u8>> = None;
     let mut table = Salvage::open(disk, dir, (entry.number, entry.size))?;
@@ -90,8 +90,8 @@ impl Kept {
 ///
 /// # Errors
 /// A failed write, which leaves orphaned tables.
-pub(crate) fn rewrite_kept<D: Disk>(
-    disk: &Arc<D>,
+pub(crate) fn rewrite_kept(
+    disk: &Arc<dyn Disk>,
     dir: &str,
     state: &mut State,
     entry: TableEntry,

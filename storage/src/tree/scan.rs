@@ -17,7 +17,6 @@ use super::marks;
 use super::page::{PageBuilder, SMALL_PAYLOAD_MAX};
 use super::view::{Limits, TreeView, event, no_internal_key};
 use super::words;
-use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::types::{Order, Scan, ScanBudget, ScanPage};
 use starling_event::{Action, Event, EventRef, KEY_SIZE_MAX};
@@ -27,7 +26,7 @@ const STEPS_BEFORE_SEEK: usize = 8;
 /// Shorter runs of dead keys are not worth remembering.
 const DEAD_KEYS_MIN: usize = 16;
 
-impl<D: Disk> TreeView<D> {
+impl TreeView {
     /// Returns a page of the scan.
     ///
     /// # Errors
@@ -55,7 +54,7 @@ impl<D: Disk> TreeView<D> {
         let mut dead = self.snapshot.dead();
         // Keys may have been written behind the scan's back.
         let active = &*self.snapshot.active;
-        let mut cursor = MergeCursor::<D::File>::new(vec![Source::Memtable(active, active.none())]);
+        let mut cursor = MergeCursor::new(vec![Source::Memtable(active, active.none())]);
         cursor.seek(&start)?;
         let mut written = Vec::new();
         while let Some(internal) = cursor.key().filter(|internal| **internal < *end) {
@@ -92,19 +91,19 @@ pub(super) fn start_of(scan: &Scan<'_>) -> Vec<u8> {
 }
 
 /// Whether the cursor is on a tombstone below `floor`.
-fn is_dead<F: DiskFile>(cursor: &mut MergeCursor<'_, F>, floor: Stamp) -> Result<bool, Error> {
+fn is_dead(cursor: &mut MergeCursor<'_>, floor: Stamp) -> Result<bool, Error> {
     cursor.arrive()?;
     Ok(cursor.borrowed()?.kind.action() == Action::Delete
         && cursor.key().and_then(internal_key::stamp_of).is_some_and(|stamp| stamp < floor))
 }
 
 /// A scan in progress.
-pub(super) struct Walk<'a, F> {
+pub(super) struct Walk<'a> {
     scan: &'a Scan<'a>,
     limits: Limits,
     /// The least internal key, and one that is greater than all.
     bounds: (Vec<u8>, Option<Vec<u8>>),
-    cursor: MergeCursor<'a, F>,
+    cursor: MergeCursor<'a>,
     steps: usize,
     /// A run of dead keys is left once there have been this many steps.
     run_steps_max: usize,
@@ -135,9 +134,9 @@ impl Shown {
     }
 }
 
-impl<'a, F: DiskFile> Walk<'a, F> {
+impl<'a> Walk<'a> {
     /// A scan whose cursor is not positioned yet.
-    pub(super) fn new(scan: &'a Scan<'a>, cursor: MergeCursor<'a, F>) -> Self {
+    pub(super) fn new(scan: &'a Scan<'a>, cursor: MergeCursor<'a>) -> Self {
         Self {
             scan,
             limits: Limits { events: scan.limit, bytes: scan.bytes_max },
@@ -193,11 +192,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
     }
 
     /// Shows the wanted events in `range`, from the cursor on.
-    pub(super) fn ascend<D: Disk>(
-        &mut self,
-        range: &[u8],
-        view: &TreeView<D>,
-    ) -> Result<(), Error> {
+    pub(super) fn ascend(&mut self, range: &[u8], view: &TreeView) -> Result<(), Error> {
         let floor = self.floor(view);
         while self.enter_key(range) {
             self.step_up(range, floor, view)?;
@@ -207,11 +202,11 @@ impl<'a, F: DiskFile> Walk<'a, F> {
 
     /// Shows the key that another cursor is on, and moves that past it. If the key is dead, it also passes
     /// the dead ones behind it, for about `steps` steps.
-    pub(super) fn step_with<D: Disk<File = F>>(
+    pub(super) fn step_with(
         &mut self,
-        cursor: &mut MergeCursor<'a, F>,
+        cursor: &mut MergeCursor<'a>,
         steps: usize,
-        view: &TreeView<D>,
+        view: &TreeView,
     ) -> Result<(), Error> {
         let internal = cursor.key().expect("the cursor is on an event");
         let log: [u8; internal_key::HEAD_SIZE] = starling_event::array(internal, 0);
@@ -227,7 +222,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
     }
 
     /// Tombstones below this are skipped in the cursor's partition.
-    fn floor<D: Disk>(&self, view: &TreeView<D>) -> Option<Stamp> {
+    fn floor(&self, view: &TreeView) -> Option<Stamp> {
         let skips = self.scan.skips_dead && self.scan.at == Stamp::MAX;
         let floors = view.floors.as_ref().filter(|_| skips)?;
         let floor = floors.of(self.partition()?, self.scan.keyspace);
@@ -237,11 +232,11 @@ impl<'a, F: DiskFile> Walk<'a, F> {
 
     /// Shows the wanted event of the current key, and moves forwards past the key.
     #[inline]
-    fn step_up<D: Disk>(
+    fn step_up(
         &mut self,
         range: &[u8],
         floor: Option<Stamp>,
-        view: &TreeView<D>,
+        view: &TreeView,
     ) -> Result<(), Error> {
         if let Some(floor) = floor
             && is_dead(&mut self.cursor, floor)?
@@ -263,12 +258,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
     }
 
     /// Moves past the current key, which is dead, and the dead keys that follow it.
-    fn pass_dead<D: Disk>(
-        &mut self,
-        range: &[u8],
-        floor: Stamp,
-        view: &TreeView<D>,
-    ) -> Result<(), Error> {
+    fn pass_dead(&mut self, range: &[u8], floor: Stamp, view: &TreeView) -> Result<(), Error> {
         // Where the keys begin that were passed one by one.
         let mut start = self.key.clone();
         let (mut passed, mut has_skipped) = (0, false);
@@ -299,7 +289,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
     }
 
     /// As [`Self::step_up`], backwards.
-    fn step_down<D: Disk<File = F>>(&mut self, view: &TreeView<D>) -> Result<(), Error> {
+    fn step_down(&mut self, view: &TreeView) -> Result<(), Error> {
         let newest = internal_key::inverted(self.scan.at);
         // Here older versions come first: the wanted one is the last that is not too new.
         let mut found: Option<Event> = None;
@@ -389,7 +379,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
     }
 
     /// Searches for the wanted version of the current key.
-    fn get<D: Disk<File = F>>(&self, view: &TreeView<D>) -> Result<Option<Event>, Error> {
+    fn get(&self, view: &TreeView) -> Result<Option<Event>, Error> {
         let (partition, key) = self.last()?.ok_or_else(no_internal_key)?;
         view.get(partition, self.scan.keyspace, &key, self.scan.at)
     }

@@ -15,7 +15,7 @@ use starling_clock::{NodeId, Stamp};
 use super::view::{TreeView, no_internal_key};
 use super::{internal_key, marks};
 use crate::expiry::{Slot, Sweep};
-use crate::{Action, Disk, Error, Event, EventRef, LogId, RequestId};
+use crate::{Action, Error, Event, EventRef, LogId, RequestId};
 
 /// Set in the partition of entries. No ring has that many.
 const PARTITION_BIT: u32 = 1 << 31;
@@ -72,7 +72,7 @@ pub(super) fn is_swept(sweep: &Sweep, internal: &[u8]) -> bool {
     next.is_none_or(|next| Slot::of_entry(internal).is_some_and(|slot| slot < *next))
 }
 
-impl<D: Disk> TreeView<D> {
+impl TreeView {
     /// Visits the entries of a log from a slot on, each with the key of its value, until `visit` returns
     /// `false`.
     ///

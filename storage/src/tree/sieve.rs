@@ -20,7 +20,6 @@ use super::run_writer::RunWriter;
 use super::schedule;
 use super::stored::{Stored, StoredRef};
 use super::{internal_key, marks};
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::expiry::logged_at;
 use crate::{HistoryRetention, Retentions};
@@ -86,11 +85,11 @@ impl Sieve {
 
     /// Takes the next event. `has_older` says whether an older version of its key may exist outside
     /// the stream; it is only called for a tombstone that could be dropped.
-    pub(crate) fn pass<D: Disk>(
+    pub(crate) fn pass(
         &mut self,
         internal: &[u8],
         stored: StoredRef<'_>,
-        writer: &mut RunWriter<D>,
+        writer: &mut RunWriter,
         has_older: impl FnOnce(Candidate) -> bool,
     ) -> Result<(), Error> {
         let prefix = internal_key::prefix_of(internal);
@@ -136,11 +135,7 @@ impl Sieve {
     }
 
     /// Makes [`Self::pass`] drop the next event, which has this internal key, and its older versions.
-    pub(crate) fn condemn<D: Disk>(
-        &mut self,
-        internal: &[u8],
-        writer: &mut RunWriter<D>,
-    ) -> Result<(), Error> {
+    pub(crate) fn condemn(&mut self, internal: &[u8], writer: &mut RunWriter) -> Result<(), Error> {
         let prefix = internal_key::prefix_of(internal);
         if self.prefix != prefix {
             self.next_key(internal, prefix, writer)?;
@@ -150,12 +145,12 @@ impl Sieve {
     }
 
     /// Marks follow the versions of their key, whose fate is already decided.
-    fn pass_mark<D: Disk>(
+    fn pass_mark(
         &mut self,
         internal: &[u8],
         stamp: Stamp,
         stored: StoredRef<'_>,
-        writer: &mut RunWriter<D>,
+        writer: &mut RunWriter,
     ) -> Result<(), Error> {
         if let Some(gone) = marks::gone(stamp, stored) {
             self.gone = self.gone.max(Some(gone));
@@ -171,19 +166,16 @@ impl Sieve {
     }
 
     /// Ends the stream; returns the floors under which tombstones were dropped, by partition.
-    pub(crate) fn finish<D: Disk>(
-        &mut self,
-        writer: &mut RunWriter<D>,
-    ) -> Result<BTreeMap<u32, Stamp>, Error> {
+    pub(crate) fn finish(&mut self, writer: &mut RunWriter) -> Result<BTreeMap<u32, Stamp>, Error> {
         self.end_key(writer)?;
         Ok(std::mem::take(&mut self.floors))
     }
 
-    fn next_key<D: Disk>(
+    fn next_key(
         &mut self,
         internal: &[u8],
         prefix: &[u8],
-        writer: &mut RunWriter<D>,
+        writer: &mut RunWriter,
     ) -> Result<(), Error> {
         self.end_key(writer)?;
         let parts = internal_key::decode(internal).ok_or_else(no_internal_key)?;
@@ -204,7 +196,7 @@ impl Sieve {
     }
 
     /// Ends the current key.
-    fn end_key<D: Disk>(&mut self, writer: &mut RunWriter<D>) -> Result<(), Error> {
+    fn end_key(&mut self, writer: &mut RunWriter) -> Result<(), Error> {
         let gone = self.gone.take();
         if self.held.take().is_some() {
             // Nothing older was kept, so the tombstone hides nothing, and the key disappears.

@@ -17,11 +17,10 @@ use super::internal_key;
 use super::scan::Walk;
 use super::table::TableCursor;
 use super::view::TreeView;
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::{Order, Scan, SpanPage};
 
-impl<D: Disk> TreeView<D> {
+impl TreeView {
     /// A page of `scan` over the first of `partitions` and every `step`th one after it; `after`
     /// applies to the first only.
     ///
@@ -65,7 +64,7 @@ impl<D: Disk> TreeView<D> {
     }
 
     /// Sources that may have events of the partitions.
-    fn sources_of(&self, partitions: &RangeInclusive<u32>) -> Vec<Source<'_, D::File>> {
+    fn sources_of(&self, partitions: &RangeInclusive<u32>) -> Vec<Source<'_>> {
         let mut sources = Vec::new();
         for memtable in self.snapshot.memtables() {
             sources.push(Source::Memtable(memtable, memtable.none()));

@@ -19,7 +19,7 @@ use super::stored::StoredRef;
 use super::table::{Table, TableCursor, key_hash};
 use super::version::Version;
 use super::{Snapshot, internal_key, marks};
-use crate::{DiskFile, Error, HistoryRetention, TreeConfig};
+use crate::{Error, HistoryRetention, TreeConfig};
 
 /// Values sampled in a table, and as many among those that it only names.
 const SAMPLES: u64 = 32;
@@ -37,25 +37,25 @@ pub(super) fn is_large(stored: StoredRef<'_>, config: &TreeConfig) -> bool {
 }
 
 /// Whether large values may be enough of the table to pay for rewriting it.
-pub(super) fn is_worth<F: DiskFile>(table: &Table<F>, config: &TreeConfig) -> bool {
+pub(super) fn is_worth(table: &Table, config: &TreeConfig) -> bool {
     names_much(table)
         || config.block_bytes as u64 / 4 <= table.size() / table.bounds().events.max(1)
 }
 
-fn names_much<F: DiskFile>(table: &Table<F>) -> bool {
+fn names_much(table: &Table) -> bool {
     table.size() / 2 <= table.values().bytes()
 }
 
 /// Evaluates versions by what all tables have of their keys.
-pub(super) struct Evaluator<F> {
-    version: Arc<Version<F>>,
+pub(super) struct Evaluator {
+    version: Arc<Version>,
     terms: Terms,
     /// About how many bytes it has read.
     cost: usize,
 }
 
-impl<F: DiskFile> Evaluator<F> {
-    pub(super) fn new(version: Arc<Version<F>>, terms: Terms) -> Self {
+impl Evaluator {
+    pub(super) fn new(version: Arc<Version>, terms: Terms) -> Self {
         Self { version, terms, cost: 0 }
     }
 
@@ -120,21 +120,21 @@ pub(super) struct Finding {
 }
 
 /// A survey in progress.
-pub(super) struct Survey<F> {
-    snapshot: Arc<Snapshot<F>>,
-    evaluator: Evaluator<F>,
+pub(super) struct Survey {
+    snapshot: Arc<Snapshot>,
+    evaluator: Evaluator,
     /// The tables that are left, the last one next, with the samples of earlier surveys.
-    left: Vec<(Arc<Table<F>>, Option<Sample>)>,
-    sampler: Option<Sampler<F>>,
+    left: Vec<(Arc<Table>, Option<Sample>)>,
+    sampler: Option<Sampler>,
     /// By table.
     pub(super) findings: BTreeMap<u64, Finding>,
 }
 
-impl<F: DiskFile> Survey<F> {
+impl Survey {
     pub(super) fn new(
-        snapshot: Arc<Snapshot<F>>,
+        snapshot: Arc<Snapshot>,
         terms: Terms,
-        left: Vec<(Arc<Table<F>>, Option<Sample>)>,
+        left: Vec<(Arc<Table>, Option<Sample>)>,
     ) -> Self {
         let evaluator = Evaluator::new(Arc::clone(&snapshot.version), terms);
         Self { snapshot, evaluator, left, sampler: None, findings: BTreeMap::new() }
@@ -166,11 +166,7 @@ impl<F: DiskFile> Survey<F> {
     }
 
     /// Reads on in the table; returns its sample once that is complete.
-    fn sample(
-        &mut self,
-        table: &Arc<Table<F>>,
-        config: &TreeConfig,
-    ) -> Result<Option<Sample>, Error> {
+    fn sample(&mut self, table: &Arc<Table>, config: &TreeConfig) -> Result<Option<Sample>, Error> {
         let mut sampler = self.sampler.take().map_or_else(|| Sampler::begin(table, config), Ok)?;
         if !names_much(table) || sampler.step(config.work_bytes)? {
             return Ok(Some(sampler.sample.into()));
@@ -181,16 +177,16 @@ impl<F: DiskFile> Survey<F> {
 }
 
 /// Draws the sample of a table. The index leads to the values in it, but only a walk finds places.
-struct Sampler<F> {
-    cursor: TableCursor<F>,
+struct Sampler {
+    cursor: TableCursor,
     sample: Vec<(Vec<u8>, u64)>,
     /// Bytes of named values between two that are drawn, and since the last one.
     distance: u64,
     passed: u64,
 }
 
-impl<F: DiskFile> Sampler<F> {
-    fn begin(table: &Arc<Table<F>>, config: &TreeConfig) -> Result<Self, Error> {
+impl Sampler {
+    fn begin(table: &Arc<Table>, config: &TreeConfig) -> Result<Self, Error> {
         let (mut sample, distance) = (Vec::new(), table.size() / SAMPLES);
         for at in 0..SAMPLES {
             let cursor = table.cursor_at(at * distance + distance / 2)?;

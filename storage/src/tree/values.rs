@@ -18,7 +18,7 @@ use super::run_writer::TableSpace;
 use super::stored::{Stored, StoredRef};
 use super::table::Table;
 use crate::log::{LogKind, Segment, Stretch};
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error};
 use starling_event::{array, put_array};
 
 const SUFFIX: &str = ".values";
@@ -93,23 +93,23 @@ pub(crate) fn decode_shares(bytes: &[u8]) -> Option<BTreeMap<u64, Share>> {
 }
 
 /// The open segments, so that tables share the descriptors.
-pub(crate) struct ValueFiles<F>(Mutex<BTreeMap<u64, Weak<Segment<F>>>>);
+pub(crate) struct ValueFiles(Mutex<BTreeMap<u64, Weak<Segment>>>);
 
-impl<F> Default for ValueFiles<F> {
+impl Default for ValueFiles {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<F: DiskFile> ValueFiles<F> {
+impl ValueFiles {
     /// # Errors
     /// [`Error::Missing`], [`Error::Corrupt`], [`Error::NewerFormat`], or [`Error::Io`].
-    pub(crate) fn open<D: Disk<File = F>>(
+    pub(crate) fn open(
         &self,
-        disk: &D,
+        disk: &dyn Disk,
         dir: &str,
         segment: u64,
-    ) -> Result<Arc<Segment<F>>, Error> {
+    ) -> Result<Arc<Segment>, Error> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = open.get(&segment).and_then(Weak::upgrade) {
             return Ok(known);
@@ -126,17 +126,17 @@ impl<F: DiskFile> ValueFiles<F> {
 }
 
 /// Some segments, open, with what their owner has in each.
-pub(crate) struct Values<F>(pub(crate) BTreeMap<u64, (Share, Arc<Segment<F>>)>);
+pub(crate) struct Values(pub(crate) BTreeMap<u64, (Share, Arc<Segment>)>);
 
-impl<F> Default for Values<F> {
+impl Default for Values {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<F: DiskFile> Values<F> {
+impl Values {
     /// What these tables have.
-    pub(crate) fn of(tables: &[Arc<Table<F>>]) -> Self {
+    pub(crate) fn of(tables: &[Arc<Table>]) -> Self {
         let mut all = Self::default();
         for (segment, (share, file)) in tables.iter().flat_map(|table| &table.values().0) {
             let none = || (Share { bytes: 0, ..*share }, Arc::clone(file));
@@ -212,31 +212,31 @@ impl Placeable {
 }
 
 /// Decides for a flush or a merge where the payloads of its events go.
-pub(crate) struct Placer<F> {
+pub(crate) struct Placer {
     /// Of a flush.
     fresh: Option<Arc<Placeable>>,
     /// Whether the tree has a name for that segment.
     is_linked: bool,
     /// Of a merge: those of its inputs, and the ones among them to leave.
-    sources: Values<F>,
+    sources: Values,
     sparse: BTreeSet<u64>,
     /// The body of the last event, if that was changed.
     body: Bytes,
 }
 
-impl<F> Default for Placer<F> {
+impl Default for Placer {
     fn default() -> Self {
         let (sources, sparse) = (Values::default(), BTreeSet::new());
         Self { fresh: None, is_linked: false, sources, sparse, body: Bytes::new() }
     }
 }
 
-impl<F: DiskFile> Placer<F> {
+impl Placer {
     pub(crate) fn of_flush(fresh: Option<Arc<Placeable>>) -> Self {
         Self { fresh, ..Self::default() }
     }
 
-    pub(crate) fn of_merge(sources: Values<F>, sparse: BTreeSet<u64>) -> Self {
+    pub(crate) fn of_merge(sources: Values, sparse: BTreeSet<u64>) -> Self {
         Self { sources, sparse, ..Self::default() }
     }
 
@@ -245,9 +245,9 @@ impl<F: DiskFile> Placer<F> {
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     #[inline]
-    pub(crate) fn pass<'a, D: Disk<File = F>>(
+    pub(crate) fn pass<'a>(
         &'a mut self,
-        space: &TableSpace<D>,
+        space: &TableSpace,
         internal: &[u8],
         stored: StoredRef<'a>,
     ) -> Result<(StoredRef<'a>, u64), Error> {

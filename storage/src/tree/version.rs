@@ -14,28 +14,27 @@ use std::sync::Arc;
 use super::pick::Run;
 use super::table::Table;
 use super::values::Values;
-use crate::disk::DiskFile;
 
 /// A list of open tables.
-pub(crate) struct Version<F> {
-    tables: Vec<Arc<Table<F>>>,
+pub(crate) struct Version {
+    tables: Vec<Arc<Table>>,
     runs: Vec<Run>,
-    values: Values<F>,
+    values: Values,
 }
 
-impl<F: DiskFile> Version<F> {
-    pub(crate) fn new(mut tables: Vec<Arc<Table<F>>>) -> Self {
+impl Version {
+    pub(crate) fn new(mut tables: Vec<Arc<Table>>) -> Self {
         tables.sort_by_key(|table| (Reverse(table.bounds().stamp_greatest), table.number()));
         Self { runs: runs(&tables), values: Values::of(&tables), tables }
     }
 
     /// Greatest stamp first.
-    pub(crate) fn tables(&self) -> &[Arc<Table<F>>] {
+    pub(crate) fn tables(&self) -> &[Arc<Table>] {
         &self.tables
     }
 
     /// A copy without the tables `removed`, and with `added`.
-    pub(crate) fn edited(&self, removed: &[u64], added: Vec<Arc<Table<F>>>) -> Self {
+    pub(crate) fn edited(&self, removed: &[u64], added: Vec<Arc<Table>>) -> Self {
         let kept = self.tables.iter().filter(|table| !removed.contains(&table.number()));
         Self::new(kept.cloned().chain(added).collect())
     }
@@ -49,7 +48,7 @@ impl<F: DiskFile> Version<F> {
     }
 
     /// The large values of these tables.
-    pub(crate) fn values(&self) -> &Values<F> {
+    pub(crate) fn values(&self) -> &Values {
         &self.values
     }
 
@@ -59,7 +58,7 @@ impl<F: DiskFile> Version<F> {
     }
 }
 
-fn runs<F: DiskFile>(tables: &[Arc<Table<F>>]) -> Vec<Run> {
+fn runs(tables: &[Arc<Table>]) -> Vec<Run> {
     let mut runs: BTreeMap<u64, Run> = BTreeMap::new();
     for table in tables {
         let bounds = table.bounds();

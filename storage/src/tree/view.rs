@@ -25,7 +25,6 @@ use super::memtable::Entry;
 use super::stored::{Stored, StoredRef};
 use super::table::{FoundEvent, NotCached, Reach, Table, TableCursor, key_hash};
 use crate::config::Floors;
-use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::{Digest, Horizon, Order, PartitionCursor};
 use starling_event::{Action, Event, EventId, KEY_SIZE_MAX, KeyspaceId};
@@ -63,20 +62,20 @@ impl Limits {
 }
 
 /// A snapshot of the tree.
-pub(crate) struct TreeView<D: Disk> {
-    pub(super) snapshot: Arc<Snapshot<D::File>>,
+pub(crate) struct TreeView {
+    pub(super) snapshot: Arc<Snapshot>,
     /// For scans that skip dead keys.
     pub(crate) floors: Option<Arc<Floors>>,
 }
 
-impl<D: Disk> Clone for TreeView<D> {
+impl Clone for TreeView {
     fn clone(&self) -> Self {
         Self { snapshot: Arc::clone(&self.snapshot), floors: self.floors.clone() }
     }
 }
 
-impl<D: Disk> TreeView<D> {
-    pub(super) fn new(snapshot: Arc<Snapshot<D::File>>) -> Self {
+impl TreeView {
+    pub(super) fn new(snapshot: Arc<Snapshot>) -> Self {
         Self { snapshot, floors: None }
     }
 
@@ -119,7 +118,7 @@ impl<D: Disk> TreeView<D> {
         keyspace: KeyspaceId,
         key: &[u8],
     ) -> Result<Option<Event>, NotCached> {
-        let cached = |table: &Arc<Table<D::File>>, target: &[u8], hash| {
+        let cached = |table: &Arc<Table>, target: &[u8], hash| {
             table.look_up(target, hash, Reach::Cache).unwrap_or(Err(NotCached))
         };
         match self.locate_newest(partitions, keyspace, key, cached)? {
@@ -138,8 +137,8 @@ impl<D: Disk> TreeView<D> {
         partitions: &[u32],
         keyspace: KeyspaceId,
         key: &[u8],
-        get: impl Fn(&Arc<Table<D::File>>, &[u8], u64) -> Result<Option<FoundEvent>, E>,
-    ) -> Result<Option<(u32, Located<'_, D>)>, E> {
+        get: impl Fn(&Arc<Table>, &[u8], u64) -> Result<Option<FoundEvent>, E>,
+    ) -> Result<Option<(u32, Located<'_>)>, E> {
         if key.len() > KEY_SIZE_MAX {
             return Ok(None);
         }
@@ -183,7 +182,7 @@ impl<D: Disk> TreeView<D> {
         keyspace: KeyspaceId,
         key: &[u8],
         mut at: Stamp,
-    ) -> Result<Option<Located<'_, D>>, Error> {
+    ) -> Result<Option<Located<'_>>, Error> {
         loop {
             let found = self.locate(partition, keyspace, key, at)?;
             let Some(stamp) = found.as_ref().map(Located::stamp) else { return Ok(None) };
@@ -436,7 +435,7 @@ impl<D: Disk> TreeView<D> {
         partition: u32,
         after: Option<&PartitionCursor>,
         limits: Limits,
-        mut stored: impl FnMut(&MergeCursor<'a, D::File>) -> Result<(Stored, bool), Error>,
+        mut stored: impl FnMut(&MergeCursor<'a>) -> Result<(Stored, bool), Error>,
     ) -> Result<Page, Error> {
         let from = match after {
             Some(after) => {
@@ -494,7 +493,7 @@ impl<D: Disk> TreeView<D> {
         keyspace: KeyspaceId,
         key: &[u8],
         at: Stamp,
-    ) -> Result<Option<Located<'_, D>>, Error> {
+    ) -> Result<Option<Located<'_>>, Error> {
         if key.len() > KEY_SIZE_MAX {
             return Ok(None);
         }
@@ -509,7 +508,7 @@ impl<D: Disk> TreeView<D> {
         partition: u32,
         place: (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
-    ) -> Result<Option<Located<'_, D>>, Error> {
+    ) -> Result<Option<Located<'_>>, Error> {
         let found = self.locate_any(partition, place, target)?;
         Ok(found.filter(|found| !marks::is_mark(found.stamp())))
     }
@@ -520,8 +519,8 @@ impl<D: Disk> TreeView<D> {
         partition: u32,
         (prefix, hash, at): (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
-    ) -> Result<Option<Located<'_, D>>, Error> {
-        let mut best: Option<Located<'_, D>> = None;
+    ) -> Result<Option<Located<'_>>, Error> {
+        let mut best: Option<Located<'_>> = None;
         for memtable in self.snapshot.memtables_of(prefix) {
             let Some(entry) = memtable.get(prefix, hash, at) else { continue };
             if best.as_ref().is_none_or(|best| best.stamp() < entry.stamp()) {
@@ -552,17 +551,13 @@ impl<D: Disk> TreeView<D> {
     }
 
     /// An unpositioned cursor over everything that may have events of `partition`.
-    pub(super) fn cursor(&self, partition: u32) -> Result<MergeCursor<'_, D::File>, Error> {
+    pub(super) fn cursor(&self, partition: u32) -> Result<MergeCursor<'_>, Error> {
         Ok(MergeCursor::new(self.sources(partition, None)?))
     }
 
     /// Sources that may have events of `partition`; with `newest`, only versions of its key that
     /// are no newer.
-    fn sources(
-        &self,
-        partition: u32,
-        newest: Option<&[u8]>,
-    ) -> Result<Vec<Source<'_, D::File>>, Error> {
+    fn sources(&self, partition: u32, newest: Option<&[u8]>) -> Result<Vec<Source<'_>>, Error> {
         let memtables = self.snapshot.memtables();
         let snapshot = &self.snapshot;
         let most = 1 + snapshot.frozen.len() + snapshot.version.tables().len();
@@ -584,12 +579,12 @@ impl<D: Disk> TreeView<D> {
 }
 
 /// Where a version of a key is.
-enum Located<'a, D: Disk> {
+enum Located<'a> {
     Memtable(Entry<'a>),
-    Table(&'a Table<D::File>, FoundEvent),
+    Table(&'a Table, FoundEvent),
 }
 
-impl<D: Disk> Located<'_, D> {
+impl Located<'_> {
     fn stamp(&self) -> Stamp {
         match self {
             Self::Memtable(entry) => entry.stamp(),

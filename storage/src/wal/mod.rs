@@ -39,7 +39,7 @@ use crate::log::{
 };
 use crate::packed::Arrival;
 use crate::partition_log::LogRecord;
-use crate::{Disk, DiskFile, Error, Event, LogId, Lsn};
+use crate::{Disk, Error, Event, LogId, Lsn};
 use commit::{Commit, Content};
 use record::{
     HINT_HEADER_SIZE, WalRecordRef, encode_event, encode_hint, encode_hints_done, encode_named,
@@ -69,7 +69,7 @@ struct Sealed {
 }
 
 impl Sealed {
-    fn of<F>(segment: &Segment<F>, last: Lsn, len: u64) -> Self {
+    fn of(segment: &Segment, last: Lsn, len: u64) -> Self {
         let is_shared = segment.usage != Use::Own;
         Self { path: segment.path.clone(), last, len, is_shared, salt: segment.head.salt }
     }
@@ -84,12 +84,12 @@ pub(crate) struct Tally {
 }
 
 /// The write-ahead log. See the module documentation.
-pub(crate) struct Wal<D: Disk> {
-    disk: Arc<D>,
+pub(crate) struct Wal {
+    disk: Arc<dyn Disk>,
     dir: &'static str,
     salt: u32,
     sealed: VecDeque<Sealed>,
-    active: Segment<D::File>,
+    active: Segment,
     /// Whether there is a spare file to make the next segment from.
     has_spare: bool,
     /// Number of the next record, after those of the current commit.
@@ -120,7 +120,7 @@ pub(crate) struct Wal<D: Disk> {
     voted: BTreeMap<(LogId, Stamp), (Bytes, Stretch)>,
 }
 
-impl<D: Disk> Wal<D> {
+impl Wal {
     /// Opens the log, or creates it if `create` is set and it has no segments. Passes each record
     /// to `take`, with whether it is known to be on disk.
     ///
@@ -128,7 +128,7 @@ impl<D: Disk> Wal<D> {
     /// [`Error::Missing`] if there is no log, [`Error::Corrupt`] for damage other than a torn tail,
     /// or failed IO.
     pub(crate) fn open(
-        disk: &Arc<D>,
+        disk: &Arc<dyn Disk>,
         dir: &'static str,
         salt: u32,
         create: bool,
@@ -238,7 +238,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// The newest segment, if it is shared.
-    pub(crate) fn shared(&self) -> Option<&Segment<D::File>> {
+    pub(crate) fn shared(&self) -> Option<&Segment> {
         (self.active.usage != Use::Own).then_some(&self.active)
     }
 
@@ -457,7 +457,7 @@ impl<D: Disk> Wal<D> {
 
     /// Starts a sync of everything written so far, to run on another thread and return to
     /// [`Self::finish_sync`]; `None` if everything is on disk or a sync is in progress.
-    pub(crate) fn begin_sync(&mut self) -> Option<WalSync<D::File>> {
+    pub(crate) fn begin_sync(&mut self) -> Option<WalSync> {
         assert!(!self.poisoned);
         if self.syncing || self.unsynced() == 0 {
             return None;
@@ -472,7 +472,7 @@ impl<D: Disk> Wal<D> {
     ///
     /// # Errors
     /// [`Error::WriteFailed`]: the log is poisoned.
-    pub(crate) fn finish_sync(&mut self, sync: WalSync<D::File>) -> Result<bool, Error> {
+    pub(crate) fn finish_sync(&mut self, sync: WalSync) -> Result<bool, Error> {
         self.syncing = false;
         let (up_to, len) = (sync.up_to, sync.len);
         let Some(outcome) = sync.end() else { return Ok(false) };

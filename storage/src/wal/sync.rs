@@ -34,7 +34,7 @@ impl Gate {
     /// # Errors
     /// [`Error::WriteFailed`] if this sync or an earlier one failed: anything written since the
     /// last successful one may be lost.
-    pub(crate) fn sync<F: DiskFile>(&self, file: &F, path: &str) -> Result<(), Error> {
+    pub(crate) fn sync(&self, file: &dyn DiskFile, path: &str) -> Result<(), Error> {
         let _one = self.one.lock().unwrap_or_else(PoisonError::into_inner);
         if self.has_failed() {
             let earlier = std::io::Error::other("an earlier sync of the log failed");
@@ -55,9 +55,9 @@ impl Gate {
 
 /// A sync of everything the log held when it began.
 #[derive(Debug)]
-pub(crate) struct WalSync<F> {
+pub(crate) struct WalSync {
     gate: Arc<Gate>,
-    file: Arc<F>,
+    file: Arc<dyn DiskFile>,
     path: String,
     /// One past the last record covered, and the segment's size.
     pub(super) up_to: u64,
@@ -65,10 +65,10 @@ pub(crate) struct WalSync<F> {
     outcome: Option<Result<(), Error>>,
 }
 
-impl<F: DiskFile> WalSync<F> {
+impl WalSync {
     pub(super) fn new(
         gate: Arc<Gate>,
-        file: Arc<F>,
+        file: Arc<dyn DiskFile>,
         path: String,
         (up_to, len): (u64, u64),
     ) -> Self {

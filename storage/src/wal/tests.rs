@@ -5,7 +5,7 @@ use crate::{CrashMode, Fault, SimDisk};
 
 const DIR: &str = "wal";
 
-fn open(disk: &SimDisk, create: bool) -> (Wal<SimDisk>, Vec<(u64, String)>) {
+fn open(disk: &SimDisk, create: bool) -> (Wal, Vec<(u64, String)>) {
     let mut found = Vec::new();
     let wal = Wal::open(&Arc::new(disk.clone()), DIR, 5, create, |lsn, _, record| {
         if let WalRecordRef::Meta { name, .. } = *record {
@@ -16,7 +16,7 @@ fn open(disk: &SimDisk, create: bool) -> (Wal<SimDisk>, Vec<(u64, String)>) {
     (wal.unwrap(), found)
 }
 
-fn new() -> (SimDisk, Wal<SimDisk>) {
+fn new() -> (SimDisk, Wal) {
     let disk = SimDisk::new(1);
     disk.create_dir(DIR).unwrap();
     disk.sync_dir("").unwrap();
@@ -31,7 +31,7 @@ fn noise(size: usize) -> Vec<u8> {
 }
 
 /// Commits one record per name, each with a value of this size.
-fn commit(wal: &mut Wal<SimDisk>, names: &[&str], size: usize) -> Result<(), Error> {
+fn commit(wal: &mut Wal, names: &[&str], size: usize) -> Result<(), Error> {
     for name in names {
         wal.push_meta(name, &noise(size));
     }
@@ -126,7 +126,7 @@ fn files_are_not_kept_for_large_syncs() {
 }
 
 /// Writes one commit per name and syncs after some; returns how many are synced.
-fn commit_much(wal: &mut Wal<SimDisk>, names: &[String]) -> Result<usize, Error> {
+fn commit_much(wal: &mut Wal, names: &[String]) -> Result<usize, Error> {
     let mut synced = 0;
     for (number, name) in names.iter().enumerate() {
         wal.push_meta(name, &noise(60_000));

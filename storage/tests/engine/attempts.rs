@@ -23,7 +23,7 @@ fn write(event: &Event, mode: Mode) -> Write {
     Write::Apply { event: event.clone(), provenance: Provenance::Write, mode }
 }
 
-fn history(storage: &Storage<SimDisk>, order: Order) -> Vec<Event> {
+fn history(storage: &Storage, order: Order) -> Vec<Event> {
     let (from, to) = (Stamp::ZERO, Stamp::MAX);
     let page = storage.view().versions(1, KEYSPACE, KEY, from, to, order, 1000, 1 << 20);
     page.unwrap().events
@@ -129,7 +129,7 @@ fn looking_for_many_new_requests_does_not_read_every_index() {
         storage.commit(vec![write(&attempt(ms, ms), Mode::Direct)], Sync::Now, 1).unwrap();
         work_all(&mut storage, 5);
     }
-    let is_found = |storage: &Storage<SimDisk>, sequence| {
+    let is_found = |storage: &Storage, sequence| {
         let request = RequestId { client: 9, sequence };
         storage.find_request(1, KEYSPACE, KEY, request).unwrap().is_some()
     };

@@ -40,11 +40,7 @@ fn is_log(path: &str) -> bool {
 }
 
 /// Opens a copy of the disk with one bit of a file flipped.
-fn flipped(
-    disk: &SimDisk,
-    path: &str,
-    offset: usize,
-) -> (SimDisk, Result<Storage<SimDisk>, Error>) {
+fn flipped(disk: &SimDisk, path: &str, offset: usize) -> (SimDisk, Result<Storage, Error>) {
     let copy = disk.fork();
     copy.flip_bit(path, offset as u64, u32::try_from(offset % 8).unwrap());
     let storage = open_with(&copy, config());
@@ -155,7 +151,7 @@ fn hinted() -> (SimDisk, Vec<(u64, Event)>) {
 }
 
 /// The remaining hints, after their target consumed all of them, and the reported damage.
-fn hints_left(storage: &mut Storage<SimDisk>) -> (Vec<(u64, Event)>, DamageStatus) {
+fn hints_left(storage: &mut Storage) -> (Vec<(u64, Event)>, DamageStatus) {
     let page = storage.hints(NodeId(7), 0, usize::MAX).unwrap();
     assert_eq!(page.up_to, 40, "all are delivered or known to be lost");
     assert_eq!(page.lost, 40 - page.hints.len() as u64);

@@ -9,7 +9,7 @@ use starling_storage::{Action, Config, Event, Scan, SimDisk, Storage, Sync, View
 
 /// A storage that keeps all history, and what its scans should find.
 struct Model {
-    storage: Storage<SimDisk>,
+    storage: Storage,
     shown: BTreeMap<u32, Event>,
     ms: u64,
 }
@@ -48,7 +48,7 @@ impl Model {
     }
 }
 
-fn scan(view: &View<SimDisk>, steps_max: usize) -> Vec<Vec<Event>> {
+fn scan(view: &View, steps_max: usize) -> Vec<Vec<Event>> {
     let (mut pages, mut after) = (Vec::new(), None::<bytes::Bytes>);
     loop {
         let scan = Scan { steps_max, skips_dead: true, ..Scan::new(1, KEYSPACE, b"") };

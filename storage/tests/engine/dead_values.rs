@@ -12,7 +12,7 @@ use crate::support::*;
 const SMALL: KeyspaceId = KeyspaceId(5);
 const NEWEST: HistoryRetention = HistoryRetention { versions_max: Some(1), age_ms_max: None };
 
-fn open_keeping(disk: &SimDisk, history: HistoryRetention) -> Storage<SimDisk> {
+fn open_keeping(disk: &SimDisk, history: HistoryRetention) -> Storage {
     let mut storage =
         open_with(disk, Config { reserve_bytes: 150 << 10, ..roomy(96 << 10) }).unwrap();
     storage.set_keyspaces([(KEYSPACE, history), (SMALL, HistoryRetention::default())].into());
@@ -20,7 +20,7 @@ fn open_keeping(disk: &SimDisk, history: HistoryRetention) -> Storage<SimDisk> {
 }
 
 /// Writes 300 large values beside many small ones, and then `action` over all but each tenth.
-fn written(history: HistoryRetention, shares: bool, action: Action) -> (SimDisk, Storage<SimDisk>) {
+fn written(history: HistoryRetention, shares: bool, action: Action) -> (SimDisk, Storage) {
     let disk = SimDisk::new(1);
     let mut storage = open_keeping(&disk, history);
     if shares {
@@ -37,7 +37,7 @@ fn written(history: HistoryRetention, shares: bool, action: Action) -> (SimDisk,
 }
 
 /// Lets a minute pass; returns how many bytes the tables then take, in percent of the large values.
-fn wait(storage: &mut Storage<SimDisk>, from_ms: u64) -> u64 {
+fn wait(storage: &mut Storage, from_ms: u64) -> u64 {
     for now_ms in (from_ms..from_ms + 60_000).step_by(1000) {
         for _ in 0..2000 {
             match storage.work(now_ms) {
@@ -50,7 +50,7 @@ fn wait(storage: &mut Storage<SimDisk>, from_ms: u64) -> u64 {
     storage.status().table_bytes * 100 / (300 * SIZE as u64)
 }
 
-fn check_rest(disk: &SimDisk, storage: Storage<SimDisk>) {
+fn check_rest(disk: &SimDisk, storage: Storage) {
     drop(storage);
     disk.restart(CrashMode::LoseUnsynced);
     assert_eq!(verify(disk, |_, _| {}).unwrap().damage, []);

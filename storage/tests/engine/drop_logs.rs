@@ -24,7 +24,7 @@ fn in_log(LogId { keyspace, partition }: LogId, n: u64) -> Event {
     Event { partition, keyspace, ..event(&n.to_be_bytes(), 1000 + n, &[7; 60]) }
 }
 
-fn drop_gone(storage: &mut Storage<SimDisk>) -> Result<(), Error> {
+fn drop_gone(storage: &mut Storage) -> Result<(), Error> {
     storage.retain_logs(|log| log != GONE, 1)
 }
 
@@ -32,12 +32,12 @@ fn transfer(event: &Event) -> Write {
     Write::Apply { event: event.clone(), provenance: Provenance::Transfer, mode: Mode::Copy }
 }
 
-fn put(storage: &mut Storage<SimDisk>, event: &Event) {
+fn put(storage: &mut Storage, event: &Event) {
     let outcome = storage.commit(vec![transfer(event)], Sync::Now, 1).unwrap()[0];
     assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
 }
 
-fn fill_all(storage: &mut Storage<SimDisk>, from: u64, count: u64) {
+fn fill_all(storage: &mut Storage, from: u64, count: u64) {
     for n in from..from + count {
         for log in STAY.into_iter().chain([GONE]) {
             put(storage, &in_log(log, n));
@@ -54,7 +54,7 @@ fn digest_of(events: &[Event]) -> Digest {
 }
 
 /// The events of a log, checked across all ways to read them.
-fn events(storage: &Storage<SimDisk>, log: LogId) -> Vec<Event> {
+fn events(storage: &Storage, log: LogId) -> Vec<Event> {
     let (view, LogId { keyspace, partition }) = (storage.view(), log);
     let mut events = view.partition_events(partition, None, usize::MAX, usize::MAX).unwrap().events;
     assert_eq!(view.digest(partition).unwrap(), digest_of(&events));
@@ -85,14 +85,14 @@ fn expected(log: LogId, numbers: impl IntoIterator<Item = u64>) -> Vec<Event> {
     numbers.into_iter().map(|n| in_log(log, n)).collect()
 }
 
-fn check_others(storage: &Storage<SimDisk>) {
+fn check_others(storage: &Storage) {
     for log in STAY {
         assert_eq!(events(storage, log), expected(log, 0..105));
     }
 }
 
 /// Events of all logs in tables, in frozen memtables and in the active one.
-fn everywhere(disk: &SimDisk) -> Storage<SimDisk> {
+fn everywhere(disk: &SimDisk) -> Storage {
     let mut storage = open(disk);
     fill_all(&mut storage, 0, 95);
     work_all(&mut storage, 1);

@@ -12,7 +12,7 @@ use starling_storage::{
 
 const DROPPED: KeyspaceId = KeyspaceId(78);
 
-fn put(storage: &mut Storage<SimDisk>, keyspace: KeyspaceId, numbers: std::ops::Range<u64>) {
+fn put(storage: &mut Storage, keyspace: KeyspaceId, numbers: std::ops::Range<u64>) {
     for n in numbers {
         let partition = u32::try_from(n % 4).unwrap();
         let event = Event { partition, keyspace, ..event(&n.to_be_bytes(), 1000 + n, &[7; 60]) };
@@ -20,18 +20,18 @@ fn put(storage: &mut Storage<SimDisk>, keyspace: KeyspaceId, numbers: std::ops::
     }
 }
 
-fn count(storage: &Storage<SimDisk>, keyspace: KeyspaceId) -> usize {
+fn count(storage: &Storage, keyspace: KeyspaceId) -> usize {
     let view = storage.view();
     let events = |partition| view.partition_events(partition, None, 9999, usize::MAX).unwrap();
     let events = (0..4).flat_map(|partition| events(partition).events);
     events.filter(|event| event.keyspace == keyspace).count()
 }
 
-fn table_bytes(storage: &Storage<SimDisk>) -> u64 {
+fn table_bytes(storage: &Storage) -> u64 {
     storage.status().table_bytes
 }
 
-fn keep(storage: &mut Storage<SimDisk>, keyspaces: &[KeyspaceId]) {
+fn keep(storage: &mut Storage, keyspaces: &[KeyspaceId]) {
     let all = HistoryRetention::default();
     storage.set_keyspaces(keyspaces.iter().map(|&it| (it, all)).collect::<BTreeMap<_, _>>());
 }
@@ -69,7 +69,7 @@ fn much_goes_at_once_and_little_with_the_next_merges() {
 
 /// Runs all background work as the node does: as concurrent jobs, or step by step. Does not give up
 /// at the first full disk.
-fn work_on(storage: &mut Storage<SimDisk>, by_jobs: bool) {
+fn work_on(storage: &mut Storage, by_jobs: bool) {
     let mut failures = 0;
     while failures < 5 {
         let mut results = Vec::new();

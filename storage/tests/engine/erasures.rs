@@ -11,7 +11,7 @@ use crate::support::*;
 const DAY_MS: u64 = 86_400_000;
 const SECRET: &[u8] = b"q8ZxK2mVw7RbT4nLc9YdH3sJ";
 
-fn start(disk: &SimDisk) -> Storage<SimDisk> {
+fn start(disk: &SimDisk) -> Storage {
     let mut storage =
         open_with(disk, Config { change_age_ms_max: 7 * DAY_MS, ..roomy(16 << 10) }).unwrap();
     storage.set_keyspaces([(KEYSPACE, HistoryRetention::default())].into());
@@ -29,7 +29,7 @@ fn erasure(key: &[u8]) -> Erasure {
 }
 
 /// The secret is in small values, and in large ones that tables share with the change log.
-fn erased() -> (SimDisk, Storage<SimDisk>) {
+fn erased() -> (SimDisk, Storage) {
     let disk = SimDisk::new(1);
     let mut storage = start(&disk);
     share(&mut storage);
@@ -58,7 +58,7 @@ fn has_secret(disk: &SimDisk, path: &str) -> bool {
     }
 }
 
-fn check_values(storage: &Storage<SimDisk>) {
+fn check_values(storage: &Storage) {
     let get =
         |key: &[u8]| storage.view().get(1, KEYSPACE, key, stamp(9000)).unwrap().unwrap().payload;
     assert!(get(b"ada").is_empty());

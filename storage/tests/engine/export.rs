@@ -45,10 +45,10 @@ impl Sink for Merged {
 
 /// Merges with so little memory that every sort of more than a few events uses files.
 fn merged_with(disks: &[&SimDisk], mut merged: Merged) -> Merged {
-    let open = |disk: &&SimDisk| Replica::open((*disk).clone(), Layout::Current).unwrap();
+    let open = |disk: &&SimDisk| Replica::open(Arc::new((*disk).clone()), Layout::Current).unwrap();
     let mut replicas: Vec<_> = disks.iter().map(open).collect();
     let scratch = SimDisk::new(2);
-    merge(&mut replicas, &Scratch::new(scratch.clone(), 1000), &mut merged).unwrap();
+    merge(&mut replicas, &Scratch::new(Arc::new(scratch.clone()), 1000), &mut merged).unwrap();
     assert_eq!(scratch.list("").unwrap(), [""; 0]);
     Merged { gaps: replicas.iter().map(|replica| replica.gaps().clone()).collect(), ..merged }
 }
@@ -61,7 +61,7 @@ fn merged(disks: &[&SimDisk]) -> Vec<Event> {
 }
 
 /// The disk of a replica that has applied `events`, and then done `more`.
-fn replica(events: &[Event], more: impl FnOnce(&mut Storage<SimDisk>)) -> SimDisk {
+fn replica(events: &[Event], more: impl FnOnce(&mut Storage)) -> SimDisk {
     let disk = SimDisk::new(1);
     let mut storage = open(&disk);
     for event in events {
@@ -73,26 +73,26 @@ fn replica(events: &[Event], more: impl FnOnce(&mut Storage<SimDisk>)) -> SimDis
     disk
 }
 
-fn hint(storage: &mut Storage<SimDisk>, event: &Event) {
+fn hint(storage: &mut Storage, event: &Event) {
     let hint = Write::Hint { target: NodeId(7), event: event.clone() };
     storage.commit(vec![hint], Sync::Now, 1).unwrap();
     work_all(storage, 1);
 }
 
-fn compact(storage: &mut Storage<SimDisk>) {
+fn compact(storage: &mut Storage) {
     storage.rotate().unwrap();
     work_all(storage, 1);
     storage.request_full_merge();
     work_all(storage, 1);
 }
 
-fn keep_one_version(storage: &mut Storage<SimDisk>) {
+fn keep_one_version(storage: &mut Storage) {
     let one = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces(BTreeMap::from([(KEYSPACE, one)]));
 }
 
 /// Drops the tombstones below 10 ms, and what they hide.
-fn collect(storage: &mut Storage<SimDisk>) {
+fn collect(storage: &mut Storage) {
     keep_one_version(storage);
     let floor = TombstoneFloor { partition: 1, settled: stamp(10), collected: stamp(10) };
     storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();

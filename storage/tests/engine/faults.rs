@@ -59,7 +59,7 @@ fn recover_and_check(disk: &SimDisk, config: &Config, model: &mut Model) {
     go_on(&mut storage);
 }
 
-fn go_on(storage: &mut Storage<SimDisk>) {
+fn go_on(storage: &mut Storage) {
     let (_, end) = storage.change_range();
     let new = event(b"zzz", 1 << 30, b"after");
     storage.commit(vec![apply(&new)], Sync::Now, 1000).unwrap();

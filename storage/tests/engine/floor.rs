@@ -14,12 +14,12 @@ fn delete(key: &[u8], ms: u64) -> Event {
     Event { action: Action::Delete, ..event(key, ms, b"") }
 }
 
-fn commit(storage: &mut Storage<SimDisk>, write: Write) -> Outcome {
+fn commit(storage: &mut Storage, write: Write) -> Outcome {
     storage.commit(vec![write], Sync::Now, 1).unwrap()[0]
 }
 
 /// A storage with a key that was written, deleted and completely forgotten.
-fn forgotten(disk: &SimDisk) -> Storage<SimDisk> {
+fn forgotten(disk: &SimDisk) -> Storage {
     let mut storage = open(disk);
     let one = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces(BTreeMap::from([(KEYSPACE, one)]));
@@ -51,7 +51,7 @@ fn a_repetition_is_marked_although_its_key_has_left_no_trace() {
     assert_eq!(changes[0].again, Some(stamp(7)));
 }
 
-fn check_refused(storage: &mut Storage<SimDisk>) {
+fn check_refused(storage: &mut Storage) {
     let late = event(b"gone", 6, b"late");
     let end = storage.change_range().1;
     assert_eq!(commit(storage, copy(&late)), Outcome::BelowFloor { floor: stamp(10) });
@@ -117,7 +117,7 @@ fn other_partitions_have_floors_of_their_own() {
     assert!(matches!(applied, Outcome::Applied { .. }), "{applied:?}");
 }
 
-fn settle(storage: &mut Storage<SimDisk>, ms: u64) -> Vec<u32> {
+fn settle(storage: &mut Storage, ms: u64) -> Vec<u32> {
     let request = LogRequest::Floor(FloorRequest::Settle {
         up_to: stamp(ms),
         partitions: vec![1, 2],
@@ -174,21 +174,21 @@ fn what_is_settled_comes_only_from_replicas_and_what_is_collected_not_at_all() {
 }
 
 /// A storage whose keyspace keeps the newest version of each key.
-fn without_history(disk: &SimDisk) -> Storage<SimDisk> {
+fn without_history(disk: &SimDisk) -> Storage {
     let mut storage = open_with(disk, Config::default()).unwrap();
     let one = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces(BTreeMap::from([(KEYSPACE, one)]));
     storage
 }
 
-fn commit_all(storage: &mut Storage<SimDisk>, events: impl Iterator<Item = Event>) {
+fn commit_all(storage: &mut Storage, events: impl Iterator<Item = Event>) {
     let writes: Vec<Write> = events.map(|event| copy_by(&event, Provenance::Write)).collect();
     for writes in writes.chunks(500) {
         storage.commit(writes.to_vec(), Sync::Now, 1).unwrap();
     }
 }
 
-fn raise(storage: &mut Storage<SimDisk>, ms: u64) {
+fn raise(storage: &mut Storage, ms: u64) {
     let floor = TombstoneFloor { partition: 1, settled: stamp(ms), collected: stamp(ms) };
     storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
     work_all(storage, 1);
@@ -209,7 +209,7 @@ fn deleted_keys_leave_the_disk_although_nothing_else_is_written() {
     let is_live = |n: &u64| n.is_multiple_of(10);
     let deleted = (0..KEYS).filter(|n| !is_live(n));
     commit_all(&mut storage, deleted.map(|n| delete(&n.to_be_bytes(), KEYS + 1 + n)));
-    let used = |storage: &Storage<SimDisk>| {
+    let used = |storage: &Storage| {
         let status = storage.status();
         status.table_bytes + status.wal_bytes
     };

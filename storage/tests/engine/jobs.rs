@@ -11,7 +11,7 @@ use starling_storage::{
 };
 
 /// Applies event `n`; returns whether there was room.
-fn put<D: starling_storage::Disk>(storage: &mut Storage<D>, n: u64) -> bool {
+fn put(storage: &mut Storage, n: u64) -> bool {
     let event = event(&n.to_be_bytes(), 1000 + n, &[7; 40]);
     match storage.commit(vec![apply(&event)], Sync::Later, 1) {
         Ok(_) => true,
@@ -23,11 +23,11 @@ fn put<D: starling_storage::Disk>(storage: &mut Storage<D>, n: u64) -> bool {
     }
 }
 
-fn count<D: starling_storage::Disk>(storage: &Storage<D>) -> u64 {
+fn count(storage: &Storage) -> u64 {
     storage.view().digest(1).unwrap().events
 }
 
-fn finish(storage: &mut Storage<SimDisk>, mut job: Job<SimDisk>) {
+fn finish(storage: &mut Storage, mut job: Job) {
     while job.step() == Progress::Did {}
     storage.finish_job(job).unwrap();
 }
@@ -155,8 +155,8 @@ fn jobs_run_on_another_thread_while_commits_go_on() {
         Storage::open(disk, Config { log_salt: 1, ..config() }, identity()).unwrap()
     };
     let mut storage = open();
-    let (begun, todo) = sync_channel::<Job<OsDisk>>(8);
-    let (ended, done) = sync_channel::<Job<OsDisk>>(8);
+    let (begun, todo) = sync_channel::<Job>(8);
+    let (ended, done) = sync_channel::<Job>(8);
     let (mut refused, mut jobs) = (0, 0);
     std::thread::scope(|scope| {
         scope.spawn(move || {

@@ -11,20 +11,20 @@ const LOG_BUFFER_BYTES: usize = 512;
 const SYNC: u8 = 0;
 const CHANGES: u8 = 1;
 
-fn open(disk: &SimDisk) -> Storage<SimDisk> {
+fn open(disk: &SimDisk) -> Storage {
     let mut config = config();
     config.log_buffer_bytes_max = LOG_BUFFER_BYTES;
     open_with(disk, config).unwrap()
 }
 
-fn put(storage: &mut Storage<SimDisk>, n: u64, sync: Sync) -> Result<(), Error> {
+fn put(storage: &mut Storage, n: u64, sync: Sync) -> Result<(), Error> {
     let event = event(&n.to_be_bytes(), 1000 + n, &[7; 40]);
     storage.commit(vec![apply(&event)], sync, 1).map(drop)
 }
 
 /// Puts events from `n` on until there is a job of this rank; returns it and the number of the next
 /// event.
-fn until_job(storage: &mut Storage<SimDisk>, rank: u8, mut n: u64) -> (Job<SimDisk>, u64) {
+fn until_job(storage: &mut Storage, rank: u8, mut n: u64) -> (Job, u64) {
     loop {
         put(storage, n, Sync::Later).unwrap();
         n += 1;
@@ -38,13 +38,13 @@ fn until_job(storage: &mut Storage<SimDisk>, rank: u8, mut n: u64) -> (Job<SimDi
     }
 }
 
-fn finish(storage: &mut Storage<SimDisk>, mut job: Job<SimDisk>) {
+fn finish(storage: &mut Storage, mut job: Job) {
     while job.step() == Progress::Did {}
     storage.finish_job(job).unwrap();
 }
 
 /// Number of readable changes.
-fn seen(storage: &Storage<SimDisk>) -> u64 {
+fn seen(storage: &Storage) -> u64 {
     let changes = storage.view().changes(1, usize::MAX, usize::MAX).unwrap();
     assert!(changes.iter().map(|change| change.sequence).eq(1..=changes.len() as u64));
     assert_eq!(storage.change_range().1, 1 + changes.len() as u64);

@@ -12,8 +12,8 @@ use starling_storage::offline::{
     dump, repair, verify,
 };
 use starling_storage::{
-    Change, Disk, DiskFile, Error, Event, KeyspaceId, Mode, Outcome, Provenance, SimDisk, SimFile,
-    Storage, Sync, Write,
+    Change, Disk, DiskFile, DiskLock, Error, Event, KeyspaceId, Mode, OpenFile, Outcome,
+    Provenance, SimDisk, Storage, Sync, Write,
 };
 
 /// Several segments of each log, several tables, hints, named values; the process has ended.
@@ -89,7 +89,7 @@ fn anything() -> RepairOptions {
     }
 }
 
-fn dumped<D: Disk>(disk: &D, kind: DumpKind, filter: &DumpFilter) -> Vec<DumpRecord> {
+fn dumped(disk: &dyn Disk, kind: DumpKind, filter: &DumpFilter) -> Vec<DumpRecord> {
     let mut records = Vec::new();
     dump::<_, Error>(disk, kind, filter, |record| {
         records.push(record);
@@ -138,28 +138,27 @@ fn hints_that_were_delivered_are_not_lost() {
 }
 
 /// A disk on which files can only be read, even by the superuser.
+#[derive(Debug)]
 struct ReadOnly(SimDisk);
 
-struct ReadOnlyFile(SimFile);
+#[derive(Debug)]
+struct ReadOnlyFile(OpenFile);
 
 fn denied<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
 impl Disk for ReadOnly {
-    type File = ReadOnlyFile;
-    type Lock = ();
-
-    fn create(&self, _: &str) -> io::Result<ReadOnlyFile> {
+    fn create(&self, _: &str) -> io::Result<OpenFile> {
         denied()
     }
 
-    fn open(&self, _: &str) -> io::Result<ReadOnlyFile> {
+    fn open(&self, _: &str) -> io::Result<OpenFile> {
         denied()
     }
 
-    fn open_read(&self, path: &str) -> io::Result<ReadOnlyFile> {
-        self.0.open_read(path).map(ReadOnlyFile)
+    fn open_read(&self, path: &str) -> io::Result<OpenFile> {
+        Ok(Box::new(ReadOnlyFile(self.0.open_read(path)?)))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -190,7 +189,7 @@ impl Disk for ReadOnly {
         self.0.free()
     }
 
-    fn lock(&self, _: &str) -> io::Result<()> {
+    fn lock(&self, _: &str) -> io::Result<DiskLock> {
         denied()
     }
 }
@@ -470,7 +469,7 @@ fn an_event_that_a_repair_has_lost_does_not_wait_for_the_log_again() {
     let disk = SimDisk::new(1);
     let mut storage = open(&disk);
     let events: Vec<Event> = (1..=200_u8).map(|n| event(&[n], n.into(), &[n; 100])).collect();
-    let copy = |storage: &mut Storage<SimDisk>, event: &Event| {
+    let copy = |storage: &mut Storage, event: &Event| {
         let (event, provenance) = (event.clone(), Provenance::AntiEntropy);
         let write = Write::Apply { event, provenance, mode: Mode::Copy };
         matches!(storage.commit(vec![write], Sync::Now, 1).unwrap()[0], Outcome::Applied { .. })

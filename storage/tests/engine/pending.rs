@@ -19,7 +19,7 @@ fn a_late_event_that_the_change_log_has_dropped_is_no_longer_reported() {
     storage.serve_logs(&[accept, LogRequest::Decide { log, number: 1, ballot }]).unwrap();
     let late = Event { partition: 2, ..event(b"late", 400, b"v") };
     storage.commit(vec![copy(&late)], Sync::Now, 1).unwrap();
-    let pending = |storage: &mut Storage<SimDisk>| {
+    let pending = |storage: &mut Storage| {
         let asked = storage.serve_logs(&[LogRequest::Survey, LogRequest::Report { log }]);
         let Some(LogAnswer::Report(report)) = asked.unwrap().pop() else { panic!("a report") };
         report.pending

@@ -31,7 +31,7 @@ fn mend(disk: &SimDisk) -> Repair {
 }
 
 /// Appends each event to the log, in a cut of its own.
-fn append(storage: &mut Storage<SimDisk>, events: &[Event]) {
+fn append(storage: &mut Storage, events: &[Event]) {
     for (number, event) in (1..).zip(events) {
         storage.commit(vec![apply(event)], Sync::Now, 1).unwrap();
         let events = vec![(event.stamp, Marks::NONE)];
@@ -72,7 +72,7 @@ fn lacking(disk: &SimDisk, events: &[Event]) -> (usize, usize) {
 }
 
 /// How many of the events the log does not have at their offsets.
-fn lacking_in_log(storage: &Storage<SimDisk>, events: &[Event]) -> usize {
+fn lacking_in_log(storage: &Storage, events: &[Event]) -> usize {
     let is_there = |offset, event: &Event| {
         let page = storage.view().log(LOG, offset, 3, usize::MAX).unwrap().events;
         page.first().is_some_and(|it| it.offset == offset && it.change.event == *event)
@@ -202,7 +202,7 @@ fn a_crash_in_a_repair_loses_nothing_more() {
     }
 }
 
-fn open_archiving(disk: &SimDisk) -> Storage<SimDisk> {
+fn open_archiving(disk: &SimDisk) -> Storage {
     let config =
         starling_storage::Config { change_segment_bytes_max: 160 << 10, ..roomy(96 << 10) };
     let mut storage = open_with(disk, config).unwrap();

@@ -75,7 +75,7 @@ fn mend(disk: &SimDisk) -> Repair {
     done
 }
 
-fn events(storage: &Storage<SimDisk>) -> BTreeMap<Place, Event> {
+fn events(storage: &Storage) -> BTreeMap<Place, Event> {
     let view = storage.view();
     let read = |partition| {
         let page = view.partition_events(partition, None, usize::MAX, usize::MAX).unwrap();

@@ -12,7 +12,7 @@ use starling_storage::{
 };
 
 /// The storage that has taken these events, and its copy after a repair that cost none of them.
-fn intact_and_repaired(events: &[Event]) -> [Storage<SimDisk>; 2] {
+fn intact_and_repaired(events: &[Event]) -> [Storage; 2] {
     let disk = SimDisk::new(1);
     let mut storage = open(&disk);
     let doomed = Write::Meta { name: "doomed".to_owned(), value: (0..=255).collect() };

@@ -8,7 +8,7 @@ use crate::support::*;
 use starling_clock::NodeId;
 use starling_storage::{Disk, Scrub, SimDisk, Storage, Sync, Write};
 
-fn filled() -> (SimDisk, Storage<SimDisk>) {
+fn filled() -> (SimDisk, Storage) {
     let disk = SimDisk::new(1);
     let mut storage = open(&disk);
     for n in 0..40 {
@@ -23,7 +23,7 @@ fn filled() -> (SimDisk, Storage<SimDisk>) {
 }
 
 /// Files in which a round finds damage.
-fn round(scrub: &mut Scrub<SimDisk>, bytes: usize) -> BTreeSet<String> {
+fn round(scrub: &mut Scrub, bytes: usize) -> BTreeSet<String> {
     let mut files = BTreeSet::new();
     for _ in 0..100_000 {
         let scrubbed = scrub.step(bytes);

@@ -24,7 +24,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn open(disk: &Arc<OsDisk>) -> Storage<OsDisk> {
+fn open(disk: &Arc<OsDisk>) -> Storage {
     let identity = Identity { cluster: "testdata".to_owned(), node: NodeId(42), disk: DiskId(0) };
     Storage::open(Arc::clone(disk), Config::default(), identity).unwrap()
 }

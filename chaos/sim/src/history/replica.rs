@@ -36,7 +36,7 @@ pub struct Replica {
 }
 
 /// What a node serves of a log, in as many pages as it takes.
-fn whole_log<D: Disk>(view: &View<D>, log: LogId) -> Result<LogSlice, Error> {
+fn whole_log(view: &View, log: LogId) -> Result<LogSlice, Error> {
     let mut whole = view.log(log, 0, usize::MAX, usize::MAX)?;
     while let Some(last) = whole.events.last()
         && let next = last.offset + u64::from(last.change.event.span())
@@ -53,7 +53,7 @@ fn whole_log<D: Disk>(view: &View<D>, log: LogId) -> Result<LogSlice, Error> {
 
 impl Replica {
     /// Reads everything from a node's storage, except for the names of the keyspaces.
-    pub fn of<D: Disk>(storage: &Storage<D>, partitions: u32) -> Self {
+    pub fn of(storage: &Storage, partitions: u32) -> Self {
         let view = storage.view();
         let mut replica = Self { change_range: view.change_range(), ..Self::default() };
         for partition in 0..partitions {
@@ -75,7 +75,7 @@ impl Replica {
     }
 
     /// Reads these logs too, unless it has them.
-    pub fn read_logs<D: Disk>(&mut self, view: &View<D>, logs: impl IntoIterator<Item = LogId>) {
+    pub fn read_logs(&mut self, view: &View, logs: impl IntoIterator<Item = LogId>) {
         for log in logs {
             let Entry::Vacant(place) = self.logs.entry(log) else { continue };
             match whole_log(view, log) {
@@ -86,7 +86,7 @@ impl Replica {
     }
 
     /// Reads everything from a running node.
-    pub fn of_node<D: Disk>(core: &Core, storage: &Storage<D>, partitions: u32) -> Self {
+    pub fn of_node(core: &Core, storage: &Storage, partitions: u32) -> Self {
         let known = core.keyspaces().iter().map(|it| it.settings.name.0.clone());
         let settings = core.keyspaces().iter().map(|it| it.settings.to_settings()).collect();
         let epoch = Some(core.cluster().epoch().number());

@@ -455,7 +455,7 @@ impl Script {
     }
 
     /// The storage of a running node.
-    pub fn storage(&self, id: u64) -> &Storage<SimDisk> {
+    pub fn storage(&self, id: u64) -> &Storage {
         self.running(id).writer.storage()
     }
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use starling_node::data_dir::format::{self, NEWEST, OLDEST};
 use starling_node::data_dir::{JOINED, KeptMember, lock_in_time};
 use starling_storage::offline::{self, Layout};
-use starling_storage::{Disk, Error, OsDisk, OsLock};
+use starling_storage::{Disk, DiskLock, Error, OsDisk};
 
 use crate::Failure;
 
@@ -77,12 +77,12 @@ impl Found {
     }
 
     /// Takes the lock, if there is a file for it: without one, no node uses the directory.
-    pub(super) fn lock_existing(&self) -> Result<Option<OsLock>, Failure> {
+    pub(super) fn lock_existing(&self) -> Result<Option<DiskLock>, Failure> {
         if matches!(self.disk.exists(LOCK), Ok(false)) { Ok(None) } else { self.lock() }
     }
 
     /// Takes the lock; `None` if its file does not exist and cannot be created.
-    fn lock(&self) -> Result<Option<OsLock>, Failure> {
+    fn lock(&self) -> Result<Option<DiskLock>, Failure> {
         match lock_in_time(|| self.disk.lock(LOCK)) {
             Ok(lock) => Ok(Some(lock)),
             Err(source) => match source.kind() {
@@ -107,7 +107,7 @@ fn no_storage(path: &Path) -> Failure {
 /// An open data directory in a format that this release writes, and its lock.
 pub(super) struct Directory {
     pub(super) disk: Arc<OsDisk>,
-    _lock: Option<OsLock>,
+    _lock: Option<DiskLock>,
 }
 
 impl Directory {

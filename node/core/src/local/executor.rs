@@ -38,9 +38,9 @@ use read::{read, read_cached};
 /// The name by which the setting `log.level` selects this module.
 const LOG_TARGET: &str = "starling_core::executor";
 /// The engine, and the view that readers share.
-pub struct Writer<D: Disk> {
-    storage: Storage<D>,
-    view: Arc<Mutex<View<D>>>,
+pub struct Writer {
+    storage: Storage,
+    view: Arc<Mutex<View>>,
     age_ms: u64,
     /// How many files that logs have given up were warned of.
     given_way: u64,
@@ -48,12 +48,12 @@ pub struct Writer<D: Disk> {
 }
 
 /// Reads what the [`Writer`] has answered.
-pub struct Reader<D: Disk> {
-    view: Arc<Mutex<View<D>>>,
+pub struct Reader {
+    view: Arc<Mutex<View>>,
     damage: DamageLog,
 }
 
-impl<D: Disk> Clone for Reader<D> {
+impl Clone for Reader {
     fn clone(&self) -> Self {
         Self { view: self.view.clone(), damage: self.damage.clone() }
     }
@@ -68,9 +68,9 @@ struct Pending {
     answer: Option<StorageAnswer>,
 }
 
-impl<D: Disk> Writer<D> {
+impl Writer {
     /// Takes over the engine.
-    pub fn new(mut storage: Storage<D>) -> Self {
+    pub fn new(mut storage: Storage) -> Self {
         let view = Arc::new(Mutex::new(storage.view()));
         let kept = storage.meta(META_CLOCK).and_then(|value| KeptClock::from_bytes(&value));
         let kept = kept.unwrap_or_default();
@@ -81,12 +81,12 @@ impl<D: Disk> Writer<D> {
     }
 
     /// Creates a reader of everything that this writer has answered.
-    pub fn reader(&self) -> Reader<D> {
+    pub fn reader(&self) -> Reader {
         Reader { view: self.view.clone(), damage: self.storage.damage_log() }
     }
 
     /// The engine.
-    pub fn storage(&self) -> &Storage<D> {
+    pub fn storage(&self) -> &Storage {
         &self.storage
     }
 
@@ -97,7 +97,7 @@ impl<D: Disk> Writer<D> {
     }
 
     /// The engine, for background work and syncs.
-    pub fn storage_mut(&mut self) -> &mut Storage<D> {
+    pub fn storage_mut(&mut self) -> &mut Storage {
         &mut self.storage
     }
 
@@ -485,7 +485,7 @@ impl Pending {
     }
 }
 
-impl<D: Disk> Reader<D> {
+impl Reader {
     /// Executes a request if that waits neither for the disk nor for another thread.
     pub fn try_execute(&self, request: &StorageRequest) -> Option<StorageAnswer> {
         // No clone of the view: the last one closes files, which may take long.

@@ -27,8 +27,8 @@ pub(super) type Chosen = fn(&StorageRequest) -> bool;
 pub(super) struct Rig {
     pub(super) core: Core,
     disk: SimDisk,
-    pub(super) writer: Writer<SimDisk>,
-    pub(super) reader: Reader<SimDisk>,
+    pub(super) writer: Writer,
+    pub(super) reader: Reader,
     pub(super) now: Now,
     config: CoreConfig,
     /// Requests that storage does not answer until `hold` is unset.
@@ -41,7 +41,7 @@ pub(super) struct Rig {
     next_request: u64,
 }
 
-fn open(disk: &SimDisk, node: NodeId) -> Storage<SimDisk> {
+fn open(disk: &SimDisk, node: NodeId) -> Storage {
     let identity = Identity { cluster: "test".into(), node, disk: DiskId(node.0) };
     // Filling the default reserve would take most of a test's time.
     let config = Config { reserve_bytes: 64 << 10, ..Config::default() };

@@ -37,7 +37,7 @@ const KEY: &str = "key";
 
 struct Node {
     core: Core,
-    writer: Writer<SimDisk>,
+    writer: Writer,
 }
 
 #[derive(Default)]

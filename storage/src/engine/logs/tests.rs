@@ -24,14 +24,14 @@ use crate::{
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
 
-fn open_as(disk: &SimDisk, id: u64) -> Storage<SimDisk> {
+fn open_as(disk: &SimDisk, id: u64) -> Storage {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(id) };
     // Filling the default reserve would take most of a test's time.
     let config = Config { reserve_bytes: 64 << 10, ..Config::default() };
     Storage::open(Arc::new(disk.clone()), config, identity).unwrap()
 }
 
-fn open(disk: &SimDisk) -> Storage<SimDisk> {
+fn open(disk: &SimDisk) -> Storage {
     open_as(disk, 9)
 }
 
@@ -57,21 +57,21 @@ fn event(key: &str, ms: u64) -> Event {
     }
 }
 
-fn apply(storage: &mut Storage<SimDisk>, mode: Mode, event: &Event) -> Outcome {
+fn apply(storage: &mut Storage, mode: Mode, event: &Event) -> Outcome {
     let provenance = if mode == Mode::Copy { Provenance::Log } else { Provenance::Write };
     let write = Write::Apply { event: event.clone(), provenance, mode };
     storage.commit(vec![write], Sync::Now, 1).unwrap()[0]
 }
 
-fn put(storage: &mut Storage<SimDisk>, key: &str, ms: u64) -> Outcome {
+fn put(storage: &mut Storage, key: &str, ms: u64) -> Outcome {
     apply(storage, Mode::Direct, &event(key, ms))
 }
 
-fn copy(storage: &mut Storage<SimDisk>, key: &str, ms: u64) -> Outcome {
+fn copy(storage: &mut Storage, key: &str, ms: u64) -> Outcome {
     apply(storage, Mode::Copy, &event(key, ms))
 }
 
-fn ask(storage: &mut Storage<SimDisk>, request: LogRequest) -> LogAnswer {
+fn ask(storage: &mut Storage, request: LogRequest) -> LogAnswer {
     let answer = storage.serve_logs(&[request]).unwrap().remove(0);
     if storage.owes_sync() {
         storage.sync().unwrap();
@@ -79,7 +79,7 @@ fn ask(storage: &mut Storage<SimDisk>, request: LogRequest) -> LogAnswer {
     answer
 }
 
-fn join(storage: &mut Storage<SimDisk>, round: u64) -> LogReport {
+fn join(storage: &mut Storage, round: u64) -> LogReport {
     let request =
         LogRequest::Prepare { log: LOG, ballot: ballot(round), decided: Default::default() };
     match ask(storage, request) {
@@ -88,7 +88,7 @@ fn join(storage: &mut Storage<SimDisk>, round: u64) -> LogReport {
     }
 }
 
-fn propose(storage: &mut Storage<SimDisk>, number: u64, up_to: u64, events: &[u64]) -> LogAnswer {
+fn propose(storage: &mut Storage, number: u64, up_to: u64, events: &[u64]) -> LogAnswer {
     let events = events.iter().map(|ms| stamp(*ms)).collect();
     let (ballot, up_to) = (ballot(1), stamp(up_to));
     ask(
@@ -106,7 +106,7 @@ fn propose(storage: &mut Storage<SimDisk>, number: u64, up_to: u64, events: &[u6
 }
 
 /// Makes a cut, and adds it to the log.
-fn cut(storage: &mut Storage<SimDisk>, up_to: u64, events: &[u64]) -> Cut {
+fn cut(storage: &mut Storage, up_to: u64, events: &[u64]) -> Cut {
     let number = storage.logs.position(LOG).cuts + 1;
     let LogAnswer::Proposed { cut, .. } = propose(storage, number, up_to, events) else { panic!() };
     let at = ask(storage, LogRequest::Decide { log: LOG, number, ballot: ballot(1) });
@@ -114,7 +114,7 @@ fn cut(storage: &mut Storage<SimDisk>, up_to: u64, events: &[u64]) -> Cut {
     cut
 }
 
-fn log(storage: &Storage<SimDisk>) -> Vec<(u64, u64, Marks)> {
+fn log(storage: &Storage) -> Vec<(u64, u64, Marks)> {
     let slice = storage.view().log(LOG, 0, usize::MAX, usize::MAX).unwrap();
     let of = |it: &Logged| (it.offset, it.change.event.stamp.time.physical_ms(), it.marks);
     slice.events.iter().map(of).collect()
@@ -433,7 +433,7 @@ fn a_write_is_told_once_though_a_conditional_one_follows() {
     }
     storage.close(stamp(30));
     assert_eq!(join(&mut storage, 1).pending, [stamp(10), stamp(15)]);
-    let marks = |storage: &mut Storage<SimDisk>, conditional_ms| {
+    let marks = |storage: &mut Storage, conditional_ms| {
         let conditional = vec![event("k", conditional_ms)];
         let cut = CutBuilder::new(storage, LOG)
             .make_cut(stamp(30), &[stamp(10), stamp(15)], conditional)
@@ -445,7 +445,7 @@ fn a_write_is_told_once_though_a_conditional_one_follows() {
 }
 
 /// Storage with a change log that keeps hardly anything.
-fn open_forgetful() -> Storage<SimDisk> {
+fn open_forgetful() -> Storage {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let config = Config {
         change_segment_bytes_max: 512,

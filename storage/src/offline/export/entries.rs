@@ -13,7 +13,7 @@ use super::scratch::Scratch;
 use super::table::{TableEntries, first_key};
 use crate::offline::sort::{Sorted, Sorter};
 use crate::tree::inspect::internal_key_of;
-use crate::{Disk, Error, Event, packed};
+use crate::{Error, Event, packed};
 
 /// Stands for a hint where sorted events of logs have the index of their replica.
 const HINT: u64 = u64::MAX;
@@ -34,9 +34,9 @@ enum Source {
 }
 
 /// See the module documentation.
-pub(super) struct Entries<'a, D: Disk> {
-    logs: Sorted<&'a Scratch<D>>,
-    tables: BTreeMap<(usize, u64), TableEntries<D>>,
+pub(super) struct Entries<'a> {
+    logs: Sorted<&'a Scratch>,
+    tables: BTreeMap<(usize, u64), TableEntries>,
     /// Tables that are not open yet, with their first keys; the next one is the last.
     waiting: Vec<(Vec<u8>, usize, u64)>,
     /// The key of each source's next entry.
@@ -46,11 +46,11 @@ pub(super) struct Entries<'a, D: Disk> {
     bytes_read: u64,
 }
 
-impl<'a, D: Disk> Entries<'a, D> {
+impl<'a> Entries<'a> {
     /// Sorts the logs. `progress` is called with the bytes read so far.
     pub(super) fn open(
-        replicas: &mut [Replica<D>],
-        scratch: &'a Scratch<D>,
+        replicas: &mut [Replica],
+        scratch: &'a Scratch,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Self, Error> {
         let (mut sorter, mut waiting, mut bytes_read) = (Sorter::new(scratch), Vec::new(), 0_u64);
@@ -65,7 +65,7 @@ impl<'a, D: Disk> Entries<'a, D> {
                 sorter.push(internal_key_of(event), value)
             })?;
             for (&number, &size) in &replica.tables {
-                waiting.push((first_key(&replica.disk, number, size), index, number));
+                waiting.push((first_key(&*replica.disk, number, size), index, number));
             }
         }
         waiting.sort_unstable_by(|one, other| other.cmp(one));
@@ -82,7 +82,7 @@ impl<'a, D: Disk> Entries<'a, D> {
     /// The next event or mark. Gaps around its key are recorded by then.
     pub(super) fn next_merged(
         &mut self,
-        replicas: &mut [Replica<D>],
+        replicas: &mut [Replica],
     ) -> Result<Option<Merged>, Error> {
         self.open_tables(replicas)?;
         let Some(Reverse((key, source))) = self.keys.pop() else { return Ok(None) };
@@ -96,7 +96,7 @@ impl<'a, D: Disk> Entries<'a, D> {
     }
 
     /// Opens the tables that may have the next key.
-    fn open_tables(&mut self, replicas: &mut [Replica<D>]) -> Result<(), Error> {
+    fn open_tables(&mut self, replicas: &mut [Replica]) -> Result<(), Error> {
         loop {
             let next = self.keys.peek().map(|Reverse((key, _))| key);
             let due = self.waiting.pop_if(|(first, ..)| next.is_none_or(|next| *first <= *next));
@@ -111,7 +111,7 @@ impl<'a, D: Disk> Entries<'a, D> {
     fn take(
         &mut self,
         source: Source,
-        replicas: &mut [Replica<D>],
+        replicas: &mut [Replica],
     ) -> Result<(Event, Option<usize>), Error> {
         let head = self.heads.remove(&source).expect("each key has its entry");
         self.advance(source, replicas)?;
@@ -119,11 +119,11 @@ impl<'a, D: Disk> Entries<'a, D> {
     }
 
     /// Reads the next entry of a source.
-    fn advance(&mut self, source: Source, replicas: &mut [Replica<D>]) -> Result<(), Error> {
+    fn advance(&mut self, source: Source, replicas: &mut [Replica]) -> Result<(), Error> {
         let (key, head) = match source {
             Source::Logs => {
                 let Some((key, value)) = self.logs.next_record()? else { return Ok(()) };
-                (key, decode(value).ok_or_else(Scratch::<D>::changed)?)
+                (key, decode(value).ok_or_else(Scratch::changed)?)
             }
             Source::Table { replica, number } => {
                 let table = self.tables.get_mut(&(replica, number)).expect("it is open");

@@ -27,7 +27,7 @@ use starling_clock::Stamp;
 use crate::erasure_file::ErasureFile;
 use crate::erasures::Erasures;
 use crate::tree::inspect::is_mark_key;
-use crate::{DamageLog, Disk, Error, Event, KeyspaceId, LogId};
+use crate::{DamageLog, Error, Event, KeyspaceId, LogId};
 use entries::{Entries, Merged};
 use versions::{Standing, Versions};
 
@@ -60,16 +60,16 @@ pub trait Sink {
 ///
 /// # Errors
 /// [`Error::NewerFormat`], failed IO on the scratch disk, or an error of the sink.
-pub fn merge<D: Disk, S: Sink>(
-    replicas: &mut [Replica<D>],
-    scratch: &Scratch<D>,
+pub fn merge<S: Sink>(
+    replicas: &mut [Replica],
+    scratch: &Scratch,
     sink: &mut S,
 ) -> Result<(), S::Error> {
     let mut entries = Entries::open(replicas, scratch, &mut |bytes| sink.progress(bytes))?;
     let mut versions = Versions::new(scratch);
     let erasures = Erasures::default();
     for replica in &*replicas {
-        erasures.add(ErasureFile::read(&replica.disk, &DamageLog::default())?.list());
+        erasures.add(ErasureFile::read(&*replica.disk, &DamageLog::default())?.list());
     }
     while let Some(merged) = entries.next_merged(replicas)? {
         sink.progress(entries.bytes_read());
@@ -90,10 +90,10 @@ pub fn merge<D: Disk, S: Sink>(
 
 /// All homes had the same events up to a tombstone floor. So if one of them lacks an event below
 /// its floor, and not through damage, it has removed the event or would refuse it.
-fn standing<D: Disk>(merged: &Merged, replicas: &[Replica<D>], sink: &impl Sink) -> Standing {
+fn standing(merged: &Merged, replicas: &[Replica], sink: &impl Sink) -> Standing {
     let Merged { key, event, holders } = merged;
     let floor_least = event.stamp.max(sink.floor_start(event.keyspace));
-    let is_witness = |(index, replica): (usize, &Replica<D>)| {
+    let is_witness = |(index, replica): (usize, &Replica)| {
         !holders.contains(&index)
             && floor_least <= replica.floor(event.log())
             && sink.is_home(index, event.log())

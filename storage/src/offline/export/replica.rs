@@ -7,6 +7,7 @@
 //! - Files that contradict each other count as damage, as they do at a node's start.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_clock::{DiskId, NodeId, Stamp};
@@ -28,8 +29,8 @@ use crate::{Disk, Error, Event, LogId, Lsn, identity, packed};
 const NODES_MAX: usize = 4096;
 
 /// See the module documentation.
-pub struct Replica<D> {
-    pub(super) disk: D,
+pub struct Replica {
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) gaps: Gaps,
     pub(super) manifest: ManifestState,
     /// The size of each table to read, by number.
@@ -47,12 +48,12 @@ pub struct Replica<D> {
 /// An event of a log, and whether it is the replica's own and not a hint.
 type Visit<'a> = &'a mut dyn FnMut(&Event, bool) -> Result<(), Error>;
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Reads everything but the tables and the hints. The caller must hold the directory's lock.
     ///
     /// # Errors
     /// [`Error::NewerFormat`]. Anything unreadable is recorded in [`Self::gaps`].
-    pub fn open(disk: D, layout: Layout) -> Result<Self, Error> {
+    pub fn open(disk: Arc<dyn Disk>, layout: Layout) -> Result<Self, Error> {
         let mut replica = Self {
             disk,
             gaps: Gaps::default(),
@@ -67,8 +68,8 @@ impl<D: Disk> Replica<D> {
         };
         replica.read_identity(layout)?;
         let state = match layout {
-            Layout::Format1 => format1::read_state(&replica.disk),
-            Layout::Current => State::read(&replica.disk),
+            Layout::Format1 => format1::read_state(&*replica.disk),
+            Layout::Current => State::read(&*replica.disk),
         };
         match state {
             Ok(state) => replica.state = state,
@@ -122,7 +123,7 @@ impl<D: Disk> Replica<D> {
             names.filter(|name| name != "spare").map(move |name| format!("{dir}/{name}"))
         });
         let sizes =
-            segments.map(|path| file_size(&self.disk, &path)).chain(self.tables.values().copied());
+            segments.map(|path| file_size(&*self.disk, &path)).chain(self.tables.values().copied());
         sizes.fold(0, u64::saturating_add)
     }
 
@@ -134,12 +135,12 @@ impl<D: Disk> Replica<D> {
 
     fn read_identity(&mut self, layout: Layout) -> Result<(), Error> {
         if layout == Layout::Format1 {
-            self.owner = format1::owner(&self.disk);
+            self.owner = format1::owner(&*self.disk);
             if self.owner.is_some() {
                 return Ok(());
             }
         }
-        match identity::read(&self.disk) {
+        match identity::read(&*self.disk) {
             Ok(Some(identity)) => {
                 self.disk_id = Some(identity.disk);
                 self.owner = Some((identity.node, identity.cluster));
@@ -155,7 +156,7 @@ impl<D: Disk> Replica<D> {
     fn scan_wal(&mut self) -> Result<(Option<LogExtent>, Option<u64>), Error> {
         let Self { disk, gaps, state, nodes, .. } = self;
         let mut changes_end = None;
-        let walked = walk_log(disk, WAL_DIR, LogKind::WriteAhead, |item| {
+        let walked = walk_log(&**disk, WAL_DIR, LogKind::WriteAhead, |item| {
             let LogItem::Record { path, offset, record } = item else {
                 note_damage(gaps, item, 0, Cost::Anything);
                 return Ok(());
@@ -196,7 +197,7 @@ impl<D: Disk> Replica<D> {
             self.gaps.add("state", 0, "it ends before the write-ahead log begins", Cost::Names);
         }
         let changes_end = changes_end.or((!self.gaps.names).then_some(self.state.changes.max(1)));
-        let published = log_end(&self.disk, CHANGES_DIR, LogKind::Changes);
+        let published = log_end(&*self.disk, CHANGES_DIR, LogKind::Changes);
         let lacks_changes = changes_end.zip(published).is_some_and(|(own, all)| own < all);
         if lacks_changes || wal.next <= self.manifest.log_end().max(self.state.up_to).0 {
             let what = format!("it ends before record {}, but other files go on", wal.next);
@@ -209,7 +210,7 @@ impl<D: Disk> Replica<D> {
     fn list_tables(&mut self, wal_first: u64) -> Result<(), Error> {
         let names = self.disk.list(TABLES_DIR).unwrap_or_default();
         let there: BTreeSet<u64> = names.iter().filter_map(|name| table_number(name)).collect();
-        match inspect_manifest(&self.disk, TABLES_DIR) {
+        match inspect_manifest(&*self.disk, TABLES_DIR) {
             Ok((manifest, ..)) => {
                 self.tables = manifest.tables.values().map(|it| (it.number, it.size)).collect();
                 self.manifest = manifest;
@@ -225,7 +226,7 @@ impl<D: Disk> Replica<D> {
             Err(error) => self.gaps.add_error(MANIFEST, error, Cost::Events)?,
         }
         for number in there {
-            let size = file_size(&self.disk, &table_path(TABLES_DIR, number));
+            let size = file_size(&*self.disk, &table_path(TABLES_DIR, number));
             self.tables.entry(number).or_insert(size);
         }
         Ok(())
@@ -262,7 +263,7 @@ impl<D: Disk> Replica<D> {
         let Self { disk, state, manifest, .. } = self;
         let done = |target| state.hints.get(&target).map_or(0, |mark| mark.done);
         // Its damage is known since it was opened.
-        let walked = walk_log(disk, WAL_DIR, LogKind::WriteAhead, |item| match item {
+        let walked = walk_log(&**disk, WAL_DIR, LogKind::WriteAhead, |item| match item {
             LogItem::Segment { bytes, .. } => {
                 read(bytes);
                 Ok(())
@@ -295,7 +296,7 @@ impl<D: Disk> Replica<D> {
             (hints_dir(target), state.hints.get(&target).copied().unwrap_or_default());
         let mut extent = None;
         if disk.list(&dir).is_ok() {
-            extent = walk_log(disk, &dir, LogKind::Hints, |item| {
+            extent = walk_log(&**disk, &dir, LogKind::Hints, |item| {
                 match item {
                     LogItem::Segment { bytes, .. } => read(bytes),
                     LogItem::Record { record, .. } if record.number <= mark.done => {}

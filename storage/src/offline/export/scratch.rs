@@ -2,20 +2,21 @@
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use crate::offline::sort::Spill;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error, OpenFile};
 
 /// Where a merge keeps what does not fit into memory.
-pub struct Scratch<D> {
-    disk: D,
+pub struct Scratch {
+    disk: Arc<dyn Disk>,
     buffer_bytes: usize,
     runs: Cell<u64>,
 }
 
-impl<D: Disk> Scratch<D> {
+impl Scratch {
     /// Sorts up to `buffer_bytes` in memory, and more in files of `disk` named `sort-<number>`.
-    pub fn new(disk: D, buffer_bytes: usize) -> Self {
+    pub fn new(disk: Arc<dyn Disk>, buffer_bytes: usize) -> Self {
         Self { disk, buffer_bytes, runs: Cell::new(0) }
     }
 
@@ -25,8 +26,8 @@ impl<D: Disk> Scratch<D> {
     }
 }
 
-impl<'a, D: Disk> Spill for &'a Scratch<D> {
-    type File = ScratchFile<'a, D>;
+impl<'a> Spill for &'a Scratch {
+    type File = ScratchFile<'a>;
     type Error = Error;
 
     fn buffer_bytes(&self) -> usize {
@@ -36,7 +37,7 @@ impl<'a, D: Disk> Spill for &'a Scratch<D> {
     fn create(&self) -> Result<Self::File, Error> {
         let path = format!("sort-{}", self.runs.replace(self.runs.get() + 1));
         let file = self.disk.create(&path).map_err(Error::io("create", &path))?;
-        Ok(ScratchFile { disk: &self.disk, path, file, offset: 0 })
+        Ok(ScratchFile { disk: &*self.disk, path, file, offset: 0 })
     }
 
     fn rewind(file: &mut Self::File) -> Result<(), Error> {
@@ -50,21 +51,21 @@ impl<'a, D: Disk> Spill for &'a Scratch<D> {
 }
 
 /// A file of a [`Scratch`], which is read or written sequentially.
-pub struct ScratchFile<'a, D: Disk> {
-    disk: &'a D,
+pub struct ScratchFile<'a> {
+    disk: &'a dyn Disk,
     path: String,
-    file: D::File,
+    file: OpenFile,
     offset: u64,
 }
 
-impl<D: Disk> Drop for ScratchFile<'_, D> {
+impl Drop for ScratchFile<'_> {
     fn drop(&mut self) {
         // This only frees the space early: the owner of the scratch disk clears it anyway.
         let _ = self.disk.remove(&self.path);
     }
 }
 
-impl<D: Disk> Read for ScratchFile<'_, D> {
+impl Read for ScratchFile<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.offset)?;
         self.offset += read as u64;
@@ -72,7 +73,7 @@ impl<D: Disk> Read for ScratchFile<'_, D> {
     }
 }
 
-impl<D: Disk> Write for ScratchFile<'_, D> {
+impl Write for ScratchFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write_at(bytes, self.offset)?;
         self.offset += bytes.len() as u64;

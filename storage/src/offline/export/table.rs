@@ -12,10 +12,10 @@ use crate::tree::inspect::{DataBlock, Salvage, event_in, table_path};
 use crate::{Disk, Error, Event, KEY_SIZE_MAX};
 
 /// See the module documentation.
-pub(super) struct TableEntries<D: Disk> {
+pub(super) struct TableEntries {
     number: u64,
     size: u64,
-    blocks: Salvage<D::File>,
+    blocks: Salvage,
     block: std::vec::IntoIter<(Vec<u8>, Bytes)>,
     /// No later entry has a lower key.
     last: Vec<u8>,
@@ -24,20 +24,20 @@ pub(super) struct TableEntries<D: Disk> {
 }
 
 /// A key at or below the first one of a table. Empty if its beginning is unreadable.
-pub(super) fn first_key<D: Disk>(disk: &D, number: u64, size: u64) -> Vec<u8> {
+pub(super) fn first_key(disk: &dyn Disk, number: u64, size: u64) -> Vec<u8> {
     let block = Salvage::open(disk, DIR, (number, size)).ok().and_then(|mut it| it.next_block());
     let first = block.and_then(|block| block.entries?.into_iter().next());
     first.map(|(key, _)| key).unwrap_or_default()
 }
 
-impl<D: Disk> TableEntries<D> {
+impl TableEntries {
     /// Opens a table; `None`, and a gap, if that fails.
     ///
     /// # Errors
     /// [`Error::NewerFormat`], or no free file descriptor, which says nothing about the table.
-    pub(super) fn open(replica: &mut Replica<D>, number: u64) -> Result<Option<Self>, Error> {
+    pub(super) fn open(replica: &mut Replica, number: u64) -> Result<Option<Self>, Error> {
         let size = replica.tables[&number];
-        let blocks = match Salvage::open(&replica.disk, DIR, (number, size)) {
+        let blocks = match Salvage::open(&*replica.disk, DIR, (number, size)) {
             Ok(blocks) => blocks,
             Err(error) if error.is_out_of_files() => return Err(error),
             Err(error) => {
@@ -51,7 +51,7 @@ impl<D: Disk> TableEntries<D> {
     }
 
     /// The next event or mark, with its internal key. Must not be called again after `None`.
-    pub(super) fn next_entry(&mut self, replica: &mut Replica<D>) -> Option<(Vec<u8>, Event)> {
+    pub(super) fn next_entry(&mut self, replica: &mut Replica) -> Option<(Vec<u8>, Event)> {
         loop {
             let Some((key, value)) = self.block.next() else {
                 self.read_block(replica)?;
@@ -68,7 +68,7 @@ impl<D: Disk> TableEntries<D> {
     }
 
     /// Goes to the next intact block, and records the damage before it; `None` at the end.
-    fn read_block(&mut self, replica: &mut Replica<D>) -> Option<()> {
+    fn read_block(&mut self, replica: &mut Replica) -> Option<()> {
         let mut lost = None;
         let entries = loop {
             match self.blocks.next_block() {

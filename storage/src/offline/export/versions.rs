@@ -15,7 +15,7 @@ use super::Sink;
 use super::scratch::Scratch;
 use crate::offline::sort::Sorter;
 use crate::tree::inspect::{horizon_of, is_mark_key};
-use crate::{Action, Disk, Error, Event, LogId, packed};
+use crate::{Action, Error, Event, LogId, packed};
 
 /// Bytes of a request at the start of a key of [`Versions::by_request`].
 const REQUEST_SIZE: usize = 16;
@@ -32,19 +32,19 @@ pub(super) enum Standing {
 }
 
 /// See the module documentation.
-pub(super) struct Versions<'a, D: Disk> {
+pub(super) struct Versions<'a> {
     key: Option<(LogId, Bytes)>,
     /// Packed events by stamp. An empty value, which sorts first, strikes out its stamp.
-    by_stamp: Sorter<&'a Scratch<D>>,
+    by_stamp: Sorter<&'a Scratch>,
     /// Request and stamp of each event, as keys.
-    by_request: Sorter<&'a Scratch<D>>,
+    by_request: Sorter<&'a Scratch>,
     horizon: Stamp,
     /// The action of the newest event that some replica has removed.
     removed: Option<Action>,
 }
 
-impl<'a, D: Disk> Versions<'a, D> {
-    pub(super) fn new(scratch: &'a Scratch<D>) -> Self {
+impl<'a> Versions<'a> {
+    pub(super) fn new(scratch: &'a Scratch) -> Self {
         let (by_stamp, by_request) = (Sorter::new(scratch), Sorter::new(scratch));
         Self { key: None, by_stamp, by_request, horizon: Stamp::ZERO, removed: None }
     }
@@ -101,7 +101,7 @@ impl<'a, D: Disk> Versions<'a, D> {
             if value.is_empty() {
                 struck = stamp;
             } else if stamp != struck {
-                let event = packed::event(&value.into()).map_err(|_| Scratch::<D>::changed())?;
+                let event = packed::event(&value.into()).map_err(|_| Scratch::changed())?;
                 if self.horizon < event.stamp {
                     sink.event(event)?;
                 }

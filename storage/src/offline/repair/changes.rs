@@ -17,7 +17,7 @@ use crate::offline::examine::list_if_present;
 use crate::offline::logs::CHANGES_DIR;
 use crate::state::State;
 use crate::wal::record::WalRecord;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error};
 
 /// What the change log needs once its damaged segments are split.
 #[derive(Debug, Default)]
@@ -32,11 +32,7 @@ pub(super) struct Mending {
 }
 
 impl Plan {
-    pub(super) fn plan_changes<D: Disk>(
-        &mut self,
-        disk: &D,
-        state: &mut State,
-    ) -> Result<(), Error> {
+    pub(super) fn plan_changes(&mut self, disk: &dyn Disk, state: &mut State) -> Result<(), Error> {
         if !self.wal_goes && !self.facts.are_changes_broken() {
             return Ok(());
         }
@@ -69,9 +65,9 @@ impl Plan {
         Ok(())
     }
 
-    fn plan_segment<D: Disk>(
+    fn plan_segment(
         &mut self,
-        disk: &D,
+        disk: &dyn Disk,
         segment: Split,
         sound: &Sound,
     ) -> Result<(), Error> {
@@ -115,7 +111,7 @@ impl Plan {
 
 /// The readable changes of the write-ahead log, and how many records behind them, up to `last`, are
 /// unreadable: each of those may have been a change.
-fn changes_in_wal<D: Disk>(disk: &D, last: u64) -> Result<(Stretches, u64), Error> {
+fn changes_in_wal(disk: &dyn Disk, last: u64) -> Result<(Stretches, u64), Error> {
     let (mut changes, mut read) = (Stretches::default(), None);
     walk_wal(disk, |found| match found {
         Found::Record(number, WalRecord::Event { sequence, .. }) if changes.end() <= sequence => {
@@ -129,7 +125,7 @@ fn changes_in_wal<D: Disk>(disk: &D, last: u64) -> Result<(Stretches, u64), Erro
 }
 
 impl Mending {
-    pub(super) fn carry_out<D: Disk>(&self, disk: &D, salt: u32) -> Result<(), Error> {
+    pub(super) fn carry_out(&self, disk: &dyn Disk, salt: u32) -> Result<(), Error> {
         if let Some(path) = &self.newest {
             disk.open(path).and_then(|file| file.sync()).map_err(Error::io("sync", path))?;
         }
@@ -148,7 +144,7 @@ impl Mending {
         self.lost.iter().try_for_each(|lost| GivenUp::note(disk, CHANGES_DIR, lost))
     }
 
-    fn restore<D: Disk>(&self, disk: &D, salt: u32) -> Result<(), Error> {
+    fn restore(&self, disk: &dyn Disk, salt: u32) -> Result<(), Error> {
         let mut pieces = Pieces::new(disk, CHANGES_DIR, LogKind::Changes, salt);
         let (mut last, mut written) = (0, Ok(()));
         walk_wal(disk, |found| {

@@ -7,19 +7,20 @@ use std::sync::Arc;
 
 use crate::damaged_files::{parent, quarantine_replaced};
 use crate::log::remove_durably;
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, DiskLock, Error, OpenFile};
 
 /// Bytes copied at once.
 const PIECE_SIZE: usize = 1 << 20;
 
 /// See the module documentation. As a [`Disk`] it is read-only.
-pub(super) struct Linked<D> {
-    pub(super) disk: Arc<D>,
+#[derive(Debug)]
+pub(super) struct Linked {
+    pub(super) disk: Arc<dyn Disk>,
     /// For each of those names, one that the file still has.
     pub(super) links: BTreeMap<String, String>,
 }
 
-impl<D: Disk> Linked<D> {
+impl Linked {
     /// Gives the files those names on the disk itself.
     pub(super) fn make_links(&self) -> Result<(), Error> {
         let disk = &*self.disk;
@@ -39,7 +40,7 @@ impl<D: Disk> Linked<D> {
     }
 }
 
-fn copy<D: Disk>(disk: &D, from: &str, to: &str) -> io::Result<()> {
+fn copy(disk: &dyn Disk, from: &str, to: &str) -> io::Result<()> {
     let (from, to) = (disk.open_read(from)?, disk.create(to)?);
     let mut piece = vec![0; PIECE_SIZE];
     for offset in (0..from.len()?).step_by(PIECE_SIZE) {
@@ -53,11 +54,8 @@ fn read_only<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
-impl<D: Disk> Disk for Linked<D> {
-    type File = D::File;
-    type Lock = D::Lock;
-
-    fn open_read(&self, path: &str) -> io::Result<D::File> {
+impl Disk for Linked {
+    fn open_read(&self, path: &str) -> io::Result<OpenFile> {
         self.disk.open_read(self.links.get(path).map_or(path, String::as_str))
     }
 
@@ -81,11 +79,11 @@ impl<D: Disk> Disk for Linked<D> {
         self.disk.free()
     }
 
-    fn create(&self, _: &str) -> io::Result<D::File> {
+    fn create(&self, _: &str) -> io::Result<OpenFile> {
         read_only()
     }
 
-    fn open(&self, _: &str) -> io::Result<D::File> {
+    fn open(&self, _: &str) -> io::Result<OpenFile> {
         read_only()
     }
 
@@ -105,7 +103,7 @@ impl<D: Disk> Disk for Linked<D> {
         read_only()
     }
 
-    fn lock(&self, _: &str) -> io::Result<D::Lock> {
+    fn lock(&self, _: &str) -> io::Result<DiskLock> {
         read_only()
     }
 }

@@ -22,7 +22,7 @@ use crate::state::State;
 use crate::tree::inspect::{Salvage, inspect_manifest, values_path};
 
 /// For each name to restore, one that the file still has.
-pub(super) fn find<D: Disk>(disk: &D, report: &Report, facts: &Facts) -> BTreeMap<String, String> {
+pub(super) fn find(disk: &dyn Disk, report: &Report, facts: &Facts) -> BTreeMap<String, String> {
     let mut names = Names { disk, shared: BTreeMap::new(), open: None, links: BTreeMap::new() };
     for dir in [CHANGES_DIR, TABLES_DIR, WAL_DIR] {
         for name in disk.list(dir).unwrap_or_default() {
@@ -43,8 +43,8 @@ pub(super) fn find<D: Disk>(disk: &D, report: &Report, facts: &Facts) -> BTreeMa
     names.links
 }
 
-struct Names<'a, D> {
-    disk: &'a D,
+struct Names<'a> {
+    disk: &'a dyn Disk,
     /// The names of each shared segment, by its first record.
     shared: BTreeMap<u64, Vec<String>>,
     /// The one that has not ended.
@@ -62,7 +62,7 @@ struct Contents {
     next_change: u64,
 }
 
-impl<D: Disk> Names<'_, D> {
+impl Names<'_> {
     fn read(&self, path: &str) -> Contents {
         let mut contents = Contents::default();
         let Some(segment) = Segment::open_shared(self.disk, path) else { return contents };

@@ -107,9 +107,9 @@ impl Split {
 
     /// Visits the sound records. Those behind a torn frame count too: these logs get only what is
     /// on disk elsewhere.
-    pub(super) fn read<D: Disk>(
+    pub(super) fn read(
         &self,
-        disk: &D,
+        disk: &dyn Disk,
         visit: &mut dyn FnMut(&Record) -> Result<(), Error>,
     ) -> Result<Sound, Error> {
         let segment = match Segment::open_read(disk, &self.dir, self.kind, self.first) {
@@ -132,7 +132,7 @@ impl Split {
         Ok(sound)
     }
 
-    pub(super) fn carry_out<D: Disk>(&self, disk: &D, salt: u32) -> Result<(), Error> {
+    pub(super) fn carry_out(&self, disk: &dyn Disk, salt: u32) -> Result<(), Error> {
         let mut pieces = Pieces::new(disk, &self.dir, self.kind, salt);
         let sound = self.read(disk, &mut |record| pieces.add(record.number, &record.payload))?;
         pieces.name_from(self.first + 1)?;
@@ -153,7 +153,7 @@ impl Plan {
         self.splits.push(split);
     }
 
-    pub(super) fn plan_archives<D: Disk>(&mut self, disk: &D) -> Result<(), Error> {
+    pub(super) fn plan_archives(&mut self, disk: &dyn Disk) -> Result<(), Error> {
         let archives = std::mem::take(&mut self.facts.archives);
         for (dir, log) in archives.into_iter().filter(|(_, log)| log.damaged) {
             let names = disk.list(&dir).map_err(Error::io("list", &dir))?;

@@ -10,12 +10,12 @@ use super::{KeyPlace, Plan, Step};
 use crate::offline::examine::UnsoundTable;
 use crate::offline::tables::{DIR as TABLES_DIR, MANIFEST};
 use crate::tree::inspect::{ManifestState, ManifestTable, count_kept, key_parts, table_path};
-use crate::{Disk, DiskFile, Error, Lsn};
+use crate::{Disk, Error, Lsn};
 
 impl Plan {
     /// Gives up damaged tables, or their damaged parts; returns whether the manifest must be
     /// rewritten.
-    pub(super) fn plan_tables<D: Disk>(&mut self, disk: &D) -> Result<bool, Error> {
+    pub(super) fn plan_tables(&mut self, disk: &dyn Disk) -> Result<bool, Error> {
         let begins_late = self.facts.wal.extent.is_some_and(|wal| 1 < wal.first);
         let manifest_lost =
             self.facts.manifest.is_none() && (self.facts.tables_seen || begins_late);
@@ -56,9 +56,9 @@ impl Plan {
     }
 
     /// Plans to salvage the table, and reports what is lost; returns whether any of it is readable.
-    fn plan_salvage<D: Disk>(
+    fn plan_salvage(
         &mut self,
-        disk: &D,
+        disk: &dyn Disk,
         number: u64,
         table: &UnsoundTable,
     ) -> Result<bool, Error> {

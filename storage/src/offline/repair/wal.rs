@@ -26,9 +26,9 @@ const SALVAGE_BYTES_MAX: usize = 64 << 20;
 impl Plan {
     /// Restores events from an intact log: a start would ignore its records up to where the tables
     /// end.
-    pub(super) fn plan_salvage_log<D: Disk>(
+    pub(super) fn plan_salvage_log(
         &mut self,
-        disk: &D,
+        disk: &dyn Disk,
         after: u64,
         until: u64,
     ) -> Result<(), Error> {
@@ -47,9 +47,9 @@ impl Plan {
 
     /// Salvages the readable records, and starts an empty log after all numbers ever used. Returns
     /// the last record whose events are then in tables.
-    pub(super) fn plan_wal<D: Disk>(
+    pub(super) fn plan_wal(
         &mut self,
-        disk: &D,
+        disk: &dyn Disk,
         state: &mut State,
         flushed: u64,
     ) -> Result<u64, Error> {
@@ -98,7 +98,7 @@ pub(super) enum Found {
     Lost { path: String, from: u64, to: u64 },
 }
 
-pub(super) fn walk_wal<D: Disk>(disk: &D, mut visit: impl FnMut(Found)) -> Result<(), Error> {
+pub(super) fn walk_wal(disk: &dyn Disk, mut visit: impl FnMut(Found)) -> Result<(), Error> {
     let walked = walk_log(disk, WAL_DIR, LogKind::WriteAhead, |item| {
         match item {
             LogItem::Record { path, record, .. } => visit(match WalRecord::decode(record) {
@@ -144,8 +144,8 @@ fn take_record(state: &mut State, number: u64, record: &WalRecord) {
 
 /// Writes the events of write-ahead log records `after` (exclusive) to `until` to tables, except
 /// those that a table of `manifest` already has, and adds the tables to it.
-pub(super) fn salvage<D: Disk>(
-    disk: &Arc<D>,
+pub(super) fn salvage(
+    disk: &Arc<dyn Disk>,
     (after, until): (u64, u64),
     manifest: &mut ManifestState,
 ) -> Result<(), Error> {

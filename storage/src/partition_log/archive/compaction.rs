@@ -22,10 +22,10 @@ use super::holding::Holding;
 use super::segment::{SegmentWriter, Stored};
 use super::store::Store;
 use super::{COPY, dir_of, remove_if_there};
+use crate::Error;
 use crate::batch::{self, Batch, RecordKeys, SIZE_LIMIT, Writer};
 use crate::partition_log::reader::LogsReader;
 use crate::partition_log::types::Logged;
-use crate::{Disk, Error};
 
 const KEYS_MAX: usize = if cfg!(test) { 8 } else { 1 << 19 };
 /// Events that a step reads.
@@ -41,7 +41,7 @@ pub(super) struct Ripe {
 }
 
 /// A pass over one log.
-pub(super) struct Compaction<D: Disk> {
+pub(super) struct Compaction {
     pub(super) log: LogId,
     ripe: Ripe,
     /// By the hash of a key, the offset of its last record.
@@ -52,13 +52,13 @@ pub(super) struct Compaction<D: Disk> {
     until: u64,
     /// The segments before this offset are rewritten.
     done: u64,
-    rewrite: Option<Rewrite<D>>,
+    rewrite: Option<Rewrite>,
 }
 
 /// The copy of a segment.
-struct Rewrite<D: Disk> {
+struct Rewrite {
     old: Arc<Stored>,
-    copy: SegmentWriter<D::File>,
+    copy: SegmentWriter,
     is_smaller: bool,
 }
 
@@ -71,7 +71,7 @@ pub(super) fn is_worthwhile(holding: &Holding, ripe: Ripe, cheap: u64) -> bool {
     0 < dirty.len() && clean <= ripe.map(|it| it.bytes).sum::<u64>().max(cheap)
 }
 
-impl<D: Disk> Compaction<D> {
+impl Compaction {
     pub(super) fn new(log: LogId, holding: &Holding, ripe: Ripe) -> Self {
         let (from, last) = (holding.compacted, BTreeMap::new());
         let until = holding.segments.last().map_or(0, |it| it.offsets.end);
@@ -89,7 +89,7 @@ impl<D: Disk> Compaction<D> {
     }
 
     /// Returns whether there is more to do.
-    pub(super) fn step(&mut self, reader: &LogsReader<D>) -> Result<bool, Error> {
+    pub(super) fn step(&mut self, reader: &LogsReader) -> Result<bool, Error> {
         let stepped = self.try_step(reader);
         if stepped.is_err() {
             remove_if_there(&*reader.archive.disk, &self.copy_path())?;
@@ -101,7 +101,7 @@ impl<D: Disk> Compaction<D> {
         format!("{}/{COPY}", dir_of(self.log))
     }
 
-    fn try_step(&mut self, reader: &LogsReader<D>) -> Result<bool, Error> {
+    fn try_step(&mut self, reader: &LogsReader) -> Result<bool, Error> {
         let store = &*reader.archive;
         if self.mapped < self.until && self.last.len() < KEYS_MAX {
             return self.map(reader).map(|()| true);
@@ -121,11 +121,11 @@ impl<D: Disk> Compaction<D> {
         Ok(true)
     }
 
-    fn read(&self, store: &Store<D>, from: u64) -> Result<Vec<Logged>, Error> {
+    fn read(&self, store: &Store, from: u64) -> Result<Vec<Logged>, Error> {
         store.read(self.log, from, STEP_EVENTS, store.config.tree.work_bytes)
     }
 
-    fn map(&mut self, reader: &LogsReader<D>) -> Result<(), Error> {
+    fn map(&mut self, reader: &LogsReader) -> Result<(), Error> {
         let offsets =
             reader.archive.archived(self.log, self.mapped).unwrap_or(self.until..self.until);
         let events = self.read(&reader.archive, offsets.start)?;
@@ -164,7 +164,7 @@ impl<D: Disk> Compaction<D> {
     }
 
     /// Begins the copy of the next segment; returns whether there is one.
-    fn begin_rewrite(&mut self, store: &Store<D>) -> Result<bool, Error> {
+    fn begin_rewrite(&mut self, store: &Store) -> Result<bool, Error> {
         let Some(_files) = store.files_for_job(self.log) else { return Ok(false) };
         let old = store.look(self.log, |holding| holding.segments_from(self.done).first().cloned());
         let Some(old) = old.filter(|it| it.offsets.start < self.mapped && !self.last.is_empty())
@@ -226,7 +226,7 @@ impl<D: Disk> Compaction<D> {
     }
 
     /// Puts the copy in the place of its segment. If that has changed meanwhile, it is copied again.
-    fn finish(&mut self, store: &Store<D>, rewrite: Rewrite<D>) -> Result<(), Error> {
+    fn finish(&mut self, store: &Store, rewrite: Rewrite) -> Result<(), Error> {
         let Rewrite { old, copy, is_smaller } = rewrite;
         let mut files = store.files();
         if store.look(self.log, |it| it.segments.iter().any(|it| Arc::ptr_eq(it, &old))) {

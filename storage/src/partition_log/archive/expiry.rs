@@ -16,7 +16,7 @@ use starling_mutation::{self as mutation, Mutation};
 use super::holding::{Holding, Position};
 use super::sample::offset_bytes;
 use crate::partition_log::reader::LogsReader;
-use crate::{Disk, Error, LogBounds};
+use crate::{Error, LogBounds};
 
 /// Events, and bytes of them, that a search reads at once.
 const PAGE: (usize, usize) = (16, 16 << 10);
@@ -115,7 +115,7 @@ impl Expiry {
     }
 
     /// Returns whether there is more to do.
-    pub(super) fn step<D: Disk>(&mut self, reader: &LogsReader<D>) -> bool {
+    pub(super) fn step(&mut self, reader: &LogsReader) -> bool {
         let store = &reader.archive;
         for (log, released) in self.logs.drain(self.logs.len().saturating_sub(STEP_LOGS)..) {
             let mut looked_up = None;
@@ -140,12 +140,7 @@ impl Expiry {
 }
 
 /// The offset of the first event that is not released, and its stamp if that is known.
-fn first_kept<D: Disk>(
-    reader: &LogsReader<D>,
-    log: LogId,
-    before: u64,
-    cutoff: Stamp,
-) -> (u64, Option<Stamp>) {
+fn first_kept(reader: &LogsReader, log: LogId, before: u64, cutoff: Stamp) -> (u64, Option<Stamp>) {
     // This needs no read, so damaged segments expire too.
     let from = reader.archive.look(log, |holding| {
         let start = holding.start().max(before);
@@ -157,8 +152,8 @@ fn first_kept<D: Disk>(
     first_since(reader, log, from, cutoff).unwrap_or((from, None))
 }
 
-fn first_since<D: Disk>(
-    reader: &LogsReader<D>,
+fn first_since(
+    reader: &LogsReader,
     log: LogId,
     mut start: u64,
     cutoff: Stamp,

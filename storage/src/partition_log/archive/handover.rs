@@ -17,7 +17,7 @@ use super::sample::offset_bytes;
 use crate::partition_log::index::{Place, offsets};
 use crate::partition_log::reader::{LogsReader, place_all};
 use crate::partition_log::types::Logged;
-use crate::{Disk, Error, FoundBy};
+use crate::{Error, FoundBy};
 
 /// A step reads up to this part of a segment of the change log.
 const STEP_PART: u64 = 4;
@@ -69,7 +69,7 @@ impl Handover {
     }
 
     /// Returns whether there is more to do.
-    pub(super) fn step<D: Disk>(&mut self, reader: &LogsReader<D>) -> Result<bool, Error> {
+    pub(super) fn step(&mut self, reader: &LogsReader) -> Result<bool, Error> {
         let store = &reader.archive;
         match self.read.pop_first() {
             None => self.read_some(reader)?,
@@ -87,7 +87,7 @@ impl Handover {
         Ok(!self.read.is_empty() || !self.wanted.is_empty())
     }
 
-    fn read_some<D: Disk>(&mut self, reader: &LogsReader<D>) -> Result<(), Error> {
+    fn read_some(&mut self, reader: &LogsReader) -> Result<(), Error> {
         let config = &reader.archive.config;
         let budget =
             (config.change_segment_bytes_max / STEP_PART).max(config.tree.work_bytes as u64);
@@ -128,9 +128,9 @@ impl Handover {
     }
 
     /// The places of a chunk, which then begins with the first of them: what is removed is not copied.
-    fn locate<D: Disk>(
+    fn locate(
         &mut self,
-        reader: &LogsReader<D>,
+        reader: &LogsReader,
         Wanted { log, offsets, .. }: &mut Wanted,
     ) -> Result<Vec<Place>, Error> {
         let from = offsets.start.max(reader.archive.start(*log));
@@ -148,8 +148,8 @@ impl Handover {
 }
 
 /// The first of these changes, and at least one; `None` for each that cannot be read.
-fn pick_past_damage<D: Disk>(
-    reader: &LogsReader<D>,
+fn pick_past_damage(
+    reader: &LogsReader,
     sequences: &[u64],
     mut bytes_max: usize,
 ) -> Result<Vec<Option<crate::Change>>, Error> {

@@ -18,30 +18,30 @@ use super::handover::Handover;
 use super::purge::Purge;
 use super::sightings::Sightings;
 use crate::partition_log::reader::LogsReader;
-use crate::{Disk, Error, LogTrim, Progress, RetentionRule};
+use crate::{Error, LogTrim, Progress, RetentionRule};
 
 /// Logs without a deadline are considered for compaction at every so many reviews.
 const REVIEWS_PER_COMPACTION: u64 = 6;
 /// A compaction pauses after this many steps, once it is between two segments.
 const COMPACTION_STEPS: usize = 32;
 
-enum Work<D: Disk> {
+enum Work {
     Expiry(Expiry),
     Handover(Handover),
-    Compaction(Box<Compaction<D>>),
-    Purge(Box<Purge<D>>),
+    Compaction(Box<Compaction>),
+    Purge(Box<Purge>),
 }
 
 /// Work on archives that any thread can do.
-pub(crate) struct ArchiveJob<D: Disk> {
-    reader: LogsReader<D>,
-    work: Work<D>,
+pub(crate) struct ArchiveJob {
+    reader: LogsReader,
+    work: Work,
     steps: usize,
     /// Whether there is more to do.
     outcome: Result<bool, Error>,
 }
 
-impl<D: Disk> ArchiveJob<D> {
+impl ArchiveJob {
     /// Whether it copies events, whose cuts must be on disk before its first step.
     pub(crate) fn is_handover(&self) -> bool {
         matches!(self.work, Work::Handover(_))
@@ -64,7 +64,7 @@ impl<D: Disk> ArchiveJob<D> {
 }
 
 /// What is due. Times are in milliseconds.
-pub(super) struct Schedule<D: Disk> {
+pub(super) struct Schedule {
     is_running: bool,
     was_handover: bool,
     review_at: u64,
@@ -80,10 +80,10 @@ pub(super) struct Schedule<D: Disk> {
     compacted: LogId,
     /// The log whose pass may go on, and that pass while it pauses.
     compacting: Option<LogId>,
-    paused: Option<Box<Compaction<D>>>,
+    paused: Option<Box<Compaction>>,
 }
 
-impl<D: Disk> Default for Schedule<D> {
+impl Default for Schedule {
     fn default() -> Self {
         Self {
             is_running: false,
@@ -102,7 +102,7 @@ impl<D: Disk> Default for Schedule<D> {
     }
 }
 
-impl<D: Disk> Schedule<D> {
+impl Schedule {
     /// Settings have changed.
     pub(super) fn hurry(&mut self) {
         (self.review_at, self.compact_at) = (0, 0);
@@ -117,7 +117,7 @@ impl<D: Disk> Schedule<D> {
     }
 }
 
-impl<D: Disk> Archive<D> {
+impl Archive {
     /// Whether a job has begun and is not finished.
     pub(crate) fn is_working(&self) -> bool {
         self.schedule.is_running
@@ -130,7 +130,7 @@ impl<D: Disk> Archive<D> {
         now_ms: u64,
         leaving: Option<u64>,
         is_room: bool,
-    ) -> Option<ArchiveJob<D>> {
+    ) -> Option<ArchiveJob> {
         if self.schedule.is_running || self.policies.is_none() {
             return None;
         }
@@ -151,7 +151,7 @@ impl<D: Disk> Archive<D> {
 
     /// # Errors
     /// That of the job. A later one does what is left.
-    pub(crate) fn finish_job(&mut self, job: ArchiveJob<D>) -> Result<(), Error> {
+    pub(crate) fn finish_job(&mut self, job: ArchiveJob) -> Result<(), Error> {
         let schedule = &mut self.schedule;
         schedule.is_running = false;
         match job.work {
@@ -253,13 +253,13 @@ impl<D: Disk> Archive<D> {
         Some(Ripe { before_ms: before(trim.compaction_lag_ms?), spared_ms: before(spared_for_ms) })
     }
 
-    fn expiry(&mut self, now_ms: u64) -> Option<Work<D>> {
+    fn expiry(&mut self, now_ms: u64) -> Option<Work> {
         std::mem::take(&mut self.schedule.is_expiry_due).then_some(())?;
         let bounds = |keyspace| self.policy(keyspace).bounds(&self.store.config);
         Expiry::plan(&self.store.holdings(), bounds, now_ms).map(Work::Expiry)
     }
 
-    fn handover(&mut self, leaving: Option<u64>, is_room: bool) -> Option<Work<D>> {
+    fn handover(&mut self, leaving: Option<u64>, is_room: bool) -> Option<Work> {
         let urgent =
             if is_room { std::mem::take(&mut self.schedule.urgent) } else { BTreeSet::new() };
         let leaving = leaving.or((!urgent.is_empty()).then_some(0))?;
@@ -267,14 +267,14 @@ impl<D: Disk> Archive<D> {
         Handover::plan(&mut self.store.holdings_mut(), before).map(Work::Handover)
     }
 
-    fn rewrite(&mut self, now_ms: u64) -> Option<Work<D>> {
+    fn rewrite(&mut self, now_ms: u64) -> Option<Work> {
         let Some(purge) = self.next_purge() else { return self.compaction(now_ms) };
         // Both write the same file.
         self.schedule.paused.take_if(|pass| pass.log == purge.log && pass.is_rewriting());
         Some(Work::Purge(Box::new(purge)))
     }
 
-    fn compaction(&mut self, now_ms: u64) -> Option<Work<D>> {
+    fn compaction(&mut self, now_ms: u64) -> Option<Work> {
         while self.schedule.paused.is_none() {
             let Schedule { to_compact, compacted, urgent, .. } = &mut self.schedule;
             let later = to_compact.range(*compacted..).filter(|log| *log != compacted);

@@ -7,8 +7,8 @@ use starling_mutation::{self as mutation, Mutation};
 
 use super::Archive;
 use super::holding::Holding;
+use crate::Error;
 use crate::partition_log::types::Logged;
-use crate::{Disk, Error};
 
 /// Lost offsets are asked for again after this many `expire_interval_ms`: a replica may have got them since.
 const INTERVALS_PER_COMPARISON: u64 = 360;
@@ -24,7 +24,7 @@ pub struct Lack {
     pub offsets: Vec<Range<u64>>,
 }
 
-impl<D: Disk> Archive<D> {
+impl Archive {
     pub(crate) fn is_lacking(&self, log: LogId) -> bool {
         self.suspects.contains(&log) && !self.store.look(log, Holding::lacking).is_empty()
     }

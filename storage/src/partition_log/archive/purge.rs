@@ -9,10 +9,10 @@ use starling_mutation::{self as mutation, Mutation};
 use super::segment::{SegmentWriter, Stored};
 use super::store::Store;
 use super::{Archive, COPY, dir_of, remove_if_there};
+use crate::Error;
 use crate::erasures::{Erasures, Extent};
 use crate::log::spare_path;
 use crate::partition_log::types::Logged;
-use crate::{Disk, Error};
 
 /// Events that a step reads.
 const STEP_EVENTS: usize = 1 << 13;
@@ -31,18 +31,18 @@ pub(super) struct Progress {
 }
 
 /// See the module documentation. It reads until it meets such a value, and then begins again with a copy.
-pub(super) struct Purge<D: Disk> {
+pub(super) struct Purge {
     pub(super) log: LogId,
     progress: Progress,
     /// `None` after the last segment.
     old: Option<Arc<Stored>>,
     next: u64,
-    copy: Option<SegmentWriter<D::File>>,
+    copy: Option<SegmentWriter>,
 }
 
-impl<D: Disk> Purge<D> {
+impl Purge {
     /// Returns whether there is more to do.
-    pub(super) fn step(&mut self, store: &Store<D>) -> Result<bool, Error> {
+    pub(super) fn step(&mut self, store: &Store) -> Result<bool, Error> {
         let path = format!("{}/{COPY}", dir_of(self.log));
         let stepped = self.try_step(store, &path);
         if !matches!(stepped, Ok(true)) {
@@ -51,7 +51,7 @@ impl<D: Disk> Purge<D> {
         stepped
     }
 
-    fn try_step(&mut self, store: &Store<D>, path: &str) -> Result<bool, Error> {
+    fn try_step(&mut self, store: &Store, path: &str) -> Result<bool, Error> {
         let Some(old) = &self.old else {
             // A failed write may have left it.
             let _files = store.files();
@@ -101,7 +101,7 @@ impl<D: Disk> Purge<D> {
     }
 }
 
-impl<D: Disk> Archive<D> {
+impl Archive {
     /// The erasures that it applies to whatever it writes.
     pub(crate) fn erasures(&self) -> &Erasures {
         &self.store.erasures
@@ -137,7 +137,7 @@ impl<D: Disk> Archive<D> {
         !self.purges.is_empty() || !self.untidy.is_empty()
     }
 
-    pub(super) fn next_purge(&mut self) -> Option<Purge<D>> {
+    pub(super) fn next_purge(&mut self) -> Option<Purge> {
         let (&log, progress) = self.purges.iter_mut().find(|(_, it)| !it.has_failed)?;
         progress.is_taken = true;
         let old =
@@ -147,7 +147,7 @@ impl<D: Disk> Archive<D> {
     }
 
     /// `outcome` is that of its last step.
-    pub(super) fn end_purge(&mut self, purge: &Purge<D>, outcome: &Result<bool, Error>) {
+    pub(super) fn end_purge(&mut self, purge: &Purge, outcome: &Result<bool, Error>) {
         // Another pass may have begun meanwhile.
         let Some(progress) = self.purges.get_mut(&purge.log).filter(|it| it.is_taken) else {
             return;

@@ -13,14 +13,14 @@ use super::{COPY, DIR, dir_of, remove_if_there};
 use crate::log::{LogKind, Segment, parse_segment_name, remove_durably, spare_path, write_failed};
 use crate::partition_log::archive_index;
 use crate::partition_log::reader::LogsReader;
-use crate::{Disk, DiskFile, Error, FoundBy};
+use crate::{Error, FoundBy};
 
 fn parse_dir(name: &str) -> Option<LogId> {
     let (keyspace, partition) = name.split_once('-')?;
     Some(LogId { keyspace: KeyspaceId(keyspace.parse().ok()?), partition: partition.parse().ok()? })
 }
 
-impl<D: Disk> Files<'_, D> {
+impl Files<'_> {
     /// Opens the archives of logs that end at these offsets.
     pub(super) fn open_all(&mut self, ends: &BTreeMap<LogId, u64>) -> Result<(), Error> {
         let disk = &*self.store.disk;
@@ -105,7 +105,7 @@ impl<D: Disk> Files<'_, D> {
 }
 
 /// Reads from the index of a log which of its events are in the change log alone.
-pub(super) fn find_recent<D: Disk>(reader: &LogsReader<D>, log: LogId) -> Result<(), Error> {
+pub(super) fn find_recent(reader: &LogsReader, log: LogId) -> Result<(), Error> {
     let (store, end) = (&reader.archive, reader.end(log).next);
     let kept = reader.changes.kept();
     let is_gone = |change| kept.is_gone(change);

@@ -5,7 +5,6 @@ use std::ops::Range;
 use starling_event::LogId;
 
 use super::holding::Sample;
-use crate::Disk;
 use crate::partition_log::reader::LogsReader;
 
 /// Events that are read for an estimate.
@@ -15,7 +14,7 @@ const EVENT_OVERHEAD: u64 = 40;
 
 /// The average bytes of a recent offset, before compression. Reads some events if the log has grown by a quarter
 /// since the last time.
-pub(super) fn offset_bytes<D: Disk>(reader: &LogsReader<D>, log: LogId) -> u64 {
+pub(super) fn offset_bytes(reader: &LogsReader, log: LogId) -> u64 {
     let (sample, next) = reader.archive.look(log, |holding| (holding.sample, holding.next));
     if next < sample.until {
         return sample.offset_bytes;

@@ -19,7 +19,7 @@ use crate::log::{
 };
 use crate::partition_log::archive_index::{self, SegmentIndex};
 use crate::partition_log::types::Logged;
-use crate::{DamageLog, Disk, DiskFile, Error, FoundBy, varint};
+use crate::{DamageLog, Disk, Error, FoundBy, varint};
 
 /// The greatest distance of marks in bytes, unless an event is larger. They are closer in small files.
 const MARK_DISTANCE_MAX: u64 = 256 << 10;
@@ -42,8 +42,8 @@ pub(super) struct Stored {
 impl Stored {
     /// Describes the segment that begins with record `first`, and makes it durable if a crash has interrupted a
     /// write. Of a damaged one without an index, it describes the part before the damage.
-    pub(super) fn open<D: Disk>(
-        disk: &D,
+    pub(super) fn open(
+        disk: &dyn Disk,
         dir: &str,
         first: u64,
         damage: &DamageLog,
@@ -105,7 +105,7 @@ impl Stored {
     }
 
     /// The first offset of the frame that has this byte; an earlier one if the file is unreadable.
-    pub(super) fn offset_at<F: DiskFile>(&self, byte: u64, file: Option<&Segment<F>>) -> u64 {
+    pub(super) fn offset_at(&self, byte: u64, file: Option<&Segment>) -> u64 {
         let marks = self.marks.iter().take_while(|mark| mark.offset <= byte);
         let Some(&Mark { mut number, offset }) = marks.last() else { return self.offsets.start };
         if let Some(mut frames) = file.map(|file| file.frames(offset, number)) {
@@ -116,7 +116,7 @@ impl Stored {
         (number - 1).min(self.offsets.end)
     }
 
-    pub(super) fn write_index<D: Disk>(&self, disk: &D, path: &str) {
+    pub(super) fn write_index(&self, disk: &dyn Disk, path: &str) {
         if !self.is_ragged && !self.offsets.is_empty() {
             let next = self.offsets.end + 1;
             let contents = archive_index::encode(self.bytes, next, self.greatest, &self.marks);
@@ -127,9 +127,9 @@ impl Stored {
 
     /// Consecutive events from offset `from` on: at most `limit`, and none after they hold `bytes_max` bytes.
     /// Records that stand for missing events are passed over at the beginning, and end the page elsewhere.
-    pub(super) fn read<F: DiskFile>(
+    pub(super) fn read(
         &self,
-        file: &Segment<F>,
+        file: &Segment,
         (log, from): (LogId, u64),
         (limit, bytes_max): (usize, usize),
     ) -> Result<Vec<Logged>, Error> {
@@ -186,8 +186,8 @@ fn holes(log: LogId, offsets: Range<u64>) -> impl Iterator<Item = Logged> {
 }
 
 /// Appends events to a file.
-pub(super) struct SegmentWriter<F> {
-    file: Segment<F>,
+pub(super) struct SegmentWriter {
+    file: Segment,
     stored: Stored,
     /// Records before this one were on disk when it began.
     durable: u64,
@@ -197,16 +197,16 @@ pub(super) struct SegmentWriter<F> {
     frames: Vec<u8>,
 }
 
-impl<F: DiskFile> SegmentWriter<F> {
+impl SegmentWriter {
     /// Begins a file at offset `first`, under a temporary name.
-    pub(super) fn create<D: Disk<File = F>>(
-        disk: &D,
+    pub(super) fn create(
+        disk: &dyn Disk,
         path: String,
         salt: u32,
         first: u64,
     ) -> Result<Self, Error> {
         super::remove_if_there(disk, &path)?;
-        let file = Arc::new(disk.create(&path).map_err(Error::io("create", &path))?);
+        let file = Arc::from(disk.create(&path).map_err(Error::io("create", &path))?);
         let head = SegmentHead { salt, first: first + 1 };
         let file = Segment { file, path, head, len: 0, file_len: 0, usage: Use::Own };
         let mut writer = Self::resume(file, Stored { offsets: first..first, ..Stored::default() });
@@ -214,7 +214,7 @@ impl<F: DiskFile> SegmentWriter<F> {
         Ok(writer)
     }
 
-    pub(super) fn resume(file: Segment<F>, stored: Stored) -> Self {
+    pub(super) fn resume(file: Segment, stored: Stored) -> Self {
         let durable = stored.offsets.end + 1;
         Self { file, stored, durable, records: Vec::new(), count: 0, frames: Vec::new() }
     }

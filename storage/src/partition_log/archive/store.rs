@@ -31,8 +31,8 @@ const SEGMENTS_MIN: u64 = 8;
 const SMALL_PART: u64 = 64;
 
 /// See the module documentation.
-pub(crate) struct Store<D: Disk> {
-    pub(super) disk: Arc<D>,
+pub(crate) struct Store {
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) config: Config,
     pub(super) damage: DamageLog,
     pub(crate) erasures: Erasures,
@@ -54,13 +54,13 @@ pub(super) struct Drops {
 }
 
 /// The right to change files.
-pub(super) struct Files<'a, D: Disk> {
-    pub(super) store: &'a Store<D>,
+pub(super) struct Files<'a> {
+    pub(super) store: &'a Store,
     pub(super) drops: MutexGuard<'a, Drops>,
 }
 
-impl<D: Disk> Store<D> {
-    pub(super) fn new(disk: Arc<D>, config: Config, damage: DamageLog) -> Self {
+impl Store {
+    pub(super) fn new(disk: Arc<dyn Disk>, config: Config, damage: DamageLog) -> Self {
         let (erasures, holdings, names, drops) = Default::default();
         Self { disk, config, damage, erasures, holdings, names, drops }
     }
@@ -81,17 +81,17 @@ impl<D: Disk> Store<D> {
         change(self.holdings_mut().entry(log).or_default())
     }
 
-    pub(super) fn files(&self) -> Files<'_, D> {
+    pub(super) fn files(&self) -> Files<'_> {
         Files { store: self, drops: self.drops.lock().unwrap_or_else(PoisonError::into_inner) }
     }
 
     /// The same without waiting for a job's write.
-    pub(super) fn try_files(&self) -> Option<Files<'_, D>> {
+    pub(super) fn try_files(&self) -> Option<Files<'_>> {
         Some(Files { store: self, drops: self.drops.try_lock().ok()? })
     }
 
     /// The same for a job; `None` if the log was dropped since that began.
-    pub(super) fn files_for_job(&self, log: LogId) -> Option<Files<'_, D>> {
+    pub(super) fn files_for_job(&self, log: LogId) -> Option<Files<'_>> {
         Some(self.files()).filter(|files| !files.drops.during_job.contains(&log))
     }
 
@@ -156,7 +156,7 @@ impl<D: Disk> Store<D> {
     }
 }
 
-impl<D: Disk> Files<'_, D> {
+impl Files<'_> {
     /// Archives those of the events, which are in offset order, that are neither removed nor archived yet.
     pub(super) fn add(&mut self, log: LogId, mut events: &[Logged]) -> Result<(), Error> {
         while let Some(first) = events.first() {
@@ -211,7 +211,7 @@ impl<D: Disk> Files<'_, D> {
     pub(super) fn install(
         &mut self,
         log: LogId,
-        writer: SegmentWriter<D::File>,
+        writer: SegmentWriter,
         until: u64,
     ) -> Result<(), Error> {
         let (disk, dir) = (&*self.store.disk, dir_of(log));

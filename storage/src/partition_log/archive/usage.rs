@@ -10,9 +10,9 @@ use super::Archive;
 use super::expiry::logs_of;
 use super::holding::Holding;
 use super::sample::offset_bytes;
-use crate::{Disk, RetentionRule};
+use crate::RetentionRule;
 
-impl<D: Disk> Archive<D> {
+impl Archive {
     /// The size of all archives.
     pub(crate) fn bytes(&self) -> u64 {
         self.store.holdings().values().map(Holding::archived_bytes).sum()

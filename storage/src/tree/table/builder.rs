@@ -19,7 +19,7 @@ use super::footer::{Bounds, Footer, Handle};
 use super::partitions::{PartitionSummary, PartitionsBuilder};
 use super::section::SectionHandle;
 use crate::TreeConfig;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, OpenFile};
 use crate::error::Error;
 use crate::tree::stored::StoredRef;
 use crate::tree::sync_failed;
@@ -42,10 +42,10 @@ const SECTION_KEYS_MAX: usize = 1 << 16;
 const SAMPLE_DISTANCE: usize = 16;
 
 /// A table being written.
-pub(crate) struct TableBuilder<D: Disk> {
+pub(crate) struct TableBuilder {
     number: u64,
     path: String,
-    file: D::File,
+    file: OpenFile,
     config: TreeConfig,
     /// Bytes written to the file.
     written: u64,
@@ -72,10 +72,10 @@ pub(crate) struct TableBuilder<D: Disk> {
     shares: BTreeMap<u64, Share>,
 }
 
-impl<D: Disk> TableBuilder<D> {
+impl TableBuilder {
     /// Creates the file.
     pub(crate) fn create(
-        disk: &D,
+        disk: &dyn Disk,
         dir: &str,
         number: u64,
         config: &TreeConfig,

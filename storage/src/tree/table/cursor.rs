@@ -16,7 +16,6 @@ use super::footer::Handle;
 use super::index::Index;
 use super::readahead::Readahead;
 use super::reader::{FoundEvent, Table};
-use crate::disk::DiskFile;
 use crate::error::Error;
 use crate::tree::hidden::Hidden;
 use crate::tree::internal_key::{self, INTERNAL_KEY_SIZE_MAX, INTERNAL_KEY_SIZE_MIN};
@@ -35,8 +34,8 @@ fn last_of(index: &Index<Handle>) -> usize {
 }
 
 /// Iterates over a table.
-pub(crate) struct TableCursor<F> {
-    table: Arc<Table<F>>,
+pub(crate) struct TableCursor {
+    table: Arc<Table>,
     /// Whether it uses the cache.
     keep: bool,
     /// The number and the index of the current section.
@@ -58,11 +57,11 @@ enum End {
     Last,
 }
 
-impl<F: DiskFile> TableCursor<F> {
+impl TableCursor {
     /// An unpositioned cursor. With `keep` it reads through the cache, until it has read enough in
     /// sequence to read ahead. Without it, for merges, it reads ahead at once and bypasses the
     /// cache.
-    pub(crate) fn new(table: Arc<Table<F>>, keep: bool) -> Self {
+    pub(crate) fn new(table: Arc<Table>, keep: bool) -> Self {
         Self {
             table,
             keep,
@@ -76,7 +75,7 @@ impl<F: DiskFile> TableCursor<F> {
     }
 
     /// A cursor at the first event at or after `from`. `keep` as in [`Self::new`].
-    pub(crate) fn seek(table: Arc<Table<F>>, from: &[u8], keep: bool) -> Result<Self, Error> {
+    pub(crate) fn seek(table: Arc<Table>, from: &[u8], keep: bool) -> Result<Self, Error> {
         let mut cursor = Self::new(table, keep);
         cursor.reseek(from)?;
         cursor.arrive()?;

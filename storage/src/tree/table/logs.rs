@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::cursor::TableCursor;
 use super::reader::Table;
-use crate::disk::DiskFile;
 use crate::error::Error;
 use crate::tree::internal_key;
 use crate::{KeyspaceId, LogId};
@@ -30,7 +29,7 @@ pub(crate) fn portion(all: u64, part: u64, whole: u64) -> u64 {
 
 /// # Errors
 /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
-pub(super) fn list<F: DiskFile>(table: &Arc<Table<F>>) -> Result<Owners, Error> {
+pub(super) fn list(table: &Arc<Table>) -> Result<Owners, Error> {
     let mut cursor = TableCursor::seek(Arc::clone(table), &[], true)?;
     let mut owners = Owners::default();
     while let Some(log) = cursor.key().and_then(internal_key::log_of) {
@@ -56,9 +55,9 @@ pub(super) fn list<F: DiskFile>(table: &Arc<Table<F>>) -> Result<Owners, Error> 
 }
 
 /// About how many bytes of large values a log names, whose blocks begin at these offsets.
-fn named<F: DiskFile>(table: &Arc<Table<F>>, log: LogId, blocks: Range<u64>) -> Result<u64, Error> {
-    let is_own = |cursor: &TableCursor<F>| cursor.key().and_then(internal_key::log_of) == Some(log);
-    let rest_of_block = |cursor: &mut TableCursor<F>| {
+fn named(table: &Arc<Table>, log: LogId, blocks: Range<u64>) -> Result<u64, Error> {
+    let is_own = |cursor: &TableCursor| cursor.key().and_then(internal_key::log_of) == Some(log);
+    let rest_of_block = |cursor: &mut TableCursor| {
         let (block, mut named) = (cursor.offset(), 0);
         while is_own(cursor) && cursor.offset() == block {
             named += cursor.borrowed()?.place().map_or(0, |place| place.size() as u64);
@@ -82,7 +81,7 @@ fn named<F: DiskFile>(table: &Arc<Table<F>>, log: LogId, blocks: Range<u64>) -> 
     Ok(named.min(table.values().bytes()))
 }
 
-impl<F: DiskFile> Table<F> {
+impl Table {
     /// Divides its file, and `value_bytes` for its large values, among its keyspaces.
     ///
     /// # Errors

@@ -13,7 +13,6 @@ use super::block::{self, Kind};
 use super::footer::Handle;
 use super::reader::Table;
 use crate::buffer;
-use crate::disk::DiskFile;
 use crate::error::Error;
 
 /// Bounds of the first window, in blocks and in bytes.
@@ -75,11 +74,7 @@ impl Readahead {
 
     /// The contents of the data block at `handle`, if it is in the current window or it is time to
     /// read another one.
-    pub(super) fn read<F: DiskFile>(
-        &mut self,
-        table: &Table<F>,
-        handle: Handle,
-    ) -> Result<Option<Bytes>, Error> {
+    pub(super) fn read(&mut self, table: &Table, handle: Handle) -> Result<Option<Bytes>, Error> {
         self.skip(handle);
         if !self.has(handle) {
             let in_sequence_min = if self.eager { 1 } else { IN_SEQUENCE_MIN };
@@ -103,7 +98,7 @@ impl Readahead {
         self.start <= handle.offset && end.is_some_and(|end| end <= have)
     }
 
-    fn fill<F: DiskFile>(&mut self, table: &Table<F>, handle: Handle) -> Result<(), Error> {
+    fn fill(&mut self, table: &Table, handle: Handle) -> Result<(), Error> {
         let data_end = table.sections_at.offset;
         let end = handle.offset.checked_add(u64::from(handle.length));
         let end = end.filter(|end| *end <= data_end).ok_or_else(|| table.damaged(handle))?;

@@ -28,7 +28,7 @@ use super::partitions::{self, PartitionSummary};
 use super::section::SectionHandle;
 use super::slot::Slot;
 use crate::LogId;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, OpenFile};
 use crate::error::Error;
 use crate::tree::digests::KnownDigests;
 use crate::tree::hidden::Hidden;
@@ -53,7 +53,7 @@ impl FoundEvent {
     ///
     /// # Errors
     /// [`Error::Corrupt`], or a failed read of a large value.
-    pub(crate) fn stored<F: DiskFile>(&self, table: &Table<F>) -> Result<Stored, Error> {
+    pub(crate) fn stored(&self, table: &Table) -> Result<Stored, Error> {
         let malformed = || Error::corrupt(&table.path, 0, "malformed event");
         let stored = self.borrowed().ok_or_else(malformed)?;
         if let Some(place) = stored.place() {
@@ -81,13 +81,13 @@ pub(crate) type Lookup<T> = Result<Option<T>, NotCached>;
 pub struct NotCached;
 
 /// An open table.
-pub(crate) struct Table<F> {
+pub(crate) struct Table {
     number: u64,
     /// The sorted run it belongs to.
     run: u64,
     size: u64,
     path: String,
-    pub(super) file: F,
+    pub(super) file: OpenFile,
     bounds: Bounds,
     sections: Index<SectionHandle>,
     /// One per section.
@@ -103,21 +103,21 @@ pub(crate) struct Table<F> {
     /// See [`Self::logs`].
     logs: OnceLock<Owners>,
     digests: KnownDigests,
-    values: Values<F>,
+    values: Values,
 }
 
-impl<F: DiskFile> Table<F> {
+impl Table {
     /// Opens table `number`, which has `size` bytes according to the manifest. Other tables may
     /// have large values in the same `files`.
     ///
     /// # Errors
     /// [`Error::Missing`], [`Error::Corrupt`], [`Error::NewerFormat`], or [`Error::Io`].
-    pub(crate) fn open<D: Disk<File = F>>(
-        disk: &D,
+    pub(crate) fn open(
+        disk: &dyn Disk,
         dir: &str,
         (number, run, size): (u64, u64, u64),
         cache: Arc<BlockCache>,
-        files: &ValueFiles<F>,
+        files: &ValueFiles,
     ) -> Result<Self, Error> {
         let path = super::path(dir, number);
         let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
@@ -177,7 +177,7 @@ impl<F: DiskFile> Table<F> {
     }
 
     /// The segments that have its large values.
-    pub(crate) fn values(&self) -> &Values<F> {
+    pub(crate) fn values(&self) -> &Values {
         &self.values
     }
 
@@ -344,7 +344,7 @@ impl<F: DiskFile> Table<F> {
     ///
     /// # Errors
     /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
-    pub(crate) fn cursor_at(self: &Arc<Self>, offset: u64) -> Result<TableCursor<F>, Error> {
+    pub(crate) fn cursor_at(self: &Arc<Self>, offset: u64) -> Result<TableCursor, Error> {
         let last = self.sections() - 1;
         let section = (0..last).find(|it| offset < self.sections.value(*it).index.offset);
         let index = self.index(section.unwrap_or(last), true)?;
@@ -506,8 +506,8 @@ pub(super) fn sections(contents: Bytes) -> Result<(Index<SectionHandle>, Box<[u8
 }
 
 /// The segments with large values of a table. Their list is what lies before the footer, if anything does.
-pub(super) fn read_shares<F: DiskFile>(
-    file: &F,
+pub(super) fn read_shares(
+    file: &OpenFile,
     (path, size): (&str, u64),
     footer: &Footer,
     buffers: &Arc<Buffers>,
@@ -524,8 +524,8 @@ pub(super) fn read_shares<F: DiskFile>(
 }
 
 /// Reads the contents of the block at `handle`.
-pub(super) fn read_block<F: DiskFile>(
-    file: &F,
+pub(super) fn read_block(
+    file: &OpenFile,
     (path, size): (&str, u64),
     handle: Handle,
     kind: Kind,
@@ -537,8 +537,8 @@ pub(super) fn read_block<F: DiskFile>(
 }
 
 /// Reads the bytes at `handle`.
-pub(super) fn read_bytes<F: DiskFile>(
-    file: &F,
+pub(super) fn read_bytes(
+    file: &OpenFile,
     (path, size): (&str, u64),
     handle: Handle,
     buffers: &Arc<Buffers>,
@@ -568,7 +568,7 @@ fn stamp_of(block: &Entries, found: &Found, target: &[u8]) -> Option<Stamp> {
     internal_key::stamp_of(&stamp)
 }
 
-pub(super) fn read_footer<F: DiskFile>(file: &F, path: &str, size: u64) -> Result<Footer, Error> {
+pub(super) fn read_footer(file: &OpenFile, path: &str, size: u64) -> Result<Footer, Error> {
     let offset = size
         .checked_sub(FOOTER_SIZE as u64)
         .ok_or_else(|| Error::corrupt(path, 0, "a table without footer"))?;

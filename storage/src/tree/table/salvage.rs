@@ -22,7 +22,7 @@ use super::footer::{Bounds, Handle};
 use super::index::Index;
 use super::reader::{read_block, read_bytes, read_footer, read_shares, sections};
 use super::section::SectionHandle;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, OpenFile};
 use crate::error::Error;
 use crate::tree::internal_key;
 use crate::tree::stored::StoredRef;
@@ -67,8 +67,8 @@ enum Part {
 }
 
 /// Reads the data blocks of a table one by one, past any damage.
-pub(crate) struct Salvage<F> {
-    file: F,
+pub(crate) struct Salvage {
+    file: OpenFile,
     path: String,
     size: u64,
     /// Those of the footer, if that is readable.
@@ -81,17 +81,17 @@ pub(crate) struct Salvage<F> {
     /// The segments with its large values, there or not; `None` if their list is unreadable.
     pub(crate) named: Option<Vec<u64>>,
     /// The readable segments that may have its large values.
-    pub(in crate::tree) values: Values<F>,
+    pub(in crate::tree) values: Values,
     /// The offset and the remaining entries of a block with places. Their payloads are read one by one.
     placed: (u64, VecDeque<(Vec<u8>, Bytes)>),
 }
 
 /// Opens those of these segments that can be; all in the directory if the table does not say which.
-fn open_values<D: Disk>(
-    disk: &D,
+fn open_values(
+    disk: &dyn Disk,
     dir: &str,
     shares: Option<&BTreeMap<u64, Share>>,
-) -> Result<Values<D::File>, Error> {
+) -> Result<Values, Error> {
     let segments: Vec<u64> = match shares {
         Some(shares) => shares.keys().copied().collect(),
         None => {
@@ -112,13 +112,13 @@ fn open_values<D: Disk>(
     Ok(values)
 }
 
-impl<F: DiskFile> Salvage<F> {
+impl Salvage {
     /// Opens table `number`, which should have `size` bytes.
     ///
     /// # Errors
     /// A file that cannot be opened.
-    pub(crate) fn open<D: Disk<File = F>>(
-        disk: &D,
+    pub(crate) fn open(
+        disk: &dyn Disk,
         dir: &str,
         (number, size): (u64, u64),
     ) -> Result<Self, Error> {

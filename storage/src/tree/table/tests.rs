@@ -10,7 +10,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use super::partitions::PartitionSummary;
 use super::*;
 use crate::TreeConfig;
-use crate::disk::{Disk, SimDisk, SimFile};
+use crate::disk::SimDisk;
 use crate::error::Error;
 use crate::tree::internal_key;
 use crate::tree::stored::Stored;
@@ -52,22 +52,18 @@ fn write(disk: &SimDisk, rows: &Rows, config: &TreeConfig) -> u64 {
     builder.finish().unwrap()
 }
 
-fn open(disk: &SimDisk, size: u64, cache_bytes: u64) -> Result<Arc<Table<SimFile>>, Error> {
+fn open(disk: &SimDisk, size: u64, cache_bytes: u64) -> Result<Arc<Table>, Error> {
     let cache = Arc::new(BlockCache::new(cache_bytes, 256));
     Table::open(disk, "t", (7, 7, size), cache, &ValueFiles::default()).map(Arc::new)
 }
 
-pub(in crate::tree) fn built(
-    rows: &Rows,
-    config: &TreeConfig,
-    cache_bytes: u64,
-) -> Arc<Table<SimFile>> {
+pub(in crate::tree) fn built(rows: &Rows, config: &TreeConfig, cache_bytes: u64) -> Arc<Table> {
     let disk = SimDisk::new(1);
     let size = write(&disk, rows, config);
     open(&disk, size, cache_bytes).unwrap()
 }
 
-fn row(cursor: &TableCursor<SimFile>) -> Option<(Vec<u8>, Stored)> {
+fn row(cursor: &TableCursor) -> Option<(Vec<u8>, Stored)> {
     cursor.key().map(|key| (key.to_vec(), cursor.stored().unwrap()))
 }
 

@@ -27,16 +27,16 @@ enum Hands {
 const HANDS: [Hands; 2] = [Hands::Own, Hands::Jobs];
 
 /// Inserts unflushed events, then flushes and merges as far as the disk allows.
-fn run(tree: &mut Tree<SimDisk>, retentions: &Retentions, hands: Hands) -> Result<(), Error> {
+fn run(tree: &mut Tree, retentions: &Retentions, hands: Hands) -> Result<(), Error> {
     replay(tree);
     finish(tree, retentions, hands)
 }
 
-fn finish(tree: &mut Tree<SimDisk>, retentions: &Retentions, hands: Hands) -> Result<(), Error> {
+fn finish(tree: &mut Tree, retentions: &Retentions, hands: Hands) -> Result<(), Error> {
     match hands {
         Hands::Own => while tree.work(0, retentions)? == Progress::Did {},
         Hands::Jobs => {
-            let mut jobs: VecDeque<TreeJob<SimDisk>> = VecDeque::new();
+            let mut jobs: VecDeque<TreeJob> = VecDeque::new();
             tree.install_waiting()?;
             loop {
                 jobs.extend(std::iter::from_fn(|| tree.begin_job(0, retentions)));
@@ -59,7 +59,7 @@ fn finish(tree: &mut Tree<SimDisk>, retentions: &Retentions, hands: Hands) -> Re
     Ok(())
 }
 
-fn replay(tree: &mut Tree<SimDisk>) {
+fn replay(tree: &mut Tree) {
     let flushed = tree.flushed().0;
     for (index, event) in (1..).zip(&log()) {
         if flushed < index {
@@ -71,14 +71,14 @@ fn replay(tree: &mut Tree<SimDisk>) {
     }
 }
 
-fn check(tree: &Tree<SimDisk>) {
+fn check(tree: &Tree) {
     let wanted: BTreeMap<Vec<u8>, Event> =
         log().into_iter().map(|event| (internal(&event), event)).collect();
     assert_eq!(events(tree, 0), wanted);
 }
 
 /// A file that the manifest does not name would be a leak.
-fn check_files(disk: &SimDisk, tree: &Tree<SimDisk>) {
+fn check_files(disk: &SimDisk, tree: &Tree) {
     let tables = tree.manifest.state().tables.keys();
     let mut wanted: Vec<String> =
         tables.map(|number| table::path("tables", *number)["tables/".len()..].into()).collect();

@@ -32,12 +32,12 @@ pub(super) fn small() -> TreeConfig {
     }
 }
 
-pub(super) fn open(disk: &Arc<SimDisk>) -> Tree<SimDisk> {
+pub(super) fn open(disk: &Arc<SimDisk>) -> Tree {
     Tree::open(Arc::clone(disk), "tables", small()).expect("a sound tree opens")
 }
 
 /// Works until there is nothing left to do.
-pub(super) fn settle(tree: &mut Tree<SimDisk>, now_ms: u64, retentions: &Retentions) {
+pub(super) fn settle(tree: &mut Tree, now_ms: u64, retentions: &Retentions) {
     while tree.work(now_ms, retentions).expect("the disk is fine") == Progress::Did {}
 }
 
@@ -71,7 +71,7 @@ pub(super) fn delete(key: &str, ms: u64) -> Event {
 pub(super) const ALL: Limits = Limits { events: usize::MAX, bytes: usize::MAX };
 
 /// Every event of a partition, by internal key.
-pub(super) fn events(tree: &Tree<SimDisk>, partition: u32) -> BTreeMap<Vec<u8>, Event> {
+pub(super) fn events(tree: &Tree, partition: u32) -> BTreeMap<Vec<u8>, Event> {
     let page = tree.view().partition_events(partition, None, ALL).expect("sound");
     page.events.into_iter().map(|event| (internal(&event), event)).collect()
 }

@@ -53,7 +53,7 @@ fn identity(event: &Event) -> Identity {
 /// The tree and its expected contents. `log` is what a write-ahead log would replay.
 struct Pair {
     disk: Arc<SimDisk>,
-    tree: Tree<SimDisk>,
+    tree: Tree,
     model: Model,
     log: Vec<Event>,
     /// Length of the log when the active memtable was created.
@@ -359,7 +359,7 @@ fn place_of(event: &Event) -> PartitionCursor {
 /// Checks that identities are the events without payloads. Payloads may end a page, but do not
 /// count towards its limits.
 fn check_identities(
-    view: &TreeView<SimDisk>,
+    view: &TreeView,
     partition: u32,
     after: Option<&PartitionCursor>,
     events: &[Event],

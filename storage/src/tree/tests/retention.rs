@@ -37,7 +37,7 @@ fn history_retention() -> impl Strategy<Value = HistoryRetention> {
 }
 
 struct Run {
-    tree: Tree<SimDisk>,
+    tree: Tree,
     histories: Histories,
     retention: HistoryRetention,
     retentions: Retentions,

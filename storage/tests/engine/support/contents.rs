@@ -41,7 +41,7 @@ fn event_fields(event: &Event) -> String {
 
 /// One line for each event of the tree, each change, hint and named value, and for the results of
 /// some other reads.
-pub(crate) fn lines<D: Disk>(storage: &Storage<D>) -> Result<Vec<String>, Error> {
+pub(crate) fn lines(storage: &Storage) -> Result<Vec<String>, Error> {
     let view = storage.view();
     let mut lines = Vec::new();
     for partition in 0..PARTITIONS {

@@ -17,12 +17,12 @@ pub(crate) fn roomy(change_bytes_max: u64) -> Config {
     Config { memtable_bytes_max, wal_segment_bytes_max, change_bytes_max, ..config() }
 }
 
-pub(crate) fn share<D: Disk>(storage: &mut Storage<D>) {
+pub(crate) fn share(storage: &mut Storage) {
     storage.set_sharing(Sharing { placed_from: 1000, ..Sharing::default() });
     storage.allow_sharing();
 }
 
-pub(crate) fn open_sharing(disk: &SimDisk, change_bytes_max: u64) -> Storage<SimDisk> {
+pub(crate) fn open_sharing(disk: &SimDisk, change_bytes_max: u64) -> Storage {
     let mut storage = open_with(disk, roomy(change_bytes_max)).unwrap();
     share(&mut storage);
     storage
@@ -37,7 +37,7 @@ pub(crate) fn large(key: u64, ms: u64) -> Event {
     Event { attributes: attributes.into(), ..event(&key.to_be_bytes(), ms, &payload) }
 }
 
-pub(crate) fn put_all(storage: &mut Storage<SimDisk>, events: &[Event]) {
+pub(crate) fn put_all(storage: &mut Storage, events: &[Event]) {
     for event in events {
         storage.commit(vec![apply(event)], Sync::Later, 1).unwrap();
         work_all(storage, 1);
@@ -50,11 +50,11 @@ pub(crate) fn events(count: u64) -> Vec<Event> {
     (0..count).map(|n| large(n, 1000 + n)).collect()
 }
 
-pub(crate) fn get<D: Disk>(storage: &Storage<D>, event: &Event) -> Result<Option<Event>, Error> {
+pub(crate) fn get(storage: &Storage, event: &Event) -> Result<Option<Event>, Error> {
     storage.view().get(1, event.keyspace, &event.key, Stamp::MAX)
 }
 
-pub(crate) fn changes<D: Disk>(storage: &Storage<D>) -> Vec<Event> {
+pub(crate) fn changes(storage: &Storage) -> Vec<Event> {
     let changes = storage.view().changes(storage.change_range().0, usize::MAX, usize::MAX);
     changes.unwrap().into_iter().map(|change| change.event).collect()
 }
@@ -69,7 +69,7 @@ pub(crate) fn percent_of(disk: &SimDisk, events: usize) -> u64 {
     disk.used() * 100 / (events * SIZE) as u64
 }
 
-pub(crate) fn keep_newest(storage: &mut Storage<SimDisk>) {
+pub(crate) fn keep_newest(storage: &mut Storage) {
     let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces([(KEYSPACE, newest)].into());
 }

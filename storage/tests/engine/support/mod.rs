@@ -46,13 +46,13 @@ pub(crate) fn identity() -> Identity {
     Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(7) }
 }
 
-pub(crate) fn open_with(disk: &SimDisk, config: Config) -> Result<Storage<SimDisk>, Error> {
+pub(crate) fn open_with(disk: &SimDisk, config: Config) -> Result<Storage, Error> {
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity())?;
     storage.set_log_retentions(BTreeMap::new());
     Ok(storage)
 }
 
-pub(crate) fn open(disk: &SimDisk) -> Storage<SimDisk> {
+pub(crate) fn open(disk: &SimDisk) -> Storage {
     open_with(disk, config()).unwrap()
 }
 
@@ -85,14 +85,14 @@ pub(crate) fn copy(event: &Event) -> Write {
 }
 
 /// Applies `count` events with distinct keys.
-pub(crate) fn fill(storage: &mut Storage<SimDisk>, from: u64, count: u64) {
+pub(crate) fn fill(storage: &mut Storage, from: u64, count: u64) {
     for n in from..from + count {
         let event = event(&n.to_be_bytes(), 1000 + n, &[7; 40]);
         storage.commit(vec![apply(&event)], Sync::Now, 1).unwrap();
     }
 }
 
-pub(crate) fn work_all(storage: &mut Storage<SimDisk>, now_ms: u64) {
+pub(crate) fn work_all(storage: &mut Storage, now_ms: u64) {
     for _ in 0..100_000 {
         if storage.work(now_ms).unwrap() == Progress::Idle {
             return;
@@ -102,7 +102,7 @@ pub(crate) fn work_all(storage: &mut Storage<SimDisk>, now_ms: u64) {
 }
 
 /// All changes, read as a consumer does: only a gap may skip any.
-pub(crate) fn kept_changes(storage: &Storage<SimDisk>) -> Result<Vec<Change>, Error> {
+pub(crate) fn kept_changes(storage: &Storage) -> Result<Vec<Change>, Error> {
     let ((mut next, end), mut changes) = (storage.change_range(), Vec::new());
     while next < end {
         match storage.view().changes(next, usize::MAX, usize::MAX) {

@@ -36,7 +36,7 @@ pub(crate) struct Model {
     /// The last promised value, and those attempted since.
     metas: BTreeMap<String, (Option<Bytes>, Vec<Bytes>)>,
     /// The jobs in progress, if flushes and merges run as jobs.
-    jobs: Option<Vec<Job<SimDisk>>>,
+    jobs: Option<Vec<Job>>,
     /// Whether the write-ahead log shares its segments.
     shares: bool,
 }
@@ -175,7 +175,7 @@ impl Model {
 
     /// Steps each job, completes finished ones and starts new ones; also does the other background
     /// work.
-    fn work(&mut self, storage: &mut Storage<SimDisk>, now_ms: u64) {
+    fn work(&mut self, storage: &mut Storage, now_ms: u64) {
         let Some(jobs) = &mut self.jobs else { return drop(storage.work(now_ms)) };
         drop(storage.upkeep(now_ms));
         jobs.extend(std::iter::from_fn(|| storage.begin_job(now_ms)));
@@ -193,7 +193,7 @@ impl Model {
         disk: &SimDisk,
         config: &Config,
         steps: &[Step],
-    ) -> Option<Storage<SimDisk>> {
+    ) -> Option<Storage> {
         self.jobs.iter_mut().for_each(Vec::clear);
         let mut storage = self.open(disk, config)?;
         for (index, step) in steps.iter().enumerate() {
@@ -221,7 +221,7 @@ impl Model {
         Some(storage)
     }
 
-    fn open(&self, disk: &SimDisk, config: &Config) -> Option<Storage<SimDisk>> {
+    fn open(&self, disk: &SimDisk, config: &Config) -> Option<Storage> {
         let mut storage = Self::open_patiently(disk, config)?;
         if self.shares {
             storage.set_sharing(Sharing { live_percent: 20, ..Sharing::tiny() });
@@ -231,7 +231,7 @@ impl Model {
     }
 
     /// Opens storage; retries once, as there may have been a one-time fault.
-    fn open_patiently(disk: &SimDisk, config: &Config) -> Option<Storage<SimDisk>> {
+    fn open_patiently(disk: &SimDisk, config: &Config) -> Option<Storage> {
         match open_with(disk, config.clone()) {
             Ok(storage) => Some(storage),
             Err(error) => {
@@ -247,13 +247,7 @@ impl Model {
         }
     }
 
-    fn commit(
-        &mut self,
-        storage: &mut Storage<SimDisk>,
-        writes: &[Write],
-        sync: Sync,
-        now_ms: u64,
-    ) {
+    fn commit(&mut self, storage: &mut Storage, writes: &[Write], sync: Sync, now_ms: u64) {
         let result = storage.commit(writes.to_vec(), sync, now_ms);
         match &result {
             Ok(outcomes) => self.take(writes, outcomes),
@@ -336,7 +330,7 @@ impl Model {
     }
 
     /// Reads the change log and checks that changes seen earlier stay the same.
-    fn read_changes(&mut self, storage: &Storage<SimDisk>) {
+    fn read_changes(&mut self, storage: &Storage) {
         let view = storage.view();
         let (first, end) = view.change_range();
         let from = self.published.last_key_value().map_or(first, |(last, _)| first.max(last + 1));
@@ -353,7 +347,7 @@ impl Model {
 
     /// Compares storage, which was just opened, with the model. Whatever exists now is promised
     /// from now on.
-    pub(crate) fn check(&mut self, storage: &Storage<SimDisk>) {
+    pub(crate) fn check(&mut self, storage: &Storage) {
         let damage = storage.damage_log().status();
         assert_eq!(damage.places, 0, "a crash or a full disk is no damage: {damage:?}");
         let visible = all_events(storage);
@@ -376,7 +370,7 @@ impl Model {
         self.unsynced.clear();
     }
 
-    fn check_changes(&mut self, storage: &Storage<SimDisk>, visible: &BTreeMap<Id, Event>) {
+    fn check_changes(&mut self, storage: &Storage, visible: &BTreeMap<Id, Event>) {
         let view = storage.view();
         let (first, end) = view.change_range();
         let changes = view.changes(first, usize::MAX, usize::MAX).unwrap();
@@ -409,7 +403,7 @@ impl Model {
         self.published.extend(changes.iter().map(|change| (change.sequence, id(&change.event))));
     }
 
-    fn check_keys(storage: &Storage<SimDisk>, visible: &BTreeMap<Id, Event>) {
+    fn check_keys(storage: &Storage, visible: &BTreeMap<Id, Event>) {
         let view = storage.view();
         for key in b'a'..=b'l' {
             let of_key: Vec<&Event> =
@@ -423,7 +417,7 @@ impl Model {
         }
     }
 
-    fn check_hints(&mut self, storage: &Storage<SimDisk>) {
+    fn check_hints(&mut self, storage: &Storage) {
         for target in [NodeId(7), NodeId(8)] {
             let held = storage.hints(target, 0, usize::MAX).unwrap().hints;
             let done = self.hints_done.get(&target).copied().unwrap_or(0);
@@ -450,7 +444,7 @@ impl Model {
     }
 }
 
-fn all_events(storage: &Storage<SimDisk>) -> BTreeMap<Id, Event> {
+fn all_events(storage: &Storage) -> BTreeMap<Id, Event> {
     let view = storage.view();
     let (mut all, mut cursor) = (BTreeMap::new(), None::<PartitionCursor>);
     loop {

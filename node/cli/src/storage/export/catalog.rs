@@ -33,7 +33,7 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) fn read(cluster: &Cluster, replicas: &[Replica<OsDisk>]) -> Self {
+    pub(super) fn read(cluster: &Cluster, replicas: &[Replica]) -> Self {
         let members = cluster.members.len().max(cluster.given.len());
         if cluster.layout == Layout::Format1 {
             // That format could not drop keyspaces.

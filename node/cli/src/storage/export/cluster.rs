@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use starling_clock::NodeId;
 use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
@@ -13,7 +14,7 @@ use starling_core::ring::Ring;
 use starling_ring::{Epoch, Member, Partition, Partitions, ReplicationFactor, RoutingTable};
 use starling_storage::offline::Layout;
 use starling_storage::offline::export::Replica;
-use starling_storage::{Error, OsDisk, OsLock};
+use starling_storage::{DiskLock, Error, OsDisk};
 
 use crate::Failure;
 use crate::storage::directory::{Found, Named};
@@ -28,7 +29,7 @@ pub(super) struct Given {
     named: Option<Named>,
     /// The agreed ring, if the cluster has ever changed its own.
     ring: Option<Ring>,
-    _lock: Option<OsLock>,
+    _lock: Option<DiskLock>,
 }
 
 /// See the module documentation.
@@ -48,7 +49,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Opens and locks the directories.
-    pub(super) fn open(paths: &[PathBuf]) -> Result<(Self, Vec<Replica<OsDisk>>), Failure> {
+    pub(super) fn open(paths: &[PathBuf]) -> Result<(Self, Vec<Replica>), Failure> {
         let found = paths.iter().map(|path| Found::at(path)).collect::<Result<Vec<_>, _>>()?;
         check_distinct(paths)?;
         let (mut given, mut replicas) = (Vec::<Given>::new(), Vec::new());
@@ -103,7 +104,7 @@ impl Cluster {
 }
 
 impl Given {
-    fn open(found: Found) -> Result<(Self, Replica<OsDisk>), Failure> {
+    fn open(found: Found) -> Result<(Self, Replica), Failure> {
         let in_directory = |error: Error| Failure::CannotLook {
             path: found.path.clone(),
             source: std::io::Error::other(error),
@@ -112,7 +113,7 @@ impl Given {
             Failure::Unreadable(error) => in_directory(error),
             failure => failure,
         })?;
-        let replica = Replica::open(found.disk, found.layout).map_err(in_directory)?;
+        let replica = Replica::open(Arc::new(found.disk), found.layout).map_err(in_directory)?;
         let named = Named::read(&found.path);
         let owner = named.as_ref().map(|named| (NodeId(named.node), named.cluster.as_str()));
         let (node, cluster) = replica.owner().or(owner).unzip();

@@ -23,7 +23,7 @@ use crate::output::count;
 /// See the module documentation.
 pub(super) struct Coverage<'a> {
     cluster: &'a Cluster,
-    replicas: &'a [Replica<OsDisk>],
+    replicas: &'a [Replica],
     /// Known members whose directories were not given.
     missing: Vec<NodeId>,
     /// The least number of members whose directories were not given.
@@ -36,7 +36,7 @@ impl<'a> Coverage<'a> {
     /// `stamped` are the nodes that have stamped the exported events.
     pub(super) fn new(
         cluster: &'a Cluster,
-        replicas: &'a [Replica<OsDisk>],
+        replicas: &'a [Replica],
         catalog: &Catalog,
         stamped: &BTreeSet<NodeId>,
     ) -> Self {
@@ -53,7 +53,7 @@ impl<'a> Coverage<'a> {
         let tables =
             replicas.iter().filter_map(|it| DiskTable::decode(it.metas().get(META_DISKS)?));
         let tables: Vec<DiskTable> = tables.collect();
-        let is_behind = |replica: &Replica<OsDisk>| {
+        let is_behind = |replica: &Replica| {
             let ((node, _), own) = (replica.owner()?, replica.disk_id()?);
             let newest = tables.iter().filter_map(|table| table.get(node)).max()?;
             Some(newest.disk != own || newest.stage != Stage::Complete)

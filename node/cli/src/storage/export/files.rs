@@ -12,10 +12,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use starling_node::access::USERS;
 use starling_storage::offline::export::Scratch;
-use starling_storage::{Disk, KeyspaceId, OsDisk, OsLock};
+use starling_storage::{Disk, DiskLock, KeyspaceId, OsDisk};
 
 use crate::Failure;
 
@@ -32,7 +33,7 @@ pub(super) struct Files {
     /// The final path of each keyspace's file.
     paths: BTreeMap<KeyspaceId, PathBuf>,
     open: Option<(KeyspaceId, BufWriter<File>)>,
-    _lock: OsLock,
+    _lock: DiskLock,
 }
 
 /// Refuses an output directory within a data directory.
@@ -66,8 +67,8 @@ impl Files {
     }
 
     /// Where the merge may keep temporary files.
-    pub(super) fn scratch(&self) -> Scratch<OsDisk> {
-        Scratch::new(self.unfinished.clone(), SORT_BYTES)
+    pub(super) fn scratch(&self) -> Scratch {
+        Scratch::new(Arc::new(self.unfinished.clone()), SORT_BYTES)
     }
 
     /// Creates the file of a keyspace, and returns the path that it will have.

@@ -18,7 +18,7 @@ const PARTITIONS_POWER: u8 = 4;
 
 /// The keyspaces of a cluster with at least this many members.
 pub(super) fn keyspaces(
-    replicas: &[Replica<OsDisk>],
+    replicas: &[Replica],
     members: usize,
 ) -> BTreeMap<KeyspaceId, KeyspaceSettings> {
     let metas = replicas.iter().flat_map(Replica::metas);

@@ -96,7 +96,7 @@ pub(super) fn run(args: &ExportArgs, out: Out) -> Result<(), Failure> {
     )))
 }
 
-fn tell_damage(cluster: &Cluster, replicas: &[Replica<OsDisk>], out: Out) {
+fn tell_damage(cluster: &Cluster, replicas: &[Replica], out: Out) {
     for (given, replica) in cluster.given.iter().zip(replicas) {
         let (gaps, dir) = (replica.gaps(), given.path.display());
         for damage in gaps.damage.iter().take(DAMAGE_TOLD_MAX) {

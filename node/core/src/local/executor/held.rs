@@ -23,9 +23,9 @@ pub(super) struct Held {
 
 impl Held {
     /// Takes the answer of a request that `storage` has just served.
-    pub(super) fn push<D: Disk>(
+    pub(super) fn push(
         &mut self,
-        storage: &Storage<D>,
+        storage: &Storage,
         ticket: Ticket,
         answer: StorageAnswer,
         may_pass: bool,
@@ -39,12 +39,12 @@ impl Held {
         }
     }
 
-    pub(super) fn release<D: Disk>(&mut self, storage: &Storage<D>) -> Vec<Answered> {
+    pub(super) fn release(&mut self, storage: &Storage) -> Vec<Answered> {
         self.advance(storage);
         std::mem::take(&mut self.ready)
     }
 
-    fn advance<D: Disk>(&mut self, storage: &Storage<D>) {
+    fn advance(&mut self, storage: &Storage) {
         while let Some((vote, (_, answer))) = self.waiting.front_mut() {
             match vote.map(|vote| storage.is_durable(vote)) {
                 Some(Ok(false)) => return,

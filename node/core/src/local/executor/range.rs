@@ -22,10 +22,10 @@ const BACKWARD_OFFSETS: u64 = 1024;
 type Found = (Vec<Event>, Option<Bytes>);
 
 /// `newest` gives the latest view: it has all events that the log had before.
-pub(super) fn read<D: Disk>(
+pub(super) fn read(
     query: &RangeQuery,
-    view: &View<D>,
-    newest: impl FnOnce() -> View<D>,
+    view: &View,
+    newest: impl FnOnce() -> View,
 ) -> Result<StorageAnswer, Error> {
     let log = LogId { keyspace: KeyspaceId(query.keyspace), partition: query.partition };
     let logged = vec![view.log_end(log).up_to];
@@ -36,10 +36,10 @@ pub(super) fn read<D: Disk>(
 }
 
 /// As [`read`].
-pub(super) fn read_across<D: Disk>(
+pub(super) fn read_across(
     query: &RangeAcross,
-    view: &View<D>,
-    newest: impl FnOnce() -> View<D>,
+    view: &View,
+    newest: impl FnOnce() -> View,
 ) -> Result<StorageAnswer, Error> {
     let log = |partition| LogId { keyspace: KeyspaceId(query.keyspace), partition };
     let logged = query.partitions.iter().map(|it| view.log_end(log(*it)).up_to).collect();
@@ -51,7 +51,7 @@ pub(super) fn read_across<D: Disk>(
     Ok(StorageAnswer::Ranged { events, covered: resume, logged })
 }
 
-fn keyed<D: Disk>(view: &View<D>, log: LogId, query: &RangeQuery) -> Result<Found, Error> {
+fn keyed(view: &View, log: LogId, query: &RangeQuery) -> Result<Found, Error> {
     let page = view.scan_page(&scan_of(log, &query.keys, query.rows, query.all_deletes))?;
     Ok((page.events, page.resume))
 }
@@ -71,7 +71,7 @@ fn scan_of(log: LogId, keys: &KeyRange, rows: u32, all_deletes: bool) -> Scan<'_
 }
 
 /// The keys of these records are in the order of their stamps, and so of the log.
-fn keyless<D: Disk>(view: &View<D>, log: LogId, query: &RangeQuery) -> Result<Found, Error> {
+fn keyless(view: &View, log: LogId, query: &RangeQuery) -> Result<Found, Error> {
     let keys = RecordKeys::of_log(log);
     let last = view.newest_stamp(log.partition, log.keyspace, KEYLESS_MARKER)?;
     let (least, beyond) = query.keys.bounds();
@@ -118,13 +118,7 @@ impl Keyless<'_> {
     }
 
     /// Reads some of the offsets `from..end`; returns the next one.
-    fn read<D: Disk>(
-        &mut self,
-        view: &View<D>,
-        log: LogId,
-        from: u64,
-        end: u64,
-    ) -> Result<u64, Error> {
+    fn read(&mut self, view: &View, log: LogId, from: u64, end: u64) -> Result<u64, Error> {
         let slice = view.whole_log(log, from, SCAN_STEPS_MAX, PEER_READ_BYTES_MAX)?;
         let mut next = if slice.events.is_empty() { end } else { from };
         for logged in slice.events.iter().take_while(|it| it.offset < end) {

@@ -20,10 +20,7 @@ use starling_storage::Role;
 const COUNTED_BYTES_MAX: usize = 16 << 10;
 
 /// Executes one request.
-pub(super) fn read<D: Disk>(
-    view: &View<D>,
-    request: StorageRequest,
-) -> Result<StorageAnswer, Error> {
+pub(super) fn read(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
     match request {
         StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } => {
             let (event, horizon) = get(view, (partition, keyspace, &key), at, inherited)?;
@@ -84,8 +81,8 @@ pub(super) fn read<D: Disk>(
 }
 
 /// The greatest event of a key at or before `at`, and what retention has dropped of the key.
-fn get<D: Disk>(
-    view: &View<D>,
+fn get(
+    view: &View,
     (partition, keyspace, key): (u32, KeyspaceId, &[u8]),
     at: Stamp,
     inherited: Option<Inherited>,
@@ -109,8 +106,8 @@ fn get<D: Disk>(
 }
 
 /// As [`get`], for the greatest event in several partitions.
-fn get_across<D: Disk>(
-    view: &View<D>,
+fn get_across(
+    view: &View,
     query: &GetAcross,
     inherited: Option<Inherited>,
 ) -> Result<(Option<Event>, Option<Horizon>), Error> {
@@ -128,7 +125,7 @@ fn get_across<D: Disk>(
 }
 
 /// Executes a read of a key's versions. The page goes on to the end of an append.
-fn versions<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+fn versions(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
     let StorageRequest::Versions {
         partition,
         keyspace,
@@ -174,8 +171,8 @@ fn versions<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageA
 
 /// Whether the event `missing`, which is right before `next` in their append, will never come:
 /// retention had dropped it before this disk copied the key. No read must wait for it.
-fn is_gone<D: Disk>(
-    view: &View<D>,
+fn is_gone(
+    view: &View,
     next: &Event,
     missing: Stamp,
     inherited: Option<Inherited>,
@@ -207,7 +204,7 @@ fn is_gone<D: Disk>(
 }
 
 /// Executes a request of anti-entropy.
-fn compare<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+fn compare(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
     match request {
         StorageRequest::KeyspaceDigests { partition, up_to } => {
             Ok(StorageAnswer::KeyspaceDigests(view.keyspace_digests(partition, up_to)?))
@@ -239,10 +236,7 @@ fn compare<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAn
 }
 
 /// Executes a read of a key's newest event if that takes no time to speak of.
-pub(super) fn read_cached<D: Disk>(
-    view: &View<D>,
-    request: &StorageRequest,
-) -> Option<StorageAnswer> {
+pub(super) fn read_cached(view: &View, request: &StorageRequest) -> Option<StorageAnswer> {
     if let StorageRequest::Log { log, from, limit, bytes_max } = *request {
         let LogSlice { first, events, end } = view.log_cached(log, from, limit, bytes_max).ok()?;
         return Some(StorageAnswer::Log { first, events, end });
@@ -278,7 +272,7 @@ fn event_answer(
     StorageAnswer::Event { event, cut, horizon }
 }
 
-fn scan<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+fn scan(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
     let StorageRequest::Scan {
         first,
         last,
@@ -308,8 +302,8 @@ fn scan<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswe
 
 /// The horizon of a key if retention no longer keeps what was current at `at`. The disks that were
 /// copied from had everything that retention keeps.
-fn passed<D: Disk>(
-    view: &View<D>,
+fn passed(
+    view: &View,
     (partition, keyspace, key): (u32, KeyspaceId, &[u8]),
     at: Stamp,
     Inherited { retention, age_ms }: Inherited,

@@ -10,11 +10,7 @@ const RECORD_BYTES: usize = 64;
 
 /// A page of a topic's log, with an event for each record and holes for the other offsets. It ends
 /// with a batch, so that the next page need not unpack that again, unless the batch is very long.
-pub(super) fn of_log<D: Disk>(
-    view: &View<D>,
-    log: LogId,
-    from: u64,
-) -> Result<StorageAnswer, Error> {
+pub(super) fn of_log(view: &View, log: LogId, from: u64) -> Result<StorageAnswer, Error> {
     let LogSlice { first, events: stored, end } =
         view.whole_log(log, from, CHANGE_BATCH_MAX, CHANGE_BATCH_BYTES_MAX)?;
     let (mut events, mut size) = (Vec::new(), 0);

@@ -9,7 +9,7 @@ use starling_storage::{
 use super::*;
 use crate::local::storage::Inherited;
 
-fn writer(disk: &SimDisk, config: Config) -> Writer<SimDisk> {
+fn writer(disk: &SimDisk, config: Config) -> Writer {
     let identity = Identity { cluster: "test".into(), node: NodeId(1), disk: DiskId(1) };
     Writer::new(Storage::open(Arc::new(disk.clone()), config, identity).unwrap())
 }
@@ -38,7 +38,7 @@ fn hint(target: u64, size: usize) -> StorageRequest {
     StorageRequest::Hint { targets: vec![NodeId(target)], event, sync: false }
 }
 
-fn execute(writer: &mut Writer<SimDisk>, requests: Vec<StorageRequest>) -> Vec<StorageAnswer> {
+fn execute(writer: &mut Writer, requests: Vec<StorageRequest>) -> Vec<StorageAnswer> {
     let tickets = (1..).map(Ticket);
     let batch: Vec<_> = tickets.clone().zip(requests).collect();
     let answers = writer.execute(batch);
@@ -141,8 +141,7 @@ fn damage_that_a_read_meets_is_in_the_report() {
         payload_size_max: 100,
         inherited: None,
     };
-    let damage = |writer: &mut Writer<SimDisk>| match execute(writer, vec![StorageRequest::Status])
-        .remove(0)
+    let damage = |writer: &mut Writer| match execute(writer, vec![StorageRequest::Status]).remove(0)
     {
         StorageAnswer::Status(report) => report.damage,
         answer => panic!("{answer:?}"),
@@ -187,7 +186,7 @@ fn full_hints_fail_alone_and_at_no_cost() {
 
 /// Scans for one row at a time until there are no more; returns the events and the number of
 /// answers.
-fn scan_by_ones(reader: &Reader<SimDisk>) -> (Vec<Event>, usize) {
+fn scan_by_ones(reader: &Reader) -> (Vec<Event>, usize) {
     let (mut found, mut from) = (Vec::new(), (0, None));
     for answers in 1.. {
         let answer = reader.execute(StorageRequest::Scan {
@@ -387,7 +386,7 @@ fn promise(round: u64) -> StorageRequest {
     }
 }
 
-fn answered(writer: &mut Writer<SimDisk>) -> Vec<u64> {
+fn answered(writer: &mut Writer) -> Vec<u64> {
     writer.take_answers().into_iter().map(|(ticket, _)| ticket.0).collect()
 }
 

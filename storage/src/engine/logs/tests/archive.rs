@@ -24,21 +24,21 @@ pub(super) fn small() -> Config {
     }
 }
 
-pub(super) fn open_small(disk: &SimDisk, kept: &[(KeyspaceId, LogRetention)]) -> Storage<SimDisk> {
+pub(super) fn open_small(disk: &SimDisk, kept: &[(KeyspaceId, LogRetention)]) -> Storage {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), small(), identity).unwrap();
     storage.set_log_retentions(policies(kept));
     storage
 }
 
-pub(super) fn work_all(storage: &mut Storage<SimDisk>, now_ms: u64) {
+pub(super) fn work_all(storage: &mut Storage, now_ms: u64) {
     while storage.work(now_ms).unwrap() == Progress::Did {}
 }
 
 /// Writes events stamped `ms` to the log, and as many to the other keyspace, and tells which are on
 /// disk.
 fn try_fill(
-    storage: &mut Storage<SimDisk>,
+    storage: &mut Storage,
     ms: std::ops::Range<u64>,
     mut tell: impl FnMut(u64),
 ) -> Result<(), Error> {
@@ -58,12 +58,12 @@ fn try_fill(
     Ok(())
 }
 
-pub(super) fn fill(storage: &mut Storage<SimDisk>, ms: std::ops::Range<u64>) {
+pub(super) fn fill(storage: &mut Storage, ms: std::ops::Range<u64>) {
     try_fill(storage, ms, |_| {}).unwrap();
 }
 
 /// Makes cuts of everything that is pending.
-pub(super) fn cut_all(storage: &mut Storage<SimDisk>, up_to: u64) -> Result<(), Error> {
+pub(super) fn cut_all(storage: &mut Storage, up_to: u64) -> Result<(), Error> {
     let (log, ballot, up_to) = (LOG, ballot(1), stamp(up_to));
     storage.close(up_to);
     loop {
@@ -83,7 +83,7 @@ pub(super) fn cut_all(storage: &mut Storage<SimDisk>, up_to: u64) -> Result<(), 
     }
 }
 
-pub(super) fn stamps(storage: &Storage<SimDisk>) -> Vec<u64> {
+pub(super) fn stamps(storage: &Storage) -> Vec<u64> {
     let (mut found, mut from) = (Vec::new(), 0);
     loop {
         let slice = storage.view().log(LOG, from, 7, 500).unwrap();
@@ -300,7 +300,7 @@ fn damage_hides_no_other_event() {
 }
 
 /// Lets a new disk follow a log of 400 events, which have been dropped from trees up to `floor`.
-fn follow_from_floor(new: &mut Storage<SimDisk>, floor: u64) {
+fn follow_from_floor(new: &mut Storage, floor: u64) {
     let mut source = open_small(&SimDisk::new(1), &[(LOG.keyspace, LogRetention::default())]);
     fill(&mut source, 1..401);
     let (partition, floor) = (LOG.partition, stamp(floor));
@@ -404,7 +404,7 @@ fn an_append_whose_last_event_came_first_stays_whole() {
     }
 }
 
-fn copy_whole(storage: &mut Storage<SimDisk>, event: &Event) {
+fn copy_whole(storage: &mut Storage, event: &Event) {
     assert!(matches!(apply(storage, Mode::Copy, event), Outcome::Applied { .. }));
 }
 
@@ -419,7 +419,7 @@ fn a_late_event_that_is_given_up_holds_the_floor_until_the_data_is_compared() {
         apply(&mut storage, Mode::Direct, &Event { partition: 4, ..event("other", ms) });
         work_all(&mut storage, ms);
     }
-    let is_settled = |storage: &mut Storage<SimDisk>, compared| {
+    let is_settled = |storage: &mut Storage, compared| {
         let (up_to, partitions) = (stamp(10), vec![LOG.partition]);
         let settle = LogRequest::Floor(crate::FloorRequest::Settle { up_to, partitions, compared });
         let LogAnswer::Settled { partitions, .. } = ask(storage, settle) else { panic!() };

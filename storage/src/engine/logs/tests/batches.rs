@@ -38,7 +38,7 @@ fn keys(count: u64, from: u64) -> Vec<String> {
 }
 
 /// Has a cut evaluate the batch, and decides that.
-pub(super) fn produce(storage: &mut Storage<SimDisk>, batch: Event) -> ConditionOutcome {
+pub(super) fn produce(storage: &mut Storage, batch: Event) -> ConditionOutcome {
     let (log, ballot, number, up_to) =
         (LOG, ballot(1), storage.logs.position(LOG).cuts + 1, batch.stamp);
     let write = stamped(OrderedWrite::Batches { events: vec![batch], may_begin: true });
@@ -59,7 +59,7 @@ pub(super) fn produce(storage: &mut Storage<SimDisk>, batch: Event) -> Condition
 }
 
 /// Batches of 1 to 7 records, with a plain write between some. Returns the keys by offset.
-fn fill(storage: &mut Storage<SimDisk>, batches: u64) -> BTreeMap<u64, Bytes> {
+fn fill(storage: &mut Storage, batches: u64) -> BTreeMap<u64, Bytes> {
     let (mut all, mut sequence) = (Vec::new(), 0);
     for at in 1..=batches {
         let keys = keys(1 + at % 7, all.len() as u64);
@@ -77,7 +77,7 @@ fn fill(storage: &mut Storage<SimDisk>, batches: u64) -> BTreeMap<u64, Bytes> {
 }
 
 /// The keys and stamps of the records from an offset on, read in small pages.
-fn records(storage: &Storage<SimDisk>, mut from: u64) -> BTreeMap<u64, (Bytes, Stamp)> {
+fn records(storage: &Storage, mut from: u64) -> BTreeMap<u64, (Bytes, Stamp)> {
     let mut found = BTreeMap::new();
     loop {
         let slice = storage.view().log(LOG, from, 3, 100).unwrap();
@@ -104,7 +104,7 @@ fn keys_of(records: &BTreeMap<u64, (Bytes, Stamp)>) -> BTreeMap<u64, Bytes> {
     records.iter().map(|(offset, (key, _))| (*offset, key.clone())).collect()
 }
 
-fn follow(storage: &mut Storage<SimDisk>, source: &mut Storage<SimDisk>, pages: usize) {
+fn follow(storage: &mut Storage, source: &mut Storage, pages: usize) {
     for _ in 0..pages {
         let from = storage.logs.position(LOG).next;
         let LogAnswer::Page(page) =
@@ -122,7 +122,7 @@ fn follow(storage: &mut Storage<SimDisk>, source: &mut Storage<SimDisk>, pages: 
     }
 }
 
-fn compact(storage: &mut Storage<SimDisk>) {
+fn compact(storage: &mut Storage) {
     storage.set_log_trims(
         [(LOG, LogTrim { start: 0, compaction_lag_ms: Some(0), compaction_lag_ms_max: None })]
             .into(),

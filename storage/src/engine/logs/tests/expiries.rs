@@ -12,7 +12,7 @@ fn expiring(key: &str, ms: u64, deadline_ms: u64) -> Event {
 }
 
 /// The first expiries that are due.
-fn due(storage: &mut Storage<SimDisk>, now_ms: u64) -> Option<OrderedWrite> {
+fn due(storage: &mut Storage, now_ms: u64) -> Option<OrderedWrite> {
     loop {
         let mut due = storage.due(now_ms, &BTreeSet::new()).unwrap();
         if !due.more || !due.writes.is_empty() {
@@ -22,11 +22,7 @@ fn due(storage: &mut Storage<SimDisk>, now_ms: u64) -> Option<OrderedWrite> {
 }
 
 /// Has a cut at `now_ms` evaluate the write, and decides that.
-fn decide(
-    storage: &mut Storage<SimDisk>,
-    mut write: OrderedWrite,
-    now_ms: u64,
-) -> ConditionOutcome {
+fn decide(storage: &mut Storage, mut write: OrderedWrite, now_ms: u64) -> ConditionOutcome {
     let position = storage.logs.position(LOG);
     for (event, tick) in write.parts_mut().0.iter_mut().zip(1..) {
         event.stamp = sibling(stamp(now_ms).max(position.up_to), tick);
@@ -43,7 +39,7 @@ fn decide(
 }
 
 /// Gets all that is due into the log. Returns the keys.
-fn expire(storage: &mut Storage<SimDisk>, now_ms: u64) -> Vec<Bytes> {
+fn expire(storage: &mut Storage, now_ms: u64) -> Vec<Bytes> {
     let mut keys = Vec::new();
     while let Some(write) = due(storage, now_ms) {
         keys.extend(write.events().iter().map(|event| event.key.clone()));
@@ -52,7 +48,7 @@ fn expire(storage: &mut Storage<SimDisk>, now_ms: u64) -> Vec<Bytes> {
     keys
 }
 
-fn newest(storage: &Storage<SimDisk>, key: &str) -> Option<Event> {
+fn newest(storage: &Storage, key: &str) -> Option<Event> {
     storage.view().get(LOG.partition, LOG.keyspace, key.as_bytes(), Stamp::MAX).unwrap()
 }
 
@@ -137,7 +133,7 @@ fn the_space_comes_back_once_all_replicas_have_the_expiry() {
         apply(&mut storage, Mode::Direct, &expiring(&format!("k{ms}"), ms, 500));
     }
     cut_all(&mut storage, 30).unwrap();
-    let merge = |storage: &mut Storage<SimDisk>, floor_ms| {
+    let merge = |storage: &mut Storage, floor_ms| {
         storage.set_tombstone_floor(LOG.partition, stamp(floor_ms));
         storage.rotate().unwrap();
         storage.request_full_merge();

@@ -11,13 +11,13 @@ use crate::{Fault, FloorRequest, HistoryRetention, LogRetention, Progress, Scan}
 const KEPT: [(KeyspaceId, LogRetention); 1] =
     [(LOG.keyspace, LogRetention { age_ms: None, bytes: None })];
 
-fn raise(storage: &mut Storage<SimDisk>, ms: u64) {
+fn raise(storage: &mut Storage, ms: u64) {
     let floor =
         TombstoneFloor { partition: LOG.partition, settled: stamp(ms), collected: stamp(ms) };
     ask(storage, LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] }));
 }
 
-fn flag(storage: &mut Storage<SimDisk>, is_learning: bool) {
+fn flag(storage: &mut Storage, is_learning: bool) {
     storage.set_learning(is_learning.then_some(LOG).into_iter().collect(), 1).unwrap();
 }
 
@@ -25,28 +25,28 @@ fn copy_of(event: &Event, provenance: Provenance) -> Write {
     Write::Apply { event: event.clone(), provenance, mode: Mode::Copy }
 }
 
-fn transfer(storage: &mut Storage<SimDisk>, event: &Event) -> Outcome {
+fn transfer(storage: &mut Storage, event: &Event) -> Outcome {
     storage.commit(vec![copy_of(event, Provenance::Transfer)], Sync::Now, 1).unwrap()[0]
 }
 
-fn keep_newest(storage: &mut Storage<SimDisk>) {
+fn keep_newest(storage: &mut Storage) {
     let retention = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces([LOG.keyspace, OTHER].map(|keyspace| (keyspace, retention)).into());
 }
 
-fn merge_all(storage: &mut Storage<SimDisk>) {
+fn merge_all(storage: &mut Storage) {
     storage.rotate().unwrap();
     storage.request_full_merge();
     work_all(storage, HOUR_MS);
 }
 
-fn tree(storage: &Storage<SimDisk>) -> Vec<Event> {
+fn tree(storage: &Storage) -> Vec<Event> {
     let page = storage.view().partition_events(LOG.partition, None, usize::MAX, usize::MAX);
     page.unwrap().events.into_iter().filter(|event| event.log() == LOG).collect()
 }
 
 /// The offsets and events that are served.
-fn served(storage: &Storage<SimDisk>) -> Vec<(u64, Event)> {
+fn served(storage: &Storage) -> Vec<(u64, Event)> {
     let mut found: Vec<(u64, Event)> = Vec::new();
     loop {
         let from = found.last().map_or(0, |(offset, _)| offset + 1);
@@ -60,7 +60,7 @@ fn served(storage: &Storage<SimDisk>) -> Vec<(u64, Event)> {
 
 /// A replica with 400 puts and deletes in its log, and the newest of each key in its tree. Deletes
 /// up to `floor` are gone.
-fn source(floor: u64) -> Storage<SimDisk> {
+fn source(floor: u64) -> Storage {
     let mut source = open_small(&SimDisk::new(1), &KEPT);
     keep_newest(&mut source);
     for ms in 1..401 {
@@ -78,11 +78,7 @@ fn source(floor: u64) -> Storage<SimDisk> {
 }
 
 /// Follows the log of `source` to its end, as if that began at offset `first`.
-fn follow(
-    learner: &mut Storage<SimDisk>,
-    source: &mut Storage<SimDisk>,
-    first: u64,
-) -> Result<(), Error> {
+fn follow(learner: &mut Storage, source: &mut Storage, first: u64) -> Result<(), Error> {
     loop {
         let from = learner.logs.position(LOG).next.max(first);
         let request = LogRequest::Read { log: LOG, from, bytes_max: 500 };
@@ -215,7 +211,7 @@ fn open_with(
     disk: &SimDisk,
     config: Config,
     kept: &[(KeyspaceId, LogRetention)],
-) -> Result<Storage<SimDisk>, Error> {
+) -> Result<Storage, Error> {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity)?;
     storage.set_log_retentions(policies(kept));

@@ -11,7 +11,7 @@ use crate::{
     Progress, Provenance, RequestId, SimDisk, Storage, Sync, Write,
 };
 
-fn copy(storage: &mut Storage<SimDisk>, ms: u64, client: u64) {
+fn copy(storage: &mut Storage, ms: u64, client: u64) {
     let event = Event {
         partition: LOG.partition,
         keyspace: LOG.keyspace,

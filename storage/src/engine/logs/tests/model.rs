@@ -103,7 +103,7 @@ type State = Vec<Model>;
 
 struct Run {
     disk: SimDisk,
-    storage: Option<Storage<SimDisk>>,
+    storage: Option<Storage>,
     now: State,
     /// After each operation.
     history: Vec<State>,
@@ -119,7 +119,7 @@ struct Run {
     archives: bool,
 }
 
-fn open_tiny(disk: &SimDisk, archives: bool) -> Result<Storage<SimDisk>, Error> {
+fn open_tiny(disk: &SimDisk, archives: bool) -> Result<Storage, Error> {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let change_bytes_max = if archives { 1 << 10 } else { u64::MAX };
     let config = Config { change_bytes_max, ..tiny() };
@@ -224,7 +224,7 @@ impl Run {
         }
     }
 
-    fn storage(&mut self) -> &mut Storage<SimDisk> {
+    fn storage(&mut self) -> &mut Storage {
         self.storage.as_mut().unwrap()
     }
 

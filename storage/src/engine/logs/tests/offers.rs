@@ -3,13 +3,13 @@
 use super::*;
 
 /// A replica with one cut, up to stamp 5, that ballot 1 has decided.
-fn led(disk: &SimDisk) -> Storage<SimDisk> {
+fn led(disk: &SimDisk) -> Storage {
     let mut storage = open(disk);
     cut(&mut storage, 5, &[]);
     storage
 }
 
-fn draft(storage: &mut Storage<SimDisk>, writes: Vec<StampedWrite>) -> LogAnswer {
+fn draft(storage: &mut Storage, writes: Vec<StampedWrite>) -> LogAnswer {
     let (log, ballot, up_to_max) = (LOG, ballot(1), stamp(50));
     ask(storage, LogRequest::Draft { log, ballot, number: 2, up_to_max, writes, compared: true })
 }

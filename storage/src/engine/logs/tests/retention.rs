@@ -8,7 +8,7 @@ use super::*;
 use crate::offline::{self, RepairOptions};
 use crate::{CrashMode, Lack, LogPolicy, LogRetention, LogsConfig, Progress, RetentionRule};
 
-fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage<SimDisk> {
+fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
     storage.set_log_retentions([(LOG.keyspace, policy)].into());
@@ -28,7 +28,7 @@ fn roomy() -> Config {
     Config { change_bytes_max: 1 << 30, ..small() }
 }
 
-fn flood(storage: &mut Storage<SimDisk>, ms: Range<u64>) {
+fn flood(storage: &mut Storage, ms: Range<u64>) {
     for ms in ms {
         apply(storage, Mode::Copy, &Event { keyspace: OTHER, ..event("k", ms) });
         work_all(storage, ms);
@@ -36,7 +36,7 @@ fn flood(storage: &mut Storage<SimDisk>, ms: Range<u64>) {
 }
 
 /// Works as far as the disk allows.
-fn try_work(storage: &mut Storage<SimDisk>, now_ms: u64) {
+fn try_work(storage: &mut Storage, now_ms: u64) {
     (0..2000).for_each(|_| drop(storage.work(now_ms)));
 }
 
@@ -245,7 +245,7 @@ fn writers_are_slowed_down_while_the_copying_is_behind() {
 }
 
 /// A replica of a log with 400 events that has lost its first and its third segment.
-fn with_holes(disk: &SimDisk) -> (Storage<SimDisk>, Vec<Range<u64>>) {
+fn with_holes(disk: &SimDisk) -> (Storage, Vec<Range<u64>>) {
     fill(&mut open_small(disk, &[]), 1..401);
     let dir = format!("archive/{}", disk.list("archive").unwrap()[0]);
     let names = disk.list(&dir).unwrap().into_iter().filter(|name| name.contains(".log"));
@@ -306,7 +306,7 @@ fn first_segment(disk: &SimDisk) -> String {
 }
 
 /// Fetches these offsets from a replica that has all 400 events.
-fn fetch(storage: &mut Storage<SimDisk>, mut offsets: Range<u64>) {
+fn fetch(storage: &mut Storage, mut offsets: Range<u64>) {
     let mut source = open_small(&SimDisk::new(1), &[]);
     fill(&mut source, 1..401);
     while !offsets.is_empty() {
@@ -582,7 +582,7 @@ fn a_second_attempt_is_marked_after_a_busy_neighbour_has_turned_the_change_log()
 }
 
 /// The log has the events of one key at 10, at 20 and, late, at 15. The tree has only the newest, and the change log none.
-fn with_versions_only_in_the_log(disk: &SimDisk) -> Storage<SimDisk> {
+fn with_versions_only_in_the_log(disk: &SimDisk) -> Storage {
     let mut storage = open_with(disk, small(), LogPolicy::default());
     let all = crate::HistoryRetention::default();
     let newest = crate::HistoryRetention { versions_max: Some(1), ..all };
