@@ -1,6 +1,7 @@
 """Programs, ports, and what Linux counts for a process."""
 
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -49,6 +50,17 @@ def is_listening(address: str) -> bool:
 def processor_seconds(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def compiler_seconds(pid: int) -> float:
+    """Processor time of a JVM's compiler threads so far; 0 for other programs."""
+    ticks = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):
+            name, fields = (thread / "stat").read_text().rsplit(")", 1)
+            if re.search(r"\(C[12] Compiler", name):
+                ticks += sum(map(int, fields.split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def written_bytes(pid: int) -> int:

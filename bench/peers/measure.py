@@ -8,9 +8,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from machine import Failure, disk_bytes, processor_seconds, written_bytes
+from machine import Failure, compiler_seconds, disk_bytes, processor_seconds, written_bytes
 from systems.base import NODES, Group, Report, System
-from systems.kafka import compiler_seconds
 
 VALUE_BYTES = 256
 LARGE_BYTES = 1 << 20

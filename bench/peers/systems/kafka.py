@@ -1,18 +1,15 @@
-"""Apache Kafka: the brokers of scripts/bench-kafka."""
+"""Apache Kafka: three brokers that are controllers too, with the default settings and heap."""
 
-import runpy
-from collections.abc import Callable
-
-from machine import ROOT, TARGET, Failure
+from machine import HOST, ROOT, TARGET, free_ports, run
 from packages import install_jars
 
-from .base import Group, Peer, Report, version_of_jar
+from .base import NODES, Group, Peer, Report, on_host, version_of_jar
 
 JARS = TARGET / "kafka"
-BENCH_KAFKA = runpy.run_path(str(ROOT / "scripts/bench-kafka"))
-
-# Processor time of a JVM's compiler threads so far; 0 for other programs.
-compiler_seconds: Callable[[int], float] = BENCH_KAFKA["compiler_seconds"]
+JAVA = ("java", "-cp", f"{JARS}/*")
+# Compiler threads that end would take their processor time out of `compiler_seconds`.
+JAVA_OPTIONS = ("-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:-UseDynamicNumberOfCompilerThreads")
+CLUSTER_ID = "4L6g3nShT-eMCtK--X86sw"
 
 
 class Kafka(Peer):
@@ -31,18 +28,28 @@ class Kafka(Peer):
 
     @classmethod
     def install(cls) -> None:
-        install_jars(ROOT / "bench/kafka/pom.xml", JARS)
+        install_jars(ROOT / "bench/peers/kafka/pom.xml", JARS)
 
     def launch(self) -> list[str]:
-        # In two steps, so that `stop` also finds the brokers of a start that fails halfway.
-        brokers = object.__new__(BENCH_KAFKA["Kafka"])
-        try:
-            brokers.__init__(self.folder)
-        except SystemExit as error:
-            raise Failure(error.code) from error
-        finally:
-            self.processes = getattr(brokers, "processes", [])
-        return str(brokers.servers).split(",")
+        ports = free_ports(6)
+        clients = ports[:3]
+        controllers = ports[3:]
+        voters = ",".join(f"{node}@{HOST}:{controllers[node]}" for node in NODES)
+        for node in NODES:
+            settings = self.data(node).with_suffix(".properties")
+            settings.write_text(f"""
+                process.roles=broker,controller
+                node.id={node}
+                controller.quorum.voters={voters}
+                listeners=PLAINTEXT://{HOST}:{clients[node]},CONTROLLER://{HOST}:{controllers[node]}
+                controller.listener.names=CONTROLLER
+                listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
+                log.dirs={self.data(node)}
+                offsets.topic.replication.factor=3
+            """)
+            run(*JAVA, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", settings)
+            self.spawn(node, *JAVA, *JAVA_OPTIONS, "kafka.Kafka", settings)
+        return on_host(clients)
 
     def brokers(self) -> str:
         return ",".join(self.addresses)

@@ -120,31 +120,9 @@ pub(crate) enum Kind {
     /// The crate `fjall`.
     #[cfg(feature = "fjall")]
     Fjall,
-    /// The crate `redb`: a B+tree, without a log or filters.
-    #[cfg(feature = "redb")]
-    Redb,
-    /// The crate `sled`.
-    #[cfg(feature = "sled")]
-    Sled,
 }
 
 impl Kind {
-    /// Whether a write without a sync survives a kill of the process. Other engines pass it to the
-    /// system later, and have nothing to replay.
-    pub(super) fn outlives_process(self) -> bool {
-        match self {
-            Self::Starling => true,
-            #[cfg(feature = "rocksdb")]
-            Self::RocksDb => true,
-            #[cfg(feature = "fjall")]
-            Self::Fjall => true,
-            #[cfg(feature = "redb")]
-            Self::Redb => false,
-            #[cfg(feature = "sled")]
-            Self::Sled => false,
-        }
-    }
-
     /// The name in the table.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -153,21 +131,6 @@ impl Kind {
             Self::RocksDb => "RocksDB",
             #[cfg(feature = "fjall")]
             Self::Fjall => "fjall",
-            #[cfg(feature = "redb")]
-            Self::Redb => "redb",
-            #[cfg(feature = "sled")]
-            Self::Sled => "sled",
-        }
-    }
-
-    /// Whether goals refer to this engine: the log-structured peers.
-    pub(super) fn is_goal(self) -> bool {
-        match self {
-            #[cfg(feature = "rocksdb")]
-            Self::RocksDb => true,
-            #[cfg(feature = "fjall")]
-            Self::Fjall => true,
-            _ => false,
         }
     }
 
@@ -183,10 +146,6 @@ impl Kind {
             Self::RocksDb => super::rocksdb::open(dir, settings),
             #[cfg(feature = "fjall")]
             Self::Fjall => super::fjall::open(dir, settings),
-            #[cfg(feature = "redb")]
-            Self::Redb => super::redb::open(dir, settings),
-            #[cfg(feature = "sled")]
-            Self::Sled => super::sled::open(dir, settings),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) fn now() -> Instant {
 }
 
 /// Waits a moment, for engines that do not signal the end of their background work.
-#[cfg(any(feature = "fjall", feature = "rocksdb", feature = "sled"))]
+#[cfg(any(feature = "fjall", feature = "rocksdb"))]
 pub(super) fn pause() {
     #[expect(clippy::disallowed_methods, reason = "there is nothing to be told by")]
     std::thread::sleep(Duration::from_millis(5));

@@ -11,12 +11,8 @@ mod data;
 #[cfg(feature = "fjall")]
 mod fjall;
 mod measure;
-#[cfg(feature = "redb")]
-mod redb;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
-#[cfg(feature = "sled")]
-mod sled;
 mod starling;
 mod table;
 mod workloads;
@@ -134,8 +130,7 @@ pub(crate) fn run(args: &EngineArgs) -> Result<String, RunError> {
     let mut results = Results::default();
     for repeat in 0..args.repeat {
         for group in &groups {
-            let can_run = |kind: &&Kind| kind.outlives_process() || *group != Group::Reopen;
-            for kind in engines.iter().filter(can_run) {
+            for kind in &engines {
                 let name = format!("starling-bench-{}-{}", std::process::id(), kind.name());
                 let dir = root.join(name);
                 let ran = run_group(*kind, *group, sizes, &dir);

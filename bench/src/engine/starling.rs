@@ -65,7 +65,7 @@ struct Shared {
     room: Condvar,
     /// The packed time of the newest event.
     newest: AtomicU64,
-    reader: StorageReader<OsDisk>,
+    reader: StorageReader,
     background: Mutex<Background>,
     /// Signalled when there may be work, or none is left.
     work: Condvar,
@@ -82,7 +82,7 @@ struct Queue {
 
 /// The engine, held by one thread at a time.
 struct Driven {
-    writer: Writer<OsDisk>,
+    writer: Writer,
     /// Bytes committed since the background thread was last woken.
     bytes: usize,
     /// When the oldest write that is not synced was committed.
@@ -304,7 +304,7 @@ impl Shared {
     }
 
     fn run_background(&self) {
-        let mut jobs: Vec<Job<OsDisk>> = Vec::new();
+        let mut jobs: Vec<Job> = Vec::new();
         loop {
             let (stop, asked) = {
                 let mut background = lock(&self.background);
@@ -338,7 +338,7 @@ impl Shared {
     /// does not wait for a writer to look for more, like the node's thread for jobs.
     fn step_background(
         &self,
-        jobs: &mut Vec<Job<OsDisk>>,
+        jobs: &mut Vec<Job>,
         stop: bool,
     ) -> Result<Progress, starling_storage::Error> {
         let driven = match self.driven.try_lock() {
@@ -375,7 +375,7 @@ impl Shared {
     }
 }
 
-struct StarlingReader<'a>(&'a StorageReader<OsDisk>);
+struct StarlingReader<'a>(&'a StorageReader);
 
 impl Reader for StarlingReader<'_> {
     fn get(&mut self, key: &[u8]) -> Result<Option<usize>, EngineError> {

@@ -131,9 +131,9 @@ impl Results {
         text
     }
 
-    /// Our ratio to the better of the peers that goals refer to.
+    /// Our ratio to the better of the peers.
     fn to_the_better(medians: &BTreeMap<Kind, Row>) -> Option<f64> {
-        let peers = medians.keys().filter(|kind| kind.is_goal());
+        let peers = medians.keys().filter(|kind| **kind != Kind::Starling);
         peers.filter_map(|peer| ratio(medians, *peer)).reduce(f64::min)
     }
 
@@ -210,7 +210,7 @@ fn ratio(medians: &BTreeMap<Kind, Row>, peer: Kind) -> Option<f64> {
 fn to_the_better_by_cpu(medians: &BTreeMap<Kind, Row>) -> Option<f64> {
     let cpu_us = |kind: &Kind| medians.get(kind)?.cpu_us.filter(|cpu_us| 0.0 < *cpu_us);
     let ours = cpu_us(&Kind::Starling)?;
-    let peers = medians.keys().filter(|kind| kind.is_goal());
+    let peers = medians.keys().filter(|kind| **kind != Kind::Starling);
     peers.filter_map(cpu_us).reduce(f64::min).map(|peer| peer / ours)
 }
 
