@@ -1,16 +1,17 @@
 # shellcheck shell=bash
 # Builds Rust's test programs, and runs them as steps. Cargo itself would run one at a time.
-# shellcheck disable=SC2154 # `root` is of tools.sh
+# shellcheck disable=SC2154 # `root` is of tools.sh, and `logs` of steps.sh
 
 PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$(sed -n 's/^PROPTEST_RNG_SEED = "\(.*\)"/\1/p' "$root/.cargo/config.toml")}
 export PROPTEST_RNG_SEED
 
+compile_tests() { cargo test --locked --no-run --message-format=json-render-diagnostics "${@:2}" >"$1"; }
+
 # build_tests ARGUMENT..: sets `programs` to lines of name, folder and path. The name is the folder, then the target or "unit".
 build_tests() {
-  local folder kind name path
-  progress build "cargo test $*"
-  programs=$(cargo test --locked --no-run --message-format=json-render-diagnostics "$@" |
-    sed -nE 's/.*"manifest_path":"([^"]*)\/Cargo.toml".*"kind":\["([a-z]*)"\].*"name":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)".*/\1\t\2\t\3\t\4/p' |
+  local folder kind name path artifacts=$logs/artifacts.$BASHPID
+  prepare "build $*" compile_tests "$artifacts" "$@"
+  programs=$(<"$artifacts" sed -nE 's/.*"manifest_path":"([^"]*)\/Cargo.toml".*"kind":\["([a-z]*)"\].*"name":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)".*/\1\t\2\t\3\t\4/p' |
     while IFS=$'\t' read -r folder kind name path; do
       [ "$kind" != lib ] || name=unit
       printf '%s %s\t%s\t%s\n' "$(realpath --relative-to="$root" "$folder")" "$name" "$folder" "$path"

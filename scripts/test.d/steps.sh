@@ -1,11 +1,14 @@
 # shellcheck shell=bash
-# Runs steps, shows their progress, and counts their tests. A step that fails does not stop the others.
+# Runs steps, shows their progress, and counts their tests and their CPU time. A step that fails does not stop the others.
 # shellcheck disable=SC2154 # `target` is of tools.sh
 
 begin_steps() {
   mkdir -p "$target/test-logs"
   logs=$(mktemp -d "$target/test-logs/$(date +%Y%m%d-%H%M%S).XXX")
   : >"$logs/counts"
+  # A line for each step: CPU seconds and name. Several runs can share the file, as those of .ci/run do.
+  costs=${STARLING_TEST_COSTS:-$logs/costs}
+  : >>"$costs"
   trap 'stop_children $$' EXIT
   trap 'exit 130' INT
   trap 'exit 143' TERM
@@ -40,17 +43,39 @@ counts_of() { # log, exit code
     }' "$1"
 }
 
+# measure NAME COMMAND..: runs the command, and records its CPU time for `cost_of`. The time includes all processes that the
+# command has waited for, but not the nodes that scripts/cluster leaves running in the background.
+measure() {
+  local TIMEFORMAT='%U %S' usage=$logs/usage.$BASHPID code=0
+  # In a subshell, because `time` also counts any other child of its shell that ends meanwhile.
+  (time "${@:2}" 2>&3 3>&-) 3>&2 2>"$usage" || code=$?
+  name=$1 awk 'END { printf "%.0f %s\n", $1 + $2, ENVIRON["name"] }' "$usage" >>"$costs"
+  rm "$usage"
+  return $code
+}
+
+cost_of() { name=$1 awk 'substr($0, length($1) + 2) == ENVIRON["name"] { cpu = $1 } END { print cpu " s of CPU" }' "$costs"; }
+
+# prepare NAME COMMAND..: a build or an installation, which shows its output and counts as no test.
+prepare() {
+  local started=$SECONDS
+  progress start "$1"
+  measure "$@" || return
+  progress ok "$1 in $((SECONDS - started)) s, $(cost_of "$1")"
+}
+
 # step NAME COMMAND..
 step() {
   local log=$logs/${1//[ \/]/-}.log started=$SECONDS code=0 good bad left_out report
   progress start "$1"
-  "${@:2}" >"$log" 2>&1 </dev/null || code=$?
+  measure "$@" >"$log" 2>&1 </dev/null || code=$?
   read -r good bad left_out < <(counts_of "$log" $code)
   echo "$good $bad $left_out $1" >>"$logs/counts"
   if [ "$bad" = 0 ]; then
-    report=$(progress ok "$1: $good in $((SECONDS - started)) s"; grep -aE '^ *skipped: |: pin seed ' "$log" | indent || true)
+    report=$(progress ok "$1: $good in $((SECONDS - started)) s, $(cost_of "$1")"
+      grep -aE '^ *skipped: |: pin seed ' "$log" | indent || true)
   else
-    report=$(progress FAILED "$1: see $log"; excerpt "$log" | indent)
+    report=$(progress FAILED "$1, after $(cost_of "$1"): see $log"; excerpt "$log" | indent)
   fi
   printf '%s\n' "$report"
 }
@@ -79,8 +104,17 @@ when_idle() {
   "$@"
 }
 
+print_costliest_steps() {
+  sort -rn "$costs" | awk '
+    { total += $1 }
+    NR <= 5 { rows = rows sprintf("%7d s  %s\n", $1, substr($0, length($1) + 2)) }
+    END { printf "The steps took %d s of CPU. The costliest:\n%s", total, rows }'
+}
+
 end_steps() {
   local good bad left_out name
+  echo
+  print_costliest_steps
   echo
   while read -r good bad left_out name; do
     passed=$((passed + good)) failed=$((failed + bad)) skipped=$((skipped + left_out))
