@@ -39,7 +39,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_client::transport::KeptKeys;
 use starling_clock::{DiskId, NodeId};
-use starling_core::format::RING;
+use starling_core::format::{Features, RING};
 use starling_core::ring::Ring;
 
 pub use error::DataDirError;
@@ -131,7 +131,7 @@ impl LockedDir {
         let joined = joined::read(&root)?;
         check_owner(&root, identity.identity(), node, cluster, joined.is_some())?;
         // Otherwise storage may have a ring, and the caller checks the members once it knows.
-        let has_no_ring = identity.formats(None).directory < RING;
+        let has_no_ring = !Features::of(identity.formats(None).directory).has_ring_changes();
         let opened = DataDir { root, identity: Arc::new(identity), joined, is_new, _lock: lock };
         if has_no_ring {
             opened.check_members(cluster, None)?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use starling_clock::{NodeId, Stamp};
 use starling_core::disks::Stage;
+use starling_core::format::Features;
 use starling_core::{Core, Keyspace, Keyspaces};
 use starling_ring::{Partition, RoutingTable};
 use tokio::sync::watch;
@@ -127,6 +128,11 @@ impl Snapshot {
             && self.is_confirmed == core.is_confirmed()
             && self.members.iter().all(is_current)
             && self.keyspaces.iter().eq(core.keyspaces().iter())
+    }
+
+    /// What the cluster's data format has.
+    pub(crate) fn features(&self) -> Features {
+        Features::of(self.format)
     }
 
     pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {

@@ -7,8 +7,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use starling_client::{
     ClientError, Durability, ErrorCode, KeyspaceDefinition, KeyspaceSettings, LogRetention, Start,
 };
+use starling_core::Keyspace;
 use starling_core::keyspaces::IndexSpec;
-use starling_core::{Keyspace, format};
 use starling_wire::{
     EraseRequest, Freshness, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX,
     Request,
@@ -139,7 +139,7 @@ fn definition(
     spec: &IndexSpec,
 ) -> Result<KeyspaceDefinition, ClientError> {
     spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?;
-    if snapshot.format < format::INDEXES {
+    if !snapshot.features().has_indexes() {
         let code = if snapshot.settled_format.is_some() {
             ErrorCode::OutOfBounds
         } else {

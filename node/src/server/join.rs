@@ -13,7 +13,7 @@ use std::time::Duration;
 use starling_client::transport::{Credentials, Resolver};
 use starling_client::{Client, ClientConfig, ClientError, ErrorKind, Topology};
 use starling_clock::NodeId;
-use starling_core::format::RING;
+use starling_core::format::Features;
 use starling_wire::{RingRequest, RingResponse};
 
 use super::{endpoint, settings};
@@ -36,7 +36,9 @@ pub(super) async fn join(
     credentials: &Credentials,
     resolver: &Resolver,
 ) -> Result<(Joined, SocketAddr), NodeError> {
-    if let Some(format_max) = config.cluster.format_max.filter(|&format| format < RING) {
+    if let Some(format_max) = config.cluster.format_max
+        && !Features::of(format_max).has_ring_changes()
+    {
         return Err(JoinError::HeldBack { format_max }.into());
     }
     let socket = endpoint::bind_with(config, resolver, UdpSocket::bind).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rand::Rng;
 use starling_clock::{DiskId, NodeId};
-use starling_core::format::{self, NodeFormats};
+use starling_core::format::{self, Features, NodeFormats};
 use starling_storage::offline::{self, RepairOptions};
 use starling_storage::{LogId, SimDisk};
 use starling_wire::{DiskStage, Request, Response};
@@ -20,7 +20,7 @@ impl Script {
     /// Restarts the nodes of a cluster from before data format 4 in turn, and waits until they use the newest.
     pub(crate) fn upgrade(&mut self) {
         let before = self.world.settings.formats;
-        assert!(before.cluster < format::RETENTION);
+        assert!(!Features::of(before.cluster).has_short_retention());
         for keyspace in self.world.history.keyspaces.values_mut() {
             keyspace.log.extend_age();
         }

@@ -2,7 +2,7 @@
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use starling_core::format::{self, NodeFormats};
+use starling_core::format::{self, Features, NodeFormats};
 use starling_storage::{Disk, LogId};
 use starling_wire::{KeyspaceSettings, Layout, Level, LogRetention, Topic};
 
@@ -176,7 +176,8 @@ pub(super) fn month_ahead(seed: u64) -> History {
 
 /// The quiet topic gets a retention of a second while that has no effect. Then the data format rises.
 pub(super) fn upgrade(seed: u64) -> History {
-    let mut script = flooded_in(format::RETENTION - 1, seed, LogRetention::AgeMs(1_000));
+    let old_format = Features::first_format_with(Features::has_short_retention) - 1;
+    let mut script = flooded_in(old_format, seed, LogRetention::AgeMs(1_000));
     script.upgrade();
     script.run_ms(60_000);
     script.finish()

@@ -33,15 +33,12 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
         }
     }
     let needs_ring = work.changes.iter().any(|(pending, _)| pending.change.needs_ring(&next));
-    if needs_ring
-        && next.ring().is_none()
-        && kernel.check_format(crate::topology::format::RING).is_ok()
-    {
+    if needs_ring && next.ring().is_none() && kernel.features().has_ring_changes() {
         next.found(first_ring(kernel, ballot));
         return next.encode().into();
     }
     work.is_postponed = false;
-    let capacity = Capacity::of(kernel.formats.cluster());
+    let capacity = Capacity::of(kernel.features());
     for (pending, outcome) in &mut work.changes {
         *outcome = match pending.change {
             Change::Ring(RingChange::Step {
@@ -58,7 +55,7 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
                 nodes_for_keyspaces(kernel, &next),
             ),
         };
-        if outcome.is_ok() && kernel.check_format(crate::topology::format::RETENTION).is_ok() {
+        if outcome.is_ok() && kernel.features().has_short_retention() {
             next.enforce(&pending.change, ballot);
         }
     }

@@ -43,7 +43,7 @@ use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::topology::format;
+use crate::topology::format::Features;
 use crate::topology::ring::FOUNDING_EPOCH;
 pub(crate) use changes::{first_ring, nodes_for_keyspaces};
 pub(crate) use install::bound_registers;
@@ -120,7 +120,7 @@ impl Agreement {
         change: Change,
     ) -> Result<(), Refusal> {
         if change.needs_ring(&kernel.keyspaces) {
-            kernel.check_format(format::RING)?;
+            kernel.require(Features::has_ring_changes)?;
         }
         check_ready(kernel)?;
         let client = kernel.admit(client)?;

@@ -16,7 +16,7 @@ use crate::base::types::Client;
 use crate::keyspaces::settings::require;
 use crate::keyspaces::{Alteration, Change, Keyspace, KeyspaceSpec, LifeStep};
 use crate::runtime::kernel::{Kernel, known_part};
-use crate::topology::format;
+use crate::topology::format::Features;
 
 impl Agreement {
     pub(crate) fn handle_request(
@@ -92,7 +92,7 @@ fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
             change_of_step(kernel, name.0, KeyspaceId(id), step)
         }
         Request::KeyspaceDrop { name, id } => {
-            let is_kept = kernel.check_format(format::LIVES).is_ok();
+            let is_kept = kernel.features().has_keyspace_lifecycle();
             Ok(Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept })
         }
         _ => unreachable!("it changes no keyspace"),
@@ -106,10 +106,10 @@ fn create(
     ttl_ms: Option<u64>,
 ) -> Result<Change, Refusal> {
     if ttl_ms.is_some() {
-        kernel.check_format(format::EXPIRY)?;
+        kernel.require(Features::has_expiry)?;
     }
     if layout != Layout::default() {
-        kernel.check_format(format::LAYOUTS)?;
+        kernel.require(Features::has_key_layouts)?;
     }
     let members = nodes_for_keyspaces(kernel, &kernel.keyspaces);
     let mut spec = KeyspaceSpec::from_request(settings, layout, ttl_ms, members)?;
@@ -131,7 +131,7 @@ fn change_of_step(
         // A purge adds nothing that an earlier release would not know.
         KeyspaceStep::Purge => return Ok(Change::Life { name, id, step: LifeStep::Purge }),
         KeyspaceStep::Undrop => {
-            kernel.check_format(format::LIVES)?;
+            kernel.require(Features::has_keyspace_lifecycle)?;
             return Ok(Change::Life { name, id, step: LifeStep::Undrop });
         }
         KeyspaceStep::Protect(is_protected) => Alteration::Protect(is_protected),
@@ -144,14 +144,14 @@ fn change_of_step(
             Alteration::Compact { lag_ms, history_ms: kernel.limits.topic_history_ms }
         }
         KeyspaceStep::CompactWithin(ms) => {
-            kernel.check_format(format::RETENTION)?;
+            kernel.require(Features::has_short_retention)?;
             Alteration::CompactWithin(ms)
         }
         KeyspaceStep::DeleteRecords { partition, before } => {
             Alteration::DeleteRecords(partition, before)
         }
     };
-    kernel.check_format(format::LIVES)?;
+    kernel.require(Features::has_keyspace_lifecycle)?;
     Ok(Change::Alter { name, id: Some(id), alteration })
 }
 

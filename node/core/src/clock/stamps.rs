@@ -33,7 +33,6 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::{Kernel, Phase};
 use crate::runtime::work::StorageCall;
-use crate::topology::format;
 
 /// The name by which the setting `log.level` selects this module.
 const LOG_TARGET: &str = "starling_core::stamps";
@@ -302,8 +301,7 @@ impl Stamps {
     fn keep_jumped(&mut self, kernel: &mut Kernel) {
         let jumped_ms = kernel.time.cluster.jumped_ms();
         let is_due = self.keep_at <= kernel.now.mono && self.kept_jumped_ms != jumped_ms;
-        if (self.kept_jumped_ms < jumped_ms || is_due) && format::EXPIRY <= kernel.formats.cluster()
-        {
+        if (self.kept_jumped_ms < jumped_ms || is_due) && kernel.features().has_expiry() {
             self.kept_jumped_ms = jumped_ms;
             let value = jumped_ms.to_le_bytes().to_vec().into();
             kernel.store(StorageRequest::Meta { name: META_JUMPED.to_owned(), value });
@@ -334,7 +332,7 @@ impl Stamps {
 
 pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
     let TimeReport { wall_ms, time_ms, age_ms, ttl_ms } = kernel.time.told(kernel.now);
-    let message = if format::EXPIRY <= kernel.formats.cluster() {
+    let message = if kernel.features().has_expiry() {
         PeerMessage::Times { wall_ms, time_ms, age_ms, ttl_ms }
     } else {
         PeerMessage::Time { wall_ms, time_ms, age_ms }
@@ -344,6 +342,6 @@ pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
 
 /// Tells storage the time, for retention by age, and what the data format allows.
 pub(crate) fn tell_storage(kernel: &mut Kernel) {
-    let may_share = format::SHARING <= kernel.formats.cluster();
+    let may_share = kernel.features().has_shared_segments();
     kernel.store(StorageRequest::AgeTime { now_ms: kernel.time.age_ms(kernel.now), may_share });
 }

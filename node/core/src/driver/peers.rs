@@ -12,9 +12,9 @@ use crate::local::serving::{Sender, WriteOptions};
 use crate::peer::{PeerMessage, ReadAnswer, RingMessage, Vote};
 use crate::requests::writes::ordered;
 use crate::runtime::work::{PeerEvent, Reply};
-use crate::topology::format::NodeFormats;
+use crate::topology::admission;
+use crate::topology::format::{Features, NodeFormats};
 use crate::topology::membership::gossip_now;
-use crate::topology::{admission, format};
 use crate::{Core, agreement, keyspaces};
 
 impl Core {
@@ -184,7 +184,7 @@ impl Core {
         let kernel = &mut self.kernel;
         kernel.formats.handle_told(peer, formats);
         kernel.membership.handle_connected(kernel.now.mono, peer);
-        if kernel.cluster.ring().is_some() && format::RING <= formats.allowed {
+        if kernel.cluster.ring().is_some() && Features::of(formats.allowed).has_ring_changes() {
             if kernel.cluster.has_left(peer) {
                 kernel.compare_epochs(peer, 0);
             } else {

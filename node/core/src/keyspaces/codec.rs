@@ -32,6 +32,7 @@ use starling_storage::KeyspaceId;
 use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Life};
 use crate::base::fields::Writer;
 use crate::base::limits::{KEYSPACES_MAX, STARTS_MAX};
+use crate::topology::format::Features;
 use crate::topology::ring::Ring;
 
 const VERSION: u8 = 2;
@@ -59,12 +60,12 @@ impl Capacity {
     pub(super) const NEWEST: Self =
         Self { keyspaces: KEYSPACES_MAX, bytes: starling_gossip::limits::REGISTER_VALUE_SIZE_MAX };
 
-    /// The capacity of a cluster in this format.
-    pub const fn of(format: u32) -> Self {
-        if format < crate::topology::format::MANY_KEYSPACES {
-            Self { keyspaces: 1024, bytes: 480 << 10 }
-        } else {
+    /// The capacity of a cluster whose data format has these features.
+    pub const fn of(features: Features) -> Self {
+        if features.has_many_keyspaces() {
             Self::NEWEST
+        } else {
+            Self { keyspaces: 1024, bytes: 480 << 10 }
         }
     }
 

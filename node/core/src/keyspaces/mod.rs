@@ -525,7 +525,8 @@ mod tests {
         let mut keyspaces = Keyspaces::new(3);
         let mut add = |format, number| {
             let change = create(&format!("k{number}"), 1);
-            keyspaces.apply_within(Capacity::of(format), &change, stamp(number, 1), 3)
+            let features = crate::topology::format::Features::of(format);
+            keyspaces.apply_within(Capacity::of(features), &change, stamp(number, 1), 3)
         };
         (1..1024).for_each(|number| add(3, number).unwrap());
         assert_eq!([add(3, 1024), add(4, 1024)], [Err(Refusal::KeyspacesFull), Ok(())]);

@@ -102,7 +102,8 @@ pub enum ReadQuery {
         /// Older events do not show a gap.
         since: WireStamp,
     },
-    /// As `Get`, in a partition of a topic. It and the following ones need `format::LAYOUTS`.
+    /// As `Get`, in a partition of a topic. This query and the following ones need
+    /// `Features::has_key_layouts`.
     GetIn {
         /// The partition of the ring.
         partition: u32,
@@ -134,7 +135,8 @@ pub enum ReadQuery {
     },
     /// See `StorageRequest::Range`.
     Range(Box<RangeQuery>),
-    /// See `StorageRequest::GetAcross`. It and the following one need `format::READS_ACROSS`.
+    /// See `StorageRequest::GetAcross`. This query and the next need
+    /// `Features::has_reads_across_partitions`.
     GetAcross(Box<GetAcross>),
     /// See `StorageRequest::RangeAcross`.
     RangeAcross(Box<RangeAcross>),

@@ -1,5 +1,5 @@
-//! The messages between nodes about the ring. They are sent only to nodes that allow
-//! [`crate::format::RING`].
+//! The messages between nodes about the ring. They are sent only to nodes that allow a data format
+//! with ring changes: see [`crate::format::Features::has_ring_changes`].
 
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, Text, WireNode, WireStamp};

@@ -22,7 +22,6 @@ use crate::runtime::asker::{Asker, drive_until_done};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
-use crate::topology::format;
 
 /// How often storage is asked while any value is going to expire, and otherwise, in milliseconds.
 const SWEEP_MS: u64 = 100;
@@ -76,7 +75,7 @@ impl Expiries {
     }
 
     fn sweep(&mut self, kernel: &Kernel) {
-        let is_ready = kernel.is_sound() && format::EXPIRY <= kernel.formats.cluster();
+        let is_ready = kernel.is_sound() && kernel.features().has_expiry();
         if is_ready && self.flights.len() == 0 && self.writing.len() < WRITES_MAX {
             self.flights.launch(StorageCall::default());
         }

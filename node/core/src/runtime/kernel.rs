@@ -36,7 +36,7 @@ use crate::runtime::health::{OUT_OF_FILES, StorageHealth};
 use crate::runtime::transition::Transition;
 use crate::topology::cluster::Cluster;
 use crate::topology::disks::{DiskTable, Disks};
-use crate::topology::format::Formats;
+use crate::topology::format::{Feature, Features, Formats};
 use crate::topology::membership::Membership;
 
 /// Ticket of hints that no client waits for. Hints that storage refuses are counted, and
@@ -223,12 +223,20 @@ impl Kernel {
         }
     }
 
-    /// Checks that the cluster uses this data format.
-    pub(crate) fn check_format(&self, needed: u32) -> Result<(), Refusal> {
-        let (own, format) = (self.formats.own(), self.formats.cluster());
-        if needed <= format {
+    /// What the cluster's data format lets this node store and send.
+    pub(crate) fn features(&self) -> Features {
+        Features::of(self.formats.cluster())
+    }
+
+    /// Checks that the cluster's data format has `feature`. The refusal names the nodes that keep
+    /// the format from rising.
+    pub(crate) fn require(&self, feature: Feature) -> Result<(), Refusal> {
+        if feature(self.features()) {
             return Ok(());
         }
+        let needed = Features::first_format_with(feature);
+        let format = self.formats.cluster();
+        let own = self.formats.own();
         let held_here = (own.allowed < needed).then(|| self.node());
         let nodes = held_here.into_iter().chain(self.formats.waits_for()).collect();
         Err(Refusal::OldFormat { needed, format, nodes })

@@ -14,7 +14,6 @@ use starling_mutation::{self as mutation, Mutation};
 use crate::clock::instant::Instant;
 use crate::peer::{PeerMessage, RingMessage};
 use crate::runtime::kernel::Kernel;
-use crate::topology::format;
 
 /// How long a message waits for its epoch, in milliseconds. Its sender's timeouts cover the loss.
 const HELD_MS: u64 = 2000;
@@ -42,7 +41,7 @@ impl Fence {
     ) -> Option<PeerMessage> {
         let own = kernel.epoch();
 
-        if kernel.formats.cluster() < format::RING
+        if !kernel.features().has_ring_changes()
             || (theirs < own && kernel.cluster.ring().is_none())
         {
             return Some(message);

@@ -1,7 +1,8 @@
 //! [`Formats`]: the data format of the cluster, which says what nodes may store and send.
 //!
 //! A release brings its new layouts and messages under a new format, and uses none of them until
-//! [`Formats::cluster`] has reached that. The format rises in two steps:
+//! [`Formats::cluster`] has reached that format. [`Features`] says what each format has. The format
+//! rises in two steps:
 //!
 //! 1. A node that is connected to all members, and finds that all allow a higher format, raises its
 //!    data directory. From then on an older release refuses that directory.
@@ -17,54 +18,22 @@
 //! - Only what a member has said on its present connection counts. Gossip may still describe a
 //!   process that an older release has replaced since.
 
+mod features;
+
 use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 
 use crate::clock::instant::Instant;
+pub use features::{Feature, Features};
 
 /// The oldest format that this release opens in place.
 pub const OLDEST: u32 = 2;
 /// The newest format that this release knows.
 pub const NEWEST: u32 = 4;
-/// The format that has the message about formats, and imports that keep stamps.
-pub const IMPORTS: u32 = 3;
-/// The format that has appends of several events, annotations, and the question how far a producer has come.
-pub const APPENDS: u32 = 3;
-/// The format in which a node tells another that the id of an append was used for another one.
-pub const REUSED_IDS: u32 = 4;
-/// The format in which a group can take back its commit of a partition.
-pub const NO_OFFSETS: u32 = 3;
-/// The format in which keyspaces can be restored, protected, and brought back after a drop.
-pub const LIVES: u32 = 3;
-
-/// The format that has topics, partition keys, ranges of keys, and logs whose records can be deleted.
-pub const LAYOUTS: u32 = 3;
-/// The format in which values expire.
-pub const EXPIRY: u32 = 3;
-/// The format in which cuts can be offered.
-pub const OFFERS: u32 = 3;
-/// The format in which the write-ahead log shares its segments with the change log and the tables.
-pub const SHARING: u32 = 3;
-/// The format in which the ring can change.
+/// The format that introduced ring changes, and so the oldest in which a node can join a cluster.
 pub const RING: u32 = 3;
-/// The format in which a log can be shorter than the default, and compaction can have a deadline.
-pub const RETENTION: u32 = 4;
-/// The format in which a batch can have over 131,072 records.
-pub const LONG_BATCHES: u32 = 4;
-/// The format in which a cluster can have over 1,024 keyspaces.
-pub const MANY_KEYSPACES: u32 = 4;
-/// The format in which a restored topic keeps the generated keys of its records.
-pub const RECORD_KEYS: u32 = 4;
-/// The format in which one question to a replica can be about several partitions.
-pub const READS_ACROSS: u32 = 4;
-/// The format that has updates, and appends that check keys.
-pub const UPDATES: u32 = 4;
-/// The format in which all nodes keep secondary indexes up to date.
-pub const INDEXES: u32 = 4;
-/// The format in which values can be erased.
-pub const ERASURES: u32 = 4;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 
@@ -140,9 +109,11 @@ impl Formats {
         self.advance();
     }
 
-    /// The connected members that allow this format, and so know its messages.
-    pub fn peers_with(&self, format: u32) -> impl Iterator<Item = NodeId> {
-        let allows = move |said: &Option<NodeFormats>| said.is_some_and(|it| format <= it.allowed);
+    /// The connected members that allow a format with `feature`, and so know its messages.
+    pub fn peers_with(&self, feature: Feature) -> impl Iterator<Item = NodeId> {
+        let allows = move |said: &Option<NodeFormats>| {
+            said.is_some_and(|it| feature(Features::of(it.allowed)))
+        };
         self.peers.iter().filter(move |(_, said)| allows(said)).map(|(peer, _)| *peer)
     }
 
@@ -245,7 +216,7 @@ impl Formats {
 
     fn tell(&mut self, peer: NodeId, theirs: NodeFormats) {
         // An older release would close the connection over a message that it does not know.
-        if IMPORTS <= theirs.allowed {
+        if Features::of(theirs.allowed).has_format_messages() {
             self.outputs.push(FormatOutput::Tell(peer, self.own));
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use starling_core::keyspaces::settings::check_name;
 use starling_core::keyspaces::{Capacity, KeyspaceSpec, Kind, is_internal};
 use starling_core::limits::REPLICATION_MAX;
-use starling_core::{Keyspace, Refusal, format};
+use starling_core::{Keyspace, Refusal};
 use starling_wire::codec::Text;
 use starling_wire::{KeyspaceStep, Request, Response, WireError};
 
@@ -208,14 +208,14 @@ fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Ou
     if partitions < spec.partitions {
         return Err(too_many());
     }
-    if Capacity::of(snapshot.format).keyspaces <= count {
+    if Capacity::of(snapshot.features()).keyspaces <= count {
         if let Some(times) = FULL.note(&()) {
             tracing::warn!(topic = topic.name, times, "{}", Refusal::KeyspacesFull);
         }
         return Err(refusal(Refusal::KeyspacesFull));
     }
     // Until the data format has topics, they are keyspaces that place records by their keys.
-    if format::LAYOUTS <= snapshot.format {
+    if snapshot.features().has_key_layouts() {
         spec.kind = Kind::topic(settings::key_index(&own).unwrap_or(kafka.config.key_index));
     } else if 0 < spec.partitions {
         spec.partitions = spec.partitions.next_power_of_two();

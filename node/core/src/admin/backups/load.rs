@@ -30,6 +30,7 @@ use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Replied, Reply};
+use crate::topology::format::Features;
 
 /// A page on its way to the replicas.
 #[derive(Debug)]
@@ -208,7 +209,7 @@ fn event(
     let span = Annotation::span(&row.version.attributes);
     let is_batch = matches!(Annotation::of(&row.version.attributes).role, Role::Batch { .. });
     if starling_storage::SHORT_SPAN_MAX < span {
-        kernel.check_format(crate::topology::format::LONG_BATCHES)?;
+        kernel.require(Features::has_long_batches)?;
     }
     if is_batch && row.version.payload.is_empty() {
         return Ok(batch::hole(log, span));

@@ -27,7 +27,7 @@ use crate::runtime::asker::drive_ready;
 use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, known_part};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Work};
-use crate::topology::format;
+use crate::topology::format::Features;
 use load::Load;
 use versions::Versions;
 
@@ -95,7 +95,7 @@ impl Backups {
             },
             _ => unreachable!("it is for another owner"),
         };
-        kernel.check_format(format::LIVES)?;
+        kernel.require(Features::has_keyspace_lifecycle)?;
         let change = Change::Life { name, id: KeyspaceId(id), step };
         agreement.handle_change(kernel, client, header, change)
     }
@@ -192,7 +192,7 @@ fn restored_spec(
     let (mut spec, _) =
         KeyspaceSpec::decode(encoded).ok_or(Refusal::KeyspaceSettingsInvalid(unknown))?;
     if spec.enforced != Enforced::default() {
-        kernel.check_format(format::RETENTION)?;
+        kernel.require(Features::has_short_retention)?;
     }
     if kernel.cluster.epoch().partitions().count() < spec.log_count() {
         let rule = "the keyspace has more partitions than this ring: restore into a cluster with a greater cluster.partitions";
@@ -205,7 +205,7 @@ fn restored_spec(
 
 /// The step that begins a restore.
 fn begin(kernel: &Kernel, spec: KeyspaceSpec, source: u64, until_ms: u64) -> LifeStep {
-    let keeps_record_keys = spec.kind.is_topic() && format::RECORD_KEYS <= kernel.formats.cluster();
+    let keeps_record_keys = spec.kind.is_topic() && kernel.features().has_restored_record_keys();
     let (spec, disks) = (Box::new(spec), kernel.storing_disks());
     LifeStep::Restore { spec, source, disks, until_ms, keeps_record_keys }
 }

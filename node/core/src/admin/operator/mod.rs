@@ -26,7 +26,7 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
-use crate::topology::format;
+use crate::topology::format::Features;
 use crate::topology::moves::{Moves, Others};
 use crate::topology::ring::Member;
 use recovery::Recovery;
@@ -194,7 +194,9 @@ impl Operator {
         let (client, deadline) = (*client, *deadline);
         let outcome = decide(kernel, &inquiry.request, &inquiry.reports);
         let format = match outcome {
-            Ok(Outcome::Propose(..) | Outcome::Recover(..)) => kernel.check_format(format::RING),
+            Ok(Outcome::Propose(..) | Outcome::Recover(..)) => {
+                kernel.require(Features::has_ring_changes)
+            }
             _ => Ok(()),
         };
         let dead = plan::declared_dead(kernel, &inquiry.request);
@@ -232,8 +234,9 @@ impl Inquiry {
         let own = asker.kernel.node();
         if self.waiting.is_none() && !matches!(self.request, RingRequest::Join { .. }) {
             let Kernel { formats, membership, .. } = &*asker.kernel;
-            let peers =
-                formats.peers_with(format::RING).filter(|&peer| membership.is_reachable(peer));
+            let peers = formats
+                .peers_with(Features::has_ring_changes)
+                .filter(|&peer| membership.is_reachable(peer));
             let peers: Vec<NodeId> = peers.collect();
             for &peer in &peers {
                 asker.ask_peer(peer, Purpose::Logs, |op| {
@@ -308,7 +311,7 @@ fn decide(kernel: &Kernel, request: &RingRequest, reports: &Reports) -> Result<O
 
 /// Lets the format rise without these nodes. Returns until when to wait for that.
 fn excuse(kernel: &mut Kernel, dead: &[NodeId]) -> Instant {
-    for peer in kernel.formats.peers_with(format::RING).collect::<Vec<_>>() {
+    for peer in kernel.formats.peers_with(Features::has_ring_changes).collect::<Vec<_>>() {
         kernel.send(
             peer,
             PeerMessage::Ring(RingMessage::Excuse(dead.iter().map(|&node| node.into()).collect())),

@@ -40,7 +40,6 @@ use crate::clock::stamps::Stamps;
 use crate::logs::log_link::{Answered, Ask, Requester};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::kernel::Kernel;
-use crate::topology::format;
 use backoff::Backoff;
 use leads::Leads;
 pub(crate) use log::CutsOutput;
@@ -393,7 +392,7 @@ impl Cuts {
             // Its keyspace was purged, or its events get their offsets from a backup.
             return self.update(kernel, log, |state, _| *state = LogState::default());
         };
-        if format::OFFERS <= kernel.formats.cluster() {
+        if kernel.features().has_cut_offers() {
             replicas.least = replicas.least.max(self.leads.least(log, report.promised));
         }
         if !votes::may_vote(kernel, &report) {

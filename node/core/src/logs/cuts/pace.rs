@@ -12,7 +12,6 @@ use crate::base::limits::Limits;
 use crate::clock::instant::Instant;
 use crate::logs::log_link::Local;
 use crate::runtime::kernel::Kernel;
-use crate::topology::format;
 
 /// How long cuts stay frequent after somebody waited for them, in milliseconds.
 const AWAITED_MS: u64 = 10_000;
@@ -102,7 +101,7 @@ impl Pace {
     pub(super) fn is_eager(&self, kernel: &Kernel) -> bool {
         let now = kernel.now.mono;
         now < self.awaited_until.max(self.awaited_elsewhere_until)
-            && format::OFFERS <= kernel.formats.cluster()
+            && kernel.features().has_cut_offers()
             && self.traffic.is_light(now, kernel.limits.offer_writes_per_second)
     }
 

@@ -31,7 +31,7 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
-use crate::topology::format;
+use crate::topology::format::Features;
 use order::Order;
 use request::Request;
 use spread::Spread;
@@ -114,7 +114,7 @@ impl Erasing {
     }
 
     fn admit(&self, kernel: &mut Kernel, client: Client) -> Result<Client, Refusal> {
-        kernel.check_format(format::ERASURES)?;
+        kernel.require(Features::has_erasures)?;
         if self.requests.len() < REQUESTS_MAX {
             kernel.admit(client)
         } else {
@@ -135,7 +135,7 @@ impl Erasing {
             kernel.counters.malformed += 1;
             return;
         };
-        if format::ERASURES <= kernel.formats.own().directory
+        if Features::of(kernel.formats.own().directory).has_erasures()
             && kernel.cluster.is_member(from)
             && kernel.serve(from)
         {

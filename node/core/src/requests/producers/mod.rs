@@ -40,7 +40,7 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, check_key};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
-use crate::topology::format;
+use crate::topology::format::Features;
 use question::Question;
 use sequences::{Sequences, Turn};
 use starling_storage::batch::first_sequence;
@@ -118,7 +118,7 @@ impl Producers {
         if known.is_topic() {
             requests.0.sequence = first_sequence(&events[0]);
         }
-        if kernel.formats.cluster() < format::APPENDS {
+        if !kernel.features().has_appends() {
             return Err(Rejected::OldFormat);
         }
         let now = kernel.now.mono;
@@ -233,7 +233,7 @@ fn checked(
             (Role::Plain, None) => attributes,
             (Role::Batch { span, .. }, Some(_)) if !payload.is_empty() => {
                 if SHORT_SPAN_MAX < span {
-                    kernel.check_format(format::LONG_BATCHES)?;
+                    kernel.require(Features::has_long_batches)?;
                 }
                 deadlines::of_batch(kernel, keyspace, span)
             }

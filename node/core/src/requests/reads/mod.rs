@@ -32,7 +32,7 @@ use crate::requests::reads::route::{ClientRead, Page, Subject};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, check_key, check_prefix};
-use crate::topology::format;
+use crate::topology::format::Features;
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;
@@ -159,7 +159,7 @@ fn check(kernel: &Kernel, request: Request) -> Result<(Arc<Keyspace>, Level, Sub
                 return Err(Refusal::OutOfBounds("a prefix or a bound is longer than any key"));
             }
             let keyspace = kernel.keyspace(&keyspace)?;
-            kernel.check_format(format::LAYOUTS)?;
+            kernel.require(Features::has_key_layouts)?;
             let only = only_partition(kernel.cluster.partitioning(&keyspace), &keys);
             let range =
                 Ranged { wanted: Wanted { keys, limit, deletes }, only, named: 0, then: None };

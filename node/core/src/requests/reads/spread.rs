@@ -32,7 +32,6 @@ use crate::keyspaces::Keyspace;
 use crate::peer::KeyRange;
 use crate::runtime::asker::Asker;
 use crate::runtime::kernel::Kernel;
-use crate::topology::format;
 
 /// The low bits of a question's number are those of its reader, and the others name the reader.
 const ASK_BITS: u32 = 16;
@@ -224,7 +223,7 @@ impl Spread {
                 .expect("a page is not that large")
         };
         let limit = share(wanted.limit as usize).max(ROWS_MIN).min(wanted.limit);
-        let source = if format::READS_ACROSS <= kernel.formats.cluster() {
+        let source = if kernel.features().has_reads_across_partitions() {
             Source::Across { partitions: partitions.to_vec(), bytes: share(PAGE_BYTES_MAX) }
         } else {
             Source::Keys(partitions[0])
@@ -312,7 +311,7 @@ fn parts(
     partitions: &[u32],
     is_joint: bool,
 ) -> VecDeque<Vec<u32>> {
-    if !is_joint || kernel.formats.cluster() < format::READS_ACROSS {
+    if !is_joint || !kernel.features().has_reads_across_partitions() {
         return partitions.iter().map(|partition| vec![*partition]).collect();
     }
     let mut parts: Vec<(Homes, Vec<u32>)> = Vec::new();

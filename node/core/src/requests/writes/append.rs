@@ -17,7 +17,7 @@ use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::base::types::Client;
 use crate::keyspaces::Keyspace;
 use crate::runtime::kernel::{Kernel, check_key};
-use crate::topology::format;
+use crate::topology::format::Features;
 use std::collections::BTreeSet;
 
 /// Takes a client's append.
@@ -49,7 +49,11 @@ pub(crate) fn handle(
         return Err(Refusal::Malformed("an append needs a request id whose client is not 0"));
     }
     let keyspace = kernel.keyspace(keyspace)?;
-    kernel.check_format(if checked.is_empty() { format::APPENDS } else { format::UPDATES })?;
+    kernel.require(if checked.is_empty() {
+        Features::has_appends
+    } else {
+        Features::has_updates
+    })?;
     check_keys(kernel, &keyspace, keys)?;
     let (mut events, mut expected) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for of_key in written {

@@ -9,7 +9,7 @@ use starling_storage::{
 use crate::base::error::Refusal;
 use crate::keyspaces::Keyspace;
 use crate::runtime::kernel::Kernel;
-use crate::topology::format;
+use crate::topology::format::Features;
 
 /// Annotates an event that is written now, if it is a value that expires.
 pub(crate) fn set(kernel: &Kernel, keyspace: &Keyspace, event: &mut Event) -> Result<(), Refusal> {
@@ -60,7 +60,7 @@ fn ttl(kernel: &Kernel, keyspace: &Keyspace, event: &Event) -> Result<Option<Ttl
     let own = Attributes::ttl(&event.attributes)
         .map_err(|_| Refusal::OutOfBounds(ParseTtlError::TEXT))?;
     let ttl = own.or(keyspace.ttl()).filter(|ttl| *ttl != Ttl::Forever);
-    ttl.map_or(Ok(()), |_| kernel.check_format(format::EXPIRY))?;
+    ttl.map_or(Ok(()), |_| kernel.require(Features::has_expiry))?;
     Ok(ttl)
 }
 

@@ -27,7 +27,7 @@ use crate::runtime::asker::Asker;
 use crate::runtime::flights::Next;
 use crate::runtime::kernel::{Kernel, check_key};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
-use crate::topology::format;
+use crate::topology::format::Features;
 
 /// A batch on its way to the home replicas.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(crate) fn handle(
     keyspace: &Keyspace,
     request: ImportRequest,
 ) -> Result<(), Refusal> {
-    kernel.check_format(format::IMPORTS)?;
+    kernel.require(Features::has_imports)?;
     let (name, id): (String, KeyspaceId) = (keyspace.settings.name.0.clone(), keyspace.id);
     match request {
         ImportRequest::State => {

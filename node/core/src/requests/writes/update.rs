@@ -12,7 +12,7 @@ use crate::base::error::Refusal;
 use crate::base::limits::CONDITIONAL_BYTES_MAX;
 use crate::base::types::Client;
 use crate::runtime::kernel::{Kernel, check_key};
-use crate::topology::format;
+use crate::topology::format::Features;
 
 pub(crate) fn handle(
     writes: &mut Writes,
@@ -28,7 +28,7 @@ pub(crate) fn handle(
         return Err(Refusal::Malformed("an update needs a request id whose client is not 0"));
     }
     let keyspace = kernel.keyspace(keyspace)?;
-    kernel.check_format(format::UPDATES)?;
+    kernel.require(Features::has_updates)?;
     if keyspace.is_topic() {
         return Err(Refusal::OutOfBounds(
             "a topic may have a key in any partition, and so takes no updates: use a conditional write",

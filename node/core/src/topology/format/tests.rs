@@ -76,7 +76,10 @@ impl Cluster {
             }
             FormatOutput::Tell(to, formats) => {
                 let to = usize::try_from(to.0).unwrap();
-                assert!(IMPORTS <= self.disks[to].allowed, "an old release gets a new message");
+                assert!(
+                    Features::of(self.disks[to].allowed).has_format_messages(),
+                    "an old release gets a new message"
+                );
                 self.nodes[to].handle_told(id(node), formats);
             }
         }

@@ -21,7 +21,6 @@ use crate::clock::instant::Instant;
 use crate::keyspaces::{RingChange, Step};
 use crate::peer::{Duty, PeerMessage, RingMessage, Standing};
 use crate::runtime::kernel::Kernel;
-use crate::topology::format;
 
 /// The least time between two polls outside a joint epoch, in milliseconds.
 const SLOW_POLL_MS: u64 = 250;
@@ -128,7 +127,7 @@ impl Conductor {
         self.poll_at = Some(now.plus_ms(kernel.limits.move_poll_ms.max(least_ms)));
         if !kernel.is_sound()
             || kernel.transition.is_removed()
-            || kernel.formats.cluster() < format::RING
+            || !kernel.features().has_ring_changes()
         {
             return None;
         }

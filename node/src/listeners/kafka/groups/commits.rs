@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_core::format::NO_OFFSETS;
 use starling_core::groups::CONSUMER;
 use starling_core::groups::records::NO_OFFSET;
 use starling_wire::codec::Text;
@@ -24,7 +23,8 @@ pub(in crate::listeners::kafka) async fn commit(
     kafka: &Kafka,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
-    let no_offset = if NO_OFFSETS <= kafka.handle.snapshot().format { NO_OFFSET } else { 0 };
+    let no_offset =
+        if kafka.handle.snapshot().features().has_offset_deletion() { NO_OFFSET } else { 0 };
     let (mut offsets, mut topics) = (Vec::new(), Vec::new());
     for topic in request.topics {
         let name = kafka.topic_name(&topic.name, topic.id);
@@ -72,7 +72,7 @@ pub(in crate::listeners::kafka) async fn delete(
     let group = admin::described(kafka, request.group).await;
     match group.error {
         Code::None if group.state == admin::DEAD => return failed(Code::GroupIdNotFound),
-        Code::None if kafka.handle.snapshot().format < NO_OFFSETS => {
+        Code::None if !kafka.handle.snapshot().features().has_offset_deletion() => {
             return failed(Code::UnsupportedVersion);
         }
         Code::None if !group.members.is_empty() && group.kind != CONSUMER => {

@@ -34,7 +34,6 @@ use super::messages::{
 use super::{Kafka, code_of};
 use crate::access::Right;
 pub(super) use lane::Lanes;
-use starling_core::format;
 use starling_storage::batch::Record;
 use starling_wire::{TTL_HEADER, Ttl};
 use write::{Target, Terms};
@@ -111,7 +110,7 @@ pub(super) fn produce(
 
 /// Whether the cluster's data format has times to live.
 fn can_expire(kafka: &Kafka) -> bool {
-    format::EXPIRY <= kafka.handle.snapshot().format
+    kafka.handle.snapshot().features().has_expiry()
 }
 
 /// Refuses a record whose time to live would be ignored.

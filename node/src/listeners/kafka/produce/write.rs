@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use starling_clock::Stamp;
 use starling_core::producers::{Batch, Placed, Record, Rejected};
-use starling_core::{Instant, Keyspace, format};
+use starling_core::{Instant, Keyspace};
 use starling_event::{Partitioning, SHORT_SPAN_MAX, SPAN_MAX};
 use starling_storage::batch::Head;
 use starling_wire::codec::WireStamp;
@@ -66,7 +66,7 @@ impl Target<'_> {
     /// Most records in a batch. Outside topics each takes up some hundred bytes until it is written.
     pub(super) fn records_max(&self) -> u32 {
         let has_long =
-            self.is_topic() && format::LONG_BATCHES <= self.kafka.handle.snapshot().format;
+            self.is_topic() && self.kafka.handle.snapshot().features().has_long_batches();
         if has_long { SPAN_MAX } else { SHORT_SPAN_MAX }
     }
 

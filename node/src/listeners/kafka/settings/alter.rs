@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use starling_core::{Keyspace, format};
+use starling_core::Keyspace;
 use starling_wire::{KeyspaceSetting, KeyspaceStep, Level, Request};
 
 use super::catalog::{
@@ -162,7 +162,7 @@ async fn edit_topic(
             {
                 step(kafka, &keyspace, deadline).await?;
             }
-            if edit.names(catalog::TTL) && format::EXPIRY <= kafka.handle.snapshot().format {
+            if edit.names(catalog::TTL) && kafka.handle.snapshot().features().has_expiry() {
                 step(kafka, &keyspace, KeyspaceStep::Ttl(ttl_ms(&own))).await?;
             }
             return Ok(());

@@ -24,7 +24,6 @@ mod retention;
 
 use std::collections::BTreeMap;
 
-use starling_core::format;
 use starling_core::keyspaces::{KeyspaceSpec, Kind};
 use starling_event::KeyspaceId;
 use starling_wire::{KeyspaceStep, Level, Ttl};
@@ -83,7 +82,7 @@ fn ttl_ms(own: &Own) -> Option<u64> {
 
 /// Refuses a time to live that a topic cannot have.
 pub(super) fn check_ttl(kafka: &Kafka, own: &Own, keyspace: &KeyspaceSpec) -> Result<(), Outcome> {
-    if ttl_ms(own).is_some() && kafka.handle.snapshot().format < format::EXPIRY {
+    if ttl_ms(own).is_some() && !kafka.handle.snapshot().features().has_expiry() {
         return Err(invalid(format!("{} needs data format 3", catalog::TTL)));
     }
     keyspace.check_ttl(ttl_ms(own)).map_err(|refusal| invalid(refusal.to_string()))
@@ -99,7 +98,7 @@ fn compaction_lag_ms(own: &Own) -> Option<u64> {
 pub(super) fn deadline(kafka: &Kafka, own: &Own, kind: Kind) -> Option<KeyspaceStep> {
     let ms = own.get(COMPACTION_LAG_MAX).and_then(|value| value.parse().ok());
     let step = KeyspaceStep::CompactWithin(ms.filter(|ms| *ms < i64::MAX.cast_unsigned()));
-    (kind.is_topic() && format::RETENTION <= kafka.handle.snapshot().format).then_some(step)
+    (kind.is_topic() && kafka.handle.snapshot().features().has_short_retention()).then_some(step)
 }
 
 /// Gives a new keyspace the settings of its topic.

@@ -28,7 +28,6 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
-use crate::topology::format;
 pub(super) use admission::{admit, handle, resume};
 pub(crate) use admission::{serve, submit};
 pub(super) use forwarded::Forwarded;
@@ -177,7 +176,7 @@ fn view(kernel: &Kernel, log: LogId) -> View {
         proposers,
         // Revisions can be counted only where all events pass through cuts.
         has_revisions: keyspace.is_some_and(|keyspace| keyspace.settings.conditional_only)
-            && format::APPENDS <= kernel.formats.cluster(),
+            && kernel.features().has_appends(),
     }
 }
 
@@ -223,7 +222,7 @@ impl OrderedWork {
                     Ok(Settled::Conflict(newest)) => {
                         ConditionAnswer::Conflict(newest.map(WireStamp))
                     }
-                    Ok(Settled::Reused) if format::REUSED_IDS <= kernel.formats.cluster() => {
+                    Ok(Settled::Reused) if kernel.features().has_reused_id_outcome() => {
                         ConditionAnswer::Reused
                     }
                     Ok(Settled::Updated(stamp, payload)) => {

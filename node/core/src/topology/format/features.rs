@@ -1,0 +1,137 @@
+//! [`Features`]: which layouts and messages a data format has.
+//!
+//! This file is the only place that knows which format introduced a feature. Other code asks by
+//! name, as in `kernel.features().has_expiry()`, and does not compare format numbers.
+//!
+//! Invariant: a feature keeps its format once it is released, and every later format has it too.
+
+use super::{NEWEST, OLDEST, RING};
+
+/// One of the `has_*` methods of [`Features`], for functions that take a feature as an argument.
+pub type Feature = fn(Features) -> bool;
+
+/// The features of one data format, usually the format that the cluster uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Features {
+    format: u32,
+}
+
+impl Features {
+    /// The features of `format`.
+    pub const fn of(format: u32) -> Self {
+        Self { format }
+    }
+
+    /// The oldest format that has `feature`.
+    pub fn first_format_with(feature: Feature) -> u32 {
+        let first = (OLDEST..=NEWEST).find(|&format| feature(Self::of(format)));
+        first.expect("the newest format has every feature")
+    }
+
+    /// Imports can keep the stamps of their events.
+    pub const fn has_imports(self) -> bool {
+        3 <= self.format
+    }
+
+    /// Nodes tell each other about changes to their formats, outside the greeting.
+    pub const fn has_format_messages(self) -> bool {
+        3 <= self.format
+    }
+
+    /// A request can append several events, events can have annotations, and a node can ask how far
+    /// a producer has come.
+    pub const fn has_appends(self) -> bool {
+        3 <= self.format
+    }
+
+    /// A consumer group can take back its commit of a partition.
+    pub const fn has_offset_deletion(self) -> bool {
+        3 <= self.format
+    }
+
+    /// Keyspaces can be restored, protected, and brought back after a drop.
+    pub const fn has_keyspace_lifecycle(self) -> bool {
+        3 <= self.format
+    }
+
+    /// There are topics, partition keys, ranges of keys, and logs whose records can be deleted.
+    pub const fn has_key_layouts(self) -> bool {
+        3 <= self.format
+    }
+
+    /// Values can expire.
+    pub const fn has_expiry(self) -> bool {
+        3 <= self.format
+    }
+
+    /// A proposer can offer a cut together with its event.
+    pub const fn has_cut_offers(self) -> bool {
+        3 <= self.format
+    }
+
+    /// The write-ahead log can share its segments with the change log and the tables.
+    pub const fn has_shared_segments(self) -> bool {
+        3 <= self.format
+    }
+
+    /// Nodes can join and leave the ring.
+    pub const fn has_ring_changes(self) -> bool {
+        RING <= self.format
+    }
+
+    /// A node can tell a peer that the id of an append was already used for a different append.
+    pub const fn has_reused_id_outcome(self) -> bool {
+        4 <= self.format
+    }
+
+    /// A log can be shorter than the default, and compaction can have a deadline.
+    pub const fn has_short_retention(self) -> bool {
+        4 <= self.format
+    }
+
+    /// A batch can have over 131,072 records.
+    pub const fn has_long_batches(self) -> bool {
+        4 <= self.format
+    }
+
+    /// A cluster can have over 1,024 keyspaces.
+    pub const fn has_many_keyspaces(self) -> bool {
+        4 <= self.format
+    }
+
+    /// A restored topic keeps the generated keys of its records.
+    pub const fn has_restored_record_keys(self) -> bool {
+        4 <= self.format
+    }
+
+    /// One query to a replica can cover several partitions.
+    pub const fn has_reads_across_partitions(self) -> bool {
+        4 <= self.format
+    }
+
+    /// Updates can patch JSON values, and appends can check keys.
+    pub const fn has_updates(self) -> bool {
+        4 <= self.format
+    }
+
+    /// All nodes keep secondary indexes up to date.
+    pub const fn has_indexes(self) -> bool {
+        4 <= self.format
+    }
+
+    /// Values can be erased.
+    pub const fn has_erasures(self) -> bool {
+        4 <= self.format
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_feature_names_the_format_that_introduced_it() {
+        assert_eq!(Features::first_format_with(Features::has_expiry), 3);
+        assert_eq!(Features::first_format_with(Features::has_erasures), 4);
+    }
+}
