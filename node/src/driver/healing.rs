@@ -38,9 +38,9 @@ const LOOKS_APART: usize = 3;
 const LOOKS_MAX: usize = 60;
 /// Repairs in a row that may find nothing. One is no reason to give up: the restart alone heals an
 /// archive that has lost a file, or whose damaged part has been fetched or has expired.
-const IN_VAIN_MAX: usize = 3;
+const EMPTY_REPAIRS_MAX: usize = 3;
 
-static IN_VAIN: AtomicUsize = AtomicUsize::new(0);
+static EMPTY_REPAIRS: AtomicUsize = AtomicUsize::new(0);
 
 /// Waits until the node should stop for a repair.
 pub(crate) async fn is_due(driver: &Driver) {
@@ -50,7 +50,7 @@ pub(crate) async fn is_due(driver: &Driver) {
         let is_its_turn = {
             let core = driver.core();
             let is_wanted = driver.config().damage.has_damaged_table_or_log()
-                && IN_VAIN.load(Ordering::Relaxed) < IN_VAIN_MAX
+                && EMPTY_REPAIRS.load(Ordering::Relaxed) < EMPTY_REPAIRS_MAX
                 && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
                 && core.cluster().peers().all(|peer| core.is_reachable(peer));
             looks = if is_wanted { looks + 1 } else { 0 };
@@ -111,18 +111,18 @@ pub(crate) fn repair(data_dir: &DataDir) -> Result<(), NodeError> {
                     "this is copied from the others"
                 );
             }
-            IN_VAIN.store(0, Ordering::Relaxed);
+            EMPTY_REPAIRS.store(0, Ordering::Relaxed);
             return Ok(());
         }
         Ok(repair) if repair.refused.is_empty() => {
-            IN_VAIN.fetch_add(1, Ordering::Relaxed);
+            EMPTY_REPAIRS.fetch_add(1, Ordering::Relaxed);
             tracing::warn!("nothing was repaired: the damage was not found again");
             return Ok(());
         }
         Ok(repair) => repair.refused.join("; "),
         Err(error) => error.to_string(),
     };
-    IN_VAIN.store(IN_VAIN_MAX, Ordering::Relaxed);
+    EMPTY_REPAIRS.store(EMPTY_REPAIRS_MAX, Ordering::Relaxed);
     tracing::error!(reason, "nothing was repaired: see `starling storage repair`");
     Ok(())
 }

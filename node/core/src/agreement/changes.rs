@@ -14,7 +14,7 @@ use starling_wire::{Response, RingResponse};
 use super::task::{PendingChange, ProposalWork};
 use crate::base::error::Refusal;
 use crate::keyspaces::{
-    Capacity, Change, Import, Keyspace, Keyspaces, LifeStep, RingChange, Step, stamped,
+    Capacity, Change, Import, Keyspace, Keyspaces, LifecycleStep, RingChange, Step, stamped,
 };
 use crate::runtime::kernel::Kernel;
 use crate::topology::ring::Ring;
@@ -100,10 +100,10 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
     let response = match change {
         Change::Create(_) => Response::KeyspaceCreated { nodes },
         Change::Drop { .. } => Response::KeyspaceDropped { nodes },
-        Change::Life { name, step: LifeStep::Restore { .. }, .. } => {
+        Change::Lifecycle { name, step: LifecycleStep::Restore { .. }, .. } => {
             changed(keyspaces.restoring(&name))
         }
-        Change::Life { id, .. } | Change::Alter { id: Some(id), .. } => {
+        Change::Lifecycle { id, .. } | Change::Alter { id: Some(id), .. } => {
             changed(keyspaces.get_id(id))
         }
         Change::Alter { name, id: None, .. } => match keyspaces.get(&name) {

@@ -11,7 +11,7 @@ use starling_wire::StorageStatus;
 use super::task::Task;
 use super::{Agreement, check_ready};
 use crate::base::limits::DROPPED_KEPT_MS;
-use crate::keyspaces::{Change, LifeStep};
+use crate::keyspaces::{Change, LifecycleStep};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::{Next, Purpose};
@@ -55,7 +55,7 @@ impl Agreement {
             if first == Some(keyspace.id) || keyspace.dropped_ms().is_some_and(is_over) {
                 let (name, id) = (keyspace.settings.name.0.clone(), keyspace.id);
                 tracing::info!(keyspace = name, is_short, "purging a dropped keyspace");
-                self.queue_own(kernel, Change::Life { name, id, step: LifeStep::Purge });
+                self.queue_own(kernel, Change::Lifecycle { name, id, step: LifecycleStep::Purge });
             }
         }
         Next::Done

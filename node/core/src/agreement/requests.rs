@@ -14,7 +14,7 @@ use super::{Agreement, nodes_for_keyspaces};
 use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::keyspaces::settings::require;
-use crate::keyspaces::{Alteration, Change, Keyspace, KeyspaceSpec, LifeStep};
+use crate::keyspaces::{Alteration, Change, Keyspace, KeyspaceSpec, LifecycleStep};
 use crate::runtime::kernel::{Kernel, known_part};
 use crate::topology::format::Features;
 
@@ -129,10 +129,12 @@ fn change_of_step(
 ) -> Result<Change, Refusal> {
     let alteration = match step {
         // A purge adds nothing that an earlier release would not know.
-        KeyspaceStep::Purge => return Ok(Change::Life { name, id, step: LifeStep::Purge }),
+        KeyspaceStep::Purge => {
+            return Ok(Change::Lifecycle { name, id, step: LifecycleStep::Purge });
+        }
         KeyspaceStep::Undrop => {
             kernel.require(Features::has_keyspace_lifecycle)?;
-            return Ok(Change::Life { name, id, step: LifeStep::Undrop });
+            return Ok(Change::Lifecycle { name, id, step: LifecycleStep::Undrop });
         }
         KeyspaceStep::Protect(is_protected) => Alteration::Protect(is_protected),
         KeyspaceStep::Ttl(ttl_ms) => Alteration::Ttl(ttl_ms),

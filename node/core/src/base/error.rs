@@ -262,7 +262,7 @@ pub enum Refusal {
     Ring(String),
     /// Nothing happened.
     #[error("{0}")]
-    Life(String),
+    Lifecycle(String),
     /// Nothing happened.
     #[error("another keyspace has the name {name:?}, and is never overwritten: drop it first")]
     NameTaken {
@@ -299,7 +299,7 @@ impl Refusal {
             Self::OutOfBounds(_)
             | Self::KeyspacesFull
             | Self::NotImporting
-            | Self::Life(_)
+            | Self::Lifecycle(_)
             | Self::Ring(_) => ErrorCode::OutOfBounds,
             Self::Malformed(_) => ErrorCode::Malformed,
             Self::ClockSkew(_) | Self::ClockAhead(_) => ErrorCode::ClockSkew,

@@ -124,8 +124,9 @@ impl Keyspaces {
 
     /// What an alteration makes of a keyspace at once.
     fn altered(&self, known: &Keyspace, alteration: &Alteration) -> Result<Keyspace, Refusal> {
-        let refuse =
-            |why: &str| Err(Refusal::Life(format!("keyspace {:?} {why}", known.settings.name.0)));
+        let refuse = |why: &str| {
+            Err(Refusal::Lifecycle(format!("keyspace {:?} {why}", known.settings.name.0)))
+        };
         let mut next = known.clone();
         let spec = &mut next.settings;
         match (alteration, &mut spec.kind) {
@@ -134,7 +135,7 @@ impl Keyspaces {
                 known.settings.check_ttl(ttl_ms)?;
                 spec.ttl_ms = ttl_ms;
             }
-            (&Alteration::Protect(is_protected), _) => next.life.is_protected = is_protected,
+            (&Alteration::Protect(is_protected), _) => next.lifecycle.is_protected = is_protected,
             (&Alteration::DeleteRecords(partition, before), _) => {
                 if known.partitions() <= partition || OFFSET_MAX < before {
                     return refuse("has no such partition or offset");

@@ -12,12 +12,13 @@
 //! | | each | created (16), changed (16), length of settings (2), settings (`prefix.rs`, `settings.rs`); by id |
 //! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
 //!
-//! If any keyspace has a time to live or a [`Life`] other than the default, which takes data
-//! format 3, all that follows a byte 5, the number of keyspaces (4), and the life of each, by id.
+//! If any keyspace has a time to live or a [`Lifecycle`] other than the default, which takes data
+//! format 3, all that follows a byte 5, the number of keyspaces (4), and the lifecycle of each,
+//! by id.
 //!
 //! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
 
-mod life;
+mod lifecycle;
 mod prefix;
 mod settings;
 mod wire;
@@ -29,7 +30,7 @@ use starling_event::Reader;
 use starling_ring::MEMBERS_MAX;
 use starling_storage::KeyspaceId;
 
-use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Life};
+use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Lifecycle};
 use crate::base::fields::Writer;
 use crate::base::limits::{KEYSPACES_MAX, STARTS_MAX};
 use crate::topology::format::Features;
@@ -41,7 +42,7 @@ const VERSION_WITH_RING: u8 = 4;
 const VERSION_WITH_LIVES: u8 = 5;
 const MAKER_SIZE: usize = 16;
 const KEYSPACE_SIZE_MAX: usize =
-    2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Life::SIZE_MAX;
+    2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Lifecycle::SIZE_MAX;
 
 const _: () = assert!(settings::SIZE_MAX + 31 + 12 * STARTS_MAX <= u16::MAX as usize);
 // Far more nodes than any cluster has can create keyspaces before the value is too large.
@@ -85,9 +86,9 @@ impl Keyspaces {
         if let Some(ring) = &self.ring {
             out.u8(VERSION_WITH_RING).bytes(&ring.encode());
         }
-        if all().any(|it| it.life != Life::default() || it.ttl().is_some()) {
+        if all().any(|it| it.lifecycle != Lifecycle::default() || it.ttl().is_some()) {
             out.u8(VERSION_WITH_LIVES);
-            out.list(all(), |out, it| it.life.encode(it.settings.ttl_ms, out));
+            out.list(all(), |out, it| it.lifecycle.encode(it.settings.ttl_ms, out));
         }
         out.u8(if all().any(|it| it.import.is_some()) { VERSION_WITH_IMPORTS } else { VERSION });
         out.list(&self.made, |out, (node, time)| _ = out.u64(node.0).u64(time.packed()));
@@ -113,7 +114,7 @@ impl Keyspaces {
         let mut lives = Vec::new().into_iter();
         if let [VERSION_WITH_LIVES, behind @ ..] = from.0 {
             from = Reader(behind);
-            lives = from.list::<_, Vec<_>>(Life::decode).ok()?.into_iter();
+            lives = from.list::<_, Vec<_>>(Lifecycle::decode).ok()?.into_iter();
         }
         let [VERSION | VERSION_WITH_IMPORTS] = from.array().ok()? else { return None };
         let makers = from.u32().ok()? as usize;
@@ -129,9 +130,9 @@ impl Keyspaces {
             let length = from.u16().ok()?;
             let settings = from.take(length.into()).ok()?;
             let (spec, starts) = KeyspaceSpec::decode(settings)?;
-            let (life, ttl_ms) = lives.next().unwrap_or_default();
+            let (lifecycle, ttl_ms) = lives.next().unwrap_or_default();
             let keyspace = Keyspace::new(KeyspaceSpec { ttl_ms, ..spec }, created, changed);
-            keyspaces.insert(Arc::new(Keyspace { starts, ..keyspace.with_life(life) }));
+            keyspaces.insert(Arc::new(Keyspace { starts, ..keyspace.with_lifecycle(lifecycle) }));
         }
         while !from.0.is_empty() {
             let known = keyspaces.by_id.get(&KeyspaceId(from.u64().ok()?))?;

@@ -16,7 +16,7 @@ mod alteration;
 mod codec;
 mod import;
 mod index;
-mod life;
+mod lifecycle;
 mod retention;
 mod ring;
 pub mod settings;
@@ -41,7 +41,7 @@ pub use codec::Capacity;
 pub(crate) use codec::has_ring;
 pub use import::Import;
 pub use index::{IndexSpec, is_internal};
-pub use life::{Life, LifeStep, Stage};
+pub use lifecycle::{Lifecycle, LifecycleStep, Stage};
 pub use retention::{Retention, Retentions};
 pub use ring::{RingChange, Step};
 pub use spec::{Enforced, KeyspaceSpec, Kind};
@@ -77,7 +77,7 @@ pub struct Keyspace {
     /// Set if it is or was filled with events that keep their stamps.
     pub import: Option<Import>,
     /// Whether clients see it.
-    pub life: Life,
+    pub lifecycle: Lifecycle,
     /// Where its logs begin, if records were deleted.
     pub starts: Starts,
 }
@@ -86,8 +86,8 @@ impl Keyspace {
     fn new(settings: KeyspaceSpec, created: Stamp, changed: Stamp) -> Self {
         let is_mutated = mutation::is(Mutation::SameKeyspaceId);
         let id = KeyspaceId::of(&settings.name, if is_mutated { Stamp::ZERO } else { created });
-        let (life, starts) = (Life::default(), Starts::new());
-        Self { id, settings, created, changed, import: None, life, starts }
+        let (lifecycle, starts) = (Lifecycle::default(), Starts::new());
+        Self { id, settings, created, changed, import: None, lifecycle, starts }
     }
 
     /// The time to live of values that name none.
@@ -110,7 +110,7 @@ impl Keyspace {
         if self.settings.kind.has_key_index() {
             return Ok(());
         }
-        Err(Refusal::Life(format!(
+        Err(Refusal::Lifecycle(format!(
             "keyspace {:?} is a topic without a key index: produce to it with a client of Kafka, and read its changes",
             self.settings.name.0
         )))
@@ -173,14 +173,14 @@ pub enum Change {
         /// Whether it can be brought back.
         is_kept: bool,
     },
-    /// Take a step in the life of a keyspace.
-    Life {
+    /// Take a step in the lifecycle of a keyspace.
+    Lifecycle {
         /// Its name.
         name: String,
         /// Its id.
         id: KeyspaceId,
         /// The step.
-        step: LifeStep,
+        step: LifecycleStep,
     },
     /// Begin or end an import that keeps stamps. Repeating either changes nothing.
     Import {
@@ -206,7 +206,9 @@ impl Change {
                 alteration.replication().is_some_and(|n| n != now)
             }),
             Self::Ring(_) => true,
-            Self::Create(..) | Self::Drop { .. } | Self::Life { .. } | Self::Import { .. } => false,
+            Self::Create(..) | Self::Drop { .. } | Self::Lifecycle { .. } | Self::Import { .. } => {
+                false
+            }
         }
     }
 
@@ -216,7 +218,7 @@ impl Change {
             Self::Create(spec) => &spec.name,
             Self::Alter { name, .. }
             | Self::Drop { name, .. }
-            | Self::Life { name, .. }
+            | Self::Lifecycle { name, .. }
             | Self::Import { name, .. } => name,
             Self::Ring(_) => "",
         }
@@ -296,7 +298,7 @@ impl Keyspaces {
                 self.alter(capacity, (name, *id), alteration, stamp)?;
             }
             Change::Ring(change) => self.change_ring(capacity, change, stamp)?,
-            Change::Life { name, id, step } => {
+            Change::Lifecycle { name, id, step } => {
                 self.apply_step(capacity, (name, *id), step, stamp, members)?;
             }
             Change::Import { id, source, ends, .. } => {

@@ -369,7 +369,7 @@ impl Kernel {
     /// What this node's disk may have missed in the history of a keyspace's keys.
     pub(crate) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
         let keyspace = self.keyspaces.get_id(keyspace)?;
-        let (retention, is_restored) = (keyspace.retention(), keyspace.life.former.is_some());
+        let (retention, is_restored) = (keyspace.retention(), keyspace.lifecycle.former.is_some());
         let may_miss =
             (self.disks.has_predecessor() || self.transition.has_learned() || is_restored)
                 && retention != HistoryRetention::default();

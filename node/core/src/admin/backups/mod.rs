@@ -20,7 +20,7 @@ use crate::base::error::Refusal;
 use crate::base::limits::{BACKUP_PAGES_MAX, KEYSPACES_MAX};
 use crate::base::types::Client;
 use crate::clock::instant::Instant;
-use crate::keyspaces::{Change, Enforced, Keyspace, KeyspaceSpec, LifeStep, Stage};
+use crate::keyspaces::{Change, Enforced, Keyspace, KeyspaceSpec, LifecycleStep, Stage};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::requests::writes::import::check_reachable;
 use crate::runtime::asker::drive_ready;
@@ -69,7 +69,7 @@ impl Backups {
         let (name, id, step) = match request {
             Request::BackupTaken { keyspaces, until_ms } => {
                 let ids = keyspaces.iter().take(KEYSPACES_MAX).map(|id| KeyspaceId(*id));
-                (String::new(), 0, LifeStep::BackedUp(ids.collect(), until_ms))
+                (String::new(), 0, LifecycleStep::BackedUp(ids.collect(), until_ms))
             }
             Request::Backup { keyspace, id, request } => match request {
                 BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms } => {
@@ -79,7 +79,7 @@ impl Backups {
                 }
                 BackupRequest::End { replaces } => {
                     check_disks(kernel, named(kernel, &keyspace, id)?)?;
-                    (keyspace.0, id, LifeStep::Reveal(replaces.map(KeyspaceId)))
+                    (keyspace.0, id, LifecycleStep::Reveal(replaces.map(KeyspaceId)))
                 }
                 BackupRequest::Describe => return describe(kernel, client, &keyspace, id),
                 request => {
@@ -96,7 +96,7 @@ impl Backups {
             _ => unreachable!("it is for another owner"),
         };
         kernel.require(Features::has_keyspace_lifecycle)?;
-        let change = Change::Life { name, id: KeyspaceId(id), step };
+        let change = Change::Lifecycle { name, id: KeyspaceId(id), step };
         agreement.handle_change(kernel, client, header, change)
     }
 
@@ -204,16 +204,16 @@ fn restored_spec(
 }
 
 /// The step that begins a restore.
-fn begin(kernel: &Kernel, spec: KeyspaceSpec, source: u64, until_ms: u64) -> LifeStep {
+fn begin(kernel: &Kernel, spec: KeyspaceSpec, source: u64, until_ms: u64) -> LifecycleStep {
     let keeps_record_keys = spec.kind.is_topic() && kernel.features().has_restored_record_keys();
     let (spec, disks) = (Box::new(spec), kernel.storing_disks());
-    LifeStep::Restore { spec, source, disks, until_ms, keeps_record_keys }
+    LifecycleStep::Restore { spec, source, disks, until_ms, keeps_record_keys }
 }
 
 /// Checks that the disks that a restore has filled are still there.
 fn check_disks(kernel: &Kernel, keyspace: &Keyspace) -> Result<(), Refusal> {
-    match keyspace.life.stage {
-        Stage::Restoring { disks } if disks != kernel.storing_disks() => Err(Refusal::Life(
+    match keyspace.lifecycle.stage {
+        Stage::Restoring { disks } if disks != kernel.storing_disks() => Err(Refusal::Lifecycle(
             "a node has got a new disk during the restore: run it again, and it begins anew".into(),
         )),
         _ => Ok(()),

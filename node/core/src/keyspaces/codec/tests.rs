@@ -27,7 +27,7 @@ fn sample_settings() -> KeyspaceSpec {
     }
 }
 
-fn sample(life: Life, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keyspaces {
+fn sample(lifecycle: Lifecycle, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keyspaces {
     let [began, ended] = [1500, 1600].map(|ms| HybridTime::new(ms, 0));
     let mut keyspaces = Keyspaces {
         by_id: BTreeMap::new(),
@@ -41,7 +41,7 @@ fn sample(life: Life, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keyspaces {
         created: Stamp::ZERO,
         changed: stamp("2000.2@7"),
         import: Some(Import { source: 9, began, ended: Some(ended) }),
-        life,
+        lifecycle,
         starts: BTreeMap::new(),
     }));
     keyspaces
@@ -53,14 +53,14 @@ fn changed(bytes: &[u8], at: usize, to: &[u8]) -> Vec<u8> {
 
 #[test]
 fn the_page_has_the_keyspaces_with_their_prefixes() {
-    page::check(&["Keyspace list"], &sample(Life::default(), None, None).encode());
-    let life = Life {
+    page::check(&["Keyspace list"], &sample(Lifecycle::default(), None, None).encode());
+    let lifecycle = Lifecycle {
         stage: Stage::Live { backed_up_ms: 3000 },
         is_protected: true,
         former: Some(KeyspaceId(258)),
         keeps_record_keys: false,
     };
-    let all = sample(life, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
+    let all = sample(lifecycle, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
     let rows = page::rows("Keyspaces");
     let parts: Vec<_> = rows.iter().map(|row| row[1].split(['[', ']']).nth(1).unwrap()).collect();
     page::check(&parts, &all.encode());
@@ -68,7 +68,7 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
     // The padding stands in for the field of a new flag.
     let padded = [&page::example("Lives prefix")[5..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat();
     page::check_flags("Lives prefix", "flags", |flags| {
-        Life::decode(&mut Reader(&changed(&padded, 0, &[flags]))).is_ok()
+        Lifecycle::decode(&mut Reader(&changed(&padded, 0, &[flags]))).is_ok()
     });
 }
 
@@ -110,7 +110,7 @@ fn the_page_has_every_version_and_flag() {
     let rows = page::rows("Keyspaces");
     assert_eq!(rows.iter().flat_map(|row| row[0].split(", ")).collect::<BTreeSet<_>>(), known);
     for (file, heading) in
-        [("settings", "Settings"), ("prefix", "Settings prefix"), ("life", "Lives prefix")]
+        [("settings", "Settings"), ("prefix", "Settings prefix"), ("lifecycle", "Lives prefix")]
     {
         let (source, flags) =
             (page::source(format!("keyspaces/codec/{file}.rs")), page::choices(heading, "flags"));

@@ -103,7 +103,7 @@ impl KeyspaceSpec {
 impl Keyspace {
     /// As clients see it; `None` for the first keyspace `default` once it is replaced.
     pub(crate) fn state(&self) -> Option<KeyspaceState> {
-        let stage = match self.life.stage {
+        let stage = match self.lifecycle.stage {
             Stage::Live { .. } if self.is_importing() => KeyspaceStage::Importing,
             Stage::Live { .. } => KeyspaceStage::Live,
             Stage::Restoring { .. } => KeyspaceStage::Restoring,
@@ -116,9 +116,9 @@ impl Keyspace {
             settings: self.settings.encode(&self.starts).into(),
             created_ms: self.created.time.physical_ms(),
             stage,
-            is_protected: self.life.is_protected,
+            is_protected: self.lifecycle.is_protected,
             source: self.import.map(|import| import.source),
-            former: self.life.former.map(|id| id.0),
+            former: self.lifecycle.former.map(|id| id.0),
             ttl_ms: self.settings.ttl_ms,
         })
     }

@@ -2,8 +2,8 @@
 //! hint of the key, or its changes from before a move. See "Erasing" in `docs/internals/architecture.md`.
 //!
 //! ```text
-//! order    what a client wants erased, checked
-//! request  takes an order through its deletes and rounds
+//! plan     what a client wants erased, checked
+//! request  takes a plan through its deletes and rounds
 //! round    one question to all members that can be reached
 //! spread   brings the erasures to the others, before they serve reads
 //! ```
@@ -12,7 +12,7 @@
 //!
 //! - A cluster without erasures sends no message about them.
 
-mod order;
+mod plan;
 mod request;
 mod round;
 mod spread;
@@ -32,7 +32,7 @@ use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
 use crate::topology::format::Features;
-use order::Order;
+use plan::ErasurePlan;
 use request::Request;
 use spread::Spread;
 
@@ -80,10 +80,10 @@ impl Erasing {
     ) -> Result<(), Refusal> {
         kernel.check_ring()?;
         kernel.check_disk()?;
-        let order = Order::check(kernel, header, keyspace, request)?;
-        order.check_majorities(kernel, |node| kernel.membership.is_reachable(node))?;
+        let plan = ErasurePlan::check(kernel, header, keyspace, request)?;
+        plan.check_majorities(kernel, |node| kernel.membership.is_reachable(node))?;
         let client = self.admit(kernel, client)?;
-        self.requests.launch(Request::erase(client, kernel.deadline(header), order));
+        self.requests.launch(Request::erase(client, kernel.deadline(header), plan));
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{ErasureReport, LogId};
 use starling_wire::{EraseResponse, Response};
 
-use super::order::Order;
+use super::plan::ErasurePlan;
 use super::round::Round;
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
@@ -45,7 +45,7 @@ pub(crate) struct Request {
     client: Client,
     deadline: Instant,
     /// `None` if only the status is wanted.
-    order: Option<Order>,
+    plan: Option<ErasurePlan>,
     step: Step,
     round: Round,
     /// The result of the first round.
@@ -66,11 +66,11 @@ impl Work for Request {
 }
 
 impl Request {
-    pub(super) fn erase(client: Client, deadline: Instant, order: Order) -> Self {
+    pub(super) fn erase(client: Client, deadline: Instant, plan: ErasurePlan) -> Self {
         Self {
             client,
             deadline,
-            order: Some(order),
+            plan: Some(plan),
             step: Step::Asking,
             round: Round::default(),
             began: Stamp::ZERO,
@@ -80,7 +80,7 @@ impl Request {
     pub(super) fn status(client: Client, now: Instant, timeout_ms: u64, hurry: bool) -> Self {
         let (deadline, round) =
             (now.plus_ms(STATUS_MS.min(timeout_ms / 2)), Round::new(Vec::new(), hurry));
-        Self { client, deadline, order: None, step: Step::Asking, round, began: Stamp::ZERO }
+        Self { client, deadline, plan: None, step: Step::Asking, round, began: Stamp::ZERO }
     }
 
     pub(super) fn report_of(&self, node: NodeId) -> Option<ErasureReport> {
@@ -121,7 +121,7 @@ impl Request {
         writes: &mut Writes,
     ) -> Option<Result<EraseResponse, Refusal>> {
         let now = asker.kernel.now.mono;
-        let Some(order) = &self.order else {
+        let Some(plan) = &self.plan else {
             let is_over = self.round.drive(asker) || self.deadline <= now;
             let reports = asker.kernel.cluster.members().map(|node| (node.0, self.report_of(node)));
             return is_over.then(|| Ok(EraseResponse::Status(reports.collect())));
@@ -142,7 +142,7 @@ impl Request {
                             writes,
                             asker.kernel,
                             Origin::Erasure { flight: asker.id },
-                            order.deletes(partition),
+                            plan.deletes(partition),
                             bounds,
                         );
                         *open += 1;
@@ -150,20 +150,19 @@ impl Request {
                     (*open == 0).then_some(())?;
                     asker.questions.forget_all();
                     self.round =
-                        Round::new(order.erasures(asker.kernel, self.began, deleted), false);
+                        Round::new(plan.erasures(asker.kernel, self.began, deleted), false);
                     self.step = Step::Telling;
                 }
                 step @ (Step::Asking | Step::Telling) => {
                     self.round.drive(asker).then_some(())?;
-                    order
-                        .check_majorities(asker.kernel, |node| self.round.is_stored_at(node))
+                    plan.check_majorities(asker.kernel, |node| self.round.is_stored_at(node))
                         .ok()?;
                     if matches!(step, Step::Telling) {
                         return Some(Ok(EraseResponse::Erased(self.began.into())));
                     }
                     self.began = Stamp::new(self.round.time, NodeId(u64::MAX));
                     *step = Step::Deleting {
-                        waiting: order.partitions(asker.kernel),
+                        waiting: plan.partitions(asker.kernel),
                         open: 0,
                         deleted: BTreeMap::new(),
                     };

@@ -20,7 +20,7 @@ pub(super) async fn list(State(data): State<Data>, query: Parameters) -> Result<
         let name = keyspace.settings.name.as_str();
         let mut rights = vec![Right::Read, Right::Write, Right::Admin];
         rights.retain(|right| data.check(Need::In(*right, name)).is_ok());
-        let (stage, dropped) = match keyspace.life.stage {
+        let (stage, dropped) = match keyspace.lifecycle.stage {
             Stage::Live { .. } => ("live", None),
             Stage::Restoring { .. } => ("restoring", None),
             Stage::Dropped { at_ms } => ("dropped", Some(utc(at_ms))),
@@ -29,7 +29,7 @@ pub(super) async fn list(State(data): State<Data>, query: Parameters) -> Result<
             "name": name,
             "stage": stage,
             "dropped": dropped,
-            "protected": keyspace.life.is_protected,
+            "protected": keyspace.lifecycle.is_protected,
             "backup_age_ms": keyspace.backed_up_ms().map(|ms| now_ms.saturating_sub(ms)),
             "rights": rights,
         });

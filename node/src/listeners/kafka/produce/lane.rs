@@ -18,7 +18,7 @@ use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 use tokio::sync::{Mutex, oneshot};
 
 use super::decoded::Decoded;
-use super::write::{Target, Terms};
+use super::write::{ProducerWait, Target};
 use super::{records, whole};
 use crate::io::repeats::Repeats;
 use crate::listeners::kafka::messages::Code;
@@ -43,7 +43,7 @@ pub(in crate::listeners::kafka) struct Lanes {
 
 #[derive(Default)]
 struct Lane {
-    waiting: RefCell<VecDeque<(Bytes, Terms, Answer)>>,
+    waiting: RefCell<VecDeque<(Bytes, ProducerWait, Answer)>>,
     /// Its holder writes the batches at the front.
     turn: Mutex<()>,
 }
@@ -54,7 +54,7 @@ impl Lanes {
         &self,
         target: Target<'a>,
         records: Bytes,
-        terms: Terms,
+        producer_wait: ProducerWait,
     ) -> impl Future<Output = Result<i64, Code>> + use<'a> {
         let mut lanes = self.lanes.borrow_mut();
         if self.most.get() <= lanes.len() {
@@ -65,7 +65,7 @@ impl Lanes {
         let lane = known.upgrade().unwrap_or_default();
         *known = Rc::downgrade(&lane);
         let (answer, mut answered) = oneshot::channel();
-        lane.waiting.borrow_mut().push_back((records, terms, answer));
+        lane.waiting.borrow_mut().push_back((records, producer_wait, answer));
         async move {
             loop {
                 let _turn = tokio::select! {
@@ -82,7 +82,9 @@ impl Lanes {
 impl Lane {
     /// Writes the first batch that waits, and the small ones behind it.
     async fn write_front(&self, target: &Target<'_>) {
-        let Some((bytes, terms, answer)) = self.waiting.borrow_mut().pop_front() else { return };
+        let Some((bytes, producer_wait, answer)) = self.waiting.borrow_mut().pop_front() else {
+            return;
+        };
         let first = if target.is_topic() {
             whole::decode(target, bytes).await
         } else {
@@ -100,7 +102,7 @@ impl Lane {
             batches.push(next);
             answers.extend(self.waiting.borrow_mut().pop_front().map(|(.., answer)| answer));
         }
-        let results = write(target, &batches, &terms).await;
+        let results = write(target, &batches, &producer_wait).await;
         answers.into_iter().zip(results).for_each(|(answer, result)| tell(target, answer, result));
     }
 
@@ -123,12 +125,16 @@ fn share_of(batch: &Decoded) -> usize {
 }
 
 /// Writes batches that follow each other; returns the answer to each.
-async fn write(target: &Target<'_>, batches: &[Decoded], terms: &Terms) -> Vec<Result<i64, Code>> {
-    let mut results = target.write(batches, terms).await;
+async fn write(
+    target: &Target<'_>,
+    batches: &[Decoded],
+    producer_wait: &ProducerWait,
+) -> Vec<Result<i64, Code>> {
+    let mut results = target.write(batches, producer_wait).await;
     if let [Err(Code::InvalidRecord | Code::MessageTooLarge), _, ..] = results[..] {
         results.clear();
         for batch in batches.chunks(1) {
-            results.extend(target.write(batch, terms).await);
+            results.extend(target.write(batch, producer_wait).await);
         }
     }
     let answers = results.into_iter().zip(batches).map(|(offset, batch)| {

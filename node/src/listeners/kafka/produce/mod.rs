@@ -36,7 +36,7 @@ use crate::access::Right;
 pub(super) use lane::Lanes;
 use starling_storage::batch::Record;
 use starling_wire::{TTL_HEADER, Ttl};
-use write::{Target, Terms};
+use write::{ProducerWait, Target};
 
 /// Longest time that a producer may wait, in milliseconds.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -56,14 +56,14 @@ pub(super) fn produce(
 ) -> impl Future<Output = Option<ProduceResponse>> {
     let wait_ms = u64::try_from(request.timeout_ms).unwrap_or_default().min(WAIT_MS_MAX);
     let now = kafka.handle.mono();
-    let terms = |wait_ms, waiter| Terms { deadline: now.plus_ms(wait_ms), waiter };
-    let terms = match request.acks {
+    let producer_wait = |wait_ms, waiter| ProducerWait { deadline: now.plus_ms(wait_ms), waiter };
+    let producer_wait = match request.acks {
         _ if request.transaction.is_some() => Err(Code::TransactionalIdAuthorizationFailed),
-        -1 | 1 => Ok(terms(wait_ms, Some(kafka.presence.clone()))),
-        0 => Ok(terms(WAIT_MS_MAX, None)),
+        -1 | 1 => Ok(producer_wait(wait_ms, Some(kafka.presence.clone()))),
+        0 => Ok(producer_wait(WAIT_MS_MAX, None)),
         _ => Err(Code::InvalidRequiredAcks),
     };
-    let terms = refusal.map_or(terms, Err);
+    let producer_wait = refusal.map_or(producer_wait, Err);
     let (mut topics, mut named) = (Vec::new(), BTreeSet::new());
     for topic in request.topics {
         let keyspace = writable(kafka, &topic.name);
@@ -73,11 +73,16 @@ pub(super) fn produce(
             let partition = u32::try_from(partition).ok();
             let partition = partition.filter(|number| *number < keyspace.partitions());
             let partition = partition.ok_or(Code::UnknownTopicOrPartition)?;
-            let (records, terms) = (records.ok_or(Code::InvalidRecord)?, terms.clone()?);
+            let (records, producer_wait) =
+                (records.ok_or(Code::InvalidRecord)?, producer_wait.clone()?);
             if !named.insert((keyspace.id, partition)) {
                 return Err(Code::InvalidRequest);
             }
-            Ok(Box::pin(kafka.lanes.enter(Target { kafka, keyspace, partition }, records, terms)))
+            Ok(Box::pin(kafka.lanes.enter(
+                Target { kafka, keyspace, partition },
+                records,
+                producer_wait,
+            )))
         };
         let write = |request: ProducePartition| (request.partition, write(request));
         let writes = topic.partitions.into_iter().map(write).collect::<Vec<_>>();

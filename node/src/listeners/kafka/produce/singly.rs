@@ -10,7 +10,7 @@ use starling_wire::codec::{Text, WireAttributes};
 use starling_wire::{ErrorCode, Header, Level, Request, Response, WireError};
 
 use super::decoded::Decoded;
-use super::write::{Target, Terms, records};
+use super::write::{ProducerWait, Target, records};
 use crate::handle::header;
 
 /// Records that are written at the same time.
@@ -21,12 +21,12 @@ const WRITES_MAX: usize = 256;
 pub(super) async fn write(
     target: &Target<'_>,
     batches: &[Decoded],
-    terms: &Terms,
+    producer_wait: &ProducerWait,
 ) -> Result<Stamp, WireError> {
     let unknown = || WireError::new(ErrorCode::Failed, "some records may have been written");
     let (mut rest, mut first) = (records(batches).peekable(), None);
     while rest.peek().is_some() {
-        let timeout_ms = terms.left_ms(target.kafka.handle.mono()).ok_or_else(unknown)?;
+        let timeout_ms = producer_wait.left_ms(target.kafka.handle.mono()).ok_or_else(unknown)?;
         let timeout_ms = u32::try_from(timeout_ms).unwrap_or(u32::MAX);
         let mut keys = BTreeSet::new();
         let together = std::iter::from_fn(|| {

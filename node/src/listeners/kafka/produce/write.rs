@@ -40,13 +40,13 @@ pub(super) struct Target<'a> {
 
 /// How long a producer waits.
 #[derive(Clone)]
-pub(super) struct Terms {
+pub(super) struct ProducerWait {
     pub(super) deadline: Instant,
     /// The producer, unless it wants no answer.
     pub(super) waiter: Option<Presence>,
 }
 
-impl Terms {
+impl ProducerWait {
     /// How long the producer still waits, in milliseconds; `None` if it has stopped.
     pub(super) fn left_ms(&self, now: Instant) -> Option<u64> {
         let is_over = self.deadline < now || self.waiter.as_ref().is_some_and(Presence::has_left);
@@ -82,15 +82,15 @@ impl Target<'_> {
     pub(super) async fn write(
         &self,
         batches: &[Decoded],
-        terms: &Terms,
+        producer_wait: &ProducerWait,
     ) -> Vec<Result<Option<u64>, Code>> {
         let mut placed = Vec::new();
-        let ended = self.persist(batches, terms, &mut placed).await;
+        let ended = self.persist(batches, producer_wait, &mut placed).await;
         let mut results = Vec::with_capacity(batches.len());
         if self.is_topic() {
             results.extend(placed.iter().map(|it| Ok(it.offset)));
         } else if let Some(&all) = placed.first() {
-            let mut next = self.locate(all, batches, terms).await;
+            let mut next = self.locate(all, batches, producer_wait).await;
             for batch in batches {
                 results.push(Ok(next));
                 next = next.map(|next| next + batch.numbers.count);
@@ -101,17 +101,22 @@ impl Target<'_> {
     }
 
     /// The first offset of records that were placed by their keys.
-    async fn locate(&self, placed: Placed, batches: &[Decoded], terms: &Terms) -> Option<u64> {
+    async fn locate(
+        &self,
+        placed: Placed,
+        batches: &[Decoded],
+        producer_wait: &ProducerWait,
+    ) -> Option<u64> {
         let partitioning = self.partitioning();
         let is_here = |record: &Record| partitioning.partition_of(&record.key) == self.partition;
-        if terms.waiter.is_none() || !records(batches).all(is_here) {
+        if producer_wait.waiter.is_none() || !records(batches).all(is_here) {
             return None;
         }
         if placed.offset.is_some() {
             return placed.offset;
         }
         // Without an offset rather than with an error, which would make clients write them again.
-        let wait = self.kafka.handle.time_until(terms.deadline).min(SEARCH_TIMEOUT);
+        let wait = self.kafka.handle.time_until(producer_wait.deadline).min(SEARCH_TIMEOUT);
         tokio::time::timeout(wait, self.search(placed.stamp, batches)).await.unwrap_or_default()
     }
 
@@ -120,14 +125,14 @@ impl Target<'_> {
     async fn persist(
         &self,
         batches: &[Decoded],
-        terms: &Terms,
+        producer_wait: &ProducerWait,
         placed: &mut Vec<Placed>,
     ) -> Result<(), Code> {
         let handle = &self.kafka.handle;
-        let (mut pause, mut is_open) = (REPEAT_PAUSE, false);
+        let (mut pause, mut may_have_written) = (REPEAT_PAUSE, false);
         loop {
             handle.room_for_writes().await;
-            let timeout_ms = terms.left_ms(handle.mono()).ok_or(Code::RequestTimedOut)?;
+            let timeout_ms = producer_wait.left_ms(handle.mono()).ok_or(Code::RequestTimedOut)?;
             let (keyspace, source) = (self.keyspace.id, batches[0].numbers.source);
             let records = records(&batches[placed.len()..]).cloned().collect();
             let partition = self.is_topic().then_some(self.partition);
@@ -138,27 +143,31 @@ impl Target<'_> {
             });
             let error = match rejected {
                 Ok(None) => return Ok(()),
-                Ok(Some(Rejected::OldFormat)) => match singly::write(self, batches, terms).await {
-                    Ok(stamp) => {
-                        placed.push(Placed { stamp, offset: None });
-                        return Ok(());
+                Ok(Some(Rejected::OldFormat)) => {
+                    match singly::write(self, batches, producer_wait).await {
+                        Ok(stamp) => {
+                            placed.push(Placed { stamp, offset: None });
+                            return Ok(());
+                        }
+                        Err(error) => error,
                     }
-                    Err(error) => error,
-                },
+                }
                 Ok(Some(Rejected::Refused(refusal))) => WireError::from(refusal),
-                Ok(Some(Rejected::OutOfOrder)) if !is_open => {
+                Ok(Some(Rejected::OutOfOrder)) if !may_have_written => {
                     return Err(Code::OutOfOrderSequenceNumber);
                 }
-                Ok(Some(Rejected::Fenced)) if !is_open => return Err(Code::InvalidProducerEpoch),
+                Ok(Some(Rejected::Fenced)) if !may_have_written => {
+                    return Err(Code::InvalidProducerEpoch);
+                }
                 // What it waits for may be behind it in this lane.
                 Ok(Some(_)) => return Err(Code::RequestTimedOut),
                 Err(error) => error,
             };
-            is_open |= error.kind() == ErrorKind::Unknown;
+            may_have_written |= error.kind() == ErrorKind::Unknown;
             let code = code_of(&error);
             let may_pass = matches!(code, Code::RequestTimedOut | Code::NotEnoughReplicas);
-            if !may_pass || handle.time_until(terms.deadline) <= pause {
-                return Err(if is_open { Code::RequestTimedOut } else { code });
+            if !may_pass || handle.time_until(producer_wait.deadline) <= pause {
+                return Err(if may_have_written { Code::RequestTimedOut } else { code });
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(REPEAT_PAUSE_MAX);

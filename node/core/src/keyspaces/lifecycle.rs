@@ -1,4 +1,4 @@
-//! [`Life`]: whether clients see a keyspace, and the steps that change that.
+//! [`Lifecycle`]: whether clients see a keyspace, and the steps that change that.
 //!
 //! A keyspace that is dropped or being restored has no claim to its name, but is replicated as any
 //! other.
@@ -21,7 +21,7 @@ use crate::base::error::Refusal;
 
 /// What has happened to a keyspace since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct Lifecycle {
     /// Whether clients see it.
     pub stage: Stage,
     /// It refuses to be dropped.
@@ -32,7 +32,7 @@ pub struct Life {
     pub keeps_record_keys: bool,
 }
 
-/// Where a keyspace is in its life. Times are in milliseconds since the Unix epoch.
+/// Where a keyspace is in its lifecycle. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Clients see it.
@@ -58,9 +58,9 @@ impl Default for Stage {
     }
 }
 
-/// A step in the life of a keyspace.
+/// A step in the lifecycle of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LifeStep {
+pub enum LifecycleStep {
     /// Bring it back after a drop.
     Undrop,
     /// Remove one that clients do not see.
@@ -75,7 +75,7 @@ pub enum LifeStep {
         disks: u64,
         /// No event is stamped after this, in milliseconds.
         until_ms: u64,
-        /// See [`Life::keeps_record_keys`].
+        /// See [`Lifecycle::keeps_record_keys`].
         keeps_record_keys: bool,
     },
     /// Show it to clients, in place of the keyspace `default` with this id.
@@ -85,26 +85,26 @@ pub enum LifeStep {
 }
 
 impl Keyspace {
-    /// With this life, and the id that follows from it.
-    pub(super) fn with_life(self, life: Life) -> Self {
-        let upper = life.former.filter(|_| life.keeps_record_keys).unwrap_or(self.id);
+    /// With this lifecycle, and the id that follows from it.
+    pub(super) fn with_lifecycle(self, lifecycle: Lifecycle) -> Self {
+        let upper = lifecycle.former.filter(|_| lifecycle.keeps_record_keys).unwrap_or(self.id);
         let lower = u64::from(u32::MAX);
-        Self { id: KeyspaceId((upper.0 & !lower) | (self.id.0 & lower)), life, ..self }
+        Self { id: KeyspaceId((upper.0 & !lower) | (self.id.0 & lower)), lifecycle, ..self }
     }
 
     /// Whether clients see it.
     pub fn is_live(&self) -> bool {
-        matches!(self.life.stage, Stage::Live { .. })
+        matches!(self.lifecycle.stage, Stage::Live { .. })
     }
 
     /// Whether it is being filled from a backup.
     pub fn is_restoring(&self) -> bool {
-        matches!(self.life.stage, Stage::Restoring { .. })
+        matches!(self.lifecycle.stage, Stage::Restoring { .. })
     }
 
     /// Up to when its last backup goes, in milliseconds since the Unix epoch.
     pub fn backed_up_ms(&self) -> Option<u64> {
-        match self.life.stage {
+        match self.lifecycle.stage {
             Stage::Live { backed_up_ms: ms @ 1.. } => Some(ms),
             _ => None,
         }
@@ -112,7 +112,7 @@ impl Keyspace {
 
     /// When it was dropped, if it can be purged.
     pub(crate) fn dropped_ms(&self) -> Option<u64> {
-        match self.life.stage {
+        match self.lifecycle.stage {
             Stage::Dropped { at_ms } if self.created != Stamp::ZERO => Some(at_ms),
             _ => None,
         }
@@ -153,7 +153,7 @@ impl Keyspaces {
         is_kept: bool,
         stamp: Stamp,
     ) -> Result<(), Refusal> {
-        if known.life.is_protected {
+        if known.lifecycle.is_protected {
             return refuse(format!(
                 "keyspace {:?} is protected: lift that first (starling keyspace alter --unprotect)",
                 known.settings.name.0
@@ -172,12 +172,15 @@ impl Keyspaces {
         &mut self,
         capacity: Capacity,
         (name, id): (&str, KeyspaceId),
-        step: &LifeStep,
+        step: &LifecycleStep,
         stamp: Stamp,
         members: usize,
     ) -> Result<(), Refusal> {
         match (step, self.get_named(name, id).cloned()) {
-            (&LifeStep::Restore { ref spec, source, disks, until_ms, keeps_record_keys }, _) => {
+            (
+                &LifecycleStep::Restore { ref spec, source, disks, until_ms, keeps_record_keys },
+                _,
+            ) => {
                 if stamp.time.physical_ms() <= until_ms {
                     return refuse("the backup is newer than the cluster's time: check the clocks");
                 }
@@ -187,10 +190,10 @@ impl Keyspaces {
                 let mut keyspace = Keyspace::new(spec, stamp, stamp);
                 keyspace.import = Some(Import { source, began: stamp.time, ended: None });
                 let (stage, former) = (Stage::Restoring { disks }, Some(id));
-                let life = Life { stage, is_protected: false, former, keeps_record_keys };
-                self.begin_restore(capacity, keyspace.with_life(life))?;
+                let lifecycle = Lifecycle { stage, is_protected: false, former, keeps_record_keys };
+                self.begin_restore(capacity, keyspace.with_lifecycle(lifecycle))?;
             }
-            (LifeStep::BackedUp(ids, until_ms), _) => {
+            (LifecycleStep::BackedUp(ids, until_ms), _) => {
                 let backed_up_ms = stamp.time.physical_ms().min(*until_ms);
                 for id in ids {
                     let known =
@@ -200,19 +203,19 @@ impl Keyspaces {
                     }
                 }
             }
-            (LifeStep::Purge, Some(known)) if known.is_live() => {
+            (LifecycleStep::Purge, Some(known)) if known.is_live() => {
                 return refuse(format!(
                     "keyspace {name:?} is in use: drop it (starling keyspace drop)"
                 ));
             }
-            (LifeStep::Purge, Some(known)) if known.created != Stamp::ZERO => self.remove(id),
-            (LifeStep::Purge, _) => {}
-            (LifeStep::Undrop | LifeStep::Reveal(_), Some(known)) if known.is_live() => {}
-            (LifeStep::Undrop, Some(known)) if !known.is_restoring() => {
+            (LifecycleStep::Purge, Some(known)) if known.created != Stamp::ZERO => self.remove(id),
+            (LifecycleStep::Purge, _) => {}
+            (LifecycleStep::Undrop | LifecycleStep::Reveal(_), Some(known)) if known.is_live() => {}
+            (LifecycleStep::Undrop, Some(known)) if !known.is_restoring() => {
                 self.check_free(name)?;
                 self.set_stage(&known, Stage::default(), stamp);
             }
-            (&LifeStep::Reveal(replaces), Some(known)) if known.is_restoring() => {
+            (&LifecycleStep::Reveal(replaces), Some(known)) if known.is_restoring() => {
                 self.reveal(&known, replaces, stamp)?;
             }
             _ => return Err(Refusal::KeyspaceDropped),
@@ -232,14 +235,19 @@ impl Keyspaces {
             );
         }
         let attempt = |it: &Keyspace| {
-            (it.import.map(|it| it.source), it.life, it.settings.to_settings(), it.settings.ttl_ms)
+            (
+                it.import.map(|it| it.source),
+                it.lifecycle,
+                it.settings.to_settings(),
+                it.settings.ttl_ms,
+            )
         };
         match self.restoring(name).cloned() {
             Some(earlier) if attempt(&earlier) == attempt(&keyspace) => return Ok(()),
             Some(earlier) => self.remove(earlier.id),
             None => {}
         }
-        if keyspace.life.former == Some(keyspace.id) {
+        if keyspace.lifecycle.former == Some(keyspace.id) {
             // Once in 2^32 restores of a topic. Another time gives another id.
             return Err(Refusal::KeyspacesBusy);
         }
@@ -284,13 +292,13 @@ impl Keyspaces {
     }
 
     fn set_stage(&mut self, known: &Keyspace, stage: Stage, changed: Stamp) {
-        let life = Life { stage, ..known.life };
-        self.insert(Arc::new(Keyspace { changed, life, ..known.clone() }));
+        let lifecycle = Lifecycle { stage, ..known.lifecycle };
+        self.insert(Arc::new(Keyspace { changed, lifecycle, ..known.clone() }));
     }
 }
 
 fn refuse(why: impl Into<String>) -> Result<(), Refusal> {
-    Err(Refusal::Life(why.into()))
+    Err(Refusal::Lifecycle(why.into()))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tests of the steps in the life of a keyspace.
+//! Tests of the steps in the lifecycle of a keyspace.
 
 use starling_clock::{HybridTime, NodeId};
 use starling_storage::{TTL_MS_MAX, Ttl};
@@ -39,8 +39,8 @@ impl Rig {
         self.apply(&Change::Drop { name: name.to_owned(), id: None, is_kept: true })
     }
 
-    fn step(&mut self, name: &str, id: KeyspaceId, step: LifeStep) -> Result<(), Refusal> {
-        self.apply(&Change::Life { name: name.to_owned(), id, step })
+    fn step(&mut self, name: &str, id: KeyspaceId, step: LifecycleStep) -> Result<(), Refusal> {
+        self.apply(&Change::Lifecycle { name: name.to_owned(), id, step })
     }
 
     fn alter(&mut self, name: &str, id: KeyspaceId, alteration: Alteration) -> Result<(), Refusal> {
@@ -48,7 +48,7 @@ impl Rig {
     }
 
     fn restore(&mut self, name: &str, source: u64, disks: u64) -> Result<KeyspaceId, Refusal> {
-        let step = LifeStep::Restore {
+        let step = LifecycleStep::Restore {
             spec: Box::new(KeyspaceSpec::named(name)),
             source,
             disks,
@@ -64,24 +64,24 @@ impl Rig {
 fn a_dropped_keyspace_frees_its_name_and_comes_back_until_it_is_purged() {
     let mut rig = Rig::new();
     let old = rig.create("a");
-    assert!(matches!(rig.step("a", old, LifeStep::Purge), Err(Refusal::Life(_))));
+    assert!(matches!(rig.step("a", old, LifecycleStep::Purge), Err(Refusal::Lifecycle(_))));
     rig.hide("a").unwrap();
     assert!(rig.id("a").is_none() && rig.0.retentions(64).contains_key(&old));
     let new = rig.create("a");
-    assert!(matches!(rig.step("a", old, LifeStep::Undrop), Err(Refusal::NameTaken { .. })));
+    assert!(matches!(rig.step("a", old, LifecycleStep::Undrop), Err(Refusal::NameTaken { .. })));
     rig.hide("a").unwrap();
     assert_eq!(
-        rig.step("b", old, LifeStep::Undrop),
+        rig.step("b", old, LifecycleStep::Undrop),
         Err(Refusal::KeyspaceDropped),
         "rights go by names"
     );
     for _ in 0..2 {
-        rig.step("a", old, LifeStep::Undrop).unwrap();
-        rig.step("a", new, LifeStep::Purge).unwrap();
+        rig.step("a", old, LifecycleStep::Undrop).unwrap();
+        rig.step("a", new, LifecycleStep::Purge).unwrap();
     }
     assert_eq!(rig.id("a"), Some(old));
     assert!(!rig.0.retentions(64).contains_key(&new));
-    assert_eq!(rig.step("a", new, LifeStep::Undrop), Err(Refusal::KeyspaceDropped));
+    assert_eq!(rig.step("a", new, LifecycleStep::Undrop), Err(Refusal::KeyspaceDropped));
 }
 
 #[test]
@@ -121,21 +121,21 @@ fn a_restore_is_hidden_continues_only_itself_and_overwrites_nothing() {
     let mut rig = Rig::new();
     let first = rig.restore("a", 1, 1).unwrap();
     assert_eq!((rig.restore("a", 1, 1), rig.id("a")), (Ok(first), None));
-    assert_eq!(rig.step("a", first, LifeStep::Undrop), Err(Refusal::KeyspaceDropped));
+    assert_eq!(rig.step("a", first, LifecycleStep::Undrop), Err(Refusal::KeyspaceDropped));
     let other_disks = rig.restore("a", 1, 2).unwrap();
     let id = rig.restore("a", 2, 2).unwrap();
     assert!(rig.0.get_id(first).is_none() && rig.0.get_id(other_disks).is_none());
     let taken = rig.create("a");
     assert!(matches!(rig.restore("a", 2, 2), Err(Refusal::NameTaken { .. })));
     assert!(matches!(
-        rig.step("a", id, LifeStep::Reveal(Some(taken))),
+        rig.step("a", id, LifecycleStep::Reveal(Some(taken))),
         Err(Refusal::NameTaken { .. })
     ));
     rig.hide("a").unwrap();
-    rig.step("a", id, LifeStep::Reveal(None)).unwrap();
+    rig.step("a", id, LifecycleStep::Reveal(None)).unwrap();
     let restored = rig.0.get("a").unwrap();
     assert_eq!(
-        (restored.id, restored.life.former, restored.is_importing()),
+        (restored.id, restored.lifecycle.former, restored.is_importing()),
         (id, Some(KeyspaceId(7)), false)
     );
     assert_eq!(id.0 >> 32, 0, "as in the former id");
@@ -146,9 +146,9 @@ fn the_first_default_stays_replaced_whoever_was_away() {
     let mut rig = Rig::new();
     let (away, first) = (rig.0.clone(), rig.id(DEFAULT_KEYSPACE).unwrap());
     let id = rig.restore(DEFAULT_KEYSPACE, 1, 1).unwrap();
-    assert!(rig.step(DEFAULT_KEYSPACE, id, LifeStep::Reveal(None)).is_err());
-    rig.step(DEFAULT_KEYSPACE, id, LifeStep::Reveal(Some(first))).unwrap();
-    rig.step(DEFAULT_KEYSPACE, first, LifeStep::Purge).unwrap();
+    assert!(rig.step(DEFAULT_KEYSPACE, id, LifecycleStep::Reveal(None)).is_err());
+    rig.step(DEFAULT_KEYSPACE, id, LifecycleStep::Reveal(Some(first))).unwrap();
+    rig.step(DEFAULT_KEYSPACE, first, LifecycleStep::Purge).unwrap();
     rig.0.merge(&away);
     assert_eq!((rig.id(DEFAULT_KEYSPACE), rig.0.first_dropped()), (Some(id), None));
 }
@@ -166,7 +166,7 @@ fn a_time_to_live_is_stored_and_survives_a_drop() {
     assert!(rig.alter("a", id, Alteration::Ttl(Some(TTL_MS_MAX + 1))).is_err());
     rig.alter("a", id, Alteration::Ttl(Some(5))).unwrap();
     rig.hide("a").unwrap();
-    rig.step("a", id, LifeStep::Undrop).unwrap();
+    rig.step("a", id, LifecycleStep::Undrop).unwrap();
     assert_eq!(rig.0.get("a").unwrap().ttl(), Some(Ttl::Ms(5)));
     assert!(KeyspaceSpec::named(USERS).check_ttl(Some(5)).is_err());
 }

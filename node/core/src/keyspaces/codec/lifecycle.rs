@@ -1,4 +1,4 @@
-//! The encoding of a keyspace's [`Life`] and time to live.
+//! The encoding of a keyspace's [`Lifecycle`] and time to live.
 //!
 //! It has flags (1 byte: the stage 0 live, 1 restoring, 2 dropped; bit 2: protected, bit 3:
 //! restored, bit 4: values expire, bit 5: keeps the keys of records), the number of the stage (8),
@@ -9,14 +9,14 @@ use starling_storage::KeyspaceId;
 
 use crate::base::fields::Writer;
 use crate::keyspaces::settings::is_ttl;
-use crate::keyspaces::{Life, Stage};
+use crate::keyspaces::{Lifecycle, Stage};
 
 const PROTECTED: u8 = 4;
 const RESTORED: u8 = 8;
 const EXPIRING: u8 = 16;
 const RECORD_KEYS: u8 = 32;
 
-impl Life {
+impl Lifecycle {
     /// Its greatest size when encoded.
     pub(super) const SIZE_MAX: usize = 25;
 

@@ -1,4 +1,4 @@
-//! [`Order`]: what a client wants erased, and the deletes and erasures that follow from it.
+//! [`ErasurePlan`]: what a client wants erased, and the deletes and erasures that follow from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::runtime::kernel::{Kernel, check_key};
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Order {
+pub(super) struct ErasurePlan {
     keyspace: Arc<Keyspace>,
     header: Header,
     /// The keys that get a delete, by their ring partition. In a topic they may be in any.
@@ -25,7 +25,7 @@ pub(super) struct Order {
     others: Vec<(Scope, Stamp)>,
 }
 
-impl Order {
+impl ErasurePlan {
     pub(super) fn check(
         kernel: &Kernel,
         header: &Header,
@@ -38,11 +38,11 @@ impl Order {
             }
             _ => kernel.keyspace(name)?,
         };
-        let mut order =
+        let mut plan =
             Self { keyspace, header: *header, keys: BTreeMap::new(), others: Vec::new() };
         match request {
-            EraseRequest::Obsolete if order.keyspace.is_index() => {
-                order.others.push((Scope::Obsolete, Stamp::MAX));
+            EraseRequest::Obsolete if plan.keyspace.is_index() => {
+                plan.others.push((Scope::Obsolete, Stamp::MAX));
             }
             EraseRequest::Obsolete => {
                 return Err(Refusal::OutOfBounds("the keyspace is not that of an index"));
@@ -53,12 +53,12 @@ impl Order {
                 ));
             }
             EraseRequest::Keys(keys) => {
-                order.add_keys(kernel, keys.0.into_iter().map(|key| key.0).collect())?;
+                plan.add_keys(kernel, keys.0.into_iter().map(|key| key.0).collect())?;
             }
             EraseRequest::Prefix { prefix, before } => {
                 check_key(&prefix)?;
                 let length = u16::try_from(prefix.len()).expect("it is no longer than a key");
-                order.others.push((Scope::Prefix(length, Scope::hash(&prefix)), before.0));
+                plan.others.push((Scope::Prefix(length, Scope::hash(&prefix)), before.0));
             }
             EraseRequest::Restored(bytes) => {
                 let erasures = (bytes.len() <= ERASE_KEYS_MAX * Erasure::SIZE)
@@ -69,10 +69,10 @@ impl Order {
                 let erasures = erasures.ok_or(Refusal::Malformed(
                     "a restore takes up to 1,024 erasures of keys at a time",
                 ))?;
-                order.others.extend(erasures.iter().map(|it| (it.scope, it.before)));
+                plan.others.extend(erasures.iter().map(|it| (it.scope, it.before)));
             }
         }
-        Ok(order)
+        Ok(plan)
     }
 
     fn add_keys(&mut self, kernel: &Kernel, keys: Vec<Bytes>) -> Result<(), Refusal> {
