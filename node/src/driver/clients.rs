@@ -72,7 +72,8 @@ impl Clients {
         Submission { header, request, reply }: Submission,
         now: Instant,
     ) -> Option<Input> {
-        let (asked, kind) = (Asked::of(&request, core.keyspaces()), kind_of(&request));
+        let asked = Asked::of(&request, core.keyspaces());
+        let kind = kind_of(&request);
         let mut waiting =
             WaitingRequest { reply, asked, kind, ticket: Ticket::default(), since: now };
         let mut answer = None;
@@ -90,7 +91,8 @@ impl Clients {
             }
             None => {}
         }
-        let (ticket, size) = (waiting.ticket, request.payload_size());
+        let ticket = waiting.ticket;
+        let size = request.payload_size();
         let id = self.begin(waiting);
         let Some(answer) = answer else {
             return self.turns.enter(
@@ -118,7 +120,8 @@ impl Clients {
 
     /// Counts a topic's batch. Its keys are left out if finding them would cost much.
     fn count_batch(&mut self, topic: &Keyspace, partition: u32, batch: &Record, now: Instant) {
-        let (kind, keyspace) = (Kind::Write, topic.id.0);
+        let kind = Kind::Write;
+        let keyspace = topic.id.0;
         let is_plain = |head: Head| head.compression == 0 && topic.settings.kind.has_key_index();
         let opened = Head::of(&batch.payload)
             .is_ok_and(is_plain)
@@ -274,10 +277,13 @@ impl State {
 
 /// Whoever has asked may be gone.
 fn answer_query(query: Query, state: &State) {
-    let (core, requests, peers) = (&state.core, &state.clients.metrics, state.peers.len());
+    let core = &state.core;
+    let requests = &state.clients.metrics;
+    let peers = state.peers.len();
     match query {
         Query::Metrics(answer) => {
-            let (requests, ring) = (requests.clone(), core.ring_progress());
+            let requests = requests.clone();
+            let ring = core.ring_progress();
             let peer_messages = state.peer_messages_sent;
             _ = answer.send(Metrics { requests, peers, peer_messages, ring, ..Metrics::default() });
         }
@@ -373,8 +379,8 @@ mod tests {
 
     #[test]
     fn answers_find_their_requests_even_if_a_client_uses_an_id_twice() {
-        let (mut clients, answered) =
-            (Clients::new(Load::new(1, 0)), Arc::new(Mutex::new(Vec::new())));
+        let mut clients = Clients::new(Load::new(1, 0));
+        let answered = Arc::new(Mutex::new(Vec::new()));
         let waiting = |id: u64| {
             let answered = Arc::clone(&answered);
             let reply = Box::new(move |_| answered.lock().unwrap().push(id));

@@ -44,7 +44,8 @@ static EMPTY_REPAIRS: AtomicUsize = AtomicUsize::new(0);
 
 /// Waits until the node should stop for a repair.
 pub(crate) async fn is_due(driver: &Driver) {
-    let (mut looks, mut good_looks) = (0, 0);
+    let mut looks = 0;
+    let mut good_looks = 0;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let is_its_turn = {

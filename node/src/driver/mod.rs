@@ -177,7 +177,8 @@ impl Driver {
             serving: false,
             finished: false,
         };
-        let (state, config) = (Rc::new(RefCell::new(state)), Rc::new(config));
+        let state = Rc::new(RefCell::new(state));
+        let config = Rc::new(config);
         Self { state, config, inbox: Arc::default(), clock, signals: Rc::default() }
     }
 

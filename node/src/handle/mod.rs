@@ -122,8 +122,8 @@ fn is_list(request: &Request) -> bool {
 impl Handle {
     pub(crate) fn new(parts: Parts) -> Self {
         let connections = Connections::new(parts.limits.connections_max);
-        let (missing_topics, next_id) =
-            (MissingTopics::default(), (SHARED_CONNECTION.0 + 1).into());
+        let missing_topics = MissingTopics::default();
+        let next_id = (SHARED_CONNECTION.0 + 1).into();
         Self(Arc::new(Shared { parts, connections, missing_topics, next_id }))
     }
 
@@ -294,10 +294,12 @@ impl Handle {
             let error = WireError::new(ErrorCode::OutOfBounds, "a query has at most 128 KiB");
             return Some(Command::refuse(reply, error));
         }
-        let (handle, asked, since) =
-            (self.clone(), Asked::of(&request, &self.snapshot().keyspaces), self.mono());
+        let handle = self.clone();
+        let asked = Asked::of(&request, &self.snapshot().keyspaces);
+        let since = self.mono();
         let reply = Box::new(move |response| {
-            let (outcome, took_us) = (metrics::outcome(&response), handle.mono().0 - since.0);
+            let outcome = metrics::outcome(&response);
+            let took_us = handle.mono().0 - since.0;
             handle.inbox().push([Command::Answered { asked, outcome, took_us }]);
             reply(response);
         });

@@ -20,7 +20,8 @@ pub(super) async fn wait(
     stage: Stage,
     timeout: Duration,
 ) -> Result<Option<IndexResponse>, ClientError> {
-    let (overdue, mut pause) = (tokio::time::sleep(WAIT.min(timeout / 2)), POLL_FIRST);
+    let overdue = tokio::time::sleep(WAIT.min(timeout / 2));
+    let mut pause = POLL_FIRST;
     tokio::pin!(overdue);
     if *freshness == Freshness::Now {
         // No event has this stamp, so this begins at the end, and waits there for all writes up to now.

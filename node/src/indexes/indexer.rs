@@ -64,7 +64,8 @@ pub(super) async fn run(
             && !matches!(error, ClientError::Conflict { .. })
             && let Some(times) = FAILED.note(&())
         {
-            let (keyspace, index) = (source.settings.name.as_str(), &spec.name);
+            let keyspace = source.settings.name.as_str();
+            let index = &spec.name;
             tracing::warn!(keyspace, index, partition, %error, times, "an index cannot follow its keyspace: it is tried again");
         }
         sleep(RETRY_PAUSE).await;
@@ -153,8 +154,8 @@ impl<'a> Indexer<'a> {
 
     /// Reads the next page of the stage, and passes it.
     async fn build(&mut self) -> Result<Batch, ClientError> {
-        let (Index { source, entries, described, .. }, Keys(partition)) =
-            (&self.index, self.writer.keys);
+        let Index { source, entries, described, .. } = &self.index;
+        let Keys(partition) = self.writer.keys;
         let is_sweep = self.writer.state.progress.stage == Stage::Sweeping;
         let scan = if is_sweep {
             entries.scan(self.writer.keys.reverse(b"")).from("")
@@ -163,7 +164,8 @@ impl<'a> Indexer<'a> {
         };
         let cursor = Cursor { partition, after: self.writer.state.after.clone().map(Into::into) };
         let mut pages = scan.resume(cursor).level(Level::Quorum).page_size(KEYS_MAX).pages();
-        let (mut rows, mut batch) = (pages.next().await?.unwrap_or_default(), Batch::default());
+        let mut rows = pages.next().await?.unwrap_or_default();
+        let mut batch = Batch::default();
         // A page of the source goes on into the next partitions.
         rows.retain(|row| is_sweep || described.settings.partition_of(&row.key) == partition);
         let mut next = pages
@@ -206,7 +208,8 @@ impl<'a> Indexer<'a> {
     }
 
     async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
-        let (checkpoint, state) = (self.changes.checkpoint(), &mut self.writer.state);
+        let checkpoint = self.changes.checkpoint();
+        let state = &mut self.writer.state;
         state.progress.next =
             checkpoint.cursor().offsets.get(&state.progress.partition).copied().unwrap_or_default();
         state.checkpoint = checkpoint.to_string();

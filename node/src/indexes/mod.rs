@@ -75,11 +75,10 @@ pub(crate) fn start(
     mut requests: mpsc::Receiver<Submission>,
 ) -> io::Result<RuntimeThread> {
     RuntimeThread::start("indexes", async move || {
-        let (batches, readers) = (Semaphore::new(BATCHES_MAX), Semaphore::new(READERS_MAX));
-        let (service, tasks) = (
-            Rc::new(Service { context, client: OnceCell::new(), batches, readers }),
-            LocalSet::new(),
-        );
+        let batches = Semaphore::new(BATCHES_MAX);
+        let readers = Semaphore::new(READERS_MAX);
+        let service = Rc::new(Service { context, client: OnceCell::new(), batches, readers });
+        let tasks = LocalSet::new();
         tasks.spawn_local(supervisor::run(Rc::clone(&service)));
         let requests = stream::poll_fn(|context| requests.poll_recv(context));
         tasks.run_until(requests.for_each_concurrent(REQUESTS_MAX, |it| service.answer(it))).await;

@@ -43,7 +43,8 @@ pub(super) async fn answer(
     let (entries, has_more) =
         entries(index, &range, query.descending, query.limit.clamp(1, ROWS_MAX)).await?;
     let mut cursor = entries.last().filter(|_| has_more).map(|it| it.position.clone());
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     let mut read = stream::iter(&entries).map(|it| row(service, index, &range, it)).buffered(GETS);
     for entry in &entries {
         let Some(row) = read.try_next().await?.flatten() else { continue };
@@ -71,16 +72,15 @@ impl Range {
         let parse = |(scalar, is_included): &(Scalar, bool)| {
             let value = Value::of_scalar(scalar)
                 .ok_or_else(|| malformed("a bound of the query is not a JSON number"))?;
-            let (short, whole) = (value.sort_key(VALUE_BYTES_MAX), value.sort_key(usize::MAX));
+            let short = value.sort_key(VALUE_BYTES_MAX);
+            let whole = value.sort_key(usize::MAX);
             Ok::<_, ClientError>((
                 short,
                 if *is_included { Bound::Included(whole) } else { Bound::Excluded(whole) },
             ))
         };
-        let (lower, upper) = (
-            query.lower.as_ref().map(parse).transpose()?,
-            query.upper.as_ref().map(parse).transpose()?,
-        );
+        let lower = query.lower.as_ref().map(parse).transpose()?;
+        let upper = query.upper.as_ref().map(parse).transpose()?;
         // A range with one bound stays within the type of that.
         let mut positions = match [&lower, &upper].map(|it| it.as_ref().map(|(short, _)| short[0]))
         {
@@ -157,7 +157,8 @@ async fn entries(
 ) -> Result<(Vec<Entry>, bool), ClientError> {
     let partitions = if range.positions.is_empty() { 0 } else { index.described.partitions() };
     let run = |partition| {
-        let (keys, positions) = (Keys(partition), &range.positions);
+        let keys = Keys(partition);
+        let positions = &range.positions;
         let scan = index
             .entries
             .scan(keys.entry(b""))
@@ -193,7 +194,8 @@ async fn row(
     range: &Range,
     entry: &Entry,
 ) -> Result<Option<Row>, ClientError> {
-    let (keyspace, key) = (index.source.name().into(), entry.key.clone().into());
+    let keyspace = index.source.name().into();
+    let key = entry.key.clone().into();
     let get = Request::Get { keyspace, key, at: None, level: Some(Level::Quorum) };
     let Response::Value { version } = service.ask(get, GET_TIMEOUT_MS).await? else {
         unreachable!("it asks for the newest version")

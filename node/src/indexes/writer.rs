@@ -73,8 +73,8 @@ impl Writer {
             let cursor =
                 Cursor { partition: self.keys.0, after: self.state.after.take().map(Into::into) };
             let scan = self.entries.scan(self.keys.reverse(b"")).from("").resume(cursor);
-            let (mut pages, mut batch) =
-                (scan.level(Level::Quorum).page_size(KEYS_MAX).pages(), Batch::default());
+            let mut pages = scan.level(Level::Quorum).page_size(KEYS_MAX).pages();
+            let mut batch = Batch::default();
             let rows = pages.next().await?.unwrap_or_default();
             self.state.after =
                 pages.cursor().and_then(|it| it.after.as_ref()).map(|key| key.to_vec());
@@ -92,7 +92,9 @@ impl Writer {
 
     /// Writes what has changed for the keys of a batch, and the state.
     pub(super) async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
-        let (entries, keys, progress) = (&self.entries, self.keys, &mut self.state.progress);
+        let entries = &self.entries;
+        let keys = self.keys;
+        let progress = &mut self.state.progress;
         let read = |key: &Bytes| entries.get(keys.reverse(key)).level(Level::Quorum).into_future();
         let stored: Vec<_> =
             stream::iter(batch.keys.keys()).map(read).buffered(SMALL_READS).try_collect().await?;

@@ -220,7 +220,8 @@ fn divide(item: &ChangesItem, size_max: usize, mut visit: impl FnMut(&ChangesIte
         next,
         end,
     };
-    let (mut first, mut size) = (0, 0);
+    let mut first = 0;
+    let mut size = 0;
     for (at, Change { sequence, keyspace, key, version, .. }) in changes.iter().enumerate() {
         let more = CHANGE_BYTES
             + keyspace.len()
@@ -349,7 +350,9 @@ mod tests {
     fn a_follower_of_the_local_log_resumes_with_the_item_that_found_no_room() {
         let at = |sequence| ChangesCursor { log: 7, sequence };
         let unsent = ChangesItem::Batch { changes: vec![change()].into(), next: at(9), end: 9 };
-        let (keyspace, prefix, from) = (None, Blob::default(), ChangesFrom::Now);
+        let keyspace = None;
+        let prefix = Blob::default();
+        let from = ChangesFrom::Now;
         let request = ChangesRequest { keyspace, prefix, partitions: None, from, follow: true };
         let mut wanted = Wanted::Changes(request);
         resume(&mut wanted, &Item::Changes(unsent.into()), &BTreeMap::new());

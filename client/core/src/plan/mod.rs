@@ -301,7 +301,9 @@ impl Plan {
             self.last_stream += 1;
             let stream = self.last_stream;
             let look = Look::At(now + QUIET_MAX);
-            let (heard, pause, quiet) = (now, QUIET_MAX, QUIET_MAX);
+            let heard = now;
+            let pause = QUIET_MAX;
+            let quiet = QUIET_MAX;
             let opened =
                 Stream { node, heard, pause, quiet, look, has_served: false, has_ended: false };
             self.streams.insert(stream, opened);

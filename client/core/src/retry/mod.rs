@@ -174,7 +174,8 @@ impl Retry {
         progress: Progress,
     ) -> Action {
         let Context { now, session, nodes } = context;
-        let (terms, silence) = (&self.terms, self.terms.silence());
+        let terms = &self.terms;
+        let silence = self.terms.silence();
         let mut delay = terms.hedge_delay(usual_time, self.refused, self.slowest);
         let observed = session.observed().max(self.until);
         let mut until = 0;
@@ -198,7 +199,8 @@ impl Retry {
     }
 
     fn continue_round(&mut self, context: Context<'_>, mut round: Round, event: Event) -> Action {
-        let (terms, node) = (&self.terms, round.node);
+        let terms = &self.terms;
+        let node = round.node;
         let next = match event {
             Event::Answered(role, response) => round.handle_answer(context, terms, role, response),
             Event::Lost { role, sent } => round.handle_lost(context, terms, role, sent),
@@ -247,7 +249,8 @@ impl Retry {
     }
 
     fn end_round(&mut self, context: Context<'_>, round: &Round, outcome: Outcome) -> Action {
-        let (now, node) = (context.now, round.node);
+        let now = context.now;
+        let node = round.node;
         self.slowest = self.slowest.max(now.saturating_duration_since(round.asked_at));
         match outcome {
             Outcome::Answer(_, Response::Error(error)) => self.take_error(context, node, error),
@@ -329,7 +332,8 @@ impl Retry {
 
     /// Decides whether a node's error ends the request.
     fn take_error(&mut self, context: Context<'_>, node: NodeId, error: WireError) -> Action {
-        let (kind, code) = (error.kind(), error.code);
+        let kind = error.kind();
+        let code = error.code;
         // Otherwise an earlier attempt may still have taken effect.
         if kind == ErrorKind::ChangeRequest && self.unknown == 0 {
             return Action::Done(Err(Failure::Refused(error)));

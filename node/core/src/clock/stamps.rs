@@ -119,8 +119,10 @@ impl Stamps {
 
     fn stamp(&mut self, kernel: &mut Kernel, seen: HybridTime) -> Result<Option<Stamp>, Refusal> {
         kernel.check_disk()?;
-        let (now, poisoned) = (kernel.now, kernel.health.is_poisoned());
-        let (mono, wall_ms) = (now.mono, now.wall_ms);
+        let now = kernel.now;
+        let poisoned = kernel.health.is_poisoned();
+        let mono = now.mono;
+        let wall_ms = now.wall_ms;
         let time = &mut kernel.time;
         // What the client has seen may be ahead of the time by the skew bound.
         let passed_ms = seen.physical_ms().saturating_sub(time.skew_ms_max());

@@ -189,7 +189,8 @@ impl Keyspaces {
                 let spec = KeyspaceSpec::clone(spec).complete(members)?;
                 let mut keyspace = Keyspace::new(spec, stamp, stamp);
                 keyspace.import = Some(Import { source, began: stamp.time, ended: None });
-                let (stage, former) = (Stage::Restoring { disks }, Some(id));
+                let stage = Stage::Restoring { disks };
+                let former = Some(id);
                 let lifecycle = Lifecycle { stage, is_protected: false, former, keeps_record_keys };
                 self.begin_restore(capacity, keyspace.with_lifecycle(lifecycle))?;
             }

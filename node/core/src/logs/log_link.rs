@@ -172,7 +172,8 @@ impl LogLink {
         handoff: &mut Handoff,
         local: Local,
     ) -> Next {
-        let (now, from) = (asker.kernel.now.mono, message.to);
+        let now = asker.kernel.now.mono;
+        let from = message.to;
         if let Some(answers) = message.answers.take() {
             if answers.contains(&None) {
                 message.hint(asker.kernel, handoff);
@@ -198,7 +199,8 @@ impl LogLink {
 
 impl Message {
     fn send(&mut self, asker: &mut Asker<'_>, local: Local) {
-        let (now, copies) = (asker.kernel.now.mono, std::mem::take(&mut self.copies));
+        let now = asker.kernel.now.mono;
+        let copies = std::mem::take(&mut self.copies);
         self.deadline = Some(now.plus_ms(LOG_MESSAGE_TIMEOUT_MS));
         let is_own = self.to == asker.kernel.node();
         if is_own {
@@ -279,8 +281,10 @@ pub(crate) fn ask_peer(
     copies: &[Event],
     requests: Vec<LogQuery>,
 ) {
-    let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
-    let (copies, requests) = (encode_events(copies), requests.into());
+    let epoch = asker.kernel.epoch();
+    let disks = asker.kernel.named_disks();
+    let copies = encode_events(copies);
+    let requests = requests.into();
     let message = |op| PeerMessage::Logs { op, epoch, disks, awaited, copies, requests };
     asker.ask_peer(to, Purpose::Logs, message);
 }
@@ -306,7 +310,8 @@ pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
 pub(crate) fn ask_copies(asker: &mut Asker<'_>, mut copies: Vec<Event>, sync: bool) {
     copies.retain(|event| asker.kernel.take_stamp(event.stamp).is_ok());
     if !copies.is_empty() {
-        let (provenance, mode) = (Provenance::Log, Mode::Copy);
+        let provenance = Provenance::Log;
+        let mode = Mode::Copy;
         let request = StorageRequest::Apply { events: copies, provenance, mode, sync };
         asker.ask_storage(Purpose::Write(0), request);
     }
@@ -339,7 +344,9 @@ fn messages(asks: Vec<(Requester, Ask)>) -> Vec<Message> {
             message.requests.push((requester, ask.request));
         } else {
             bytes = ask.size();
-            let (to, copies, requests) = (ask.to, ask.copies, vec![(requester, ask.request)]);
+            let to = ask.to;
+            let copies = ask.copies;
+            let requests = vec![(requester, ask.request)];
             messages.push(Message { to, copies, requests, decided, ..Message::default() });
         }
     }

@@ -78,7 +78,8 @@ pub(crate) fn encode(write: &OrderedWrite, envelope: Envelope) -> PeerMessage {
     let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
     let (events, expected) = write.parts();
     if !needs_append(write) {
-        let (event, expected) = (encode_event(&events[0]), write.versions().next().map(WireStamp));
+        let event = encode_event(&events[0]);
+        let expected = write.versions().next().map(WireStamp);
         return PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms };
     }
     let expected = if let OrderedWrite::Batches { may_begin, .. } = write {
@@ -86,7 +87,8 @@ pub(crate) fn encode(write: &OrderedWrite, envelope: Envelope) -> PeerMessage {
     } else {
         expected.iter().copied().map(WireExpected::from).collect()
     };
-    let (events, is_atomic) = (encode_events(events), write.is_contiguous());
+    let events = encode_events(events);
+    let is_atomic = write.is_contiguous();
     match OrderedKind::of(write) {
         Some(kind) => {
             PeerMessage::Ordered { op, epoch, events, expected, kind, seen, until, timeout_ms }

@@ -89,7 +89,8 @@ impl QuicListener {
     }
 
     async fn serve_here(&self, connection: quinn::Connection) {
-        let (address, id) = (connection.remote_address(), connection.stable_id());
+        let address = connection.remote_address();
+        let id = connection.stable_id();
         let who = match PeerIdentity::of_connection(&connection) {
             Ok(PeerIdentity::Node(node)) => Principal::Peer(node),
             Ok(PeerIdentity::Client(name)) => Principal::Named(name),
@@ -253,7 +254,8 @@ impl Client<'_> {
         connection: &quinn::Connection,
         tasks: &mut Tasks,
     ) -> Result<(), ClientError> {
-        let (is_first_protocol, quota) = (self.link.is_first_protocol, quota());
+        let is_first_protocol = self.link.is_first_protocol;
+        let quota = quota();
         loop {
             let (send, receive) = connection.accept_bi().await?;
             let relay = Relay::new(self.context, quota.clone(), self.session.who().clone(), send);

@@ -105,7 +105,8 @@ impl Load {
         if waiting.is_empty() {
             return Err(Refusal::Unavailable { reachable: 0, needed: 1, replicas: 0 });
         }
-        let (unsent, replicas) = (Some(content), waiting.len());
+        let unsent = Some(content);
+        let replicas = waiting.len();
         Ok(Self { log, unsent, goal, reached: (u64::MAX, true), replicas, waiting })
     }
 
@@ -127,7 +128,8 @@ impl Load {
                 let lost = outcomes.iter().copied().find(is_lost);
                 if let Some(outcome) = lost.or(outcomes.is_empty().then_some(WriteOutcome::Skewed))
                 {
-                    let (acks, needed) = (self.replicas - self.waiting.len(), self.replicas);
+                    let acks = self.replicas - self.waiting.len();
+                    let needed = self.replicas;
                     return Err(Refusal::Failed { acks, needed, outcome });
                 }
                 if self.goal.is_none() {

@@ -383,7 +383,8 @@ impl LogSubscription {
         };
         (part.check, part.is_read, part.stop_at) = (None, false, None);
         if first < part.next {
-            let (partition, from) = (part.partition, std::mem::replace(&mut part.next, first));
+            let partition = part.partition;
+            let from = std::mem::replace(&mut part.next, first);
             (part.up_to, part.told) = (Stamp::ZERO, None);
             self.moved.remove(&index);
             self.ready.push_back((LogItem::Gap { partition, from, to: first }, EVENT_OVERHEAD));
@@ -406,7 +407,8 @@ impl LogSubscription {
         let part = &mut self.parts[index];
         let stop_at = part.stop_at.unwrap_or(u64::MAX);
         let is_missing = events.is_empty() && part.next < end.next;
-        let (mut wanted, mut size) = (Vec::new(), 0);
+        let mut wanted = Vec::new();
+        let mut size = 0;
         for Logged { offset, marks, change } in events {
             let part = &mut self.parts[index];
             if stop_at <= offset {
@@ -428,7 +430,8 @@ impl LogSubscription {
                     self.push(index, std::mem::take(&mut wanted), size);
                     size = 0;
                 }
-                let (key, version) = (Blob(event.key.clone()), version_of(&event));
+                let key = Blob(event.key.clone());
+                let version = version_of(&event);
                 wanted.push(LogEvent { offset, key, version, marks: marks.into() });
                 size += event_size;
             }

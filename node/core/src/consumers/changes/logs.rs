@@ -282,7 +282,8 @@ impl Subscriptions {
         let partitioning = kernel.cluster.partitioning(&keyspace);
         let partitions = in_order(partitions, partitioning.count())?;
         let unpacks = keyspace.is_topic() && !wants_stored(&partitions);
-        let (mut served, mut refused) = (Vec::new(), Vec::new());
+        let mut served = Vec::new();
+        let mut refused = Vec::new();
         for (partition, from) in partitions {
             let ring_partition = partitioning.ring_partition(partition);
             let from = match from {

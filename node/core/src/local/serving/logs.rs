@@ -198,7 +198,8 @@ fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Nex
     }
     let Some(answers) = served.answers.take() else { return Next::Wait(None) };
     let kernel = &mut *asker.kernel;
-    let (mut replies, mut bytes) = (Vec::with_capacity(served.is_asked.len()), 0);
+    let mut replies = Vec::with_capacity(served.is_asked.len());
+    let mut bytes = 0;
     let mut answers = served.requests.iter().zip(answers);
     for is_asked in &served.is_asked {
         let answer = if *is_asked { answers.next() } else { None };
@@ -211,7 +212,8 @@ fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Nex
         let fits = bytes <= LOG_ANSWERS_BYTES_MAX;
         replies.push(if fits { reply } else { LogReply::Refused });
     }
-    let (op, awaited) = (served.op, local.is_awaited);
+    let op = served.op;
+    let awaited = local.is_awaited;
     kernel.send(served.from, PeerMessage::LogsDone { op, awaited, answers: replies.into() });
     kernel.served(served.from);
     Next::Done

@@ -170,7 +170,9 @@ impl LogState {
     ) {
         assert!(self.is_idle());
         let Replicas { quorum, others, turn, is_compared, least } = replicas;
-        let (own, now, position) = (cx.own, cx.now, report.position);
+        let own = cx.own;
+        let now = cx.now;
+        let position = report.position;
         self.queue.prune(position.up_to, cx.dequeued);
         let (writes, up_to_max) = self.queue.closed_writes(closed);
         self.wanted.take_if(|number| *number <= position.cuts);
@@ -426,7 +428,9 @@ impl LogState {
             let request = LogRequest::Withdraw { log: cx.log, stamps: attempt.repeated().to_vec() };
             cx.ask(Requester::Nobody, Ask::new(cx.own, request));
         }
-        let (next, cuts, is_offer) = (attempt.next_offset(), attempt.cuts(), attempt.is_offer());
+        let next = attempt.next_offset();
+        let cuts = attempt.cuts();
+        let is_offer = attempt.is_offer();
         let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());
         // An offer without a cut has left the log as it was.
         let is_led = end == End::Decided || (is_offer && end == End::Idle);
@@ -495,8 +499,11 @@ mod tests {
     #[test]
     fn catching_up_ends_an_attempt_unless_its_cut_is_decided() {
         for is_decided in [false, true] {
-            let (own, outputs, dequeued) = (NodeId(1), &mut VecDeque::new(), &mut VecDeque::new());
-            let (log, now) = (LogId::default(), Instant(0));
+            let own = NodeId(1);
+            let outputs = &mut VecDeque::new();
+            let dequeued = &mut VecDeque::new();
+            let log = LogId::default();
+            let now = Instant(0);
             let cx = &mut Context {
                 log,
                 own,
@@ -517,7 +524,8 @@ mod tests {
                 is_compared: true,
                 least: Ballot::default(),
             };
-            let (promised, pending) = (Ballot { round: 1, node: own }, vec![stamp(5)]);
+            let promised = Ballot { round: 1, node: own };
+            let pending = vec![stamp(5)];
             let report = LogReport { promised, pending, up_to: stamp(9), ..LogReport::default() };
             let mut state = LogState::default();
             state.propose(cx, replicas, report, stamp(9));

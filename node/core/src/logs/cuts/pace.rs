@@ -72,7 +72,8 @@ impl Pace {
 
     /// This node's storage answered writes.
     pub(crate) fn note_outcomes(&mut self, kernel: &Kernel, outcomes: &[Outcome]) {
-        let (now, (mut applied, mut late)) = (kernel.now.mono, (0, 0));
+        let now = kernel.now.mono;
+        let (mut applied, mut late) = (0, 0);
         for outcome in outcomes {
             match outcome {
                 Outcome::Applied { .. } | Outcome::Replaced => applied += 1,

@@ -66,7 +66,8 @@ impl Verdict {
                 Settled::Updated(made.stamp, made.payload.clone())
             }
             ConditionOutcome::Taken => {
-                let (stamp, place) = (write.first(), in_cut(write.first()));
+                let stamp = write.first();
+                let place = in_cut(write.first());
                 let (offset, revision) = place.map_or((None, None), |(at, it)| (Some(at), it));
                 Settled::Written { stamp, offset, revision }
             }
@@ -158,7 +159,9 @@ impl Queue {
     /// The writes up to `closed` that the next cut may have, and where it must end so as not to
     /// pass those that do not fit.
     pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<StampedWrite>, Stamp) {
-        let (mut writes, mut events, mut bytes) = (Vec::new(), 0, 0);
+        let mut writes = Vec::new();
+        let mut events = 0;
+        let mut bytes = 0;
         let queued = self.0.iter_mut().map(|queued| &mut queued.stamped);
         let is_batches = |it: &StampedWrite| matches!(it.write, OrderedWrite::Batches { .. });
         for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {

@@ -107,8 +107,8 @@ impl Handoff {
     fn start(&mut self, kernel: &Kernel) {
         while let Some(target) = self.next(kernel) {
             self.deliveries.begin(target);
-            let (timeout_ms, retry_ms) =
-                (kernel.limits.hint_batch_timeout_ms, kernel.limits.retry_ms);
+            let timeout_ms = kernel.limits.hint_batch_timeout_ms;
+            let retry_ms = kernel.limits.retry_ms;
             self.flights.launch(Delivery::new(Replay::new(target, timeout_ms, retry_ms)));
         }
     }

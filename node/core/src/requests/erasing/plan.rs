@@ -166,7 +166,8 @@ impl ErasurePlan {
         began: Stamp,
         deleted: &BTreeMap<u32, Stamp>,
     ) -> Vec<Erasure> {
-        let (keyspace, name) = (self.keyspace.id, Erasure::hash_name(&self.keyspace.settings.name));
+        let keyspace = self.keyspace.id;
+        let name = Erasure::hash_name(&self.keyspace.settings.name);
         let erasure =
             |partition, scope, before| Erasure { keyspace, name, partition, scope, before };
         let mut erasures: Vec<_> = self

@@ -199,7 +199,8 @@ impl Batch {
         match refused.or(outcomes.is_empty().then_some(WriteOutcome::Skewed)) {
             None => _ = self.waiting.remove(&from),
             Some(outcome) => {
-                let (acks, needed) = (self.acks(), self.replicas);
+                let acks = self.acks();
+                let needed = self.replicas;
                 self.failure = Some(Refusal::Failed { acks, needed, outcome });
             }
         }

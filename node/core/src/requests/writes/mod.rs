@@ -203,7 +203,8 @@ impl Writes {
         for orphan in orphans {
             kernel.refuse(orphan, Refusal::TooManyRepetitions);
         }
-        let (request, arrived) = (header.request, kernel.now.mono);
+        let request = header.request;
+        let arrived = kernel.now.mono;
         let job = WriteJob { client, request, token, sync, level, seen, until, arrived, size };
         if 0 < header.attempt
             && let Some(reader) = look_for_earlier(kernel, &plan)
@@ -310,7 +311,8 @@ fn plan(
 ) -> Result<PutPlan, Refusal> {
     let event = event(kernel, keyspace, header, write)?;
     let homes = kernel.cluster.homes(keyspace, event.partition);
-    let (count, asked) = (homes.replicas(), settings::needed(level, keyspace.settings.replication));
+    let count = homes.replicas();
+    let asked = settings::needed(level, keyspace.settings.replication);
     if count < asked.into() || (asked == 0 && level != Level::Any) {
         return Err(Refusal::LevelTooLarge { needed: asked, replicas: count });
     }

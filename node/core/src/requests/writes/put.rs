@@ -425,14 +425,17 @@ impl Put {
     fn send(&mut self, at: usize, mode: Mode) {
         let replica = &mut self.replicas[at];
         replica.state = State::Asked { copy: mode == Mode::Copy };
-        let (to, event, attempt) = (replica.node, self.event.clone(), self.attempt);
+        let to = replica.node;
+        let event = self.event.clone();
+        let attempt = self.attempt;
         self.outputs.push_back(PutOutput::Send { to, event, mode, attempt });
     }
 
     fn hint(&mut self, at: usize) {
         self.replicas[at].state = State::Hinted;
         let wait = self.needed.is_any() && !self.answered;
-        let (to, event) = (self.replicas[at].node, self.event.clone());
+        let to = self.replicas[at].node;
+        let event = self.event.clone();
         self.outputs.push_back(PutOutput::Hint { to, event, wait });
     }
 

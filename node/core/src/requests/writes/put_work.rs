@@ -106,7 +106,8 @@ impl PutWork {
         attempt: u32,
     ) {
         let purpose = Purpose::Write(attempt);
-        let (provenance, sync) = (Provenance::Write, self.job.sync);
+        let provenance = Provenance::Write;
+        let sync = self.job.sync;
         if to == asker.kernel.node() {
             if let Err(refused) = asker.kernel.take_event(&event) {
                 self.put.handle_outcome(to, attempt, refused);

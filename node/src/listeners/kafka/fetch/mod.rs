@@ -210,7 +210,8 @@ async fn choose_format(kafka: &Kafka, topic: &mut Topic) {
     if !topic.form.adds_headers() || topic.parts.iter().all(|part| part.events.is_empty()) {
         return;
     }
-    let (formats, now) = (&kafka.known.formats, kafka.handle.mono());
+    let formats = &kafka.known.formats;
+    let now = kafka.handle.mono();
     let (mut format, until) = formats.borrow().get(&topic.keyspace).copied().unwrap_or_default();
     if until <= now {
         format = settings::fetch_format(kafka, topic.keyspace).await.unwrap_or(format);

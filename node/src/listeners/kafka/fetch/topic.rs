@@ -28,7 +28,9 @@ pub(super) struct Topic {
 impl Topic {
     pub(super) fn new(kafka: &Kafka, topic: &FetchTopic, mut form: Form) -> Self {
         let mut parts: Vec<Part> = topic.partitions.iter().map(Part::new).collect();
-        let (mut keyspace, mut partitioning, mut is_stored) = (0, None, false);
+        let mut keyspace = 0;
+        let mut partitioning = None;
+        let mut is_stored = false;
         let name = kafka.topic_name(&topic.name, topic.id);
         let found = name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(it));
         let name = name.unwrap_or_default();
@@ -65,7 +67,8 @@ impl Topic {
 
     /// The partitions that can be read, with their logs.
     pub(super) fn logs(&mut self) -> impl Iterator<Item = (LogId, &mut Part)> {
-        let (keyspace, partitioning) = (KeyspaceId(self.keyspace), self.partitioning);
+        let keyspace = KeyspaceId(self.keyspace);
+        let partitioning = self.partitioning;
         self.parts.iter_mut().filter(|part| part.error == Code::None).filter_map(move |part| {
             let partition = partitioning?.ring_partition(part.partition.cast_unsigned());
             Some((LogId { keyspace, partition }, part))

@@ -129,11 +129,13 @@ impl Target<'_> {
         placed: &mut Vec<Placed>,
     ) -> Result<(), Code> {
         let handle = &self.kafka.handle;
-        let (mut pause, mut may_have_written) = (REPEAT_PAUSE, false);
+        let mut pause = REPEAT_PAUSE;
+        let mut may_have_written = false;
         loop {
             handle.room_for_writes().await;
             let timeout_ms = producer_wait.left_ms(handle.mono()).ok_or(Code::RequestTimedOut)?;
-            let (keyspace, source) = (self.keyspace.id, batches[0].numbers.source);
+            let keyspace = self.keyspace.id;
+            let source = batches[0].numbers.source;
             let records = records(&batches[placed.len()..]).cloned().collect();
             let partition = self.is_topic().then_some(self.partition);
             let batch = Batch { keyspace, partition, source, records, timeout_ms };
@@ -180,7 +182,8 @@ impl Target<'_> {
         let request = LogRequest { hidden: false, ..logs::request(self.keyspace.id.0, from) };
         // A producer is told its offsets without the right to read.
         let mut subscription = self.kafka.handle.subscribe(&Principal::Node, Wanted::Logs(request));
-        let (mut wanted, mut base) = (records(batches).zip(0..).peekable(), None);
+        let mut wanted = records(batches).zip(0..).peekable();
+        let mut base = None;
         while wanted.peek().is_some() {
             let Item::Log(item) = subscription.next().await? else { return None };
             let LogItem::Batches(read) = &*item else { return None };

@@ -209,7 +209,8 @@ impl Attempt {
             let is_asked = others.contains(&node);
             (node, Progress { is_asked, is_awaited: is_asked, ..Progress::default() })
         };
-        let (beaten, events_max) = (BTreeMap::new(), CUT_EVENTS_MAX - room);
+        let beaten = BTreeMap::new();
+        let events_max = CUT_EVENTS_MAX - room;
         let mut attempt = Self {
             own,
             log: report.log,

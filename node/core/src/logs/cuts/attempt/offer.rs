@@ -80,7 +80,8 @@ impl Attempt {
                 Progress { is_asked, has_failed: !is_asked && node != own, ..Progress::default() },
             )
         };
-        let (ballot, number) = (position.ballot, position.cuts + 1);
+        let ballot = position.ballot;
+        let number = position.cuts + 1;
         let mut attempt = Self {
             own,
             log,
@@ -137,7 +138,9 @@ impl Attempt {
         offer.is_joined = true;
         self.send_cut(self.own, Vec::new());
         if self.decides_with_vote() {
-            let (log, number, ballot) = (self.log, self.number, self.ballot);
+            let log = self.log;
+            let number = self.number;
+            let ballot = self.ballot;
             self.ask(self.own, LogRequest::Decide { log, number, ballot });
         }
     }

@@ -51,7 +51,8 @@ pub(in crate::requests::writes) fn admit(
     // A cut with too large an event could never enter the log.
     check_payload(kernel, size)?;
     kernel.check_disk()?;
-    let (seen, until) = (seen(header.observed)?, until(header.until)?);
+    let seen = seen(header.observed)?;
+    let until = until(header.until)?;
     let bounds = Bounds { seen, until, timeout_ms: kernel.timeout_ms(header) };
     if !writes.has_room(kernel, write.size()) {
         return Err(kernel.overloaded());

@@ -141,7 +141,8 @@ fn drive(
         asker.questions.forget_all();
         if let Route::Forward { to, until, timeout_ms } = route {
             let epoch = asker.kernel.epoch();
-            let (seen, until) = (machine.seen.packed(), until.packed());
+            let seen = machine.seen.packed();
+            let until = until.packed();
             asker.ask_peer(to, Purpose::Logs, |op| {
                 encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
             });
