@@ -1,19 +1,21 @@
-//! [`Plan`]: where the log of each partition is read, and where it goes on when a node fails.
+//! [`Plan`]: decides at which node a consumer reads each partition's log, and where the consumer
+//! continues when that node fails.
 //!
-//! It is a value: callers pass in the time and what is known about nodes, and carry out its
-//! [`Action`]s.
+//! `Plan` is a state machine without I/O: the caller passes in the time and what it knows about the
+//! nodes, and carries out the [`Action`]s. A *stream* is one subscription at one node, and may
+//! cover many partitions. The *home replicas* of a partition are the nodes that store it.
 //!
 //! Invariants:
 //!
-//! - A partition is read by one stream at a time. What another stream still sends about it is
-//!   ignored, so every offset is reported once, in order: as part of a batch or of a gap.
-//! - As few nodes as possible are read, because a node that reads its change log for one partition
-//!   has most of the work done for the others.
+//! - Only one stream reads a partition at a time. Whatever an earlier stream still sends about the
+//!   partition is ignored, so every offset is reported once and in order, in a batch or in a gap.
+//! - The plan reads from as few nodes as possible, because a node that reads its change log for one
+//!   partition has already done most of the work for the others.
 //! - A gap is reported only if no healthy home replica has the events.
-//! - A partition is read to its end only at a node that has had the end confirmed.
-//! - A home replica *lags* if it does not soon have what another one had. A stream that goes quiet
-//!   is compared with another home replica, which also finds dead nodes long before their
-//!   connections time out.
+//! - A partition counts as read to its end only if the serving node has had that end confirmed.
+//! - A home replica *lags* if it does not soon deliver events that another replica already has.
+//!   When a stream goes quiet, the plan compares it with another home replica. That check also
+//!   finds dead nodes long before their connections time out.
 
 mod lost;
 
@@ -27,17 +29,18 @@ use crate::newest::Newest;
 use crate::standing::Standing;
 use crate::time::Instant;
 
-/// Pause after all home replicas of a partition have failed. It doubles.
+/// The pause after all home replicas of a partition have failed. It doubles up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// A stream is quiet after this many times its usual pause between two items, within these limits.
+/// A stream counts as quiet after this many times its usual pause between two items, clamped to
+/// `QUIET_MIN` and `QUIET_MAX`.
 const QUIET_PAUSES: u32 = 8;
 const QUIET_MIN: Duration = Duration::from_millis(250);
 const QUIET_MAX: Duration = Duration::from_secs(10);
-/// How long a home replica may lack what another one has.
+/// How long a home replica may lack events that another replica has, before the plan leaves it.
 const LAG_MAX: Duration = Duration::from_millis(200);
 
-/// Numbers a stream of this subscription.
+/// Identifies a stream within this subscription.
 pub type StreamId = u64;
 
 /// What the caller must do, in order.
@@ -51,14 +54,14 @@ pub enum Action {
         node: NodeId,
         /// The partitions, and where to begin.
         partitions: Vec<(u32, LogFrom)>,
-        /// How often all home replicas have failed before.
+        /// How many times all home replicas of one of these partitions have failed in a row.
         rounds: u32,
     },
     /// Ask a node where the logs of these partitions end, for [`Plan::handle_ends`].
     Look {
-        /// The stream that is compared.
+        /// The stream whose progress is being checked.
         stream: StreamId,
-        /// Another node than that of the stream.
+        /// The node to ask, which is not the node that serves the stream.
         node: NodeId,
         /// The partitions.
         partitions: Vec<u32>,
@@ -81,7 +84,7 @@ pub enum News {
         partition: u32,
         /// The first missing offset.
         from: u64,
-        /// Where the consumer goes on.
+        /// The offset at which the consumer continues.
         to: u64,
     },
 }
@@ -99,27 +102,31 @@ pub struct Nodes<'a> {
 /// The state of a partition.
 #[derive(Debug)]
 struct Part {
-    /// Where to read on.
+    /// Where reading continues.
     from: LogFrom,
+    /// The newest time read so far, with which a node can tell whether it has the same log.
     newest: Newest,
     stream: Option<StreamId>,
-    /// Home replicas that have failed since the last batch, and how often all of them have.
+    /// The home replicas that have failed since the last batch.
     tried: Vec<NodeId>,
+    /// How many times all home replicas have failed since the last batch.
     rounds: u32,
-    /// The one to try first.
+    /// The home replica to try first.
     prefer: Option<NodeId>,
     retry_at: Option<Instant>,
-    /// Since when nothing serves it.
+    /// Since when no node has served the partition.
     lost_since: Option<Instant>,
-    /// The earliest offset that a home replica still has, if not the next one.
+    /// Set if replicas no longer have the next offset: the earliest offset that one of them still
+    /// has, and that replica.
     gap: Option<(u64, NodeId)>,
     /// Where the log ended in the last batch.
     end: Option<u64>,
-    /// No node has what the consumer says it has read.
+    /// The consumer's position is beyond the end of the log on the nodes that were asked.
     is_beyond: bool,
-    /// Without `follow`: another home replica has been asked whether it has more.
+    /// For a read that stops at the end: another home replica was asked whether it has more events.
     is_checked: bool,
-    /// Without `follow`: since when nodes cannot confirm the end, and the last stream that said so.
+    /// For a read that stops at the end: since when nodes have been unable to confirm the end, and
+    /// the last stream that reported this.
     unconfirmed: Option<(Instant, StreamId)>,
     is_done: bool,
     is_paused: bool,
@@ -130,8 +137,8 @@ impl Part {
         if let LogFrom::Offset(next) = self.from { next } else { 0 }
     }
 
-    /// Whether a stream can be at `offset`. A node does not tell at once that it has passed events
-    /// that the filter drops, so it may be further than its last batch said.
+    /// Whether a stream can have reached `offset`. A node does not report at once that it has
+    /// skipped events that the filter drops, so the stream may be further than its last batch said.
     fn is_at(&self, offset: u64) -> bool {
         if let LogFrom::Offset(next) = self.from { next <= offset } else { offset == 0 }
     }
@@ -151,46 +158,45 @@ struct Stream {
     heard: Instant,
     /// The usual pause between two items.
     pause: Duration,
+    /// How long the stream may be silent before it is compared with another replica.
     quiet: Duration,
     look: Look,
-    /// It has brought batches.
+    /// The stream has delivered at least one batch.
     has_served: bool,
-    /// Without `follow`: everything was read.
+    /// For a read that stops at the end: the node has sent everything.
     has_ended: bool,
 }
 
-/// The comparison of a stream with another home replica.
+/// The state of the check that compares a stream with another home replica.
 #[derive(Debug)]
 enum Look {
-    /// If the stream is quiet until then.
+    /// Compare at this time, unless the stream delivers something first.
     At(Instant),
-    /// Whatever arrives until then: a log there ends before the consumer's place.
+    /// Compare at this time, whatever arrives: a log on the stream's node ends before the
+    /// consumer's position.
     Soon(Instant),
+    /// The other replica was asked, and has not answered yet.
     Asked,
-    /// The other one had these ends.
-    Behind {
-        node: NodeId,
-        ends: Vec<(u32, u64)>,
-        until: Instant,
-    },
+    /// The other replica is ahead, with these ends. The stream must reach them by `until`.
+    Behind { node: NodeId, ends: Vec<(u32, u64)>, until: Instant },
 }
 
-/// See the module documentation.
+/// The assignment of one consumer's partitions to streams. See the module documentation.
 #[derive(Debug)]
 pub struct Plan {
     parts: BTreeMap<u32, Part>,
     streams: BTreeMap<StreamId, Stream>,
     last_stream: StreamId,
-    /// Why a stream was lost, for people.
+    /// Why a stream was last lost, for error messages.
     problem: String,
-    /// A node says that there is no such keyspace.
+    /// The error of a node that does not know the keyspace.
     denied: Option<WireError>,
     actions: VecDeque<Action>,
     news: VecDeque<News>,
 }
 
 impl Plan {
-    /// Reads these partitions, each from its own place.
+    /// Plans to read these partitions, each from its own position.
     pub fn new(now: Instant, partitions: &[(u32, LogFrom)]) -> Self {
         let part = |from| Part {
             from,
@@ -220,12 +226,13 @@ impl Plan {
         }
     }
 
-    /// The consumer resumes from a checkpoint that has this time for a partition.
+    /// Sets the newest time read from a partition, when the consumer resumes from a checkpoint.
     pub fn set_newest(&mut self, partition: u32, newest: Newest) {
         self.part(partition).newest = newest;
     }
 
-    /// What to ask a node for, so that it notices if the log is another one.
+    /// Adds the newest time read to `from`, so that the node notices if its log is not the one that
+    /// the consumer was reading.
     pub fn checked(&self, partition: u32, from: LogFrom) -> LogFrom {
         match (from, self.parts[&partition].newest.0) {
             (LogFrom::Offset(offset), Some(newest_ms)) => LogFrom::Checked { offset, newest_ms },
@@ -263,7 +270,7 @@ impl Plan {
         self.parts[&partition].is_done
     }
 
-    /// Begins at this node, for the partitions that it has.
+    /// Starts reading at `node`, for the partitions of which it is a home replica.
     pub fn prefer(&mut self, node: NodeId) {
         self.parts.values_mut().for_each(|part| part.prefer = Some(node));
     }
@@ -279,19 +286,20 @@ impl Plan {
         }
     }
 
-    /// Whether a node knows no such keyspace, and all home replicas of a partition have failed. A
-    /// list of keyspaces tells whether it was dropped.
+    /// Whether a node has said that the keyspace does not exist, and all home replicas of some
+    /// partition have failed. The caller can then list the keyspaces to see whether it was dropped.
     pub fn is_denied(&self) -> bool {
         let is_out = |part: &Part| part.stream.is_none() && 0 < part.rounds;
         self.denied.is_some() && self.parts.values().any(is_out)
     }
 
-    /// Takes the error of the node that knows no such keyspace.
+    /// Takes the error of the node that said that the keyspace does not exist.
     pub fn take_denied(&mut self) -> Option<WireError> {
         self.denied.take()
     }
 
-    /// Finds nodes for partitions without one, and compares quiet streams with other home replicas.
+    /// Opens streams for partitions that have none, and compares quiet streams with other home
+    /// replicas.
     pub fn proceed(&mut self, now: Instant, nodes: &Nodes<'_>) {
         self.check_streams(now, nodes);
         let free = self.parts.iter().filter(|(_, part)| part.is_free(now));
@@ -323,17 +331,20 @@ impl Plan {
         self.parts.get_mut(&partition).expect("only partitions of the plan are passed")
     }
 
-    /// Whether some home replica was not tried yet. If not, it is time to believe a gap, or to
-    /// pause.
+    /// Whether the partition can be given a stream now. If no healthy replica is left that might
+    /// fill a gap, this reports the gap. If all home replicas have failed, it schedules a pause and
+    /// returns `false`.
     fn has_home(&mut self, now: Instant, partition: u32, nodes: &Nodes<'_>) -> bool {
         let homes = nodes.homes.get(partition as usize).map_or(&[][..], Vec::as_slice);
         let part = self.part(partition);
         let is_left = |node: &&NodeId| !part.tried.contains(node);
         let mut left = homes.iter().filter(is_left);
         if let Some((to, node)) = part.gap {
-            // The node is there and has the rest; others that may be down are not waited for.
+            // `node` is up and has the events after the gap. Do not wait for replicas that may be
+            // down.
             if !left.any(|node| (nodes.standing)(*node) == Standing::Good) {
-                // How much a lost log had is not known.
+                // If the log was lost, it may now continue below the consumer's position. The size
+                // of that gap is unknown.
                 let from = part.next().min(to);
                 (part.newest, part.is_beyond) = (Newest::default(), false);
                 (part.from, part.gap, part.prefer) = (LogFrom::Offset(to), None, Some(node));
@@ -363,7 +374,7 @@ impl Plan {
         groups
     }
 
-    /// The best home replicas of a partition that were not tried, without `other`.
+    /// The best untried home replicas of a partition, excluding `other`.
     fn candidates(&self, partition: u32, other: Option<NodeId>, nodes: &Nodes<'_>) -> Vec<NodeId> {
         let part = &self.parts[&partition];
         let homes = nodes.homes.get(partition as usize).map_or(&[][..], Vec::as_slice);
@@ -377,10 +388,10 @@ impl Plan {
         left
     }
 
-    /// Takes an item of a stream.
+    /// Handles an item that a stream has delivered.
     ///
     /// # Errors
-    /// An error that every node would return.
+    /// Returns the stream's error if every other node would refuse the request too.
     pub fn handle_item(
         &mut self,
         now: Instant,
@@ -410,7 +421,8 @@ impl Plan {
                         part.gap = Some((to, node));
                     }
                     part.tried.push(node);
-                    // It must not send the rest of this one. The others go on there.
+                    // Close the stream, so that the node does not send the events after the gap.
+                    // The stream's other partitions reopen at the same node.
                     self.close(now, stream, Some(node));
                 }
             }
@@ -419,7 +431,8 @@ impl Plan {
                     && part.stream == Some(stream)
                 {
                     if error.code == ErrorCode::ReadTimeout {
-                        // All such partitions move on together when the stream ends.
+                        // The node could not confirm the end. All such partitions move to another
+                        // node together when the stream ends.
                         part.unconfirmed.get_or_insert((now, stream)).1 = stream;
                     } else {
                         (part.stream, part.retry_at) = (None, Some(now));
@@ -444,7 +457,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns `false` if the batch does not follow the last one.
+    /// Passes a batch on to the consumer. Returns `false` if its offsets are out of order.
     fn take(&mut self, now: Instant, stream: StreamId, mut batch: LogBatch) -> bool {
         let Some(part) = self.parts.get_mut(&batch.partition) else { return true };
         if part.stream != Some(stream) {
@@ -474,7 +487,7 @@ impl Plan {
             }
             (part.rounds, part.prefer, part.gap) = (0, None, None);
         } else if part.gap.is_some() {
-            // It is behind the consumer, and another one has lost what comes next.
+            // This node is behind the consumer, and another replica has lost the next events.
             part.tried.extend(self.streams.get(&stream).map(|stream| stream.node));
             (part.stream, part.retry_at) = (None, Some(now));
         } else if let Some(Stream { look: look @ Look::At(_), .. }) = self.streams.get_mut(&stream)
@@ -482,7 +495,8 @@ impl Plan {
             *look = Look::Soon(now + LAG_MAX);
         }
         if batch.end < batch.next {
-            // It may be another log, whose events before the consumer's place never come.
+            // The node may have a different log, whose events before the consumer's position will
+            // never be delivered. So its watermark promises nothing.
             batch.up_to = Stamp::ZERO.into();
         }
         self.news.push_back(News::Batch(batch));
@@ -496,7 +510,7 @@ impl Plan {
         }
     }
 
-    /// Something has arrived on a stream, if only a part of an item.
+    /// Notes that data has arrived on a stream, even if only part of an item.
     pub fn handle_progress(&mut self, now: Instant, stream: StreamId) {
         self.renew_patience(now, stream);
         if let Some(stream) = self.streams.get_mut(&stream)
@@ -507,7 +521,8 @@ impl Plan {
         }
     }
 
-    /// Goes on at other nodes with what a stream has read, if possible at `prefer`.
+    /// Marks the stream's node as failed, and moves its partitions to other nodes, if possible to
+    /// `prefer`.
     fn lose(&mut self, now: Instant, stream: StreamId, problem: String, prefer: Option<NodeId>) {
         self.problem = problem;
         let node = self.streams[&stream].node;
@@ -518,7 +533,7 @@ impl Plan {
         self.close(now, stream, prefer);
     }
 
-    /// Closes a stream; its partitions need others, if possible to `prefer`.
+    /// Closes a stream. Its partitions get new streams, if possible at `prefer`.
     fn close(&mut self, now: Instant, stream: StreamId, prefer: Option<NodeId>) {
         for part in self.parts.values_mut().filter(|part| part.stream == Some(stream)) {
             (part.stream, part.prefer, part.retry_at) = (None, prefer, Some(now));
@@ -527,7 +542,7 @@ impl Plan {
         self.actions.push_back(Action::Close { stream });
     }
 
-    /// A stream has read its partitions to the ends that its node knows.
+    /// Handles a stream that has read its partitions to the ends that its node knows.
     fn end(&mut self, now: Instant, stream: StreamId) {
         if let Some(ended) = self.streams.get_mut(&stream) {
             ended.has_ended = true;
@@ -548,7 +563,7 @@ impl Plan {
         }
     }
 
-    /// Decides about streams that are quiet or lag.
+    /// Runs the checks that are due: compares quiet streams, and gives up on those that still lag.
     fn check_streams(&mut self, now: Instant, nodes: &Nodes<'_>) {
         let is_due = |stream: &Stream| match &stream.look {
             Look::At(at) | Look::Soon(at) | Look::Behind { until: at, .. } => *at <= now,
@@ -572,6 +587,7 @@ impl Plan {
         }
     }
 
+    /// Whether `stream` reads `partition`, and has not reached `end` yet.
     fn lacks(&self, stream: StreamId, partition: u32, end: u64) -> bool {
         let part = self.parts.get(&partition);
         part.is_some_and(|part| part.stream == Some(stream) && part.next() < end)
@@ -604,7 +620,7 @@ impl Plan {
         stream.look = Look::At(now + stream.quiet);
     }
 
-    /// The answer to [`Action::Look`]; without ends if there was none.
+    /// Handles the answer to [`Action::Look`]. Pass no `ends` if the node did not answer.
     pub fn handle_ends(
         &mut self,
         now: Instant,
@@ -662,7 +678,7 @@ impl Stream {
     }
 }
 
-/// The node that is in most of the lists; `turn` decides between equals.
+/// The node that occurs in the most lists. `turn` breaks ties.
 fn most_common<'a>(lists: impl Iterator<Item = &'a Vec<NodeId>>, turn: usize) -> Option<NodeId> {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in lists.flatten() {

@@ -1,21 +1,25 @@
-//! [`Retry`]: one request with its retries, until there is an answer or the deadline has passed.
+//! [`Retry`]: sends one request, and retries it until a node answers or the deadline passes.
 //!
-//! It is a value: each [`Event`] yields one [`Step`], which the driver carries out. It allocates
-//! only after a failure. `docs/internals/retries.md` explains the protocol.
+//! `Retry` is a state machine without I/O: each [`Event`] yields one [`Step`], which the driver
+//! carries out. It allocates only after a failure. `docs/internals/retries.md` explains the
+//! protocol.
+//!
+//! A *round* is one attempt at a node, plus a *hedge* (an attempt at a second node) if the first
+//! node is silent. An attempt is *open* if it may have taken effect, or may still do so.
 //!
 //! Invariants (G2 in `GUARANTEES.md`):
 //!
-//! - All attempts have the same request id. `attempt` counts earlier ones that may have taken
-//!   effect, so that the coordinator looks for their event before it makes another.
-//! - Each attempt of a write has a limit for its stamp (`until`), and is stamped after the limits
-//!   of all earlier ones that are open.
+//! - All attempts have the same request id. The header's `attempt` counts the earlier open
+//!   attempts, so that the coordinator looks for their event before it creates another.
+//! - Each attempt of a write carries an upper limit for its stamp (`until`), and is stamped after
+//!   the limits of all earlier open attempts.
 //! - A write that may have been sent never fails with "nothing happened".
-//! - A write has succeeded once no attempt can make another event that is newer than what others
-//!   write from then on.
-//! - A conditional write is refused only by an attempt that was judged after all open ones.
+//! - A write reports success only once no open attempt can create a duplicate event that would
+//!   overwrite what other clients write afterwards.
+//! - A conditional write is refused only by an attempt that was evaluated after all open attempts.
 //! - Nothing outlives the deadline. The pause between rounds doubles, with jitter.
 //! - A write that certainly did not happen is not retried if less time is left than an answer
-//!   takes. The retry would only make the outcome unknown.
+//!   takes. Such a retry would only turn a clear failure into an unknown outcome.
 
 mod round;
 mod terms;
@@ -35,41 +39,45 @@ pub use types::{
     Action, Cause, Context, Event, Failure, Nodes, Options, Progress, Role, Scope, Step,
 };
 
-/// Pause before the second round, and the longest pause.
+/// The pause before the second round. It doubles after each round, up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// How far an attempt may be stamped ahead of the cluster time, because of the ones before it.
+/// How far ahead of the cluster time the limits of earlier attempts may push the stamp of a retry.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
 
-/// After this many refusals of its layout, a request names none. Any node can coordinate it, and the
-/// refresh may take longer than it has.
+/// After this many refusals for an outdated ring epoch, the request stops naming an epoch. Any node
+/// can then coordinate it. Waiting for a fresh topology might take longer than the request has
+/// left.
 const MISROUTED_MAX: u32 = 2;
 
-/// A write that waits for a limit asks for the cluster time if that may save it more than this.
+/// A write that waits for a stamp limit to pass asks a node for the cluster time, if a fresh
+/// reading may shorten the wait by more than this.
 const DOUBT_MAX: Duration = Duration::from_millis(20);
 
-/// See the module documentation.
+/// The state of one request across its retries. See the module documentation.
 #[derive(Debug)]
 pub struct Retry {
     terms: Terms,
     state: State,
-    /// Attempts that may have taken effect.
+    /// The number of attempts that may have taken effect.
     unknown: u8,
-    /// The greatest time that an event of attempts without a clear answer may have.
+    /// The highest stamp limit of the open attempts: no event of theirs can have a later time.
     until: u64,
     rounds: u32,
-    /// Rounds that were refused, maybe because they arrived too late.
+    /// The number of rounds that a node refused, possibly because they arrived after their limit.
     refused: u32,
-    /// Those of them that named an old layout.
+    /// How many of those refusals were for an outdated ring epoch.
     misrouted: u32,
-    /// The longest round.
+    /// The duration of the longest round so far.
     slowest: Duration,
+    /// The next pause between two rounds, before jitter.
     pause: Duration,
-    /// Nodes that failed in this pass over all nodes.
+    /// The nodes that have failed in the current pass over all nodes.
     tried: Vec<NodeId>,
     cause: Cause,
-    /// For the next [`Step`].
+    /// A node that stayed silent, to report in the next [`Step`].
     avoid: Option<NodeId>,
+    /// Whether the next [`Step`] asks the driver to refresh the topology and the cluster time.
     refresh: bool,
 }
 
@@ -78,13 +86,14 @@ enum State {
     Paused,
     Connecting(NodeId),
     Asking(Round),
-    /// The write has this answer, and waits until the limits of its open attempts have passed.
+    /// The write has its answer, but holds it back until the limits of its open attempts have
+    /// passed.
     Settling(Role, Response),
     Done,
 }
 
 impl Retry {
-    /// A request that begins with [`Event::Resume`].
+    /// Prepares a request. Pass [`Event::Resume`] to start it.
     pub fn new(request: &Request, options: Options) -> Self {
         Self {
             terms: Terms::new(request, options),
@@ -103,7 +112,7 @@ impl Retry {
         }
     }
 
-    /// How many times the request was sent, without hedges.
+    /// How many times the request was sent, not counting hedges.
     pub fn rounds(&self) -> u32 {
         self.rounds
     }
@@ -113,7 +122,7 @@ impl Retry {
         self.terms.alternative(nodes, node, &self.tried)
     }
 
-    /// Takes an event.
+    /// Advances the request by one event, and returns what the driver must do next.
     ///
     /// # Panics
     /// If the event does not follow from the last action.
@@ -145,16 +154,17 @@ impl Retry {
         }
     }
 
-    /// The next node to ask.
+    /// Chooses the node for the next round.
     fn choose(&mut self, nodes: &dyn Nodes) -> Option<NodeId> {
-        // The first node is asked before the members are known.
+        // A request for one specific node needs no member list. That is how the first node is
+        // reached before the members are known.
         if let Scope::Node(node) = self.terms.options.scope {
             return Some(node);
         }
         let turn = nodes.next_turn();
         let mut picked = nodes.pick(turn, &self.tried, None);
         if picked.is_none_or(|(_, standing)| standing != Standing::Good) {
-            // One that has answered is asked again before one that is likely dead.
+            // Asking a healthy node again is better than trying one that is probably dead.
             let again = nodes.pick(turn, &[], None);
             let standing =
                 |picked: Option<(NodeId, Standing)>| picked.map(|(_, standing)| standing);
@@ -180,7 +190,8 @@ impl Retry {
         let observed = session.observed().max(self.until);
         let mut until = 0;
         if terms.options.is_write {
-            // Nobody else can be asked as long as this attempt may make an event.
+            // No other node may be asked while this attempt can still create an event, so the hedge
+            // waits until the stamp limit.
             until = session.time_after(now, observed, delay);
             delay = if until == 0 { silence } else { session.time_until(now, until) };
         }
@@ -229,7 +240,7 @@ impl Retry {
         }
     }
 
-    /// Remembers the attempts of a round that may still take effect.
+    /// Records the attempts of a finished round that may still take effect.
     fn note_open(&mut self, round: &Round, outcome: &Outcome, other: Option<u64>) {
         let (is_open, has_succeeded) = match outcome {
             Outcome::Answer(_, Response::Error(error)) => {
@@ -259,7 +270,8 @@ impl Retry {
                     Response::Topology(topology) => {
                         context.session.note_time(now, round.asked_at, topology.time_ms);
                     }
-                    // A repetition may be answered with an old stamp.
+                    // Only a first attempt tells the time: a retry may be answered with the stamp
+                    // of an earlier attempt.
                     Response::Written { stamp, .. }
                     | Response::Appended { stamp, .. }
                     | Response::Updated { stamp, .. }
@@ -280,7 +292,8 @@ impl Retry {
                 self.try_again(context, node)
             }
             Outcome::TimeUp { .. } => {
-                // The attempt may have had next to no time, and a node's error says more.
+                // The last attempt may have had almost no time, so an earlier error from a node is
+                // often the more useful part of the message.
                 let before = self.cause.last.as_ref().map(|error| format!("{error}; then "));
                 self.abort(format!(
                     "{}node {node} did not answer in time",
@@ -290,14 +303,16 @@ impl Retry {
         }
     }
 
-    /// Returns an answer once no open attempt can replace its event.
+    /// Returns the answer if no open attempt can supersede its event. Otherwise waits for their
+    /// limits to pass.
     fn settle(&mut self, context: Context<'_>, role: Role, answer: Response) -> Action {
         if !self.terms.may_be_replaced(&answer, self.until) {
             return self.succeed(context, role, answer);
         }
         let Context { now, session, .. } = context;
         let open = session.time_until_past(now, self.until);
-        // The longer ago a node told the time, the later it is certain that the limit has passed.
+        // The estimate of the cluster time grows less certain with its age, which delays the moment
+        // when the limit has surely passed. A refresh shortens that delay.
         let likely = session.time_until(now, self.until) + DOUBT_MAX;
         self.refresh |= likely < open;
         self.state = State::Settling(role, answer);
@@ -316,8 +331,9 @@ impl Retry {
     }
 
     fn succeed(&self, context: Context<'_>, role: Role, answer: Response) -> Action {
-        // What comes next is newer than all attempts. Those of a conditional write that has happened
-        // can make no event, and their limits may be too far ahead for nodes to accept.
+        // Observing the limit makes the session's later writes newer than all attempts of this one.
+        // A successful conditional write skips that: its other attempts can no longer create an
+        // event, and their limits may be too far ahead for nodes to accept.
         if self.terms.is_plain_write
             || !matches!(
                 answer,
@@ -334,7 +350,7 @@ impl Retry {
     fn take_error(&mut self, context: Context<'_>, node: NodeId, error: WireError) -> Action {
         let kind = error.kind();
         let code = error.code;
-        // Otherwise an earlier attempt may still have taken effect.
+        // The refusal is the whole truth only if no earlier attempt may have taken effect.
         if kind == ErrorKind::ChangeRequest && self.unknown == 0 {
             return Action::Done(Err(Failure::Refused(error)));
         }
@@ -345,14 +361,14 @@ impl Retry {
             ErrorKind::Unknown => {}
         }
         self.misrouted += u32::from(code == ErrorCode::WrongEpoch);
-        // The cluster time may not be what it seemed.
+        // Repeated refusals suggest that the estimate of the cluster time is wrong.
         self.refresh =
             matches!(code, ErrorCode::WrongEpoch | ErrorCode::ClockSkew) || 1 < self.refused;
         self.try_again(context, node)
     }
 
     fn not_sent(&mut self, context: Context<'_>, node: NodeId, problem: String) -> Action {
-        // A node's error says more than a failed connection to another.
+        // An error from a node is more informative than a failed connection to another node.
         if self.cause.last.is_none() {
             self.cause.problem = problem;
         }
@@ -371,11 +387,12 @@ impl Retry {
                 Action::Done(Err(Failure::Closed))
             };
         }
-        // Nodes refuse what is too far ahead of their time.
+        // The retry is stamped after `until`, and nodes refuse stamps too far ahead of their time.
         let ahead = session.time_until(now, self.until).saturating_sub(AHEAD_MAX);
         let pause = jittered(self.pause, self.terms.options.id, self.rounds).max(ahead);
-        // Allow for twice the slowest answer so far. An ordered write may be refused only after it has
-        // waited for a cut, and its first retry needs no more than another such wait.
+        // Leave time for twice the slowest answer so far. The first retry of an ordered write needs
+        // less: its refusal may have come only after waiting for a cut, and the retry needs no more
+        // than one further such wait.
         let times = if self.rounds == 1 && !self.terms.is_plain_write { 1 } else { 2 };
         let would_be_unknown = self.terms.options.is_write && self.unknown == 0;
         let needed = if would_be_unknown { times * self.slowest } else { Duration::ZERO };
@@ -409,8 +426,8 @@ impl Retry {
     }
 }
 
-/// A random time from half of `pause` to all of it, so that callers that failed together do not
-/// return together.
+/// A pseudo-random duration between half of `pause` and all of it, so that callers that failed
+/// together do not retry together.
 fn jittered(pause: Duration, id: RequestId, rounds: u32) -> Duration {
     let mixed = (id.client ^ id.sequence.rotate_left(32) ^ u64::from(rounds))
         .wrapping_mul(0x9e37_79b9_7f4a_7c15);

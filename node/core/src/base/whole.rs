@@ -1,12 +1,12 @@
-//! Tells whether what a read has found is a part of an append.
+//! Detects whether a read has found only part of an append.
 //!
-//! Hints, repairs and transfers move single events, and a crash may tear a commit, so a replica can
-//! have some events of an append for a while. Each of them names the stamps of the others, as in
-//! RAMP (Bailis et al., "Scalable Atomic Visibility with RAMP Transactions", 2014). A read that
-//! misses one waits for it. It is on its way: no event of an append is stored anywhere before a
-//! majority has accepted the cut that holds them all.
+//! Hints, repairs and transfers move single events, and a crash may tear a commit, so for a while a
+//! replica can have only some events of an append. Each event therefore names the stamps of its
+//! siblings, as in RAMP (Bailis et al., "Scalable Atomic Visibility with RAMP Transactions", 2014).
+//! A read that misses a sibling waits for it. The sibling is on its way, because no event of an
+//! append is stored anywhere before a majority has accepted the cut that holds them all.
 //!
-//! A read that names stamps gets no more than it asks for, even if that is a part.
+//! A read that is bounded by stamps gets nothing outside its bounds, even if they split an append.
 
 use std::ops::RangeInclusive;
 
@@ -14,35 +14,36 @@ use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Annotation, Event, sibling};
 
-/// The stamp of the event of the same key and append that comes right before this one.
+/// The stamp of the preceding event with the same key in the same append, if there is one.
 pub(crate) fn previous(event: &Event) -> Option<Stamp> {
     (0 < Annotation::of(&event.attributes).part.key_before).then(|| sibling(event.stamp, -1))
 }
 
-/// The same for the one right after it.
+/// The stamp of the following event with the same key in the same append, if there is one.
 fn next(event: &Event) -> Option<Stamp> {
     (0 < Annotation::of(&event.attributes).part.key_after).then(|| sibling(event.stamp, 1))
 }
 
-/// The stamp of an event that is missing, if `newest` is not the newest one of its key up to `at`.
+/// The stamp of a missing event, if the append of `newest` has a later event of the same key at or
+/// before `at`.
 pub(crate) fn missing_after(newest: &Event, at: Stamp) -> Option<Stamp> {
     next(newest).filter(|next| *next <= at && !mutation::is(Mutation::NewestOfPart))
 }
 
-/// Whether an event is of an append that has other keys too.
+/// Whether the event belongs to an append that also writes other keys.
 pub(crate) fn has_other_keys(event: &Event) -> bool {
     let part = Annotation::of(&event.attributes).part;
     part.key_before < part.before || part.key_after < part.after
 }
 
-/// Whether a page of versions has the one with this stamp.
+/// Whether a page of versions contains the version with this stamp.
 pub(crate) fn has(page: &[Event], descending: bool, stamp: Stamp) -> bool {
     let order = |it: &Event| if descending { stamp.cmp(&it.stamp) } else { it.stamp.cmp(&stamp) };
     page.binary_search_by(order).is_ok()
 }
 
-/// The stamp of an event in `range` that a page of versions lacks, although it has another one of
-/// the same append.
+/// The stamp of an event in `range` that is missing from a page of versions, although the page has
+/// another event of the same append.
 pub(crate) fn missing_in(
     page: &[Event],
     descending: bool,
@@ -53,8 +54,8 @@ pub(crate) fn missing_in(
     missing.filter(|_| !mutation::is(Mutation::HistoryOfPart))
 }
 
-/// The stamp up to which a page of versions must go on, so as not to end within an append. It is
-/// that of its last event if it is whole, and `None` if it is empty.
+/// The stamp up to which a page of versions must extend so that it does not end inside an append.
+/// That is the stamp of its last event if no append is split, and `None` if the page is empty.
 pub(crate) fn page_end(page: &[Event], descending: bool) -> Option<Stamp> {
     let end = |event: &Event| {
         let part = Annotation::of(&event.attributes).part;
@@ -76,7 +77,7 @@ mod tests {
         Event { stamp, ..testing::event(b"key", 1, Action::Put, b"") }
     }
 
-    /// These events of an append of four.
+    /// The events at these positions of an append of four events.
     fn parts(places: &[u16]) -> Vec<Event> {
         let part = |&before: &u16| {
             let part =

@@ -1,21 +1,22 @@
-//! [`Stamps`]: gives stamps, and exchanges the time with the other members.
+//! [`Stamps`]: assigns stamps to writes, and exchanges the time with the other members.
 //!
-//! Invariants (G5):
+//! Invariants (G5 in `GUARANTEES.md`):
 //!
-//! - Stamps follow the cluster time, never this node's wall clock, and never exceed the bound on
-//!   disk.
-//! - A write that cannot be stamped yet waits: after the start for another member's time, for the
-//!   clock's bound to be on disk, or for the time to catch up with the clock or with what the
-//!   client has seen. It is refused if that would take too long.
+//! - Stamps follow the cluster time, never this node's wall clock. They never exceed the clock's
+//!   *bound*, an upper limit that is stored on disk ahead of time.
+//! - A write that cannot be stamped yet waits, and is refused if the wait would be too long. It may
+//!   wait for the first time report of another member after a start, for a new bound to reach the
+//!   disk, or for the cluster time to catch up with the clock or with what the client has seen.
 //!
-//! A clock starts at the bound of the last run, up to a window ahead of the stamps that it gave.
-//! Restarts in quick succession would add up until peers refuse this node's stamps, so it gives
-//! none that is ahead by more than half of the skew bound. The other half covers the differences
-//! between the nodes' clocks.
+//! After a restart the clock resumes at the stored bound, which is up to one window ahead of the
+//! last stamp. Over several quick restarts that lead would add up until peers refuse this node's
+//! stamps. So the node assigns no stamp that is ahead by more than half of the skew bound. The
+//! other half covers the differences between the nodes' clocks.
 //!
-//! Each member sends its time to the others once a second, in a large cluster to some of them in
-//! turn, and at once on a new connection and after a jump. The clock's bound is stored at least
-//! every 10 s together with the age clock, so that a restarted node knows what time it was.
+//! Each member sends its time to the others once a second (in a large cluster, to a few of them in
+//! turn), and immediately on a new connection and after the time jumps. The bound is stored at
+//! least every 10 s, together with the clock by which retention measures age, so that a restarted
+//! node knows what time it was when it stopped.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -40,33 +41,34 @@ const LOG_TARGET: &str = "starling_core::stamps";
 const TELL_INTERVAL_MS: u64 = 1_000;
 /// How often the bound is stored even if nothing is stamped, in milliseconds.
 const KEEP_INTERVAL_MS: u64 = 10_000;
-/// The wall clock is evaluated over this many samples, one a second.
+/// The verdict on the wall clock changes only after this many consecutive samples, one a second.
 const WALL_CLOCK_LOOKS: u8 = 3;
-/// Longest wait of a write for the time to catch up with the clock, in milliseconds.
+/// The longest that a write waits for the cluster time to catch up with the clock, in milliseconds.
 const CATCHING_UP_MS_MAX: u64 = 5_000;
 
-/// Gives stamps, and exchanges the time with the other members.
+/// Assigns stamps to writes, and exchanges the time with the other members.
 #[derive(Debug)]
 pub(crate) struct Stamps {
-    /// The bound of the clock that is being made durable; at most one.
+    /// The write of a new bound to disk. At most one is in flight.
     pub(crate) flights: Flights<StorageCall<HybridTime>>,
     /// Flights of other owners that wait for a stamp.
     waiting: BTreeSet<u64>,
-    /// Those that may ask again, or get this refusal.
+    /// Flights whose wait is over. Each may ask again, unless it comes with a refusal.
     woken: VecDeque<(u64, Option<Refusal>)>,
-    /// When the time will have caught up with the clock, for flights that wait for a stamp.
+    /// When the cluster time will have caught up with the clock, if a flight is waiting for that.
     caught_up_at: Option<Instant>,
     /// When to store the bound even if nothing is stamped.
     keep_at: Instant,
     /// When to update the cluster time and send it.
     tell_at: Instant,
-    /// The last member that was sent the time, in a large cluster.
+    /// The last member that was sent the time. In a large cluster the next round continues after
+    /// it.
     told_last: NodeId,
-    /// The wall clock is wrong, and that was logged.
+    /// The wall clock is wrong, and a warning has been logged.
     is_wrong: bool,
-    /// For this many samples in a row, it has been the other way round.
+    /// The number of consecutive samples that have contradicted `is_wrong`.
     changed_for: u8,
-    /// The jumps of the cluster time that were stored last, in milliseconds.
+    /// The total of the cluster time's jumps as last stored, in milliseconds.
     kept_jumped_ms: u64,
 }
 
@@ -103,7 +105,7 @@ impl Stamps {
     }
 
     /// Gives the flight `id` a stamp above `seen`, the greatest time that its client has observed.
-    /// `None`: there is none yet, and the flight is told when to ask again.
+    /// Returns `None` if the flight must wait; [`Self::poll_woken`] then says when to ask again.
     pub(crate) fn give(
         &mut self,
         kernel: &mut Kernel,
@@ -124,7 +126,7 @@ impl Stamps {
         let mono = now.mono;
         let wall_ms = now.wall_ms;
         let time = &mut kernel.time;
-        // What the client has seen may be ahead of the time by the skew bound.
+        // The client's time is at most the skew bound ahead, so the cluster time has passed this.
         let passed_ms = seen.physical_ms().saturating_sub(time.skew_ms_max());
         time.cluster.hear_client(HybridTime::new(passed_ms, 0), mono.0, wall_ms);
         let now_ms = match time.cluster.now_ms(mono.0) {
@@ -147,7 +149,7 @@ impl Stamps {
             return Ok(None);
         }
         let stamp = match time.clock.tick(now_ms) {
-            // The clocks are at the end of time.
+            // The clock has reached its greatest value, so a new bound would not help.
             Err(error) if error.wanted <= time.clock.durable_bound() => {
                 return Err(Refusal::NoStamp);
             }
@@ -162,7 +164,7 @@ impl Stamps {
         Ok(stamp)
     }
 
-    /// Stores a new bound of the clock, unless one is being stored.
+    /// Stores a new bound for the clock, unless one is already being stored.
     pub(crate) fn renew_bound(&mut self, kernel: &mut Kernel) {
         let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else { return };
         if 0 < self.flights.len() || kernel.health.is_poisoned() {
@@ -172,7 +174,8 @@ impl Stamps {
         self.flights.launch(StorageCall::new(kernel.time.clock.wanted_bound(now_ms)));
     }
 
-    /// The same if the time is near the bound on disk: nothing above that can be closed.
+    /// Stores a new bound if the time is near the one on disk, because a replica cannot close
+    /// stamps above the stored bound.
     pub(crate) fn renew_bound_if_due(&mut self, kernel: &mut Kernel) {
         if let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0)
             && kernel.time.clock.poll_bound(now_ms).is_some()
@@ -185,15 +188,15 @@ impl Stamps {
         !self.woken.is_empty()
     }
 
-    /// A flight that has waited for a stamp, and the refusal if it gets none.
+    /// The next flight whose wait for a stamp is over, with a refusal if it will get no stamp.
     pub(crate) fn poll_woken(&mut self) -> Option<(u64, Option<Refusal>)> {
         self.woken.pop_front()
     }
 
-    /// Gives only stamps above those of this node's earlier disk; others have seen them up to
-    /// `above`.
+    /// Moves the clock past all stamps that this node assigned with its previous disk. `above` is
+    /// the greatest such time that other members have seen.
     pub(crate) fn start_above(&mut self, kernel: &mut Kernel, above: HybridTime) {
-        // The earlier disk may have given stamps that far beyond what others have seen.
+        // With the previous disk, the node may have stamped up to one window beyond that.
         let window_ms = kernel.time.clock.config().bound_window_ms;
         kernel.time.clock.start_above(above.plus_ms(window_ms));
         self.renew_bound(kernel);
@@ -216,7 +219,7 @@ impl Stamps {
         Next::Wait(None)
     }
 
-    /// The bound is on disk, or could not be stored.
+    /// Handles storage's answer to the write of a bound.
     fn handle_bound(&mut self, kernel: &mut Kernel, bound: HybridTime, answer: &StorageAnswer) {
         kernel.health.note_bound(answer);
         let refusal = match answer {
@@ -299,7 +302,8 @@ impl Stamps {
         }
     }
 
-    /// Stores how far the cluster time has jumped, so that values do not expire by that after a restart.
+    /// Stores how far the cluster time has jumped, so that the jumps do not make values expire
+    /// early after a restart.
     fn keep_jumped(&mut self, kernel: &mut Kernel) {
         let jumped_ms = kernel.time.cluster.jumped_ms();
         let is_due = self.keep_at <= kernel.now.mono && self.kept_jumped_ms != jumped_ms;
@@ -315,7 +319,7 @@ impl Stamps {
         let ahead_ms = time.cluster.wall_ahead_ms();
         let is_wrong = time.skew_ms_max() < ahead_ms.unsigned_abs();
         self.changed_for = if is_wrong == self.is_wrong { 0 } else { self.changed_for + 1 };
-        // After a pause, the node has to hear the others first.
+        // A single sample can mislead: after a pause, the node must first hear from the others.
         if self.changed_for < WALL_CLOCK_LOOKS {
             return;
         }

@@ -1,4 +1,8 @@
-//! The list of all owners, in the order of their turns. A new owner needs an entry here, and no other.
+//! The list of all owners, in the order in which they get their turns.
+//!
+//! An *owner* is the struct that is responsible for one kind of work in the core. Its entry says
+//! how to create it, which tables of flights it has, when it has work, what its turn and its timer
+//! do, and which invariants to check. A new owner needs an entry here and nowhere else.
 
 use bytes::Bytes;
 use starling_clock::NodeId;
@@ -148,7 +152,7 @@ owners! {
     fence: Fence = Fence::default() => {
         timeout: core.fence.expire(core.kernel.now.mono),
     }
-    // It has the machines of gossip and disks.
+    // The kernel gets turns too, because it holds the state machines of gossip and of the disks.
     kernel: Kernel = kernel => {
         pending: core.kernel.membership.gossip.has_outputs() || core.kernel.disks.has_outputs(),
         turn: {

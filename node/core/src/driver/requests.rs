@@ -1,4 +1,4 @@
-//! Client requests: their routing, and the checks that they share.
+//! Routes each client request to its owner, after the checks that all requests share.
 //!
 //! Invariants:
 //!
@@ -21,7 +21,7 @@ impl Core {
         }
     }
 
-    /// `Err`: refused, and not answered yet.
+    /// Passes a request to its owner. `Err` is a refusal that the caller must still send.
     fn route_request(
         &mut self,
         client: Client,
@@ -33,7 +33,8 @@ impl Core {
         check_member(kernel, &header, &request)?;
         match request {
             Request::Ring(request) => self.operator.handle(kernel, client, &header, request),
-            // A client with another epoch needs this to find the new routes.
+            // No epoch check here: a client with an outdated epoch needs this to find the new
+            // routes.
             Request::Topology { tables } => {
                 let topology = status::topology(kernel, tables);
                 kernel.answer(client, Response::Topology(topology));
@@ -82,7 +83,7 @@ impl Core {
             Request::Erasures(request) => self.erasing.inquire(kernel, client, &header, request),
             Request::Index { .. } => Err(Refusal::Malformed("indexes are served outside the core")),
             Request::Import { keyspace, id, request } => {
-                // By name, because rights are.
+                // Look the keyspace up by name, because the user's rights were checked by name.
                 let keyspace = kernel.keyspace(&keyspace)?;
                 if keyspace.id.0 != id {
                     return Err(Refusal::KeyspaceDropped);
@@ -99,7 +100,7 @@ impl Core {
         }
     }
 
-    /// Requests whose route depends on the ring.
+    /// Routes the requests that name keys, and so depend on the ring.
     fn route_to_keys(
         &mut self,
         client: Client,
@@ -142,7 +143,8 @@ impl Core {
     }
 }
 
-/// Refuses the request if this node has left. It still tells clients where the others are.
+/// Refuses the request if this node has left the ring. Requests for information are still served,
+/// so that clients can find the other nodes.
 fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(), Refusal> {
     let tells = matches!(
         request,
@@ -156,7 +158,8 @@ fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(
     if kernel.transition.is_removed() && !tells { check_route(kernel, header) } else { Ok(()) }
 }
 
-/// Checks that the client routes by the current layout, and that this node takes requests for keys.
+/// Checks that the client routes by the current placement, and that this node accepts requests for
+/// keys.
 fn check_route(kernel: &Kernel, header: &Header) -> Result<(), Refusal> {
     if header.epoch != 0 && !kernel.cluster.has_layout_of(header.epoch) {
         return Err(Refusal::WrongEpoch { theirs: header.epoch, ours: kernel.epoch() });

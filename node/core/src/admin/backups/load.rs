@@ -1,13 +1,16 @@
 //! [`Load`]: writes a page of a backup to all home replicas of a partition.
 //!
-//! The replicas take it as a learner does: first the versions from before the log, then the log from
-//! its first offset on, whose end takes all other events out of those that wait for a cut.
+//! The replicas receive a partition as a learner does when the ring changes: first the versions
+//! that are older than the log, then the log from its first offset on. The end of the log also
+//! clears all other events from the set that is waiting for a cut.
 //!
 //! Invariants:
 //!
-//! - Only a keyspace that is being restored takes pages. Their events are older than the restore.
-//! - A page is checked whole before any of it is sent, and repeating it changes nothing.
-//! - It is answered once every replica has it on disk, so the next one never leaves a gap.
+//! - Only a keyspace that is being restored accepts pages, and their events are older than the
+//!   restore.
+//! - The whole page is validated before any of it is sent. Repeating a page changes nothing.
+//! - The client is answered once every replica has the page on disk, so the next page never leaves
+//!   a gap.
 
 use std::collections::BTreeSet;
 
@@ -36,14 +39,14 @@ use crate::topology::format::Features;
 #[derive(Debug)]
 pub(super) struct Load {
     log: LogId,
-    /// Taken when it is sent.
+    /// The page, until it is sent.
     unsent: Option<Content>,
     /// For a page of the log: the offset after it, and whether the log ends there.
     goal: Option<(u64, bool)>,
-    /// The same for the replica that is furthest behind.
+    /// The next offset of the replica that is furthest behind, and whether its log has ended.
     reached: (u64, bool),
     replicas: usize,
-    /// The replicas that do not have it yet.
+    /// The replicas that have not confirmed the page yet.
     waiting: BTreeSet<NodeId>,
 }
 
@@ -54,7 +57,7 @@ enum Content {
 }
 
 impl Load {
-    /// Versions from before the start of the log.
+    /// Prepares a page of versions that are older than the start of the log.
     pub(super) fn versions(
         kernel: &Kernel,
         keyspace: &Keyspace,
@@ -70,7 +73,8 @@ impl Load {
         Self::new(kernel, keyspace, log, Content::Versions(events), None)
     }
 
-    /// Events of the log from offset `first` on, and its watermark if it ends with them.
+    /// Prepares a page of the log that starts at offset `first`. `end` is the log's watermark if
+    /// this is the last page.
     pub(super) fn log(
         kernel: &Kernel,
         keyspace: &Keyspace,
@@ -114,7 +118,7 @@ impl Load {
         self.waiting.contains(&node)
     }
 
-    /// What its client is told if a replica does not confirm it.
+    /// The error for the client if a replica does not confirm the page.
     pub(super) fn lost(&self) -> Refusal {
         Refusal::Timeout { acks: self.replicas - self.waiting.len(), needed: self.replicas }
     }
@@ -123,7 +127,8 @@ impl Load {
         let Replied { from, purpose, reply } = replied;
         let answer = match reply {
             Reply::Outcomes(outcomes) => {
-                // An event below a floor counts as taken elsewhere, but is not there.
+                // Ordinary writes count an event below the tombstone floor as accepted. But the
+                // replica has not stored it, so for a restore it is lost.
                 let is_lost = |it: &WriteOutcome| !it.is_taken() || *it == WriteOutcome::BelowFloor;
                 let lost = outcomes.iter().copied().find(is_lost);
                 if let Some(outcome) = lost.or(outcomes.is_empty().then_some(WriteOutcome::Skewed))
@@ -188,7 +193,7 @@ impl Load {
     }
 }
 
-/// Checks that a keyspace takes a page of this many events from this node.
+/// Checks that this node may restore a page with this many events into the keyspace.
 fn check(kernel: &Kernel, keyspace: &Keyspace, events: usize) -> Result<Import, Refusal> {
     let import =
         keyspace.import.filter(|_| keyspace.is_restoring()).ok_or(Refusal::NotImporting)?;

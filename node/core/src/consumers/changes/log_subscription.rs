@@ -1,21 +1,27 @@
-//! One subscription to the agreed logs of partitions: reads them in turn, as fast as the stream
-//! takes items, filters them, and reports gaps.
+//! [`LogSubscription`]: one subscription to the agreed logs of several partitions. It reads the
+//! logs in turn, as fast as the client's stream takes items, filters their events, and reports
+//! gaps. A *part* is the subscription's state for one partition.
 //!
 //! Invariants:
 //!
-//! - What is sent about a partition is in log order. Between two batches, only events are missing
-//!   that the filter dropped or a [`LogItem::Gap`] covers: storage has to return every offset.
-//! - If the start of a partition has to be looked up, the consumer is told the result before any
-//!   events that were read later. It may wait for all starts before it takes events.
+//! - A partition's events are sent in log order. The only events missing between two batches are
+//!   those that the filter dropped or that a [`LogItem::Gap`] covers, so storage must return every
+//!   offset.
+//! - If the starting offset of a partition has to be looked up, the consumer gets the result before
+//!   any events that were read later. So a consumer may wait for all starting offsets before it
+//!   takes events.
 //! - Partitions take turns, a page each, so that none waits for another to be read to its end.
-//! - At most one item is being sent, and little more than one is ready: a slow consumer costs two
-//!   batches of memory, and the logs are read no further.
-//! - `up_to` of a batch is a watermark: events on time are in stamp order in the log, so it is the
-//!   stamp of the last one, and at the end that of the last cut.
-//! - Without `follow`, a partition ends once its log has all earlier writes. If the other replicas
-//!   do not confirm that, it is refused after its last event here.
-//! - A consumer that says how new the events before its offset are gets nothing until the log is
-//!   known to have no newer one there. If it has, the log was lost: a gap leads back to that event.
+//! - At most one item is being sent, and little more than one is ready. So a slow consumer costs
+//!   two batches of memory, and reading stops until it catches up.
+//! - The `up_to` of a batch is a watermark. Events that are not marked late are in stamp order in
+//!   the log, so the watermark is the stamp of the last such event. At the end of the log it is the
+//!   stamp of the last cut.
+//! - Without `follow`, a partition ends once its log has all writes from before the subscription.
+//!   If the other replicas do not confirm that, the partition is refused after its last local
+//!   event.
+//! - A resuming consumer may state the newest time that it has read. It then gets no events until
+//!   the log is known to have no newer event before the consumer's offset. If there is one, the log
+//!   that the consumer was reading has been lost, and a gap leads back to that event.
 //! - Nothing is sent or read after [`LogItem::End`] or [`LogItem::Error`].
 //!
 //! Call [`LogSubscription::poll_output`] until it returns `None` after every other call, and
@@ -42,14 +48,15 @@ use crate::requests::reads::answer::version_of;
 use super::subscription::error_of;
 use part::{Check, Part, Stage};
 
-/// How long a consumer may not know that a partition has moved on without events for it. If it
-/// never knew, it would report a gap once retention has passed what it knows.
+/// How long the subscription may delay telling the consumer that a partition has advanced past
+/// events that the filter dropped. A consumer that was never told would report a gap once retention
+/// had passed its last known offset.
 const TELL_AFTER_MS: u64 = 1000;
 /// Without `follow`: how long to wait for earlier writes while the logs make no progress.
 const PROGRESS_WITHIN_MS: u64 = 2000;
 /// Without `follow`: how long to wait for earlier writes in total.
 const COMPLETE_WITHIN_MS: u64 = 30_000;
-/// Bytes of an event beside its key and payload, roughly.
+/// The approximate size of an event apart from its key and payload, in bytes.
 const EVENT_OVERHEAD: usize = 48;
 
 /// The parameters of a subscription.
@@ -57,7 +64,7 @@ const EVENT_OVERHEAD: usize = 48;
 pub struct LogPlan {
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// Its partitions in ascending order, each with its number in the ring and where to start.
+    /// The partitions in ascending order, each with its number in the ring and where to start.
     pub partitions: Vec<(u32, u32, LogFrom)>,
     /// Partitions that this node does not serve.
     pub refused: Vec<(u32, WireError)>,
@@ -67,23 +74,24 @@ pub struct LogPlan {
     pub action: Option<Action>,
     /// Whether to send events that are marked hidden.
     pub hidden: bool,
-    /// Whether to send the records of batches, and nothing of holes.
+    /// Whether to unpack producers' batches into records, and to skip holes.
     pub unpacks: bool,
     /// Whether to send every new watermark.
     pub watermarks: bool,
-    /// Whether to stay and send new events.
+    /// Whether to stay open at the end of the logs and send new events.
     pub follow: bool,
-    /// Without `follow`: the end is where all events up to this are in the log. Writes get there a
-    /// little after they were acknowledged.
+    /// Without `follow`: a partition ends once its log has all events up to this stamp. Writes
+    /// reach the log a little after they are acknowledged.
     pub complete_to: Stamp,
 }
 
 /// What the driver must do, in order.
 #[derive(Clone, Debug)]
 pub enum LogOutput {
-    /// Ask storage; its answer goes to [`LogSubscription::handle_storage`].
+    /// Send this request to storage, and pass the answer to [`LogSubscription::handle_storage`].
     Storage(StorageRequest),
-    /// Send to the stream; [`LogSubscription::handle_ready`] when it has taken the item.
+    /// Send this item to the stream, and call [`LogSubscription::handle_ready`] once the stream has
+    /// taken it.
     Item(Arc<LogItem>),
 }
 
@@ -91,33 +99,34 @@ pub enum LogOutput {
 #[derive(Debug)]
 pub struct LogSubscription {
     plan: LogPlan,
-    /// By partition.
+    /// Sorted by partition.
     parts: Vec<Part>,
-    /// Their indexes in the order of the ring, where the partitions that a topic has gained lie
-    /// between the others.
+    /// Indexes into `parts`, sorted by ring partition. That order can differ, because the
+    /// partitions that a topic has gained lie between its older ones.
     ring_order: Vec<usize>,
-    /// Parts that are not at their end.
+    /// The number of parts that have not ended.
     open: usize,
-    /// Parts to read, by index.
+    /// The indexes of the parts that wait for their turn to be read.
     turns: VecDeque<usize>,
     /// The part that storage is being asked about.
     asked: Option<usize>,
-    /// The request to storage, if it has to wait.
+    /// A request to storage that has to wait: see [`Self::postpone`].
     postponed: Option<StorageRequest>,
-    /// Parts that have moved on without anything being sent about it.
+    /// Parts that have advanced without the consumer being told.
     moved: BTreeSet<usize>,
-    /// When to send that.
+    /// When to tell the consumer about `moved`.
     tell_at: Option<Instant>,
     /// Without `follow`: when to stop waiting for the logs to be complete.
     give_up_at: Option<Instant>,
     started: Instant,
     /// The stream has not taken the last item yet.
     sending: bool,
-    /// Unless it reads ahead: the size of that item.
+    /// The size of the item that is being sent, which then counts against the limit of reading
+    /// ahead. `None` unless [`Self::stop_reading_ahead`] was called.
     sent_bytes: Option<usize>,
-    /// The next items for the stream, and their size.
+    /// The next items for the stream, each with its size.
     ready: VecDeque<(LogItem, usize)>,
-    /// Whether the last item is ready or was sent.
+    /// Whether the final item has been queued or sent.
     finished: bool,
     outputs: VecDeque<LogOutput>,
 }
@@ -159,33 +168,34 @@ impl LogSubscription {
         subscription
     }
 
-    /// For a consumer that may need only one page: after a large item, nothing is read until it is taken.
+    /// Stops reading after a large item until the stream has taken it. This suits a consumer that
+    /// may need only one page.
     pub fn stop_reading_ahead(&mut self) {
         self.sent_bytes = Some(0);
     }
 
-    /// The logs that it reads.
+    /// The logs that the subscription reads.
     pub fn logs(&self) -> impl Iterator<Item = LogId> {
         let keyspace = self.plan.keyspace;
         self.parts.iter().map(move |part| LogId { keyspace, partition: part.ring_partition })
     }
 
-    /// Whether it stays at the end of the logs.
+    /// Whether the subscription stays open at the end of the logs.
     pub fn follows(&self) -> bool {
         self.plan.follow
     }
 
-    /// Whether it waits for the logs to grow.
+    /// Whether the subscription waits for the logs to grow.
     pub fn waits(&self) -> bool {
         self.plan.follow || self.plan.complete_to != Stamp::ZERO
     }
 
-    /// Whether it needs to know the watermarks of logs that do not grow.
+    /// Whether the subscription needs the watermarks of logs that do not grow.
     pub fn wants_watermarks(&self) -> bool {
         self.plan.watermarks || (!self.plan.follow && self.waits())
     }
 
-    /// Storage answered.
+    /// Handles storage's answer to the last [`LogOutput::Storage`].
     pub fn handle_storage(&mut self, now: Instant, answer: StorageAnswer) {
         let index = self.asked.take().expect("storage answers what it was asked");
         let part = &mut self.parts[index];
@@ -220,7 +230,7 @@ impl LogSubscription {
         self.proceed(now);
     }
 
-    /// A log grew, or its watermark passed on without new events.
+    /// Handles a log that has grown, or whose watermark has advanced without new events.
     pub fn handle_grew(&mut self, now: Instant, log: LogId, position: LogPosition) {
         let place = |&index: &usize| self.parts[index].ring_partition;
         let found = self.ring_order.binary_search_by_key(&log.partition, place);
@@ -228,7 +238,7 @@ impl LogSubscription {
             && log.keyspace == self.plan.keyspace
         {
             let part = &mut self.parts[index];
-            // Cuts of late events leave the watermark where it is.
+            // Check the offset too: a cut that has only late events does not move the watermark.
             let has_advanced = part.end_up_to < position.up_to || part.end < position.next;
             if let Some(at) = &mut self.give_up_at
                 && has_advanced
@@ -247,7 +257,7 @@ impl LogSubscription {
         (self.plan.keyspace, &self.plan.prefix)
     }
 
-    /// Whether somebody else may look through new events for it.
+    /// Whether the keyspace's shared filter may scan new events on behalf of this subscription.
     pub fn can_be_filtered(&self) -> bool {
         self.plan.follow
             && !self.plan.watermarks
@@ -255,8 +265,8 @@ impl LogSubscription {
             && !self.plan.unpacks
     }
 
-    /// The log of a partition is at `position`, and the first event for this consumer among the new
-    /// ones is at `from` or later.
+    /// Handles a report of the shared filter: the partition's log has reached `position`, and none
+    /// of its new events before offset `from` is for this consumer.
     pub fn handle_filtered(
         &mut self,
         now: Instant,
@@ -279,7 +289,7 @@ impl LogSubscription {
         self.proceed(now);
     }
 
-    /// Nobody looks through new events for it any more: it reads what there is.
+    /// Handles the end of the shared filter. From now on the subscription reads all events itself.
     pub fn handle_unfiltered(&mut self, now: Instant) {
         for (index, part) in self.parts.iter_mut().enumerate() {
             part.unwanted = None;
@@ -291,7 +301,8 @@ impl LogSubscription {
         self.proceed(now);
     }
 
-    /// A keyspace was dropped, or some of its logs were, which ends a subscription to it.
+    /// Ends the subscription with `error` if it reads `keyspace`. Called when the keyspace is
+    /// dropped, or this node loses some of its logs.
     pub fn handle_dropped(&mut self, now: Instant, keyspace: KeyspaceId, error: WireError) {
         if self.plan.keyspace == keyspace && !self.finished {
             self.parts.iter_mut().for_each(|part| part.stage = Stage::Ended);
@@ -330,8 +341,8 @@ impl LogSubscription {
         self.finished && self.ready.is_empty()
     }
 
-    /// Storage must not be asked yet. [`Self::poll_output`] returns the request again after
-    /// [`Self::resume`].
+    /// Holds back a request that must not go to storage yet. [`Self::poll_output`] returns the
+    /// request again after [`Self::resume`].
     pub fn postpone(&mut self, request: StorageRequest) {
         self.postponed = Some(request);
     }
@@ -341,12 +352,12 @@ impl LogSubscription {
         self.postponed.is_some()
     }
 
-    /// See [`Self::postpone`].
+    /// Releases the request that [`Self::postpone`] held back.
     pub fn resume(&mut self) {
         self.outputs.extend(self.postponed.take().map(LogOutput::Storage));
     }
 
-    /// Whether storage is being asked, or has to be.
+    /// Whether a request to storage is in progress or postponed.
     pub fn is_reading(&self) -> bool {
         self.asked.is_some()
     }
@@ -356,7 +367,9 @@ impl LogSubscription {
         self.outputs.pop_front()
     }
 
-    /// Storage has answered a step of a part's check.
+    /// Handles storage's answer during the check that a resuming consumer was reading this same
+    /// log. The check looks for an event before the consumer's offset that is newer than any it has
+    /// read.
     fn check(&mut self, index: usize, answer: StorageAnswer) {
         let part = &mut self.parts[index];
         let check = part.check.as_mut().expect("the caller has seen it");
@@ -372,7 +385,7 @@ impl LogSubscription {
                 let Some(newer) =
                     events.first().filter(is_newer).filter(|it| it.offset < part.next)
                 else {
-                    // So far the log is only short here.
+                    // No newer event so far: this replica's log may simply be behind.
                     part.is_read = true;
                     part.grow(&end);
                     return;
@@ -391,7 +404,7 @@ impl LogSubscription {
         }
     }
 
-    /// A page of a log was read.
+    /// Handles a page of a log: reports any gap before it, filters its events, and queues them.
     fn take(&mut self, index: usize, first: u64, events: Vec<Logged>, end: &LogPosition) {
         let part = &mut self.parts[index];
         let partition = part.partition;
@@ -426,7 +439,8 @@ impl LogSubscription {
             if is_wanted && self.plan.wants(&event.key, event.action, marks) {
                 let event_size = event.key.len() + event.payload.len() + EVENT_OVERHEAD;
                 if !wanted.is_empty() && CHANGE_BATCH_BYTES_MAX < size + event_size {
-                    // A message has a limit, which one event never exceeds.
+                    // Start a new batch to stay within the size limit of a message. A single event
+                    // always fits.
                     self.push(index, std::mem::take(&mut wanted), size);
                     size = 0;
                 }
@@ -448,7 +462,7 @@ impl LogSubscription {
         }
     }
 
-    /// Makes a batch ready, together with others if there is room.
+    /// Queues a batch for the stream, in the same item as earlier batches if there is room.
     fn push(&mut self, index: usize, events: Vec<LogEvent>, size: usize) {
         if events.is_empty() {
             return;
@@ -464,7 +478,7 @@ impl LogSubscription {
         }
     }
 
-    /// Without `follow`, finds out where a part stops.
+    /// Without `follow`: fixes the offset at which a part stops, once its log is complete.
     fn set_stop(&mut self, index: usize) {
         let part = &mut self.parts[index];
         let is_complete = self.plan.complete_to <= part.end_up_to;
@@ -473,7 +487,7 @@ impl LogSubscription {
         }
     }
 
-    /// Decides what is next for a part after it was read or its log grew.
+    /// Decides the next step for a part after it was read or its log grew.
     fn pass(&mut self, now: Instant, index: usize) {
         self.set_stop(index);
         let part = &mut self.parts[index];
@@ -494,10 +508,10 @@ impl LogSubscription {
             self.refuse(index, WireError::new(ErrorCode::ReadTimeout, text.to_owned()));
             return;
         }
-        // Before that, it is not known where the consumer starts.
+        // The consumer's starting offset is unknown until it has been looked up or read.
         let has_started = part.is_found || part.is_read;
         let has_moved = has_started && part.told != Some((part.next, part.up_to));
-        // Consumers need to know at once where they are, and where they end.
+        // A consumer needs to know at once where a partition starts and where it ends.
         let mut is_urgent = part.told.is_none() || self.plan.watermarks;
         if part.stop_at.is_some() && !part.has_more() {
             part.stage = Stage::Ended;
@@ -512,7 +526,7 @@ impl LogSubscription {
         self.queue(index);
     }
 
-    /// Lets a part wait for its turn to be read, if there is more of it.
+    /// Queues a part for its turn to be read, if its log has more events.
     fn queue(&mut self, index: usize) {
         let part = &mut self.parts[index];
         if part.has_more() && !part.is_found && !part.waits && self.asked != Some(index) {
@@ -521,10 +535,11 @@ impl LogSubscription {
         }
     }
 
-    /// What has become of parts without events for the consumer.
+    /// Makes empty batches that tell the consumer how far these parts have advanced.
     fn tell(&mut self, parts: impl IntoIterator<Item = usize>) -> Vec<LogBatch> {
         let tell = |index: usize| {
-            // A consumer that may need only one page may need only the starts.
+            // A consumer that stops after one page may want only the starting offsets, so read no
+            // further until it has taken them.
             if self.parts[index].is_found && self.turns.is_empty() {
                 self.sent_bytes = self.sent_bytes.map(|_| LOG_READY_BYTES_MAX);
             }
@@ -551,7 +566,8 @@ impl LogSubscription {
         self.ready.push_back((LogItem::Refused { partition, error }, EVENT_OVERHEAD));
     }
 
-    /// Sends the next item if the stream has taken the last one, and reads on if there is room.
+    /// Sends the next item if the stream has taken the last one, and continues reading if there is
+    /// room.
     fn proceed(&mut self, now: Instant) {
         if !self.sending
             && let Some(item) = self.next_item(now)
@@ -574,7 +590,7 @@ impl LogSubscription {
         }
         let (mut next, size) = self.ready.pop_front().unzip();
         self.sent_bytes = self.sent_bytes.map(|_| size.unwrap_or_default());
-        // What is ready about a part goes before what is new about it.
+        // A part's queued events must be sent before the news that it has advanced past them.
         if is_due && self.ready.is_empty() && matches!(next, None | Some(LogItem::Batches(_))) {
             self.tell_at = None;
             let moved = std::mem::take(&mut self.moved);
@@ -592,7 +608,7 @@ impl LogSubscription {
         next
     }
 
-    /// Reads the next page, if there is one and room for it.
+    /// Asks storage for the next page, if there is one and there is room for it.
     fn read(&mut self) {
         let sent = self.sent_bytes.filter(|_| self.sending);
         let size: usize = self.ready.iter().map(|(_, size)| size).chain(&sent).sum();

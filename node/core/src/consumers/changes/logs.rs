@@ -1,11 +1,12 @@
-//! Checks and drives subscriptions to the agreed logs, and knows who waits for which log.
+//! Validates and drives subscriptions to the agreed logs, and tracks which of them wait for which
+//! log.
 //!
 //! Invariants:
 //!
-//! - A node serves only partitions that it is a home replica of, and only while its disk is
-//!   complete. Consumers are told who else has the others.
-//! - What a log's growth costs depends on the subscribers of that log alone, and hardly on those
-//!   that want keys with another prefix: see `filters.rs`.
+//! - A node serves only partitions of which it is a home replica, and only while its disk is
+//!   complete. For any other partition, the consumer is told which nodes have it.
+//! - The cost of a log's growth depends only on the subscribers of that log, and hardly at all on
+//!   those that filter by another key prefix: see `filters.rs`.
 
 use std::collections::BTreeSet;
 
@@ -26,9 +27,9 @@ use crate::runtime::flights::{Flights, Next, Purpose};
 use crate::runtime::kernel::{Kernel, check_prefix};
 use crate::runtime::work::{Mismatch, Replied, Work};
 
-/// How often the watermarks of logs that do not grow are asked for.
+/// How often to ask for the watermarks of logs that do not grow, in milliseconds.
 const WATERMARKS_MS: u64 = 100;
-/// Most logs whose watermarks are asked for at a time.
+/// The maximum number of logs whose watermarks are requested at once.
 const WATERMARKS_MAX: usize = 256;
 
 /// A client's subscription to the logs of partitions.
@@ -36,9 +37,10 @@ const WATERMARKS_MAX: usize = 256;
 pub(crate) struct LogSubscriptionWork {
     reader: LogReader,
     pub(super) machine: LogSubscription,
-    /// If a backup reads: the size of the last item.
+    /// If the reader is a backup, which is throttled: the size of the last item.
     pub(super) backup_bytes: Option<usize>,
-    /// The stream has taken that item, and the machine is told so then.
+    /// The stream has taken that item, but to throttle the backup, the machine is not told until
+    /// this time.
     pub(super) paused_until: Option<Instant>,
 }
 
@@ -46,7 +48,7 @@ pub(crate) struct LogSubscriptionWork {
 #[derive(Clone, Copy, Debug)]
 enum LogReader {
     Client(SubscriptionId),
-    /// The filter of this keyspace.
+    /// The keyspace's shared filter, which scans new events for all subscriptions with a prefix.
     Filter(KeyspaceId),
 }
 
@@ -64,26 +66,26 @@ impl Work for LogSubscriptionWork {
     }
 }
 
-/// The flights that read logs. There are only a few at a time, because each may get a large event.
+/// Limits how many flights read logs at the same time, because each read may return a large event.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Those that read, or were told that it is their turn.
+    /// The flights that are reading, or have been told that it is their turn.
     open: BTreeSet<u64>,
-    /// While there are any, the others are as many as they may be.
+    /// The flights that wait for a turn. There are some only while `open` is full.
     waiting: BTreeSet<u64>,
-    /// The last one whose turn it was.
+    /// The flight that last got a turn. Turns go round in the order of the ids.
     last: u64,
 }
 
 impl Reads {
-    /// Another flight wants to read; returns whether it may, or has to wait.
+    /// Registers a flight that wants to read. Returns `false` if it has to wait.
     fn begin(&mut self, flight: u64) -> bool {
         let has_room = self.open.len() < LOG_READS_MAX;
         if has_room { &mut self.open } else { &mut self.waiting }.insert(flight);
         has_room
     }
 
-    /// A flight does not read any more: others may.
+    /// Ends a flight's read, and gives the free slot to the next waiting flight.
     fn end(&mut self, flights: &mut Flights<LogSubscriptionWork>, flight: u64) {
         self.open.remove(&flight);
         self.waiting.remove(&flight);
@@ -104,13 +106,15 @@ impl Reads {
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     all: BTreeSet<(LogId, u64)>,
-    /// Those that need watermarks even if the log does not grow.
+    /// The flights that need watermarks even if the log does not grow.
     watching: BTreeSet<(LogId, u64)>,
-    /// When to look for watermarks, and the last log that was looked at.
+    /// When to ask for watermarks next.
     watch_at: Instant,
+    /// The last log whose watermark was requested. The next round continues after it.
     watched: LogId,
-    /// The next pause, while it is shorter than usual; 0: the first one. Who reads to the end waits for a watermark
-    /// that the replicas have as soon as their lag has passed, unless they are slow.
+    /// The next pause between two requests for watermarks, while it is shorter than usual; 0 stands
+    /// for the first such pause. A consumer that reads to the end is waiting for a watermark, which
+    /// healthy replicas have as soon as their closing lag has passed.
     hurry_ms: Option<u64>,
 }
 
@@ -139,7 +143,7 @@ impl Followers {
         self.all.range((log, 0)..=(log, u64::MAX)).map(|&(_, flight)| flight)
     }
 
-    /// The logs whose watermarks to ask for now; all in turn if they are too many.
+    /// The logs whose watermarks to ask for now. If there are too many, they take turns.
     fn take_watched(&mut self, now: Instant, lag_ms: u64) -> BTreeSet<LogId> {
         let mut logs = BTreeSet::new();
         if self.watching.is_empty() || now < self.watch_at {
@@ -192,7 +196,7 @@ impl Subscriptions {
         }
     }
 
-    /// Starts to read, and to wait for more.
+    /// Starts a subscription, and registers it to be told of new events.
     fn launch(&mut self, kernel: &mut Kernel, reader: LogReader, machine: LogSubscription) -> u64 {
         let now = kernel.now.mono;
         let work = LogSubscriptionWork { reader, machine, backup_bytes: None, paused_until: None };
@@ -232,7 +236,7 @@ impl Subscriptions {
         self.filters.start(id, flight);
     }
 
-    /// The filter cannot go on.
+    /// Ends the keyspace's shared filter. Its subscriptions go back to reading for themselves.
     fn end_filter(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
         let now = kernel.now.mono;
         for flight in self.filters.end(keyspace) {
@@ -243,7 +247,8 @@ impl Subscriptions {
         }
     }
 
-    /// A subscription has ended.
+    /// Unregisters a subscription that has ended, and ends the shared filter if no other
+    /// subscription uses it.
     pub(super) fn forget(&mut self, flight: u64, machine: &LogSubscription) {
         self.followers.remove(flight, machine);
         self.reads.end(&mut self.logs, flight);
@@ -287,11 +292,13 @@ impl Subscriptions {
         for (partition, from) in partitions {
             let ring_partition = partitioning.ring_partition(partition);
             let from = match from {
-                // Other replicas may have earlier events than a disk that was repaired with losses.
+                // This disk replaces a lost one, or was repaired with losses, so other replicas may
+                // have earlier events. Asking for offset 0 produces a gap, which sends the consumer
+                // to those replicas.
                 LogFrom::Earliest if kernel.disks.has_predecessor() => LogFrom::Offset(0),
                 from => from,
             };
-            // Until the switch, only the old side serves consumers.
+            // During a ring change, only the old home replicas serve consumers until the switch.
             let homes = kernel.cluster.homes_of(&keyspace, partition);
             if homes.contains(&kernel.node()) {
                 served.push((partition, ring_partition, from));
@@ -300,9 +307,9 @@ impl Subscriptions {
                 refused.push((partition, Refusal::NotHome { partition, homes }.into()));
             }
         }
-        // Who asks for the ends alone wants to know where they are now.
+        // A consumer that asks only for the ends of the logs does not wait for earlier writes.
         let is_read = served.iter().any(|(.., from)| *from != LogFrom::Latest);
-        // The clock of a node that is cut off has not seen the latest writes.
+        // Also use the cluster time: the clock of an isolated node has not seen the latest writes.
         let passed_ms = kernel.time.known_ms(kernel.now).saturating_sub(1);
         let passed = HybridTime::new(passed_ms.min(HybridTime::PHYSICAL_MS_MAX), 0);
         let now = Stamp::new(kernel.time.clock.last().max(passed), NodeId(u64::MAX));
@@ -320,8 +327,8 @@ impl Subscriptions {
         })
     }
 
-    /// The current layout has changed: ends the subscriptions to logs that this node has lost, and
-    /// the filters, which lack those that it has gained.
+    /// Handles a change of placement. Ends the subscriptions to logs that this node has lost, and
+    /// also the shared filters, which do not cover the logs that it has gained.
     pub(crate) fn handle_layout(&mut self, kernel: &Kernel) {
         self.logs.tell_all(|flight| {
             let LogSubscriptionWork { reader, machine, .. } = &mut flight.work;
@@ -345,7 +352,7 @@ impl Subscriptions {
         });
     }
 
-    /// The log of a partition grew here, or its watermark passed on.
+    /// Wakes the subscriptions of a log that has grown here, or whose watermark has advanced.
     pub(crate) fn handle_log_grew(&mut self, kernel: &Kernel, log: LogId, position: LogPosition) {
         let now = kernel.now.mono;
         for flight in self.followers.of(log) {
@@ -355,12 +362,13 @@ impl Subscriptions {
         }
     }
 
-    /// The logs that somebody waits for.
+    /// The logs that at least one subscription waits for.
     pub(crate) fn followed_logs(&self) -> BTreeSet<LogId> {
         self.followers.all.iter().map(|(log, _)| *log).collect()
     }
 
-    /// The logs whose watermarks somebody needs although they may not grow. Ask for them now.
+    /// The logs whose watermarks the caller should ask for now, because a subscription needs them
+    /// even if the logs do not grow.
     pub(crate) fn take_watched_logs(&mut self, now: Instant, lag_ms: u64) -> BTreeSet<LogId> {
         self.followers.take_watched(now, lag_ms)
     }
@@ -390,7 +398,8 @@ impl Subscriptions {
             match (output, *reader) {
                 (LogOutput::Storage(request), _) => {
                     if !std::mem::take(&mut is_its_turn) {
-                        // Those that wait come before the next page of this one.
+                        // Flights that are waiting get their turn before this one reads its next
+                        // page.
                         self.reads.end(&mut self.logs, asker.id);
                         if !self.reads.begin(asker.id) {
                             machine.postpone(request);
@@ -441,12 +450,14 @@ impl Subscriptions {
     }
 }
 
-/// Whether batches are wanted as they are stored, as by backups and Kafka's consumers.
+/// Whether the reader wants producers' batches as they are stored, as backups and Kafka's consumers
+/// do.
 fn wants_stored(partitions: &[(u32, LogFrom)]) -> bool {
     partitions.iter().any(|(_, from)| matches!(from, LogFrom::Stored { .. }))
 }
 
-/// The partitions in ascending order, if they exist and each is there once.
+/// Sorts the partitions, and checks that there is at least one, that all exist, and that none is
+/// named twice.
 fn in_order(partitions: List<(u32, LogFrom)>, count: u32) -> Result<Vec<(u32, LogFrom)>, Refusal> {
     let mut partitions = partitions.0;
     partitions.sort_unstable_by_key(|(partition, _)| *partition);

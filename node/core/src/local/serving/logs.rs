@@ -1,9 +1,10 @@
-//! Serves the requests of peers about logs, with this node's storage.
+//! Serves peers' requests about partition logs from this node's storage.
 //!
 //! Invariants:
 //!
-//! - Only a home replica of a partition that has all its data takes part in its log.
-//! - Events that come with a request are checked like all events of peers, and applied first.
+//! - A node takes part in a partition's log only if it is a home replica and its disk is complete.
+//! - Events that accompany a request are validated like all events from peers, and are applied
+//!   before the request is served.
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
@@ -29,8 +30,8 @@ use std::collections::btree_map::Entry;
 #[derive(Debug)]
 pub(crate) struct ServingLogs {
     pub(crate) flights: Flights<ServedLogs>,
-    /// By log: number, ballot and events of the last cut with batches or expiries that this node was asked to accept.
-    /// Storage holds the same bytes until that is decided.
+    /// For each log: the number, ballot and events of the last cut with batches or expiries that
+    /// this node was asked to accept. Storage holds the same bytes until the cut is decided.
     voted: BTreeMap<LogId, (u64, Ballot, Vec<Event>)>,
 }
 
@@ -39,22 +40,23 @@ pub(crate) struct ServingLogs {
 pub(crate) struct ServedLogs {
     from: NodeId,
     op: u64,
-    /// Events to apply first. Taken when they are sent to storage.
+    /// Events to apply first. Emptied when they are sent to storage.
     copies: Vec<Event>,
-    /// Those that storage is asked.
+    /// The peer's requests that passed the checks, and so go to storage.
     requests: Vec<LogRequest>,
-    /// One per request of the peer: whether storage is asked.
+    /// For each request of the peer, whether it is in `requests`.
     is_asked: Vec<bool>,
     is_sent: bool,
-    /// The epoch in which it was asked has ended.
+    /// The ring epoch in which the peer asked has ended.
     is_outdated: bool,
-    /// One per request that storage is asked; `None`: it failed.
+    /// Storage's answer to each of `requests`; `None` for one that failed.
     answers: Option<Vec<Option<LogAnswer>>>,
 }
 
 impl Work for ServedLogs {
     fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
-        // Events that were not applied are still lacking, and the answers say so.
+        // The outcome of the copies can be ignored: if an event was not applied, the answers report
+        // it as missing.
         if replied.purpose == Purpose::Local {
             self.answers = Some(log_answers(replied.reply.into_storage()?, self.requests.len()));
         }
@@ -72,7 +74,7 @@ impl ServingLogs {
         Self { flights: Flights::new(ids), voted: BTreeMap::new() }
     }
 
-    /// A peer asks about logs.
+    /// Validates a peer's requests about logs, and starts a flight for them.
     pub(crate) fn serve(
         &mut self,
         kernel: &mut Kernel,
@@ -129,8 +131,9 @@ impl ServingLogs {
         });
     }
 
-    /// The events of a cut with batches or expiries that a request says is decided. If this node has restarted
-    /// since it voted, it lacks them, and catches up.
+    /// Remembers the events of a proposed cut with batches or expiries, and returns them once a
+    /// request says that this cut is decided, so that they can be applied. A node that has
+    /// restarted since its vote no longer has them here, and catches up instead.
     fn decided_by(&mut self, kernel: &Kernel, request: &LogRequest) -> Vec<Event> {
         match *request {
             LogRequest::Accept { log, ballot, number, ref cut }
@@ -162,7 +165,7 @@ impl ServingLogs {
     }
 }
 
-/// Whether a peer may ask this now.
+/// Whether this node may serve the request now.
 fn may_serve(
     kernel: &mut Kernel,
     request: &LogRequest,
@@ -208,7 +211,7 @@ fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Nex
         });
         let reply = LogReply::new(answer);
         bytes += reply.size();
-        // The others can be asked again.
+        // Refuse the answers that do not fit into the message. The peer can ask again.
         let fits = bytes <= LOG_ANSWERS_BYTES_MAX;
         replies.push(if fits { reply } else { LogReply::Refused });
     }

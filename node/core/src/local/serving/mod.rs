@@ -1,15 +1,15 @@
-//! Serves the requests of peers to this node's replica.
+//! Serves peers' reads and writes from this node's replica.
 //!
 //! Invariants:
 //!
-//! - Nothing from a peer is trusted: every event must decode to its last byte and lie in its key's
-//!   partition, and this node must be a home of it.
+//! - Nothing from a peer is trusted. Every event must decode to its last byte and belong to its
+//!   key's partition, and this node must be a home replica of that partition.
 //! - Each bad event of a message is refused on its own; the others are applied.
 //! - Events stamped too far ahead of the cluster time are refused, whether direct writes or copies.
-//! - Requests that count for a client's level are served only if they name the disks that this node
-//!   knows, and its own disk may answer.
+//! - A request that counts towards a client's consistency level is served only if the sender and
+//!   this node agree on which disk each member has, and this node's own disk is fit to answer.
 //!
-//! A stopping node still serves its peers: that lets their requests end sooner.
+//! A stopping node still serves its peers, so that their requests finish sooner.
 
 pub(crate) mod logs;
 
@@ -34,16 +34,20 @@ pub(crate) struct Serving {
     pub(crate) flights: Flights<Served>,
 }
 
-/// Who asks, and what it says about the cluster.
+/// The peer that sent a request, with its view of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
     pub(crate) node: NodeId,
+    /// The peer's number for the request, which the answer repeats.
     pub(crate) op: u64,
     pub(crate) epoch: u64,
+    /// The digest of the members' disks as the peer knows them.
     pub(crate) disks: Option<u64>,
 }
 
 impl Sender {
+    /// Checks that the sender agrees with this node about the ring. If the request `counts` towards
+    /// a consistency level, they must also agree about the disks.
     fn admit(self, kernel: &mut Kernel, counts: bool) -> Result<(), Disagreement> {
         let Self { node, epoch, disks, .. } = self;
         if counts {
@@ -59,7 +63,7 @@ impl Sender {
 pub(crate) enum Served {
     Write(ServedWrite),
     Read(ServedRead),
-    /// It was asked in an epoch that has ended since, and is not answered.
+    /// A request from a ring epoch that has since ended. It gets no answer.
     Outdated(NodeId),
 }
 
@@ -68,15 +72,15 @@ pub(crate) enum Served {
 pub(crate) struct ServedWrite {
     from: NodeId,
     op: u64,
-    /// Taken when it is sent to storage.
+    /// The request to storage, until it is sent.
     request: Option<StorageRequest>,
-    /// One per event; `None`: storage decides.
+    /// The outcome of each event; `None` until storage has decided it.
     outcomes: Vec<Option<WriteOutcome>>,
     done: bool,
 }
 
 impl ServedWrite {
-    /// Takes storage's outcomes: one per event that it was given, or one for all.
+    /// Records storage's outcomes: either one for each event that it was given, or one for all.
     fn handle_outcomes(&mut self, outcomes: &[WriteOutcome]) {
         let open = self.outcomes.iter_mut().filter(|outcome| outcome.is_none());
         let last = outcomes.last().copied().unwrap_or(WriteOutcome::Invalid);
@@ -244,8 +248,9 @@ impl Serving {
     }
 }
 
-/// Whether hints and late writes must wait: this disk may be new, and not know yet which tombstones
-/// are gone. One of them may hide the event.
+/// Whether hints and late writes must be refused for now. An incomplete disk may be new, and not
+/// know yet which tombstones have been collected. Accepting an event that such a tombstone had
+/// hidden would bring a deleted value back.
 fn is_too_early(kernel: &Kernel, mode: Mode, provenance: Option<Provenance>) -> bool {
     mode == Mode::Copy && provenance != Some(Provenance::AntiEntropy) && !kernel.disks.is_complete()
 }
@@ -265,7 +270,7 @@ fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite, cuts: &mut Cuts)
     Next::new(served.done, None)
 }
 
-/// Ends a request of an earlier epoch. Its sender asks again once it has this one.
+/// Ends a request from an earlier ring epoch. The sender asks again once it has the current epoch.
 fn end_outdated(kernel: &mut Kernel, from: NodeId) -> Next {
     kernel.served(from);
     kernel.compare_epochs(from, 0);

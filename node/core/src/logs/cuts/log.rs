@@ -1,13 +1,15 @@
-//! [`LogState`]: all that this node keeps in memory about one log, beside what storage has.
+//! [`LogState`]: this node's in-memory state for one partition's log. Storage has the durable
+//! state.
 //!
 //! Invariants:
 //!
-//! - It does one thing at a time: it proposes a cut, catches up, or regains its vote. Catching up
-//!   ends the other two, which are of no use to a replica that is behind, unless the cut is decided.
-//! - An answer goes to the activity that asked for it, and is dropped if that has ended.
+//! - A log has one activity at a time: proposing a cut, catching up, or regaining its vote.
+//!   Catching up cancels the other two, which are useless to a replica that is behind. The
+//!   exception is an attempt whose cut is already decided.
+//! - An answer goes to the activity that asked for it, and is dropped if that activity has ended.
 //! - An activity ends by itself, at the latest at its deadline.
 //!
-//! No IO, no clock.
+//! There is no I/O and no clock.
 
 use std::collections::VecDeque;
 
@@ -29,12 +31,12 @@ use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
 use crate::logs::log_link::{Ask, Requester};
 
-/// How long an attempt waits for more reports than it needs, in milliseconds.
+/// How long an attempt waits for the remaining reports when a majority would do, in milliseconds.
 const GRACE_MS: u64 = 20;
-/// Ordered writes are given up after this many failed attempts in a row.
+/// Queued ordered writes fail after this many failed attempts in a row.
 const TRIES_MAX: u32 = 3;
 
-/// What other owners must do or learn.
+/// Requests and news for the other owners in the core.
 #[derive(Debug)]
 pub(crate) enum CutsOutput {
     Ask(Requester, Ask),
@@ -42,19 +44,20 @@ pub(crate) enum CutsOutput {
     Grew(LogId, LogPosition),
     /// A replica needs this event of an ordered write as a hint.
     Missed(NodeId, Event),
-    /// A log cannot bring this node all events of the others, or them all of this node.
+    /// The log alone cannot bring all events to this node, or from this node to the others.
+    /// Anti-entropy must compare the replicas.
     Gap,
     /// This disk, which replaces a lost one, may vote on the log.
     MayVote(LogId),
 }
 
-/// What a [`LogState`] is told with each call, and where its outputs go.
+/// The environment of one call to a [`LogState`], and the destination of its outputs.
 #[derive(Debug)]
 pub(super) struct Context<'a> {
     pub(super) log: LogId,
     pub(super) own: NodeId,
     pub(super) now: Instant,
-    /// Not too many logs are catching up.
+    /// The limit on logs that catch up at the same time has not been reached.
     pub(super) may_catch_up: bool,
     /// Set if the log may need another cut.
     pub(super) has_news: bool,
@@ -81,13 +84,13 @@ impl Context<'_> {
 pub(super) struct Replicas {
     /// A majority of them.
     pub(super) quorum: Quorum,
-    /// Those that can be reached, without this node.
+    /// The reachable home replicas, not including this node.
     pub(super) others: Vec<NodeId>,
-    /// How many of those propose before this node.
+    /// How many available replicas come before this node in the order of proposers.
     pub(super) turn: u64,
     /// See [`AttemptPlan::is_compared`].
     pub(super) is_compared: bool,
-    /// No ballot of this epoch is lower.
+    /// The lowest ballot that may be used in this ring epoch.
     pub(super) least: Ballot,
 }
 
@@ -100,18 +103,19 @@ pub(super) enum Activity {
     Rejoining(Box<Rejoin>),
 }
 
-/// What this node is doing for one log, and what waits for it.
+/// What this node is doing for one log, and what is waiting for the log.
 #[derive(Debug, Default)]
 pub(super) struct LogState {
     pub(super) activity: Activity,
-    /// Set while it has events that this node has not got into a cut.
+    /// Set while the log has pending events that this node has not yet got into a cut.
     pub(super) backoff: Option<Backoff>,
-    /// Set while somebody waits for its watermark.
+    /// Set while a consumer waits for the log's watermark.
     pub(super) watermark: Option<Watermark>,
     pub(super) queue: Queue,
-    /// It gets cuts up to this number, even of no events: a replica or a watermark waits.
+    /// Make cuts up to this number, even empty ones, because a replica or a watermark waits for
+    /// them.
     wanted: Option<u64>,
-    /// It has had news since the attempt began.
+    /// The log has received new events since the current attempt began.
     pub(super) is_fresh: bool,
     undelivered: Undelivered,
 }
@@ -121,17 +125,17 @@ impl LogState {
         matches!(self.activity, Activity::Idle)
     }
 
-    /// Whether it needs a cut even if storage has no pending events.
+    /// Whether the log needs a cut even if storage has no pending events.
     pub(super) fn is_awaited(&self) -> bool {
         !self.queue.is_empty() || self.wanted.is_some()
     }
 
-    /// Whether it is as good as no state.
+    /// Whether the state holds nothing, and can be removed.
     pub(super) fn is_empty(&self) -> bool {
         self.is_idle() && !self.is_awaited() && self.backoff.is_none() && self.watermark.is_none()
     }
 
-    /// When to call [`Self::handle_timeout`] next; `None` exactly if it is idle.
+    /// When to call [`Self::handle_timeout`] next; `None` if and only if the log is idle.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         match &self.activity {
             Activity::Idle => None,
@@ -151,7 +155,8 @@ impl LogState {
         }
     }
 
-    /// Somebody waits for the log, which ends at `position` here, to have `number` cuts.
+    /// Requests cuts until the log has `number` of them. `position` is its current end on this
+    /// node.
     pub(super) fn advance(&mut self, cx: &mut Context<'_>, position: &LogPosition, number: u64) {
         if position.cuts < number {
             self.wanted = Some(number.min(position.cuts + CUTS_UNKNOWN));
@@ -159,8 +164,8 @@ impl LogState {
         }
     }
 
-    /// Begins an attempt to cut what `report` has and the ordered writes up to `closed`, unless
-    /// it is the turn of another replica, or no majority can be reached.
+    /// Starts an attempt to cut the events in `report` and the ordered writes up to `closed`. Does
+    /// nothing if it is another replica's turn, or if no majority is reachable.
     pub(super) fn propose(
         &mut self,
         cx: &mut Context<'_>,
@@ -209,7 +214,7 @@ impl LogState {
         self.drain_attempt(cx);
     }
 
-    /// Offers the cut that follows `position`, of what this node has up to a stamp.
+    /// Offers the cut that follows `position`, with this node's events up to `up_to_max`.
     pub(super) fn offer(
         &mut self,
         cx: &mut Context<'_>,
@@ -236,7 +241,7 @@ impl LogState {
         self.drain_attempt(cx);
     }
 
-    /// Continues the log here with what `source` has from offset `next` on.
+    /// Starts copying the log from `source`, beginning at offset `next`.
     pub(super) fn catch_up(&mut self, cx: &mut Context<'_>, source: NodeId, next: u64) {
         let goes_on = match &self.activity {
             Activity::Proposing(attempt) => attempt.is_decided(),
@@ -251,7 +256,7 @@ impl LogState {
         }
     }
 
-    /// Asks the other replicas from which cut on this disk may vote.
+    /// Asks the other replicas for the first cut on which this replacement disk may vote.
     pub(super) fn rejoin(&mut self, cx: &mut Context<'_>, replicas: Replicas, report: &LogReport) {
         assert!(self.is_idle());
         let rejoin = Rejoin::new(cx.own, report, replicas.quorum, cx.deadline());
@@ -315,8 +320,8 @@ impl LogState {
         }
     }
 
-    /// A peer's request has shown that the log ends at `position` here, and has at least `decided`
-    /// cuts there.
+    /// Handles what a peer's request has revealed: the log ends at `position` on this node, and has
+    /// at least `decided` cuts on the peer.
     pub(super) fn handle_served(
         &mut self,
         cx: &mut Context<'_>,
@@ -325,7 +330,8 @@ impl LogState {
         position: LogPosition,
     ) {
         cx.outputs.push_back(CutsOutput::Grew(cx.log, position));
-        // It may wait long for a lost answer, and hold up ordered writes and watermarks.
+        // Cancel an overtaken attempt. It might otherwise wait a long time for a lost answer, and
+        // hold up ordered writes and watermarks.
         if matches!(&self.activity, Activity::Proposing(it) if it.is_overtaken(position.cuts)) {
             self.activity = Activity::Idle;
             cx.has_news = true;
@@ -338,7 +344,8 @@ impl LogState {
         }
     }
 
-    /// A replica no longer has these events, which this node needs for a cut. See [`Undelivered::note`].
+    /// Handles a replica that no longer has events that this node needs for a cut. See
+    /// [`Undelivered::note`].
     pub(super) fn miss(&mut self, cx: &mut Context<'_>, stamps: &[Stamp], has_compared: bool) {
         match self.undelivered.note(stamps, has_compared) {
             Some(Remedy::Compare) => cx.outputs.push_back(CutsOutput::Gap),
@@ -350,7 +357,8 @@ impl LogState {
         }
     }
 
-    /// The home replicas may be others now: what was counted among the earlier ones is void.
+    /// Handles a change of members. The home replicas may differ now, so all votes and reports
+    /// counted so far are void.
     pub(super) fn handle_members(&mut self, cx: &mut Context<'_>) {
         (self.activity, self.watermark) = (Activity::Idle, None);
         cx.has_news = true;
@@ -368,7 +376,7 @@ impl LogState {
         }
     }
 
-    /// Asks the reachable home replicas for reports, from which the watermark follows.
+    /// Asks the reachable home replicas for their reports, from which the watermark is computed.
     pub(super) fn ask_watermark(
         &mut self,
         cx: &mut Context<'_>,
@@ -408,7 +416,7 @@ impl LogState {
         }
     }
 
-    /// Takes up what the attempt asks for, and ends it if it is over.
+    /// Forwards the attempt's requests, and cleans up if the attempt has ended.
     fn drain_attempt(&mut self, cx: &mut Context<'_>) {
         let Activity::Proposing(attempt) = &mut self.activity else { return };
         while let Some(ask) = attempt.poll_output() {
@@ -432,7 +440,7 @@ impl LogState {
         let cuts = attempt.cuts();
         let is_offer = attempt.is_offer();
         let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());
-        // An offer without a cut has left the log as it was.
+        // An offer that found nothing to cut has changed nothing, so this node keeps its lead.
         let is_led = end == End::Decided || (is_offer && end == End::Idle);
         if let Some(position) =
             attempt.logged().filter(|it| is_led && it.ballot == attempt.ballot())
@@ -457,7 +465,8 @@ impl LogState {
             }
             End::Failed => {
                 if let Some(ballot) = undelivered {
-                    // The ballot has named that cut for good.
+                    // This ballot has named the undeliverable cut, and may never name another.
+                    // Force a new one.
                     backoff.refused =
                         backoff.refused.max(Ballot { node: NodeId(u64::MAX), ..ballot });
                     backoff.stands_back = true;
@@ -481,8 +490,8 @@ impl LogState {
     }
 }
 
-/// A replica that takes part in `ballot` already only reports. Peers of all releases know no other
-/// request for that.
+/// Asks a replica for its report. A `Prepare` in a ballot that the replica has already joined has
+/// no other effect, and it is the only such request that peers of all releases know.
 fn ask_report(cx: &mut Context<'_>, to: NodeId, ballot: Ballot) {
     let request = LogRequest::Prepare { log: cx.log, ballot, decided: (0, Ballot::default()) };
     cx.ask(Requester::Watermark, Ask::new(to, request));

@@ -1,16 +1,17 @@
-//! `Cuts`: gets the events of this node's partitions into their logs, together with the other home
-//! replicas.
+//! `Cuts`: orders the events of this node's partitions into their logs, together with the other
+//! home replicas.
 //!
-//! Writes have no leader: they are acknowledged first. Every few milliseconds one of the home
-//! replicas of a partition proposes the next piece of its log, a *cut*, to the others. `attempt`
-//! has the protocol, storage the durable state of each replica, and `log` what is in memory. This
-//! file finds the logs that need a cut, and routes answers to them.
+//! Writes have no leader: they are acknowledged first, and ordered afterwards. Every few
+//! milliseconds one of a partition's home replicas proposes the next piece of its log, a *cut*, to
+//! the others. The protocol is in `attempt`, the in-memory state of each log in `log`, and the
+//! durable state in storage. This file finds the logs that need a cut, by a periodic *survey* of
+//! storage, and routes answers to them.
 //!
 //! Invariants:
 //!
-//! - A log has one `LogState`, and only while there is something to do for it: a partition without
-//!   news costs nothing.
-//! - That state changes only through `Cuts::update`, which keeps the timers in step.
+//! - A log has one `LogState`, and only while there is work for it, so an idle partition costs
+//!   nothing.
+//! - That state changes only through `Cuts::update`, which keeps the timers and counters in step.
 
 pub mod attempt;
 mod backoff;
@@ -50,7 +51,7 @@ use reminders::Reminders;
 use starling_event::cut::Ballot;
 use starling_mutation::{self as mutation, Mutation};
 
-/// The owner of all logs that need a cut, a catch-up or a vote here.
+/// The owner of all logs on this node that need a cut, need to catch up, or need to regain a vote.
 #[derive(Debug, Default)]
 pub(crate) struct Cuts {
     pub(crate) pace: Pace,
@@ -63,8 +64,9 @@ pub(crate) struct Cuts {
     written: Vec<LogId>,
     /// The timer of each log that is not idle.
     timers: BTreeSet<(Instant, LogId)>,
-    /// How many logs are catching up, and how many are regaining their votes.
+    /// The number of logs that are catching up.
     catching_up: usize,
+    /// The number of logs for which this node is regaining its vote.
     rejoining: usize,
     /// The greatest stamp that this node has reported as closed.
     reported: Stamp,
@@ -96,7 +98,7 @@ impl Cuts {
         self.dequeued.pop_front()
     }
 
-    /// The next cuts of its log decide about this write.
+    /// Queues an ordered write, to be evaluated in one of the next cuts of its log.
     pub(crate) fn queue(&mut self, kernel: &Kernel, flight: u64, stamped: StampedWrite) {
         let log = stamped.write.log();
         self.update(kernel, log, |state, _| state.queue.push(flight, stamped));
@@ -106,27 +108,29 @@ impl Cuts {
         }
     }
 
-    /// The flight of an ordered write has ended before its verdict.
+    /// Withdraws an ordered write whose flight has ended before its verdict.
     pub(crate) fn withdraw(&mut self, kernel: &Kernel, log: LogId, flight: u64) {
         self.update(kernel, log, |state, _| state.queue.withdraw(flight));
     }
 
-    /// The least stamp of the ordered writes that wait here.
+    /// The lowest stamp of the ordered writes that are queued on this node.
     pub(crate) fn oldest_queued(&self) -> Option<Stamp> {
         self.logs.values().filter_map(|state| state.queue.oldest()).min()
     }
 
-    /// Ordered writes must be stamped after this.
+    /// The greatest stamp that this node has reported as closed. New ordered writes must be stamped
+    /// after it.
     pub(crate) fn reported(&self) -> Stamp {
         self.reported
     }
 
-    /// Continues a log here with what `source` has from offset `next` on.
+    /// Starts copying a log from `source`, beginning at offset `next`.
     pub(crate) fn catch_up(&mut self, kernel: &Kernel, log: LogId, source: NodeId, next: u64) {
         self.update(kernel, log, |state, cx| state.catch_up(cx, source, next));
     }
 
-    /// Somebody waits for the log, which ends at `position` here, to have `number` cuts.
+    /// Requests cuts until the log has `number` of them. `position` is its current end on this
+    /// node.
     pub(crate) fn advance(
         &mut self,
         kernel: &Kernel,
@@ -137,16 +141,19 @@ impl Cuts {
         self.update(kernel, log, |state, cx| state.advance(cx, position, number));
     }
 
-    /// Looks whether a log needs a cut or a vote of this disk, although it may have no news.
+    /// Checks whether a log needs a cut, or this disk must regain its vote, even if the log has no
+    /// new events.
     pub(crate) fn look_at(&mut self, kernel: &Kernel, log: LogId) {
         self.ask(Requester::Survey, Ask::new(kernel.node(), LogRequest::Report { log }));
     }
 
-    /// Asks up to when these logs, which do not grow, are complete, and no longer about others.
+    /// Asks the replicas for the watermarks of these idle logs, and stops tracking the watermarks
+    /// of all other logs.
     pub(crate) fn ask_watermarks(&mut self, kernel: &mut Kernel, logs: &BTreeSet<LogId>) {
         for log in self.logs_where(|_, state| state.watermark.is_some()) {
             self.update(kernel, log, |state, cx| {
-                // The replicas have had a round's time to answer.
+                // The replicas have had a whole round to answer. If the watermark is still held
+                // back, only another cut can move it.
                 if let Some(position) =
                     state.watermark.as_ref().and_then(watermark::Watermark::held_back)
                 {
@@ -164,9 +171,9 @@ impl Cuts {
         }
     }
 
-    /// How long the oldest event that is in no log yet has waited for that, in milliseconds.
+    /// How long the oldest pending event has been waiting for a cut, in milliseconds.
     pub(crate) fn delay_ms(&self, kernel: &Kernel) -> u64 {
-        // The stamps of an import do not say when its events came.
+        // An import keeps old stamps, which do not say when its events arrived.
         let is_import =
             |log: &LogId| kernel.keyspaces.get_id(log.keyspace).is_some_and(|it| it.is_importing());
         let waiting = self.logs.iter().filter(|(log, _)| !is_import(log));
@@ -210,13 +217,14 @@ impl Cuts {
         self.pace.look_again();
     }
 
-    /// A member has connected. It may have lost unsynced events in a power failure, and would accept an
-    /// offer without them. Reports bring them in from their other holders.
+    /// Handles a member that has connected. It may have lost unsynced events in a power failure,
+    /// and would then accept an offer that lacks them. So the next cuts use reports, which bring in
+    /// those events from the other replicas.
     pub(crate) fn handle_connected(&mut self) {
         self.leads.require_reports();
     }
 
-    /// A node is back.
+    /// Handles a node that is reachable again.
     pub(crate) fn handle_reachable(&mut self) {
         self.logs
             .values_mut()
@@ -297,7 +305,7 @@ impl Cuts {
         }
     }
 
-    /// Storage has answered a peer's request. Returns what the peer is told.
+    /// Handles storage's answer to a peer's request, and returns the answer to send to the peer.
     pub(crate) fn handle_served(
         &mut self,
         kernel: &Kernel,
@@ -332,7 +340,7 @@ impl Cuts {
         Some(answer)
     }
 
-    /// Ends a report of this node before the ordered writes that wait here.
+    /// Truncates this node's report so that it ends before the first queued ordered write.
     fn limit_report(&mut self, report: &mut LogReport) {
         if let Some(state) = self.logs.get(&report.log) {
             state.queue.limit(report);
@@ -340,7 +348,7 @@ impl Cuts {
         self.reported = self.reported.max(report.up_to);
     }
 
-    /// Asks storage which logs have events that are in no cut.
+    /// Asks storage which logs have pending events, that is, events that are in no cut yet.
     fn survey(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
         self.pace.postpone(kernel, self.oldest_queued().is_some());
         if !kernel.is_sound() {
@@ -366,7 +374,8 @@ impl Cuts {
         if has_given_up {
             self.outputs.push_back(CutsOutput::Gap);
         }
-        // Those that wait for another replica are looked at again.
+        // Keep surveying while anything is pending, in case the replica whose turn it is fails to
+        // cut it.
         let has_awaited = self.logs.values().any(LogState::is_awaited);
         self.pace.end_survey(more || !reports.is_empty() || has_awaited);
         let is_open = |log: &LogId| {
@@ -382,14 +391,14 @@ impl Cuts {
         }
     }
 
-    /// Begins what a log needs, if it is idle.
+    /// Starts whatever activity a log needs, if the log is idle.
     fn consider(&mut self, kernel: &mut Kernel, comparisons: &Comparisons, report: LogReport) {
         let log = report.log;
         if self.logs.get(&log).is_some_and(|state| !state.is_idle()) {
             return;
         }
         let Some(mut replicas) = replicas_of(kernel, comparisons, log) else {
-            // Its keyspace was purged, or its events get their offsets from a backup.
+            // The keyspace was purged, or is being restored and gets its offsets from the backup.
             return self.update(kernel, log, |state, _| *state = LogState::default());
         };
         if kernel.features().has_cut_offers() {
@@ -413,7 +422,8 @@ impl Cuts {
         self.logs.iter().filter(|(log, state)| is(log, state)).map(|(log, _)| *log).collect()
     }
 
-    /// Changes the state of a log, which is made if there is none, and removed if it is empty.
+    /// Applies `change` to the state of a log. Creates the state if needed, and removes it if it
+    /// ends up empty.
     fn update(
         &mut self,
         kernel: &Kernel,
@@ -468,7 +478,7 @@ impl Cuts {
     }
 }
 
-/// The home replicas of a log; `None` if this node makes no cuts of it.
+/// The home replicas of a log, or `None` if this node does not make cuts for it.
 fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option<Replicas> {
     let homes =
         kernel.own_homes_of(log).filter(|_| !kernel.keyspaces.is_restoring(log.keyspace))?;
@@ -478,13 +488,14 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
     let turn = before.filter(|&node| kernel.is_available(node)).count() as u64;
     let others = homes.iter().filter(is_there).collect();
     let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
-    // One of a majority has accepted each cut.
+    // Comparing with a majority is enough: each cut was accepted by at least one of its members.
     let is_compared = comparisons.meets(kernel, &quorum);
     Some(Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) })
 }
 
-/// Ballots restart in each epoch. A replica that has dropped a log has forgotten its ballots, and
-/// must not use one for another cut when it gets the log back.
+/// The lowest ballot of the current ring epoch. Each epoch has its own range of ballots, because a
+/// replica that has dropped a log has forgotten which ballots it used. If it gets the log back, it
+/// must not reuse one of them for a different cut.
 fn least_ballot(kernel: &Kernel) -> Ballot {
     let epochs = if mutation::is(Mutation::BallotWithoutEpoch) {
         0

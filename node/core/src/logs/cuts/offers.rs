@@ -1,6 +1,6 @@
-//! Offers a cut as soon as a log has news, where this node has made the last one.
+//! Offers a cut as soon as a log has new events, if this node made the log's previous cut.
 //!
-//! It is only about speed: whatever is not offered is found by the next survey.
+//! Offers only reduce latency: the next periodic survey finds any event that was not offered.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Event, LogId, Mode};
@@ -13,11 +13,12 @@ use crate::local::storage::StorageRequest;
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::kernel::Kernel;
 
-/// How far an offer may end ahead of the cluster time, in milliseconds. Nodes differ that much about it.
+/// How far an offer may end ahead of the cluster time, in milliseconds. The nodes' estimates of
+/// that time differ by about this much.
 const AHEAD_MS: u64 = 5;
 
 impl Cuts {
-    /// This request is about to go to storage. Its direct writes need cuts.
+    /// Notes a request that is about to go to storage, because its direct writes will need cuts.
     pub(crate) fn note_apply(&mut self, request: &StorageRequest) {
         if let StorageRequest::Apply { events, mode: Mode::Direct | Mode::Again, .. } = request {
             self.written.extend(events.iter().map(Event::log));
@@ -29,7 +30,8 @@ impl Cuts {
         !self.written.is_empty() || (!self.fresh.is_empty() && self.pace.may_offer(kernel.now.mono))
     }
 
-    /// Offers cuts of what storage has just been asked to apply, and of the ordered writes that wait.
+    /// Offers cuts for the writes that storage has just been asked to apply, and for the queued
+    /// ordered writes.
     pub(crate) fn make_offers(
         &mut self,
         kernel: &mut Kernel,
@@ -53,7 +55,8 @@ impl Cuts {
         }
     }
 
-    /// A log has news. Returns whether it may be offered, now or after the cut that is under way.
+    /// Notes that a log has new events. Returns whether they can be offered, either now or after
+    /// the cut that is in progress.
     pub(super) fn note_fresh(&mut self, log: LogId) -> bool {
         match self.logs.get_mut(&log) {
             Some(state) if matches!(state.activity, Activity::Proposing(_)) => {
@@ -65,7 +68,7 @@ impl Cuts {
         true
     }
 
-    /// Returns whether an offer has begun.
+    /// Tries to start an offer for a log, and returns whether it did.
     fn offer(&mut self, kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> bool {
         let is_ready = kernel.is_sound() && self.pace.is_eager(kernel);
         let now_ms = kernel.time.cluster.now_ms(kernel.now.mono.0).filter(|_| is_ready);
@@ -84,7 +87,8 @@ impl Cuts {
         else {
             return false;
         };
-        // After a restart, this replica closes all up to the bound.
+        // Stay within the clock's durable bound: a restarted replica closes everything up to that
+        // bound, but nothing beyond it.
         let time =
             HybridTime::new(now_ms, 0).plus_ms(AHEAD_MS).min(kernel.time.clock.durable_bound());
         let up_to_max = Stamp::new(time, NodeId(0));
@@ -93,7 +97,7 @@ impl Cuts {
     }
 }
 
-/// Whether this node is the first home replica of a log that can be reached.
+/// Whether this node is the first reachable home replica of a log.
 fn is_proposer(kernel: &Kernel, log: LogId) -> bool {
     let Some(homes) = kernel.own_homes_of(log) else { return false };
     let own = kernel.node();

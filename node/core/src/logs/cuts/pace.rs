@@ -1,7 +1,9 @@
-//! [`Pace`]: when this node looks for events that are in no cut, and up to which stamp it closes.
+//! [`Pace`]: decides when this node *surveys* its storage for events that are in no cut yet, and up
+//! to which stamp it *closes*, that is, refuses further direct writes.
 //!
-//! It is only about speed: cuts are frequent while somebody waits for them, and rare otherwise.
-//! While writes are few, too, it is *eager*: they are offered at once.
+//! The pace affects only speed. Cuts are frequent while a consumer or an ordered write waits for
+//! them, and rare otherwise. If in addition there are few writes, the node is *eager*: it offers a
+//! cut for each write at once.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::Outcome;
@@ -13,15 +15,15 @@ use crate::clock::instant::Instant;
 use crate::logs::log_link::Local;
 use crate::runtime::kernel::Kernel;
 
-/// How long cuts stay frequent after somebody waited for them, in milliseconds.
+/// How long cuts stay frequent after something has waited for one, in milliseconds.
 const AWAITED_MS: u64 = 10_000;
-/// The time between awaited cuts grows this many times as fast as the [`Lag`].
+/// The interval between awaited cuts grows this many times as fast as the [`Lag`].
 const LAG_TIMES: u64 = 4;
-/// It is at most a millisecond for this many writes per second.
+/// That interval grows to at most one millisecond for each this many writes per second.
 const RATE_PER_MS: u64 = 200;
-/// The time between surveys while offers do the work, in milliseconds.
+/// The interval between surveys while offers make the cuts, in milliseconds.
 const RELAXED_MS: u64 = 25;
-/// How long surveys stay frequent after offers have left something to them, in milliseconds.
+/// How long surveys stay frequent after an event could not be offered, in milliseconds.
 const HURRIED_MS: u64 = 50;
 
 /// The schedule of this node's surveys and offers.
@@ -29,23 +31,24 @@ const HURRIED_MS: u64 = 50;
 pub(crate) struct Pace {
     lag: Lag,
     traffic: Traffic,
-    /// The next offers begin no sooner.
+    /// The earliest time for the next offers.
     offers_at: Instant,
-    /// Until then, surveys do not count on offers.
+    /// Until this time, surveys stay frequent instead of relying on offers.
     hurried_until: Instant,
     /// There may be events that are in no cut.
     has_news: bool,
     is_surveying: bool,
-    /// The next survey begins no sooner.
+    /// The earliest time for the next survey.
     survey_at: Instant,
-    /// Until then somebody waits for changes here, and at another node. Peers are only told of the
-    /// former, or they would keep each other's cuts frequent for ever.
+    /// Until this time, something on this node counts as waiting for cuts.
     awaited_until: Instant,
+    /// The same for other nodes. Peers are told only of `awaited_until`, or they would keep each
+    /// other's cuts frequent forever.
     awaited_elsewhere_until: Instant,
 }
 
 impl Pace {
-    /// An earlier run may have left events that are in no cut.
+    /// Starts with a survey due, because the previous run may have left events that are in no cut.
     pub(super) fn new(limits: &Limits) -> Self {
         Self { lag: Lag::new(limits.close_lag_ms), has_news: true, ..Self::default() }
     }
@@ -55,13 +58,13 @@ impl Pace {
         self.lag.ms()
     }
 
-    /// What goes with requests about logs now.
+    /// The local state that accompanies requests about logs at this moment.
     pub(crate) fn local(&self, kernel: &Kernel) -> Local {
         Local { close: self.closing(kernel), is_awaited: kernel.now.mono < self.awaited_until }
     }
 
-    /// The stamp up to which this node closes now: some milliseconds ago, so that few writes are on
-    /// their way that were stamped before.
+    /// The stamp up to which this node closes now. It lies a few milliseconds in the past, so that
+    /// few writes with earlier stamps are still in flight.
     pub(super) fn closing(&self, kernel: &Kernel) -> Stamp {
         let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else {
             return Stamp::ZERO;
@@ -70,14 +73,14 @@ impl Pace {
         Stamp::new(time.min(kernel.time.clock.durable_bound()), NodeId(0))
     }
 
-    /// This node's storage answered writes.
+    /// Adapts the lag to how many of the writes that storage has just answered came too late.
     pub(crate) fn note_outcomes(&mut self, kernel: &Kernel, outcomes: &[Outcome]) {
         let now = kernel.now.mono;
         let (mut applied, mut late) = (0, 0);
         for outcome in outcomes {
             match outcome {
                 Outcome::Applied { .. } | Outcome::Replaced => applied += 1,
-                // No lag would have helped.
+                // An offer closed this log early, so a longer lag would not have helped.
                 Outcome::Closed { closed }
                     if self.is_eager(kernel) && self.closing(kernel) < *closed =>
                 {
@@ -115,7 +118,7 @@ impl Pace {
         self.offers_at <= now
     }
 
-    /// Returns whether offers may begin now.
+    /// Returns whether offers may begin now, and if so, schedules the pause before the next ones.
     pub(super) fn begin_offers(&mut self, now: Instant) -> bool {
         let is_due = self.may_offer(now);
         if is_due {
@@ -124,7 +127,7 @@ impl Pace {
         is_due
     }
 
-    /// There is something to cut, once its time is closed.
+    /// Schedules a survey for when the stamp of a new event will have been closed.
     fn note_news(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.has_news, true) {
             let closed_at = now.plus_ms(self.lag.ms());
@@ -132,12 +135,12 @@ impl Pace {
         }
     }
 
-    /// Somebody waits for changes.
+    /// Notes that something on this node is waiting for cuts.
     pub(crate) fn note_awaited(&mut self, now: Instant) {
         self.awaited_until = now.plus_ms(AWAITED_MS);
     }
 
-    /// A peer says whether somebody waits for changes there.
+    /// Notes whether a peer says that something there is waiting for cuts.
     pub(crate) fn note_peer(&mut self, now: Instant, is_awaited: bool) {
         if is_awaited {
             self.awaited_elsewhere_until = now.plus_ms(AWAITED_MS);
@@ -151,7 +154,7 @@ impl Pace {
         self.note_news(now);
     }
 
-    /// Something waits for a cut that no offer will make.
+    /// Brings the next survey forward, because something waits for a cut that no offer will make.
     pub(super) fn hurry(&mut self, kernel: &Kernel) {
         let now = kernel.now.mono;
         self.hurried_until = now.plus_ms(HURRIED_MS);
@@ -170,7 +173,8 @@ impl Pace {
         (self.has_news && !self.is_surveying).then_some(self.survey_at)
     }
 
-    /// The next survey comes an interval from now. `has_queued`: ordered writes wait.
+    /// Schedules the next survey one interval from now. `has_queued` says whether ordered writes
+    /// are waiting.
     pub(super) fn postpone(&mut self, kernel: &Kernel, has_queued: bool) {
         self.survey_at = kernel.now.mono.plus_ms(self.interval_ms(kernel, has_queued));
     }
@@ -196,8 +200,8 @@ impl Pace {
         if has_queued {
             return cut_awaited_ms;
         }
-        // Many writes and a long lag mean busy nodes. Frequent cuts would slow them down further,
-        // and save consumers little, as those wait for the lag anyway.
+        // Many writes and a long lag mean that the nodes are busy. Frequent cuts would slow them
+        // down further, and gain little for consumers, who have to wait for the lag anyway.
         let by_lag_ms = self.lag.ms().saturating_sub(cut_awaited_ms) * LAG_TIMES;
         let busy_ms = by_lag_ms.min(self.lag.writes_per_second() / RATE_PER_MS);
         busy_ms.min(cut_interval_ms).max(cut_awaited_ms)

@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //!
-//! - They are in stamp order, and get into cuts in that order.
-//! - No report of this node passes one of them, so no watermark does.
-//! - A write whose flight has ended stays until the next attempt is planned: the current one may
-//!   still put it into a cut.
+//! - The writes are in stamp order, and enter cuts in that order.
+//! - No report of this node extends past a queued write, so no watermark does either.
+//! - A write whose flight has ended stays queued until the next attempt is planned, because the
+//!   current attempt may still put it into a cut.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -17,28 +17,28 @@ use super::attempt::Attempt;
 use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::local::replica::predecessor;
 
-/// Most events of ordered writes in a cut.
+/// The maximum number of events of ordered writes in one cut.
 const EVENTS_MAX: usize = 1536;
 
 const _: () = assert!(APPEND_EVENTS_MAX <= EVENTS_MAX && 2 * EVENTS_MAX < CUT_EVENTS_MAX);
 
-/// What a decided cut has made of a write.
+/// The outcome of an ordered write in a decided cut.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Settled {
-    /// It is in the log, now or from an earlier try.
+    /// The write is in the log, from this try or an earlier one.
     Written {
-        /// That of its first event.
+        /// The stamp of the write's first event.
         stamp: Stamp,
-        /// That of its first event, if it is known that the others follow.
+        /// The offset of the first event, if the other events are known to follow it directly.
         offset: Option<u64>,
-        /// That of its first event, if it has one.
+        /// The revision of the first event, if it has one.
         revision: Option<u64>,
     },
-    /// A key is not as expected: this is its newest event.
+    /// A key is not in the expected state. This is the stamp of the key's newest event.
     Conflict(Option<Stamp>),
-    /// Its request id is that of another append.
+    /// The write's request id was already used for a different append.
     Reused,
-    /// It is an update, and has made this value with this stamp.
+    /// The write is an update, and has produced this stamp and this value.
     Updated(Stamp, Bytes),
     Rejected(Rejected),
 }
@@ -46,18 +46,18 @@ pub(crate) enum Settled {
 /// Why a write has left the queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// A decided cut has evaluated it.
+    /// A decided cut has evaluated the write.
     Settled(Settled),
-    /// A cut has passed its stamp: it needs a later one.
+    /// A cut has passed the write's stamp, so the write needs a later one.
     Passed,
-    /// A decided cut has another event between its stamps: it needs new ones.
+    /// A decided cut has another event between the write's stamps, so the write needs new ones.
     Interleaved,
-    /// No cut could be made: another node may decide on it.
+    /// This node could not make a cut. Another node may still decide one that has the write.
     Failed,
 }
 
 impl Verdict {
-    /// What an outcome in the cut of `attempt` means for a write.
+    /// Translates the outcome of `write` in the cut of `attempt` into a verdict.
     fn of(outcome: ConditionOutcome, write: &OrderedWrite, attempt: &Attempt) -> Self {
         let in_cut = |stamp| attempt.place_of(stamp, write.events().len());
         Self::Settled(match outcome {
@@ -98,7 +98,7 @@ pub(crate) struct Dequeued {
 
 #[derive(Debug)]
 struct Queued {
-    /// `None` once it has ended.
+    /// `None` once the flight has ended.
     flight: Option<u64>,
     stamped: StampedWrite,
 }
@@ -128,14 +128,14 @@ impl Queue {
         self.0.push(Queued { flight: Some(flight), stamped });
     }
 
-    /// Nobody waits for the writes of this flight any more.
+    /// Notes that this flight no longer waits for its writes.
     pub(super) fn withdraw(&mut self, flight: u64) {
         for queued in &mut self.0 {
             queued.flight.take_if(|it| *it == flight);
         }
     }
 
-    /// Ends a report of this node before the first write.
+    /// Truncates this node's report so that it ends before the first queued write.
     pub(super) fn limit(&self, report: &mut LogReport) {
         if let Some(oldest) = self.oldest() {
             report.up_to = report.up_to.min(predecessor(oldest));
@@ -143,21 +143,22 @@ impl Queue {
         }
     }
 
-    /// Removes the writes that were tried in vain.
+    /// Fails the writes that have been part of at least one unsuccessful attempt.
     pub(super) fn give_up(&mut self, dequeued: &mut impl Extend<Dequeued>) {
         let tried = self.0.extract_if(.., |queued| queued.stamped.write.events()[0].repeated);
         dequeued.extend(tried.filter_map(|queued| queued.dequeued(Verdict::Failed)));
     }
 
-    /// Removes the writes that no cut after `up_to` can have.
+    /// Removes withdrawn writes, and writes stamped at or before `up_to`, where the log already
+    /// ends.
     pub(super) fn prune(&mut self, up_to: Stamp, dequeued: &mut impl Extend<Dequeued>) {
         let gone =
             self.0.extract_if(.., |it| it.flight.is_none() || it.stamped.write.first() <= up_to);
         dequeued.extend(gone.filter_map(|queued| queued.dequeued(Verdict::Passed)));
     }
 
-    /// The writes up to `closed` that the next cut may have, and where it must end so as not to
-    /// pass those that do not fit.
+    /// Selects the writes up to `closed` for the next cut. Also returns the latest stamp at which
+    /// that cut may end without passing a write that did not fit.
     pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<StampedWrite>, Stamp) {
         let mut writes = Vec::new();
         let mut events = 0;
@@ -167,7 +168,8 @@ impl Queue {
         for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {
             let write = &stamped.write;
             (events, bytes) = (events + write.count(), bytes + write.size());
-            // Conditions are evaluated by the key index, which gets a batch once its cut is decided.
+            // Conditions are evaluated against the key index, which learns of a batch only once its
+            // cut is decided. So any other write after a batch waits for the next cut.
             let follows_batch = !is_batches(stamped) && writes.last().is_some_and(is_batches);
             if !writes.is_empty()
                 && (EVENTS_MAX < events || CONDITIONAL_BYTES_MAX < bytes || follows_batch)

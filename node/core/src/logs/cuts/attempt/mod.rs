@@ -1,30 +1,40 @@
-//! [`Attempt`]: one attempt of this node to get the next cut of a log agreed on.
+//! [`Attempt`]: one attempt by this node to get the next cut of a log agreed. A *cut* is the next
+//! piece of a partition's log: a list of events, and the stamp at which the piece ends.
 //!
-//! It asks the home replicas to join its ballot. Their reports say what they have for the cut, and
-//! whether one was accepted before. From them it makes a cut, or takes up the accepted one, and
-//! asks them to accept it: Paxos, with a first phase that costs no disk write while the ballot
-//! stays. `prepare` has that phase, `newest` what conditions depend on, and `vote` the second phase.
-//! After a cut of its own, a node may skip the first phase: see `offer`.
+//! Each cut is one instance of Paxos among the partition's home replicas:
+//!
+//! 1. The attempt asks the replicas to join its ballot (`prepare.rs`). Each answers with a
+//!    *report*: its pending events, the stamp up to which it has *closed* (it refuses direct writes
+//!    up to that stamp), and any cut that it has already accepted. This phase costs no disk write
+//!    while the ballot stays the same.
+//! 2. If there are conditional writes, the attempt asks for the newest events of their keys
+//!    (`newest.rs`).
+//! 3. The attempt builds a cut from the reports, or adopts the accepted cut, and asks the replicas
+//!    to accept it (`vote.rs`).
+//!
+//! A node that has made the previous cut may skip the first phase: see `offer.rs`.
 //!
 //! Invariants:
 //!
-//! - Only reports of replicas that have followed the log exactly as far as this node count. A
-//!   replica that is ahead ends the attempt.
-//! - A replica that has copied a part of the cut cannot vote, but shows that the cut is decided. It
-//!   counts for a cut that is proposed again, never for a new one.
-//! - A cut that any of the reports names as accepted is proposed again unchanged, the one of the
-//!   highest ballot first.
-//! - A new cut has every event that any report has up to the cut's end, and that end is closed at a
-//!   majority. If a reported event cannot be fetched, the whole report is dropped.
-//! - One ballot never names two cuts: unless it offers a cut, this node accepts it before the others
-//!   see it.
-//! - Ordered writes are evaluated by a node that has all earlier cuts and, asked after their time
-//!   was closed, the newest events that a majority has of their keys. No client is answered before
-//!   the cut is decided: until then another node may decide one with an earlier try of a write.
-//! - It ends by itself: at the latest at its deadline.
+//! - A report counts only if its replica has exactly as many cuts as this node. A replica that is
+//!   ahead ends the attempt.
+//! - A replica that has copied part of the cut cannot vote, but proves that the cut is already
+//!   decided. Such a replica counts as a vote for a cut that is proposed again, never for a new
+//!   cut.
+//! - If any report names an accepted cut, the one with the highest ballot is proposed again
+//!   unchanged.
+//! - A new cut has every reported event up to the cut's end, and a majority has closed that end. If
+//!   a reported event cannot be fetched, the whole report is dropped.
+//! - One ballot never names two cuts: except in an offer, this node accepts the cut before the
+//!   others see it.
+//! - Ordered writes are evaluated by a node that has all earlier cuts, and also the newest events
+//!   of their keys from a majority, requested after the writes' stamps were closed. No client is
+//!   answered before the cut is decided, because until then another node may decide a cut that has
+//!   an earlier try of the same write.
+//! - The attempt ends by itself, at its deadline at the latest.
 //!
-//! No IO, no clock. Call one `handle_*`, then drain `poll_output` until `None`, then look at
-//! [`Attempt::end`].
+//! There is no I/O and no clock. Call one `handle_*` method, drain `poll_output` until it returns
+//! `None`, and then check [`Attempt::end`].
 
 mod newest;
 mod offer;
@@ -53,25 +63,26 @@ pub struct AttemptPlan {
     pub own: NodeId,
     /// A majority of the home replicas.
     pub quorum: Quorum,
-    /// The home replicas that can be reached, without this node.
+    /// The reachable home replicas, not including this node.
     pub others: Vec<NodeId>,
-    /// What this node has for the cut.
+    /// This node's own report.
     pub report: LogReport,
-    /// The highest ballot that other replicas have refused this node for.
+    /// The highest ballot with which another replica has refused this node.
     pub refused: Ballot,
-    /// Until then, the attempt waits for more reports than it needs.
+    /// Until this time, the attempt waits for the remaining reports even if it has a majority.
     pub grace: Instant,
-    /// When it gives up.
+    /// When the attempt gives up.
     pub deadline: Instant,
     /// Ordered writes to be evaluated, in stamp order.
     pub writes: Vec<StampedWrite>,
-    /// The cut ends here at the latest: later ordered writes wait for the next one.
+    /// The latest stamp at which the cut may end. Later ordered writes wait for the next cut.
     pub up_to_max: Stamp,
-    /// Somebody waits for the cut, even if there are no events for it.
+    /// A replica or a watermark is waiting for the cut, so it is made even without events.
     pub is_awaited: bool,
-    /// This node has compared its data with a majority since it last met a gap in a log.
+    /// This node has compared its data with a majority since it last found a gap in a log.
     pub is_compared: bool,
-    /// The last attempt [could not deliver](Attempt::is_undeliverable) an event.
+    /// The previous attempt [could not deliver](Attempt::is_undeliverable) an event, so this
+    /// attempt relies on the other replicas' reports.
     pub stands_back: bool,
 }
 
@@ -82,9 +93,9 @@ pub enum End {
     Decided,
     /// There is nothing to cut.
     Idle,
-    /// This node is behind: the other one has more of the log.
+    /// This node is behind: the named node has more of the log.
     Behind(NodeId),
-    /// Others take part in a higher ballot.
+    /// Another replica has joined this higher ballot.
     Refused(Ballot),
     /// Too few replicas answered, storage failed, or an offer was declined.
     Failed,
@@ -98,20 +109,20 @@ enum Phase {
     Beginning,
     /// The others are asked for reports.
     Preparing,
-    /// Those that have reported are asked for the newest events of some keys.
+    /// The replicas that have reported are asked for the newest events of some keys.
     AskingNewest {
         /// Their answers.
         newest: BTreeMap<NodeId, Vec<Option<Stamp>>>,
     },
-    /// This node's storage makes the cut, or accepts the one found.
+    /// This node's storage builds and accepts a new cut, or accepts the cut that a report named.
     Making {
         request: Box<LogRequest>,
-        /// Who had accepted the cut, if it is proposed again.
+        /// The replica that had accepted the cut, if the cut is being proposed again.
         source: Option<NodeId>,
     },
-    /// The others are asked to accept it.
+    /// The other replicas are asked to accept the cut.
     Voting,
-    /// This node's storage adds it to the log.
+    /// The cut is decided, and this node's storage adds it to the log.
     Deciding,
     Ended(End),
 }
@@ -119,23 +130,27 @@ enum Phase {
 /// How far a replica has come in the attempt.
 #[derive(Debug, Default)]
 struct Progress {
-    /// It is another node, and could be reached when the attempt began.
+    /// The replica is another node, and was reachable when the attempt began.
     is_asked: bool,
-    /// Its first answer is outstanding.
+    /// The replica has not sent its first answer yet.
     is_awaited: bool,
-    /// Its report, if that counts.
+    /// The replica's report, if the report counts.
     report: Option<LogReport>,
-    /// If its report does not count: its pending events after the last cut, in stamp order.
+    /// If the report does not count: the replica's pending events after the last cut, in stamp
+    /// order.
     witnessed: Vec<Stamp>,
-    /// Its next offset, if it has copied the beginning of the cut from a replica that had decided it.
+    /// The replica's next offset, if it has copied the start of this cut from a replica that knew
+    /// the cut to be decided.
     copied_to: Option<u64>,
-    /// It has accepted the cut; once that is decided: it has the cut in its log.
+    /// The replica has accepted the cut. After the decision: the replica has the cut in its log.
     has_cut: bool,
-    /// It was asked for that in vain.
+    /// The request to accept the cut, or to add it to the log, has failed.
     has_failed: bool,
-    /// The events of the cut that it lacks, while they are read for it.
+    /// The events of the cut that the replica lacks, while this node reads them in order to send
+    /// them.
     lacking: Option<Vec<Stamp>>,
-    /// How many it lacked last: copies that it cannot apply are not sent again.
+    /// How many events the replica lacked last time. This detects a lack of progress, so that
+    /// copies that it cannot apply are not sent again.
     lacked: Option<usize>,
 }
 
@@ -157,10 +172,10 @@ pub struct Attempt {
     number: u64,
     /// The next offset of this node's log.
     next: u64,
-    /// Of every home replica.
+    /// The progress of every home replica.
     replicas: BTreeMap<NodeId, Progress>,
     inputs: CutInputs,
-    /// Empty until this node has accepted or drafted it.
+    /// Empty until this node has accepted or drafted the cut.
     cut: Cut,
     outcomes: Vec<(Stamp, ConditionOutcome)>,
     /// Set if the cut is offered.
@@ -177,14 +192,15 @@ pub struct Attempt {
     outputs: VecDeque<Ask>,
 }
 
-/// What a new cut is made of, beside the reports: see [`AttemptPlan`].
+/// The inputs to a new cut other than the reports: see [`AttemptPlan`].
 #[derive(Debug, Default)]
 struct CutInputs {
     writes: Vec<StampedWrite>,
-    /// Writes that are older than an event of their key which this cut cannot have, and that event.
+    /// Maps each write that is older than an event of its key, which this cut cannot include, to
+    /// the stamp of that event.
     beaten: BTreeMap<Stamp, Stamp>,
     up_to_max: Stamp,
-    /// Most events of plain writes in the cut.
+    /// The maximum number of events of plain writes in the cut.
     events_max: usize,
     is_awaited: bool,
     is_compared: bool,
@@ -196,7 +212,8 @@ impl Attempt {
     pub fn new(plan: AttemptPlan) -> Self {
         let AttemptPlan { own, quorum, others, report, refused, stands_back, .. } = plan;
         let AttemptPlan { grace, deadline, writes, up_to_max, is_awaited, is_compared, .. } = plan;
-        // Each may bring along the event that it follows.
+        // Reserve two places for each event of an ordered write: it may bring along the event that
+        // it follows.
         let room = writes.iter().map(|it| 2 * it.write.events().len()).sum::<usize>();
         let promised = report.promised;
         let owns = promised.node == own && refused <= promised;
@@ -248,34 +265,36 @@ impl Attempt {
         attempt
     }
 
-    /// Set once nothing more will happen.
+    /// How the attempt ended, or `None` while it is running.
     pub fn end(&self) -> Option<End> {
         if let Phase::Ended(end) = self.phase { Some(end) } else { None }
     }
 
-    /// Whether it is obsolete once the log has this many cuts: another node has made its cut.
+    /// Whether the attempt is obsolete in a log with this many cuts, because another node has
+    /// already made the cut with its number.
     pub fn is_overtaken(&self, cuts: u64) -> bool {
         self.number <= cuts && !self.is_decided()
     }
 
-    /// Whether a majority has accepted its cut. Only this attempt knows what became of the conditional
-    /// writes in it.
+    /// Whether a majority has accepted the cut. Such an attempt must be allowed to finish, because
+    /// only it knows the outcomes of the conditional writes in the cut.
     pub fn is_decided(&self) -> bool {
         self.phase == Phase::Deciding
     }
 
-    /// Whether a replica lacks an event of the cut that this node's change log has dropped, or has
-    /// one in its log already.
+    /// Whether the cut has an event that a replica cannot take: either the replica lacks the event
+    /// and this node's change log has dropped it, or the replica has it in its log already.
     pub fn is_undeliverable(&self) -> bool {
         self.is_undeliverable
     }
 
-    /// The events of its cut that another replica has in its log already. This node did not recognize their copies.
+    /// The events of the cut that another replica already has in its log. This node received copies
+    /// of them, and did not recognize those as duplicates.
     pub fn repeated(&self) -> &[Stamp] {
         &self.repeated
     }
 
-    /// Its ballot.
+    /// The attempt's ballot.
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
@@ -285,18 +304,18 @@ impl Attempt {
         self.logged
     }
 
-    /// The next offset of this node's log when it began.
+    /// The next offset of this node's log when the attempt began.
     pub fn next_offset(&self) -> u64 {
         self.next
     }
 
-    /// How many cuts this node's log had when it began.
+    /// How many cuts this node's log had when the attempt began.
     pub fn cuts(&self) -> u64 {
         self.number - 1
     }
 
-    /// What became of ordered writes, by their stamps: counts once the attempt has ended as
-    /// [`End::Decided`]. The others were not evaluated.
+    /// The outcomes of the ordered writes, by stamp. They are valid only once the attempt has ended
+    /// with [`End::Decided`]. A write that is not listed was not evaluated.
     pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
         &self.outcomes
     }
@@ -307,8 +326,9 @@ impl Attempt {
         conditional.binary_search_by_key(&stamp, |it| it.stamp).ok().map(|at| &conditional[at])
     }
 
-    /// The offset and the revision of the conditional event with this stamp, if it is the first of
-    /// `count` in a row that the cut has from one tick of a clock to the next.
+    /// The offset and the revision of the conditional event stamped `first`. Returns `None` unless
+    /// that event starts a run of `count` events that are adjacent in the cut and have consecutive
+    /// stamps.
     pub fn place_of(&self, first: Stamp, count: usize) -> Option<(u64, Option<u64>)> {
         let Cut { events, conditional, .. } = &self.cut;
         let from = conditional.binary_search_by_key(&first, Event::first_stamp).ok()?;
@@ -322,16 +342,16 @@ impl Attempt {
             .then(|| (self.next + at as u64 + further, Annotation::of(&own[0].attributes).revision))
     }
 
-    /// The events of ordered writes in the cut, and the replicas that were not reachable: they
-    /// get hints.
+    /// The hints to store: each event of an ordered write in the cut, for each replica that was
+    /// unreachable.
     pub fn missed(&self) -> impl Iterator<Item = (NodeId, &Event)> {
         let is_away = |node: &NodeId| *node != self.own && !self.is(*node, |it| it.is_asked);
         let away = self.quorum.homes().iter().filter(is_away);
         away.flat_map(|node| self.cut.conditional.iter().map(move |event| (node, event)))
     }
 
-    /// The replicas that have not confirmed a decided cut whose events get no hints, each with its number
-    /// and ballot.
+    /// For a decided cut whose events get no hints: the replicas that have not confirmed it, each
+    /// with the cut's number and ballot.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (NodeId, (u64, Ballot))> {
         let is_unhinted = crate::logs::log_link::is_kept_by_voters(&self.cut);
         let unconfirmed = self.replicas.iter().filter(move |(_, it)| is_unhinted && !it.has_cut);
@@ -358,8 +378,8 @@ impl Attempt {
         }
     }
 
-    /// `from` answered a request; `None`: it refused or could not be reached. Answers to earlier
-    /// attempts are told apart by their requests.
+    /// Handles a replica's answer to `request`. `None` means that the replica refused or could not
+    /// be reached. Late answers to earlier attempts are recognized by their requests, and ignored.
     pub fn handle_answer(
         &mut self,
         now: Instant,

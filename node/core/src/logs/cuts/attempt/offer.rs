@@ -1,12 +1,14 @@
-//! An attempt without a first phase: this node drafts the cut of what it has, and offers it.
+//! An *offer* is an attempt without the first phase of Paxos: this node drafts a cut from its own
+//! events, and asks the other replicas to accept it.
 //!
-//! The majority that accepted the cut before has thereby promised the ballot for this one, and had
-//! accepted nothing for it. What reports would have added, each replica checks before it accepts.
+//! Skipping the first phase is safe because the majority that accepted the previous cut thereby
+//! promised the ballot for this one, and had accepted nothing for this one. Instead of sending a
+//! report, each replica checks before it accepts that it has nothing to add to the cut.
 //!
 //! Invariants:
 //!
-//! - This node and any one other are a majority. So a cut that anybody has accepted is complete, and
-//!   the next proposer can take it up as any other.
+//! - This node and any one other replica form a majority. So a cut that any replica has accepted is
+//!   complete, and the next proposer can adopt it like any other cut.
 //! - This node accepts the cut only after another replica has.
 //! - The caller makes no other cut with this number in this ballot: see `leads.rs`.
 
@@ -27,25 +29,25 @@ pub struct OfferPlan {
     pub own: NodeId,
     /// The log.
     pub log: LogId,
-    /// Where it ends: with a cut that this node has got decided.
+    /// The end of the log. Its last cut is one that this node proposed and saw decided.
     pub position: LogPosition,
     /// A majority of the home replicas.
     pub quorum: Quorum,
-    /// The home replicas that can be reached, without this node.
+    /// The reachable home replicas, not including this node.
     pub others: Vec<NodeId>,
-    /// When it gives up if a replica has declined, and none has accepted.
+    /// When the offer gives up if one replica has declined and none has accepted.
     pub grace: Instant,
-    /// When it gives up.
+    /// When the offer gives up in any case.
     pub deadline: Instant,
     /// Ordered writes to be evaluated, in stamp order.
     pub writes: Vec<StampedWrite>,
-    /// The cut ends here at the latest.
+    /// The latest stamp at which the cut may end.
     pub up_to_max: Stamp,
-    /// This node has compared its data with a majority since it last met a gap in a log.
+    /// This node has compared its data with a majority since it last found a gap in a log.
     pub is_compared: bool,
 }
 
-/// What only an offer has.
+/// The state that an offer needs beyond that of an ordinary attempt.
 #[derive(Debug, Default)]
 pub(super) struct Offer {
     /// Where the log ends before the cut.
@@ -57,7 +59,8 @@ pub(super) struct Offer {
 }
 
 impl OfferPlan {
-    /// Whether a node may offer cuts to these replicas.
+    /// Whether `own` may offer cuts to these replicas: it must form a majority with each one of
+    /// them.
     pub fn suits(own: NodeId, quorum: &Quorum) -> bool {
         let mut others = quorum.homes().iter().filter(|&node| node != own);
         others.all(|other| quorum.is_met(|node| node == own || node == other))
@@ -68,7 +71,7 @@ impl Attempt {
     /// Starts an offer.
     ///
     /// # Panics
-    /// Unless [`OfferPlan::suits`].
+    /// If [`OfferPlan::suits`] does not hold for the plan.
     pub fn offer(plan: OfferPlan) -> Self {
         let OfferPlan { own, log, position, quorum, others, grace, deadline, .. } = plan;
         let OfferPlan { writes, up_to_max, is_compared: compared, .. } = plan;
@@ -106,7 +109,7 @@ impl Attempt {
         attempt
     }
 
-    /// Whether it began with [`Self::offer`].
+    /// Whether the attempt began with [`Self::offer`].
     pub fn is_offer(&self) -> bool {
         self.offer.is_some()
     }
@@ -132,7 +135,7 @@ impl Attempt {
         }
     }
 
-    /// The offered cut is known to be complete: this node accepts it too.
+    /// Accepts the offered cut on this node too, now that the cut is known to be complete.
     pub(super) fn join_offer(&mut self) {
         let Some(offer) = self.offer.as_mut().filter(|offer| !offer.is_joined) else { return };
         offer.is_joined = true;
@@ -145,8 +148,9 @@ impl Attempt {
         }
     }
 
-    /// Whether this node's storage is told the decision together with the cut, since its vote completes
-    /// the majority. Conditional events cannot go along: they would be applied before that vote.
+    /// Whether this node's storage gets the decision together with the cut, which is possible
+    /// because its vote completes the majority. A cut with conditional events cannot take that
+    /// shortcut: the events would be applied before the vote.
     pub(super) fn decides_with_vote(&self) -> bool {
         self.is_offer() && self.cut.conditional.is_empty()
     }
