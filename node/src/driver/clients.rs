@@ -1,5 +1,5 @@
-//! The driver's side of the handle: turns the commands of listeners into inputs of the core, and brings
-//! its answers to those who wait.
+//! The driver's side of the handle: turns listeners' commands into inputs for the core, and
+//! delivers the core's answers to the clients that wait for them.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,13 @@ use crate::load::{Kind, Load, Ticket, Touch, Turns};
 
 const CROWDED: &str = "this key has too many requests in flight (limits.key_in_flight_max): slow down, or spread them over more keys";
 
-/// What the core owes to the clients of all listeners.
+/// The requests, batches and subscriptions of all listeners' clients that the core has yet to
+/// finish.
 pub(super) struct Clients {
-    /// By the request's number in the core: a client may use an id twice.
+    /// Indexed by the request's number in the core. The client's own id cannot serve for that,
+    /// because a client may use an id twice.
     requests: Vec<Option<WaitingRequest>>,
-    /// Free places in `requests`.
+    /// The free slots in `requests`.
     free: Vec<usize>,
     batches: BTreeMap<u64, WaitingBatch>,
     last_batch: u64,
@@ -36,7 +38,7 @@ pub(super) struct Clients {
 struct WaitingRequest {
     reply: Reply,
     asked: Asked,
-    /// `None` if it is about no data.
+    /// `None` if the request neither reads nor writes data.
     kind: Option<Kind>,
     ticket: Ticket,
     since: Instant,
@@ -44,7 +46,8 @@ struct WaitingRequest {
 
 struct WaitingBatch {
     answer: oneshot::Sender<Produced>,
-    /// Its puts and deletes. Each record counts as a request, and those of a topic as puts.
+    /// The numbers of puts and of deletes in the batch. Each record counts as a request, and all
+    /// records of a topic count as puts.
     counts: (u64, u64),
     since: Instant,
 }
@@ -64,7 +67,8 @@ impl Clients {
         }
     }
 
-    /// The input for a request, unless it is answered here.
+    /// Registers a request, and returns its input for the core. Returns `None` if the request is
+    /// answered here, or has to wait for its turn on a hot key.
     fn accept_request(
         &mut self,
         core: &Core,
@@ -78,7 +82,8 @@ impl Clients {
             WaitingRequest { reply, asked, kind, ticket: Ticket::default(), since: now };
         let mut answer = None;
         match touch_of(core, &request) {
-            // The library names its epoch, and repeats what is refused. Kafka's listener does neither.
+            // Limit only requests that can be retried. The library names its epoch and retries
+            // after a refusal; the Kafka listener does neither.
             Some(touch) if header.epoch == 0 => self.load.note(now, touch),
             Some(touch) => match self.load.admit(now, touch) {
                 Some(ticket) => waiting.ticket = ticket,
@@ -118,7 +123,8 @@ impl Clients {
         }
     }
 
-    /// Counts a topic's batch. Its keys are left out if finding them would cost much.
+    /// Adds a topic's batch to the load statistics. Its keys are not counted if finding them would
+    /// be expensive, as in a compressed batch.
     fn count_batch(&mut self, topic: &Keyspace, partition: u32, batch: &Record, now: Instant) {
         let kind = Kind::Write;
         let keyspace = topic.id.0;
@@ -151,7 +157,8 @@ impl Clients {
         self.requests[number].as_ref().expect("it has no answer yet")
     }
 
-    /// The request that takes the turn of this one, which is about to end. Those whose time is over are refused.
+    /// The waiting request that takes over the turn of request `number`, which is about to end.
+    /// Waiting requests that have timed out are refused on the way.
     fn successor(&mut self, number: u64, now: Instant) -> Option<Input> {
         let ticket = self.waiting(number).ticket;
         loop {
@@ -189,7 +196,7 @@ fn crowded() -> Response {
     Response::Error(WireError::new(ErrorCode::Overloaded, CROWDED))
 }
 
-/// How many records of a producer have this action.
+/// How many records in a producer's batch have this action.
 fn count(batch: &Batch, action: Action) -> u64 {
     let records = batch.records.iter().filter(|record| record.action == action);
     records.map(|record| u64::from(Annotation::span(&record.attributes))).sum()
@@ -208,7 +215,7 @@ fn kind_of(request: &Request) -> Option<Kind> {
     }
 }
 
-/// `None` if the request is about no key that can exist.
+/// The key that a request accesses, for the load statistics. `None` if it names no valid key.
 fn touch_of<'a>(core: &Core, request: &'a Request) -> Option<Touch<'a>> {
     let (keyspace, key) = match request {
         Request::Write { keyspace, key, .. }
@@ -229,7 +236,7 @@ fn touch<'a>(core: &Core, kind: Kind, keyspace: &Keyspace, key: &'a [u8]) -> Opt
 }
 
 impl State {
-    /// Takes up a command; returns the input for the core, if it needs one.
+    /// Handles a command, and returns the input for the core if the command needs one.
     fn accept(&mut self, command: Command, now: Instant) -> Option<Input> {
         let clients = &mut self.clients;
         match command {
@@ -275,7 +282,8 @@ impl State {
     }
 }
 
-/// Whoever has asked may be gone.
+/// Answers a listener's query. Errors in sending are ignored, because the listener may have stopped
+/// waiting.
 fn answer_query(query: Query, state: &State) {
     let core = &state.core;
     let requests = &state.clients.metrics;
@@ -300,7 +308,8 @@ fn answer_query(query: Query, state: &State) {
 }
 
 impl Driver {
-    /// Feeds the core the commands of listeners, forever: all that wait as one batch.
+    /// Feeds the listeners' commands to the core, forever. All commands that are waiting form one
+    /// batch.
     pub(crate) async fn run_commands(self) {
         let mut commands = Vec::new();
         let carry_out = |commands: &mut Vec<Command>| {
@@ -321,7 +330,8 @@ impl Driver {
 
     pub(super) fn answer(&self, number: u64, response: Response) {
         let mut state = self.state.borrow_mut();
-        // Reads and writes of a key are many, and do not change what is in a snapshot.
+        // Publish the snapshot first, so that the client sees the effect of its request there.
+        // Reads and writes of keys skip this: they are frequent, and never change the snapshot.
         if !matches!(response, Response::Value { .. } | Response::Written { .. }) {
             state.publish();
         }
@@ -342,7 +352,8 @@ impl Driver {
         let now = self.mono();
         let took_us = now.0 - since.0;
         clients.metrics.produced(counts, produced.rejected.as_ref(), took_us);
-        // With an old format, they come again as plain writes.
+        // If the data format is too old for batches, the records come again as plain writes, and
+        // are counted then.
         if produced.rejected != Some(Rejected::OldFormat) {
             let took_us = produced.rejected.is_none().then_some(took_us);
             clients.load.answered(now, Kind::Write, counts.0 + counts.1, took_us);
@@ -353,7 +364,8 @@ impl Driver {
 
     pub(super) fn send_item(&self, subscription: SubscriptionId, item: Item) {
         let mut state = self.state.borrow_mut();
-        // The subscription looks up the name of its keyspace there, to check its client's right.
+        // The subscription looks up its keyspace's name in the snapshot to check the client's
+        // rights, so the snapshot must be current.
         state.publish();
         let subscriptions = &mut state.clients.subscriptions;
         let Some(items) = subscriptions.get(&subscription) else { return };
@@ -363,7 +375,7 @@ impl Driver {
             "one item of a subscription is in flight at a time"
         );
         if is_last {
-            // The core has forgotten it.
+            // The core has already forgotten the subscription.
             subscriptions.remove(&subscription);
         }
     }
@@ -398,7 +410,7 @@ mod tests {
             clients.end(number, &response, Instant(1))(response.clone());
         }
         assert_eq!(*answered.lock().unwrap(), [8, 7, 7]);
-        // Places are used again, but not that of the request that still waits.
+        // Slots are reused, but not the slot of the request that is still waiting.
         let next = clients.begin(waiting(10));
         assert!(next < 4 && next != numbers[1]);
     }

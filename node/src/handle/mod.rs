@@ -8,14 +8,15 @@
 //!
 //! Invariants:
 //!
-//! - Whatever asks for data or changes it names its [`Principal`], whose rights are checked here. What
-//!   is refused does not reach the core.
+//! - Every call that reads or changes data names its [`Principal`], whose rights are checked here.
+//!   A refused request never reaches the core.
 //! - A request is answered exactly once, unless the node stops first.
-//! - What one thread submits reaches the core in that order.
-//! - Whoever has changed a keyspace, or has an item of its log, sees that in the [`Snapshot`].
+//! - The requests that one thread submits reach the core in order.
+//! - A client that has changed a keyspace, or received an item from its log, finds that state of
+//!   the keyspace in the [`Snapshot`].
 //!
-//! Submitting never waits. A listener bounds what its clients have in flight, and reads more from them
-//! only while there is [room](Handle::room).
+//! Submitting never blocks. Backpressure is the listener's job: it limits what its clients have in
+//! flight, and reads more from them only while there is [room](Handle::room).
 
 mod connections;
 mod inbox;
@@ -57,7 +58,7 @@ use missing_topics::MissingTopics;
 
 /// The connection of requests that belong to no [`Session`]. It is never closed.
 const SHARED_CONNECTION: ConnectionId = ConnectionId(1);
-/// Bounds the memory of the queries that wait.
+/// The largest request about an index. It bounds the memory of the queries that are waiting.
 const INDEX_REQUEST_BYTES_MAX: usize = 128 << 10;
 
 /// The settings of the node that listeners observe or report.
@@ -68,11 +69,11 @@ pub(crate) struct Limits {
     pub(crate) payload_size_max: usize,
     /// How long the node keeps its change log, in milliseconds.
     pub(crate) changes_age_ms_max: u64,
-    /// Most client connections at a time, by [`Protocol`].
+    /// The maximum number of client connections, indexed by [`Protocol`].
     pub(crate) connections_max: [usize; 2],
 }
 
-/// What a handle is made of.
+/// The components from which a [`Handle`] is built.
 #[derive(Debug)]
 pub(crate) struct Parts {
     pub(crate) inbox: Arc<Inbox>,
@@ -83,9 +84,9 @@ pub(crate) struct Parts {
     pub(crate) limits: Limits,
     /// See [`NodeProcess::http_url`].
     pub(crate) http_url: Option<String>,
-    /// The core's.
+    /// The same clock that the core uses.
     pub(crate) clock: Clock,
-    /// Differs between all runs of all nodes.
+    /// A random number that differs for every run of every node.
     pub(crate) seed: u64,
 }
 
@@ -107,7 +108,8 @@ pub(crate) fn header(timeout_ms: u32) -> Header {
     Header { request, attempt: 0, timeout_ms, epoch: 0, observed: 0, until: 0 }
 }
 
-/// Whether the answer is about all groups or keyspaces, some of which the client may not read.
+/// Whether the answer lists all groups or keyspaces, and so must be filtered by the client's
+/// rights.
 fn is_list(request: &Request) -> bool {
     matches!(
         request,
@@ -139,25 +141,28 @@ impl Handle {
         answer
     }
 
-    /// As [`Self::request`], for a caller that must learn of the answer even if it no longer waits.
+    /// Like [`Self::request`], but with a callback, for a caller that must handle the answer even
+    /// if it no longer waits.
     pub(crate) fn submit(&self, who: &Principal, submission: Submission) {
         if let Some(command) = self.admit(who, SHARED_CONNECTION, submission) {
             self.inbox().push([command]);
         }
     }
 
-    /// Starts a subscription. If the client may not have it, its only item is the error.
+    /// Starts a subscription. If the client lacks the rights, the subscription's only item is the
+    /// error.
     pub(crate) fn subscribe(&self, who: &Principal, wanted: Wanted) -> Subscription {
         Subscription::start(self.clone(), who.clone(), wanted)
     }
 
-    /// For the requests of one connection.
+    /// Opens a session for the requests of one connection.
     pub(crate) fn session(&self, who: Principal) -> Session {
         Session::new(self.clone(), who)
     }
 
-    /// The command for a request: to carry it out, or to count its refusal, which is answered here.
-    /// `None` if it is about the users or the process, which the core does not know.
+    /// Checks the client's rights, and returns the command for the driver: either to carry out the
+    /// request, or to count a refusal, which is answered here. Returns `None` for requests that the
+    /// core does not serve: those about users, the process and indexes.
     fn admit(
         &self,
         who: &Principal,
@@ -192,7 +197,8 @@ impl Handle {
         }
     }
 
-    /// Leaves the groups and keyspaces that a client may not read out of a list.
+    /// Wraps `reply` so that it removes from a list the groups and keyspaces that the client may
+    /// not read.
     fn only_readable(&self, who: Principal, reply: Reply) -> Reply {
         let handle = self.clone();
         Box::new(move |mut response| {
@@ -223,33 +229,34 @@ impl Handle {
         })
     }
 
-    /// Whether a client may make this request.
+    /// Checks that a client may make this request.
     ///
     /// # Errors
-    /// Why not.
+    /// The refusal to send to the client.
     pub(crate) fn authorize(&self, who: &Principal, request: &Request) -> Result<(), WireError> {
         self.check_member(who, Need::of(request))?;
         self.access().check(who, request)
     }
 
-    /// Whether a client has a right: to refuse a request before its body is read, or to list only what
-    /// the client may use.
+    /// Checks that a client has a right. This is used to refuse a request before its body is read,
+    /// and to list only what the client may use.
     ///
     /// # Errors
-    /// Why not.
+    /// The refusal to send to the client.
     pub(crate) fn check(&self, who: &Principal, need: Need<'_>) -> Result<(), WireError> {
         self.check_member(who, need)?;
         self.access().check_need(who, need)
     }
 
-    /// Where clients have rights, the certificate of a node gives them only while it is a member.
+    /// If access control is on, a node's certificate grants rights only while that node is a
+    /// member.
     fn check_member(&self, who: &Principal, need: Need<'_>) -> Result<(), WireError> {
         let &Principal::Peer(node) = who else { return Ok(()) };
         let is_free = !self.access().is_enabled() || need == Need::Nothing;
         if is_free || self.snapshot().member(node).is_some() {
             return Ok(());
         }
-        // It may have joined just now.
+        // The error is retryable, because the node may have joined only just now.
         let text =
             format!("node {node} is not a member as far as this node knows: it may only join");
         Err(WireError::new(ErrorCode::NotReady, text))
@@ -270,12 +277,12 @@ impl Handle {
         self.0.connections.counts() != [0; 2]
     }
 
-    /// Whether the node keeps up with what was submitted.
+    /// Whether the node is keeping up with the submitted requests.
     pub(crate) fn has_room(&self) -> bool {
         self.inbox().has_room()
     }
 
-    /// Waits until the node keeps up with what was submitted.
+    /// Waits until the node has caught up with the submitted requests.
     pub(crate) async fn room(&self) {
         self.inbox().until(Inbox::has_room).await;
     }
@@ -320,14 +327,14 @@ impl Handle {
     }
 }
 
-/// The state of the node. What has to be asked of the driver is `None` if the node has stopped.
+/// The state of the node. Methods that ask the driver return `None` if the node has stopped.
 impl Handle {
     /// The members and keyspaces as they are now.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.0.parts.snapshots.borrow())
     }
 
-    /// Waits for a snapshot of which `condition` holds.
+    /// Waits for a snapshot that satisfies `condition`.
     pub(crate) async fn until(&self, condition: impl Fn(&Snapshot) -> bool) -> Option<()> {
         let mut snapshots = self.0.parts.snapshots.clone();
         snapshots.wait_for(|snapshot| condition(snapshot)).await.ok().map(drop)
@@ -354,12 +361,12 @@ impl Handle {
         self.query(|answer| Query::LogOffsets { logs, answer }).await
     }
 
-    /// A client of Kafka's protocol waits for a topic that does not exist.
+    /// Notes that a Kafka client is waiting for a topic that does not exist.
     pub(crate) fn note_missing_topic(&self, name: &str) {
         self.0.missing_topics.note(self.mono(), name);
     }
 
-    /// The greatest hybrid time that the node's clock gave or observed.
+    /// The greatest hybrid time that the node's clock has issued or observed.
     pub(crate) async fn clock_last(&self) -> Option<HybridTime> {
         self.query(Query::ClockLast).await
     }
@@ -383,12 +390,12 @@ impl Handle {
         self.0.parts.clock.mono()
     }
 
-    /// How long it is until then.
+    /// The time that remains until `when`.
     pub(crate) fn time_until(&self, when: Instant) -> Duration {
         self.0.parts.clock.until(when)
     }
 
-    /// A number that no other run of any node draws.
+    /// A pseudo-random number that, in practice, no other call in any run of any node returns.
     pub(crate) fn draw(&self) -> u64 {
         xxh3_64_with_seed(&self.next_id().to_le_bytes(), self.0.parts.seed)
     }

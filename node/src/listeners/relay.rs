@@ -1,15 +1,16 @@
-//! [`Relay`]: sends the items of a subscription as frames of the client protocol, over QUIC or to the
-//! client library within this process.
+//! [`Relay`]: sends the items of a subscription as frames of the client protocol, either over QUIC
+//! or to the client library running in this process.
 //!
 //! Invariants:
 //!
-//! - The core sends the next item only once the [`Sink`] has accepted the last one.
-//! - Large items that clients do not read take up a limited amount of memory. Without room for one,
-//!   a stream waits for its turn and reads it again. A client that takes no part of one for
-//!   [`STALL_TIMEOUT`] loses its stream, and continues with another one when it is ready. So does
-//!   a slow one when others wait (`shortage.rs`).
-//! - The streams of one connection wait for its own quota first, so they neither fill that memory nor
-//!   the queue for it.
+//! - The core sends the next item only once the [`Sink`] has accepted the previous one.
+//! - Large items that clients have not read take a bounded amount of memory. If there is no room
+//!   for an item, the stream drops it, waits for its turn, and reads the item again.
+//! - A client that takes no part of a large item for [`STALL_TIMEOUT`] loses its stream, and
+//!   continues on a new one when it is ready. So does a slow client when other streams are waiting
+//!   for memory (`shortage.rs`).
+//! - A stream first waits for its connection's own quota, so one connection can fill neither the
+//!   shared memory nor the queue for it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,34 +28,38 @@ use super::shortage::Pool;
 use crate::access::Principal;
 use crate::handle::{Handle, Item, Wanted};
 
-/// Most bytes of changes in a message, and what one takes at most beside its contents.
+/// The most bytes of changes in one message.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_SIZE_MAX - 1024;
+/// An upper bound on the encoded size of a change, apart from its contents.
 const CHANGE_BYTES: usize = 128;
-/// Items up to this size do not count towards the budget, in bytes: `limits.subscriptions_max`
-/// bounds them.
+/// Items up to this many bytes do not count towards the memory budget. Their total is bounded by
+/// `limits.subscriptions_max`.
 const SMALL: usize = 1 << 20;
-/// Bytes of a large item that are passed on at a time, and how long each may wait.
+/// A large item is sent in pieces of this many bytes.
 pub(super) const PIECE: usize = 64 << 10;
+/// How long the client may take to accept one piece.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the own changes of a node that starts wait for its peers.
+/// On a node that has just started, how long a subscription to its local changes waits for peers to
+/// confirm the node's disk.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where the frames of a subscription go. Dropping it ends the stream after what was sent.
 pub(super) trait Sink {
-    /// Completes when the client no longer reads.
+    /// Completes when the client has stopped reading.
     fn left(&self) -> BoxFuture<'static, ()>;
 
     /// Waits until the bytes are accepted; `false` if the client has left.
     fn send(&mut self, bytes: Bytes) -> impl Future<Output = bool> + Send;
 
-    /// Ends the stream within a frame.
+    /// Aborts the stream in the middle of a frame.
     fn abort(self);
 }
 
-/// Where a large item needs room.
+/// The two budgets in which a large item needs room.
 struct Memory {
-    /// That of the connection.
+    /// The budget of this connection.
     quota: LargeFrameBudget,
+    /// The budget that all connections share.
     all: Pool,
 }
 
@@ -93,8 +98,9 @@ impl<S: Sink> Relay<S> {
         Self { is_first_protocol: true, ..self }
     }
 
-    /// Whether the stream must break off instead of having this item. Clients of the first protocol
-    /// ask where partitions are only when a stream breaks off, not when they are told `NotHome`.
+    /// Whether to break off the stream instead of sending this item. Clients of protocol version 1
+    /// look up the placement of partitions again only when a stream breaks off, not when they get
+    /// `NotHome`.
     fn breaks_off_at(&self, item: &Item) -> bool {
         let Item::Log(item) = item else { return false };
         let (LogItem::Error(error) | LogItem::Refused { error, .. }) = &**item else {
@@ -105,7 +111,8 @@ impl<S: Sink> Relay<S> {
             && self.handle.snapshot().has_changed
     }
 
-    /// Serves the subscription in a frame to its end: a `ChangesRequest`, or else a `LogRequest`.
+    /// Decodes a `ChangesRequest` or a `LogRequest` from a frame, and serves that subscription
+    /// until it ends.
     pub(super) async fn serve(mut self, kind: FrameKind, body: Vec<u8>) {
         let malformed =
             |error: codec::DecodeError| WireError::new(ErrorCode::Malformed, error.to_string());
@@ -125,7 +132,8 @@ impl<S: Sink> Relay<S> {
 
     async fn follow(mut self, mut wanted: Wanted) {
         if matches!(wanted, Wanted::Changes(_)) {
-            // Until then it may lack erasures. A node that is alone still publishes its changes.
+            // Until its disk is confirmed, the node may not know of recent erasures. The wait is
+            // limited, so that an isolated node still publishes its changes.
             _ = tokio::time::timeout(CONFIRMATION_TIMEOUT, self.handle.until(|it| it.is_confirmed))
                 .await;
         }
@@ -138,7 +146,8 @@ impl<S: Sink> Relay<S> {
                 biased;
                 () = &mut left => return,
                 item = subscription.next() => item,
-                // What it waited for is gone.
+                // The item for which the memory was reserved has not come again, so release the
+                // memory.
                 () = tokio::time::sleep(STALL_TIMEOUT), if turn.is_some() => {
                     turn = None;
                     continue;
@@ -172,7 +181,8 @@ impl<S: Sink> Relay<S> {
     }
 }
 
-/// Restarts with `unsent`. Logs of partitions were sent up to the offsets in `read`.
+/// Rewrites the request so that a new subscription starts with the item `unsent`. `read` has the
+/// offset up to which each partition's log was sent.
 fn resume(wanted: &mut Wanted, unsent: &Item, read: &BTreeMap<u32, u64>) {
     match wanted {
         Wanted::Changes(request) => {
@@ -211,8 +221,10 @@ fn encode(item: &Item) -> Vec<u8> {
     frames
 }
 
-/// Visits an item in parts of up to `size_max` bytes, or one change. The records of a producer's batch
-/// share a sequence, and may be too many for a message. A cursor passes them only with the last one.
+/// Splits an item into parts of at most `size_max` bytes, or of one change, and visits each. This
+/// is needed because the records of a producer's batch share one sequence number, and may be too
+/// many for one message. The cursor passes that number only in the part with the last of those
+/// records.
 fn divide(item: &ChangesItem, size_max: usize, mut visit: impl FnMut(&ChangesItem)) {
     let &ChangesItem::Batch { ref changes, next, end } = item else { return visit(item) };
     let part = |changes: &[Change], next| ChangesItem::Batch {
@@ -241,7 +253,8 @@ fn divide(item: &ChangesItem, size_max: usize, mut visit: impl FnMut(&ChangesIte
     }
 }
 
-/// For a client of the first protocol, which knows no annotations. Other streams may share the item.
+/// Encodes an item without annotations, which clients of protocol version 1 do not know. The item
+/// is copied, because other streams may share it.
 fn encode_stripped(item: &Item) -> Vec<u8> {
     encode(&match item {
         Item::Changes(item) => {
@@ -257,7 +270,7 @@ fn encode_stripped(item: &Item) -> Vec<u8> {
     })
 }
 
-/// How far an item goes in each log.
+/// For each partition in an item, the offset that follows the item.
 fn ends(item: &Item) -> Vec<(u32, u64)> {
     let Item::Log(item) = item else { return Vec::new() };
     let LogItem::Batches(batches) = &**item else { return Vec::new() };

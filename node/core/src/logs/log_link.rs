@@ -1,12 +1,13 @@
-//! `LogLink`: carries requests about logs to replicas, and each answer back to its requester.
+//! `LogLink`: carries requests about partition logs to replicas, and routes each answer back to its
+//! requester.
 //!
 //! Invariants:
 //!
-//! - Requests that leave at the same time travel in one message for each node, however many logs
-//!   they are about.
+//! - Requests that leave at the same time share one message for each node, however many logs they
+//!   concern. They are split only to respect the limits of a message.
 //! - Each request gets one answer, which is `None` if the replica refused or stayed silent.
-//! - Events that come with a request are applied first. Those of a decided cut become hints if the
-//!   replica does not confirm them.
+//! - Events that accompany a request are applied before it. The events of a decided cut become
+//!   hints if the replica does not confirm them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,9 +33,10 @@ use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 pub struct Ask {
     /// The replica.
     pub to: NodeId,
-    /// Events that it lacks: it applies these copies first.
+    /// Copies of events that the replica lacks. It applies them before the request.
     pub copies: Vec<Event>,
-    /// It takes them from the cut that it has accepted, or from the log, and so they are not sent.
+    /// The replica can take `copies` from the cut that it has accepted, or from the log, so they
+    /// are not sent.
     pub has_copies: bool,
     /// The request.
     pub request: LogRequest,
@@ -52,7 +54,7 @@ impl Ask {
         Self { to, copies, has_copies: false, request }
     }
 
-    /// Bytes of the events in it.
+    /// The size of the events in the request, in bytes.
     pub fn size(&self) -> usize {
         let in_cut = match &self.request {
             LogRequest::Accept { cut, .. } | LogRequest::Offer { cut, .. } => &cut.conditional[..],
@@ -62,30 +64,30 @@ impl Ask {
     }
 }
 
-/// Who asks, and gets the answer.
+/// The part of the node that sent a request, and gets its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Requester {
     /// The search for logs that need a cut.
     Survey,
-    /// The attempt of the request's log.
+    /// The attempt to agree on the log's next cut.
     Proposer,
-    /// Its watermark.
+    /// The computation of the log's watermark.
     Watermark,
-    /// Its catching up.
+    /// The copying of the log from a replica that is ahead.
     CatchUp,
-    /// Its way back to a vote.
+    /// The exchange by which a replacement disk regains its vote on the log.
     Rejoin,
-    /// The news of a cut that a replica may have missed.
+    /// The repeated announcement of a cut that a replica may have missed.
     Reminder,
-    /// The round that lets tombstones go.
+    /// The round that allows tombstones to be collected.
     Tombstones,
-    /// The filling of this replica.
+    /// The filling of this node's new disk.
     Bootstrap,
-    /// The fetching of what the request's log lacks.
+    /// The fetching of events that the log lacks.
     Backfill,
-    /// The sweep over the logs that move, with this number.
+    /// The sweep with this number over the logs that move in a ring change.
     Sweep(u32),
-    /// The answer is of no use.
+    /// The answer is ignored.
     Nobody,
 }
 
@@ -98,12 +100,12 @@ pub(crate) struct Answered {
     pub(crate) answer: Option<LogAnswer>,
 }
 
-/// What this node adds to requests about logs, and to its answers.
+/// The state of this node that accompanies its requests about logs, and its answers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Local {
-    /// Its storage closes this stamp first.
+    /// This node's storage closes this stamp before it serves the requests.
     pub(crate) close: Stamp,
-    /// Somebody waits for changes here.
+    /// Something on this node is waiting for cuts.
     pub(crate) is_awaited: bool,
 }
 
@@ -115,19 +117,20 @@ pub(crate) struct LogLink {
     answers: VecDeque<Answered>,
 }
 
-/// Requests that a replica is asked together.
+/// The requests that travel to one replica together.
 #[derive(Debug, Default)]
 pub(crate) struct Message {
     to: NodeId,
-    /// Events that it lacks. Taken when they are sent.
+    /// Events that the replica lacks. Emptied when they are sent.
     copies: Vec<Event>,
     requests: Vec<(Requester, LogRequest)>,
-    /// Copies of decided events, which it gets as hints if it does not answer by `hint_at`.
+    /// Events of decided cuts, which become hints for the replica if it has not answered by
+    /// `hint_at`.
     decided: Vec<Event>,
     hint_at: Instant,
-    /// `None` until it is sent.
+    /// `None` until the message is sent.
     deadline: Option<Instant>,
-    /// One per request.
+    /// One answer for each request.
     answers: Option<Vec<Option<LogAnswer>>>,
 }
 
@@ -142,7 +145,7 @@ impl LogLink {
         self.outbox.entry(ask.to).or_default().push((requester, ask));
     }
 
-    /// Packs the queued requests into messages, which are then ready. Returns whether there are any.
+    /// Packs the queued requests into messages, ready to be driven. Returns whether there were any.
     pub(crate) fn flush(&mut self) -> bool {
         let has_any = !self.outbox.is_empty();
         while let Some((_, asks)) = self.outbox.pop_first() {
@@ -204,7 +207,8 @@ impl Message {
         self.deadline = Some(now.plus_ms(LOG_MESSAGE_TIMEOUT_MS));
         let is_own = self.to == asker.kernel.node();
         if is_own {
-            // A decision waits for the sync of its vote: this way all votes share one.
+            // A decision waits for its vote to be synced. With the decisions last, all votes share
+            // one sync.
             self.requests.sort_by_key(|(_, request)| matches!(request, LogRequest::Decide { .. }));
         }
         let requests = self.requests.iter().map(|(_, request)| request);
@@ -230,7 +234,8 @@ impl Message {
 impl Work for Message {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         match (replied.purpose, replied.reply) {
-            // What was not applied is still lacking.
+            // The outcome of the copies can be ignored: if an event was not applied, the answers
+            // report it as missing.
             (Purpose::Write(_), _) => {}
             (_, Reply::Storage(answer)) => {
                 self.answers = Some(log_answers(answer, self.requests.len()));
@@ -264,7 +269,7 @@ impl Work for Message {
     }
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
-        // A peer of the later epoch does not answer.
+        // A peer that is already in the new epoch will not answer.
         let is_void = self.to != kernel.node();
         if is_void {
             self.fail();
@@ -273,7 +278,8 @@ impl Work for Message {
     }
 }
 
-/// Asks a peer, which applies `copies` first. `awaited`: see [`Local::is_awaited`].
+/// Sends requests to a peer, which applies `copies` first. For `awaited`, see
+/// [`Local::is_awaited`].
 pub(crate) fn ask_peer(
     asker: &mut Asker<'_>,
     to: NodeId,
@@ -289,7 +295,8 @@ pub(crate) fn ask_peer(
     asker.ask_peer(to, Purpose::Logs, message);
 }
 
-/// Asks this node's storage, after it has applied `copies` and closed the stamp `close`.
+/// Sends requests to this node's storage, which first applies `copies` and closes the stamp
+/// `close`.
 pub(crate) fn ask_storage(
     asker: &mut Asker<'_>,
     close: Stamp,
@@ -300,13 +307,14 @@ pub(crate) fn ask_storage(
     asker.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
 }
 
-/// Whether a replica that has accepted this cut applies its events by itself once it is decided. That
-/// halves what batches cost the network, and gives every replica the batches of a log in their order.
+/// Whether a replica that has accepted this cut applies its events by itself once the cut is
+/// decided. That halves the network cost of batches, and gives every replica a log's batches in
+/// order.
 pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
     cut.conditional.iter().any(|event| event.role().is_log_only())
 }
 
-/// Has storage apply the events that the next request about a log needs.
+/// Makes storage apply the events that the next request about a log needs.
 pub(crate) fn ask_copies(asker: &mut Asker<'_>, mut copies: Vec<Event>, sync: bool) {
     copies.retain(|event| asker.kernel.take_stamp(event.stamp).is_ok());
     if !copies.is_empty() {
@@ -317,7 +325,7 @@ pub(crate) fn ask_copies(asker: &mut Asker<'_>, mut copies: Vec<Event>, sync: bo
     }
 }
 
-/// Storage's answers to `requests` requests; `None` if it failed.
+/// Unpacks storage's answers to `requests` requests. All are `None` if storage failed.
 pub(crate) fn log_answers(answer: StorageAnswer, requests: usize) -> Vec<Option<LogAnswer>> {
     match answer {
         StorageAnswer::Logs(answers) => answers.into_iter().map(Some).collect(),
@@ -325,8 +333,8 @@ pub(crate) fn log_answers(answer: StorageAnswer, requests: usize) -> Vec<Option<
     }
 }
 
-/// Divides what a node is asked into messages that are not too large, each with the events that its
-/// requests need.
+/// Splits the requests for one node into messages within the size limits. Each message carries the
+/// events that its requests need.
 fn messages(asks: Vec<(Requester, Ask)>) -> Vec<Message> {
     let mut messages: Vec<Message> = Vec::new();
     let mut bytes = 0;

@@ -1,5 +1,8 @@
-//! An [`OrderedWrite`] as the message `Judge`, `Append` or `Ordered`. The first two do not name the kind of its write, so
-//! this is the one place that infers it from the contents.
+//! Encodes an [`OrderedWrite`] for forwarding to the proposer of its log, as the message `Judge`,
+//! `Append` or `Ordered`.
+//!
+//! `Judge` and `Append` do not name the kind of their write, so decoding has to infer the kind from
+//! the contents. This file is the only place that does so.
 
 use starling_storage::{Event, Expected, KEY_SIZE_MAX, OrderedWrite};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
@@ -8,7 +11,7 @@ use starling_wire::codec::{Blob, List, WireStamp};
 use super::{PeerMessage, WireExpected, encode_event, encode_events};
 use crate::base::limits::APPEND_EVENTS_MAX;
 
-/// The writes of [`PeerMessage::Ordered`].
+/// The kind of write in a [`PeerMessage::Ordered`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum OrderedKind {
@@ -35,7 +38,8 @@ impl OrderedKind {
         }
     }
 
-    /// The write of this kind with the events of an append.
+    /// Turns a write that was decoded as a plain append into a write of this kind. Returns `None`
+    /// if the result would be malformed.
     fn complete(self, write: OrderedWrite) -> Option<OrderedWrite> {
         let OrderedWrite::Append(mut events, expected, _) = write else { return None };
         let is_compared = expected[0] != Expected::Anything;
@@ -57,7 +61,7 @@ impl OrderedKind {
     }
 }
 
-/// What these messages have beside the write: see [`PeerMessage::Judge`].
+/// The fields that all three messages have besides the write: see [`PeerMessage::Judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) op: u64,
@@ -67,7 +71,7 @@ pub(crate) struct Envelope {
     pub(crate) timeout_ms: u32,
 }
 
-/// Whether `Judge`, which all releases know, cannot express the write.
+/// Whether the write needs a newer message than `Judge`, which all releases know.
 pub(crate) fn needs_append(write: &OrderedWrite) -> bool {
     write.is_contiguous()
         || matches!(write, OrderedWrite::Update(..))
@@ -99,8 +103,8 @@ pub(crate) fn encode(write: &OrderedWrite, envelope: Envelope) -> PeerMessage {
     }
 }
 
-/// Decodes one of these messages. There is no write if it is malformed, or `check` refuses an
-/// event.
+/// Decodes one of the three messages. The write is `None` if it is malformed, or if `check` refuses
+/// one of its events.
 pub(crate) fn decode(
     message: PeerMessage,
     check: impl FnMut(&Blob) -> Option<Event>,

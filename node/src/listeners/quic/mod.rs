@@ -5,10 +5,10 @@
 //!
 //! - A malformed request gets an error with its id. A malformed frame ends the connection.
 //! - Nothing is read from a client that has too many unanswered requests or does not read its
-//!   answers, nor while storage is behind. Large requests also wait while the replicas of other
+//!   answers, or while storage is behind. Large requests also wait while the replicas of other
 //!   large writes are behind.
-//! - A request that is too large is refused before its body is read. A large one that arrives slowly
-//!   is refused when others wait for its memory.
+//! - A request that is too large is refused before its body is read. A large request that arrives
+//!   slowly is refused if other requests are waiting for its memory.
 
 mod link;
 mod subscription;
@@ -34,10 +34,11 @@ use crate::io::repeats::Repeats;
 use crate::io::tasks::Tasks;
 use link::Link;
 
-/// How long the head of a large request, or the request of a subscription, may take.
+/// How long a client may take to send the head of a large request, or the request of a
+/// subscription.
 const FRAME_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How long a client that gets no more answers may take to read the last ones and disconnect.
+/// After the last answer is sent, how long a client may take to read it and disconnect.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 static TURNED_AWAY: Repeats = Repeats::new();
@@ -67,9 +68,9 @@ impl ClientError {
 /// Serves the connections that the node's endpoint has accepted from clients.
 pub(crate) struct QuicListener {
     context: Context,
-    /// Most bytes that may wait for a client.
+    /// The most bytes of answers that may be queued for one client.
     queue_bytes: usize,
-    /// By the id of the connection.
+    /// The open connections, by their ids.
     links: Mutex<BTreeMap<usize, Arc<Link>>>,
 }
 
@@ -82,7 +83,7 @@ impl QuicListener {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Serves a connection to its end, if its certificate names a node or a client.
+    /// Serves a connection until it ends, provided that its certificate names a node or a client.
     pub(crate) async fn serve(self: Arc<Self>, connection: quinn::Connection) {
         let workers = self.context.workers.clone();
         workers.run(move || async move { self.serve_here(connection).await }).await;
@@ -136,7 +137,7 @@ impl QuicListener {
             ended = client.large_requests(connection) => ended?,
             ended = client.subscriptions(connection, tasks) => ended?,
         }
-        // No more answers are taken: those under way still leave.
+        // The link accepts no more answers. Give those already queued time to reach the client.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.closed()).await;
         Ok(())
     }
@@ -161,7 +162,7 @@ impl Client<'_> {
     async fn requests(&self, mut reader: FrameReader) -> Result<(), ClientError> {
         while let Some(room) = self.link.room(&self.context.handle).await {
             let mut requests = Vec::new();
-            // What there is no room for stays in the reader.
+            // Requests for which there is no room stay in the reader.
             let ended = loop {
                 if requests.len() == room {
                     break Ok(false);
@@ -195,7 +196,7 @@ impl Client<'_> {
                 return Err(ClientError::UnexpectedKind(head.kind));
             }
             if let Some(refusal) = self.large_request(connection, head, &mut stream).await? {
-                // It may have ended meanwhile.
+                // The stream may already have ended, so ignore the error.
                 let _ = stream.stop(CloseCode::Done.number());
                 self.link.window.begin(1);
                 self.session.refuse(self.link.reply(head.id), refusal);
@@ -204,7 +205,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Reads a body and hands it over, or returns why it is refused.
+    /// Reads the body of a large request and submits it, or returns why the request is refused.
     async fn large_request(
         &self,
         connection: &quinn::Connection,
@@ -217,7 +218,8 @@ impl Client<'_> {
             return Ok(Some(too_large(head.size, limit)));
         }
         handle.room_for_writes().await;
-        // Taken before the body is read, so that waiting for it does not count as being slow.
+        // Reserve the memory before reading the body, so that the wait for memory does not count
+        // against the client as slowness.
         let _share = budgets.requests.take(head.size).await;
         let granted = LargeFrameBudget::new(head.size);
         let body = tokio::time::timeout(head.patience(), head.read_body(stream, &granted, || ()));
@@ -265,13 +267,13 @@ impl Client<'_> {
     }
 }
 
-/// A request, or why it is none.
+/// A decoded request, or the error for a malformed one.
 type Decoded = Result<(Header, Request), WireError>;
 
-/// The first request of a client of release 0.1, which gave its protocol the same name: a header
-/// without `until`, and the number of a request without fields.
+/// The layout of the first request of a client of release 0.1, whose protocol had the same name: a
+/// header without `until`, then the number of a request that has no fields.
 type FirstRequest = (RequestId, u8, u32, u64, u64, u8);
-/// The number of `Topology`, `Status` and `KeyspaceList` there.
+/// The numbers of `Topology`, `Status` and `KeyspaceList` in release 0.1.
 const FIRST_REQUESTS: [u8; 3] = [4, 5, 7];
 
 fn decode(body: &[u8]) -> Decoded {

@@ -1,11 +1,12 @@
-//! `Handoff`: the peers whose hints are being delivered, and those whose hints are due.
+//! `Handoff`: hinted handoff. A *hint* is an event that this node keeps for a replica that missed
+//! it. This file tracks which peers have hints due, and starts their delivery.
 //!
 //! Invariants:
 //!
-//! - While the node serves, no hints wait for a reachable peer.
-//! - A hint follows its partition: if its target is no longer a replica of that, it becomes a hint
-//!   for each one that is. It may be the only copy of a write at level ANY. If all of them are
-//!   dead, it is parked until the switch.
+//! - While the node is serving, delivery starts at once for every reachable peer that has hints.
+//! - A hint follows its partition, because it may be the only copy of a write at level ANY. If its
+//!   target is no longer a replica of the partition, it becomes a hint for each current replica. If
+//!   all of those are dead, it is parked until the ring switches to the new placement.
 
 mod delivery;
 pub mod replay;
@@ -25,13 +26,13 @@ use crate::runtime::flights::{FlightIds, Flights};
 use crate::runtime::kernel::{HINT, Kernel, Phase};
 use crate::topology::ring::Ring;
 
-/// The owner of hints: it stores them, and delivers them when their targets are back.
+/// The owner of hints: it stores them, and delivers them when their targets are reachable again.
 #[derive(Debug)]
 pub(crate) struct Handoff {
     pub(crate) flights: Flights<Delivery>,
     deliveries: Deliveries,
-    /// The targets that may have hints of an earlier epoch, each with the number of the last time
-    /// that it got any.
+    /// The targets that may have hints from an earlier ring epoch. Each has the value of
+    /// `last_owed` from when it last got such hints.
     owed: BTreeMap<NodeId, u64>,
     last_owed: u64,
 }
@@ -49,7 +50,8 @@ impl Handoff {
         handoff
     }
 
-    /// All nodes that ever were members are due: an earlier run or epoch may have left hints for any.
+    /// Marks all current and former members as due, because an earlier run or epoch may have left
+    /// hints for any of them.
     pub(crate) fn handle_members(&mut self, kernel: &Kernel) {
         let gone = kernel.cluster.ring().into_iter().flat_map(Ring::gone);
         for node in kernel.cluster.members().chain(gone) {
@@ -65,7 +67,8 @@ impl Handoff {
         }
     }
 
-    /// Whether hints of earlier epochs may still be for nodes that are no longer their replicas.
+    /// Whether hints from earlier epochs may still be addressed to nodes that are no longer
+    /// replicas of their partitions.
     pub(crate) fn is_readdressing(&self) -> bool {
         !self.owed.is_empty()
     }
@@ -80,7 +83,8 @@ impl Handoff {
         self.flights.len() == 0 && !self.deliveries.has_due()
     }
 
-    /// The request that stores a hint for `target`. The caller sends it to storage at once.
+    /// Builds the request that stores a hint for `target`. The caller must send it to storage at
+    /// once.
     pub(crate) fn request(
         &mut self,
         kernel: &mut Kernel,
@@ -93,9 +97,10 @@ impl Handoff {
         StorageRequest::Hint { targets: vec![target], event, sync }
     }
 
-    /// Stores a hint that nobody waits for.
+    /// Stores a hint without waiting for the result.
     pub(crate) fn store(&mut self, kernel: &mut Kernel, target: NodeId, event: Event) {
-        // It must come in the order of its log: replicas take a producer's latest change for its last batch.
+        // Batches and expiries get no hints, because they must arrive in log order: a replica
+        // treats the latest change from a producer as that producer's last batch.
         if event.role().is_log_only() {
             return;
         }
@@ -113,9 +118,10 @@ impl Handoff {
         }
     }
 
-    /// A reachable peer or a former member, for which storage may hold hints that nobody delivers.
+    /// The next reachable peer or former member that may have hints and has no delivery in
+    /// progress.
     pub(crate) fn next(&self, kernel: &Kernel) -> Option<NodeId> {
-        // This runs after every input, and mostly none is due.
+        // This runs after every input, and usually no hints are due, so return early.
         if !self.deliveries.has_due()
             || kernel.phase != Phase::Serving
             || mutation::is(Mutation::NoConvergence)
@@ -135,7 +141,7 @@ impl Handoff {
     }
 }
 
-/// Whether each partition is sure to have a replica that is alive.
+/// Whether every partition is sure to have a replica that has not been declared dead.
 fn has_replicas_for_all(kernel: &Kernel) -> bool {
     let cluster = &kernel.cluster;
     cluster.epoch().members().iter().all(|member| cluster.is_member(member.node))

@@ -1,14 +1,14 @@
-//! Imports that keep stamps: old events are written as copies, to all home replicas.
+//! Imports that keep their stamps: the old events are written as copies to all home replicas.
 //!
-//! A client sends the events of a partition in stamp order, and the next batch only once every
-//! replica has the one before. So each replica has a prefix of them at any time, and so has every
-//! cut: the log is in stamp order, and no event is hidden.
+//! The client sends a partition's events in stamp order, and sends the next batch only once every
+//! replica has the previous one. So at any time each replica has a prefix of the events, and so
+//! does every cut. As a result the log is in stamp order, and no event is marked hidden.
 //!
 //! Invariants:
 //!
-//! - Only a keyspace with an import under way takes old stamps. Its events are older than the
-//!   import, so no stamp of this cluster can name one of them.
-//! - A batch is checked whole before any of it is sent, and repeating it changes nothing.
+//! - Only a keyspace with an import in progress accepts old stamps. The imported events are older
+//!   than the start of the import, so their stamps cannot collide with those of new writes.
+//! - The whole batch is validated before any of it is sent. Repeating a batch changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -34,18 +34,18 @@ use crate::topology::format::Features;
 pub(crate) struct Batch {
     client: Client,
     import: Import,
-    /// Empty once they are sent.
+    /// Empty once the events are sent.
     events: Vec<Event>,
-    /// Memory that they take, in bytes.
+    /// The memory that the events take, in bytes.
     size: usize,
     replicas: usize,
-    /// The replicas that do not have them yet.
+    /// The replicas that have not confirmed the batch yet.
     waiting: BTreeSet<NodeId>,
     deadline: Instant,
     failure: Option<Refusal>,
 }
 
-/// A client's step of an import into `keyspace`.
+/// Handles one step of a client's import into `keyspace`.
 pub(crate) fn handle(
     writes: &mut Writes,
     agreement: &mut Agreement,
@@ -116,7 +116,7 @@ pub(crate) fn check_reachable(
     away.map_or(Ok(()), |node| Err(Refusal::ImportNeeds(node)))
 }
 
-/// The events of a batch, of which there is at least one.
+/// Validates the rows of a batch, and returns their events. There is at least one.
 fn checked(
     kernel: &Kernel,
     keyspace: &Keyspace,
@@ -142,7 +142,7 @@ fn checked(
     Ok(events)
 }
 
-/// The event of a row that keeps its stamp.
+/// Converts a row to an event that keeps the row's stamp.
 pub(crate) fn old_event(
     kernel: &Kernel,
     keyspace: &Keyspace,
@@ -152,7 +152,7 @@ pub(crate) fn old_event(
     check_key(&key)?;
     super::check_payload(kernel, version.payload.len())?;
     let stamp: Stamp = version.stamp.0;
-    // Storage keeps its own marks in the first millisecond.
+    // Storage reserves the stamps of the first millisecond for its own marks.
     if stamp.time.physical_ms() == 0 || import.began <= stamp.time {
         return Err(Refusal::OutOfBounds(
             "an imported event must be stamped after 1970 and before the import began",

@@ -1,14 +1,14 @@
-//! `Writes`: checks client writes, joins repetitions, stamps the writes and drives them to their
-//! end.
+//! `Writes`: coordinates clients' writes. It validates each write, joins a retry to an earlier
+//! attempt, and drives the write until it is finished.
 //!
 //! Invariants:
 //!
-//! - Nothing is dispatched before all checks passed.
-//! - A repetition that finds the event of an earlier attempt writes exactly that event.
-//! - An attempt that was held up, here or on its way, does not make an event that is newer than
-//!   what was written after a later attempt.
-//! - The memory that writes use is bounded; answered writes that wait for slow replicas make room
-//!   first.
+//! - Nothing is sent before all checks have passed.
+//! - A retry that finds the event of an earlier attempt writes exactly that event.
+//! - An attempt that was delayed, here or in transit, does not create an event that is newer than
+//!   what was written after a later attempt of the same write.
+//! - The memory that writes use is bounded. Writes that are already answered, and only wait for
+//!   slow replicas, are the first to make room.
 
 mod across;
 pub(crate) mod append;
@@ -69,11 +69,11 @@ pub(crate) struct Writes {
     pub(crate) across: Flights<Reading<across::Waiting>>,
     pub(crate) ordered: Flights<OrderedWork>,
     pub(crate) imports: Flights<import::Batch>,
-    /// Pieces of producers' batches that have ended.
+    /// The finished pieces of producers' batches.
     appended: VecDeque<Appended>,
-    /// Writes of expiries that have ended, and whether the log has taken any of them.
+    /// The finished writes of expiries, each with whether the log has accepted any of them.
     expired: VecDeque<(LogId, bool)>,
-    /// The deletes of erasures that have ended.
+    /// The finished deletes of erasures.
     deleted: VecDeque<ordered::Deleted>,
     dedup: Dedup,
     forwarded: ordered::Forwarded,
@@ -106,7 +106,7 @@ impl Writes {
         }
     }
 
-    /// The least stamp that a write in flight here may still leave in a hint.
+    /// The lowest stamp that a write in flight on this node may still store in a hint.
     pub(crate) fn oldest_stamp(&self, cuts: &Cuts) -> Option<Stamp> {
         self.puts.iter().filter_map(|work| work.put.stamp()).chain(cuts.oldest_queued()).min()
     }
@@ -115,7 +115,7 @@ impl Writes {
         !self.appended.is_empty()
     }
 
-    /// A piece of a producer's batch that has ended.
+    /// The next finished piece of a producer's batch.
     pub(crate) fn poll_appended(&mut self) -> Option<Appended> {
         self.appended.pop_front()
     }
@@ -124,7 +124,7 @@ impl Writes {
         !self.deleted.is_empty()
     }
 
-    /// The next deletes of an erasure that have ended.
+    /// The next finished deletes of an erasure.
     pub(crate) fn poll_deleted(&mut self) -> Option<ordered::Deleted> {
         self.deleted.pop_front()
     }
@@ -133,7 +133,7 @@ impl Writes {
         !self.expired.is_empty()
     }
 
-    /// A write of expiries that has ended, and whether its log has taken any of them.
+    /// The next finished write of expiries, and whether its log has accepted any of them.
     pub(crate) fn poll_expired(&mut self) -> Option<(LogId, bool)> {
         self.expired.pop_front()
     }
@@ -143,7 +143,7 @@ impl Writes {
         self.unanswered_bytes
     }
 
-    /// Whether another write of this size may be in progress.
+    /// Whether the memory limit allows another write of this size. A lone write always fits.
     pub(crate) fn has_room(&self, kernel: &Kernel, size: usize) -> bool {
         self.bytes == 0 || self.bytes + size <= kernel.limits.write_bytes_max
     }
@@ -216,8 +216,8 @@ impl Writes {
         Ok(())
     }
 
-    /// Lets a repetition share the answer of an earlier attempt at this node. Returns `false` if it
-    /// has to be carried out.
+    /// Lets a retry share the answer of an earlier attempt at this node. Returns `false` if the
+    /// retry has to be carried out after all.
     fn join_earlier(
         &mut self,
         kernel: &mut Kernel,
@@ -230,7 +230,7 @@ impl Writes {
             Ok(Repeated::Done(written)) if plan.needed.replicas() <= written.acks.into() => {
                 kernel.answer(client, response(written));
             }
-            // The repetition may ask for a higher level.
+            // A finished attempt is not enough if the retry asks for a higher level.
             Ok(Repeated::Done(_) | Repeated::Unknown) => return false,
             Err(refusal) => kernel.refuse(client, refusal),
         }
@@ -301,7 +301,7 @@ impl Writes {
     }
 }
 
-/// Where a write goes and how long it may take.
+/// Decides which replicas get a write, and how long it may take.
 fn plan(
     kernel: &Kernel,
     keyspace: &Keyspace,
@@ -323,7 +323,7 @@ fn plan(
         return Err(Refusal::Unavailable { reachable, needed, replicas: count });
     }
     let timeout_ms = kernel.timeout_ms(header);
-    // At level ANY the hint is the answer, and must be on disk in time.
+    // At level ANY a hint counts as success, so it must be on disk before the client's timeout.
     let hint_after_ms = kernel.limits.hint_after_ms + transfer_ms(write.payload.len());
     let hint_after_ms =
         if level == Level::Any { hint_after_ms.min(timeout_ms / 2) } else { hint_after_ms };
@@ -365,7 +365,8 @@ pub(crate) fn check_payload(kernel: &Kernel, size: usize) -> Result<(), Refusal>
     if limit < size { Err(Refusal::PayloadTooLarge { size, limit }) } else { Ok(()) }
 }
 
-/// Refuses attributes that pose as a node's: a read would wait for the rest of their append.
+/// Refuses attributes that begin with an annotation, which only nodes may add. A forged one could
+/// make reads wait for the rest of an append that does not exist.
 fn check_attributes(attributes: &[u8]) -> Result<(), Refusal> {
     if Annotation::is_in(attributes) {
         return Err(Refusal::Malformed(
@@ -384,7 +385,7 @@ fn seen(observed: u64) -> Result<HybridTime, Refusal> {
         .ok_or(Refusal::Malformed("the observed time is beyond the end of time"))
 }
 
-/// The greatest time that the event may be stamped with; 0 stands for any.
+/// Decodes the latest time that the event may be stamped with. 0 means no limit.
 fn until(packed: u64) -> Result<HybridTime, Refusal> {
     match packed {
         0 => Ok(HybridTime::MAX),

@@ -1,29 +1,32 @@
-//! One client write, from the coordinator's side: stamp it, send it to all home replicas, count the
-//! acks, restamp it if it is superseded, leave hints, answer once.
+//! [`Put`]: the coordinator's state machine for one put or delete. It gets a stamp, sends the event
+//! to all home replicas, and counts their acks. It restamps the event if a replica has a newer one,
+//! stores hints for the replicas that miss it, and answers the client once.
 //!
 //! Invariants:
 //!
 //! - Exactly one [`PutOutput::Answer`] is emitted, and it is final.
-//! - `Ok` is answered only after as many distinct home replicas as the level needs took the event
-//!   with the stamp of the answer; at level ANY, a durable hint counts too.
-//! - When the machine is done, every home replica took the event with its last stamp or got a hint
-//!   for it. Or nothing happened anywhere: all replicas refused it cleanly, or it was never
-//!   stamped.
-//! - At most [`RESTAMPS_MAX`] restamps; none after the answer, or when the driver says that it is
-//!   too late.
-//! - A replica that has closed the time of the event refuses it, and gets a copy after the answer.
-//!   Only if the level cannot be met without such replicas is the event stamped again.
-//! - An event is `repeated` if its request may have made another one: it was sent before, or the
-//!   event got a new stamp.
-//! - Acks do not count once the replica has another disk or the ring another epoch: it asks again.
-//! - What was in transit when a connection broke is sent again on the next one, if the client still
-//!   waits, at most [`RESENDS_MAX`] times per write. A write that cannot meet its level without a
-//!   lost replica does not wait for it: the client knows sooner, and repeats the write with the
-//!   same request id.
+//! - The answer is `Ok` only after as many distinct home replicas as the level requires have
+//!   accepted the event with the stamp in the answer. At level ANY, a durable hint counts too.
+//! - When the machine is done, every home replica has accepted the event with its last stamp, or
+//!   has a hint for it. Otherwise nothing happened anywhere: all replicas refused the event
+//!   cleanly, or it was never stamped.
+//! - There are at most [`RESTAMPS_MAX`] restamps, and none after the answer or once the driver says
+//!   that it is too late.
+//! - A replica that has *closed* the event's time, in order to extend the partition's log, refuses
+//!   the event, and gets it as a copy after the answer. The event is restamped only if the level
+//!   cannot be met without such replicas.
+//! - An event is `repeated` if its request may have created another event, because the request was
+//!   sent before or the event was restamped.
+//! - An ack stops counting when the replica's disk is replaced or the ring's epoch changes. The
+//!   machine then sends the event again.
+//! - An event that was in transit when a connection broke is resent on the next connection if the
+//!   client is still waiting, at most [`RESENDS_MAX`] times per write. But a write that cannot meet
+//!   its level without the lost replica fails at once, so that the client learns sooner and can
+//!   retry with the same request id.
 //! - The machine ends by itself: `poll_timeout` is `Some` until it is done.
 //!
-//! No IO, no clock. Call one `handle_*`, then drain `poll_output` until `None`. It does not give
-//! stamps: [`PutOutput::Stamp`] requests one.
+//! There is no I/O and no clock. Call one `handle_*` method, then drain `poll_output` until it
+//! returns `None`. The machine does not create stamps: it requests one with [`PutOutput::Stamp`].
 
 mod types;
 
@@ -43,17 +46,18 @@ pub use types::{Needed, PutOutput, PutPlan, Start, Written};
 /// What is known about the last dispatch to a home replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Asked; no answer yet. `copy`: it was sent as a copy.
+    /// The event was sent, and there is no answer yet. `copy`: it was sent as a copy, which a
+    /// replica accepts even if the event is late or superseded.
     Asked { copy: bool },
-    /// Has the event.
+    /// The replica has the event.
     Acked,
-    /// Does not have it, and needs a hint if the write happens at all.
+    /// The replica does not have the event, and needs a hint if the write happens at all.
     Refused(WriteOutcome),
-    /// The connection was lost after it was asked: it may have the event.
+    /// The connection broke after the event was sent, so the replica may or may not have it.
     Lost,
-    /// A hint is stored for it.
+    /// A hint is stored for the replica.
     Hinted,
-    /// No hint could be stored for it: anti-entropy must deliver the event.
+    /// No hint could be stored for the replica, so anti-entropy must deliver the event.
     Unhinted,
 }
 
@@ -73,13 +77,13 @@ pub struct Put {
     needed: Needed,
     deadline: Instant,
     hint_at: Instant,
-    /// Counts dispatches; 0: nothing was sent yet.
+    /// The number of dispatches so far; 0 if nothing has been sent.
     attempt: u32,
     restamps: u32,
     resends: u32,
     mode: Mode,
     superseded: bool,
-    /// A replica has a newer event than the last stamp.
+    /// A replica has an event of this key that is newer than the current stamp.
     is_beaten: bool,
     late: bool,
     /// A stamp was requested and has not arrived.
@@ -92,7 +96,7 @@ impl Put {
     /// Starts the write.
     ///
     /// # Panics
-    /// If the level needs no replica, or more than there are: the caller checks that.
+    /// If the level needs no replica, or more replicas than there are. The caller must check that.
     pub fn new(plan: PutPlan, start: Start) -> Self {
         let quorum = plan.needed.quorum();
         assert!(!quorum.is_met(|_| false));
@@ -149,27 +153,28 @@ impl Put {
         self.answered && !self.stamping && self.replicas.iter().all(Replica::is_settled)
     }
 
-    /// The stamp of its event; `None` if it has none yet.
+    /// The event's stamp, or `None` if it has none yet.
     pub fn stamp(&self) -> Option<Stamp> {
         Some(self.event.stamp).filter(|stamp| *stamp != Stamp::ZERO)
     }
 
-    /// Whether it waits for a stamp.
+    /// Whether the write is waiting for a stamp.
     pub fn is_stamping(&self) -> bool {
         self.stamping
     }
 
-    /// Requests a stamp again if it still waits for one: there may be one now.
+    /// Repeats the request for a stamp if the write is still waiting for one, because one may be
+    /// available now.
     pub fn ask_again(&mut self) {
         if self.stamping {
             self.outputs.push_back(PutOutput::Stamp { above: None });
         }
     }
 
-    /// The requested stamp.
+    /// Sets the requested stamp, and sends the event.
     ///
     /// # Panics
-    /// If none was requested.
+    /// If no stamp was requested.
     pub fn handle_stamp(&mut self, stamp: Stamp) {
         assert!(self.stamping);
         self.stamping = false;
@@ -180,8 +185,8 @@ impl Put {
         self.invariants();
     }
 
-    /// The key's newer stamp is too far ahead of the clock to be exceeded: the event goes into
-    /// history as it is.
+    /// Handles a restamp that is impossible because the key's newer stamp is too far ahead of the
+    /// clock. The event keeps its stamp, and enters the key's history as a superseded version.
     ///
     /// # Panics
     /// If no stamp was requested.
@@ -195,7 +200,8 @@ impl Put {
         self.invariants();
     }
 
-    /// The event may not get a stamp any more, or not another one: it stays as it is.
+    /// Handles a write that is too old to be stamped. If it was never sent, it is refused.
+    /// Otherwise the event keeps its stamp, and is sent as a copy.
     ///
     /// # Panics
     /// If no stamp was requested.
@@ -212,8 +218,8 @@ impl Put {
         self.invariants();
     }
 
-    /// No stamp can be given. Before the first dispatch, `refusal` is the answer; later, the event
-    /// stays as it is.
+    /// Handles a failure to get a stamp. Before the first dispatch, `refusal` is the answer. After
+    /// it, the event keeps its stamp.
     ///
     /// # Panics
     /// If no stamp was requested.
@@ -228,8 +234,8 @@ impl Put {
         self.invariants();
     }
 
-    /// The outcome of dispatch `attempt` at `from`. Unknown nodes, repetitions and earlier attempts
-    /// are ignored.
+    /// Handles a replica's outcome for the dispatch numbered `attempt`. Unknown nodes, duplicate
+    /// outcomes and earlier dispatches are ignored.
     pub fn handle_outcome(&mut self, from: NodeId, attempt: u32, outcome: WriteOutcome) {
         if attempt != self.attempt || self.stamping {
             return;
@@ -259,14 +265,15 @@ impl Put {
                 self.late |= !self.answered;
                 self.send(at, Mode::Copy);
             }
-            // Copies are always taken: the replica violates the protocol.
+            // A replica must never refuse a copy for these reasons, so this one violates the
+            // protocol.
             (
                 WriteOutcome::Superseded(_) | WriteOutcome::Closed(_),
                 State::Asked { copy: true },
             ) => {
                 self.replicas[at].state = State::Refused(WriteOutcome::Invalid);
             }
-            // The replica has sent the disks that it knows, so the next try names those.
+            // The replica has sent its view of the members' disks, so a resend can match that view.
             (WriteOutcome::OtherDisks, State::Asked { copy })
                 if !self.answered && self.resends < RESENDS_MAX =>
             {
@@ -280,7 +287,7 @@ impl Put {
         self.invariants();
     }
 
-    /// A hint that the answer waits for is on disk, or could not be stored.
+    /// Handles a hint that has reached the disk (`kept`), or could not be stored.
     pub fn handle_hinted(&mut self, to: NodeId, kept: bool) {
         let hinted = |replica: &&mut Replica| replica.node == to && replica.state == State::Hinted;
         let Some(replica) = self.replicas.iter_mut().find(hinted) else { return };
@@ -305,8 +312,8 @@ impl Put {
         self.invariants();
     }
 
-    /// `node` is connected, perhaps in place of a broken connection: what was in transit may be
-    /// lost. Applying an event twice is a no-op.
+    /// Handles a new connection to `node`. It may replace a broken one that lost the event in
+    /// transit, so the event is sent again. Applying an event twice is a no-op.
     pub fn handle_reachable(&mut self, node: NodeId) {
         for at in 0..self.replicas.len() {
             if self.replicas[at].node != node {
@@ -322,7 +329,7 @@ impl Put {
         self.invariants();
     }
 
-    /// `node` has another disk: answers of the previous one do not count.
+    /// Handles a replica whose disk was replaced: an ack from its previous disk does not count.
     pub fn handle_replaced(&mut self, node: NodeId) {
         for at in 0..self.replicas.len() {
             let Replica { node: of, reachable, state } = self.replicas[at];
@@ -341,7 +348,8 @@ impl Put {
         self.invariants();
     }
 
-    /// Another epoch has begun, with these replicas: no earlier ack counts. The event keeps its stamp.
+    /// Handles a new ring epoch with these replicas. Earlier acks no longer count, but the event
+    /// keeps its stamp.
     pub fn handle_epoch(&mut self, replicas: Vec<(NodeId, bool)>, needed: Needed) {
         if self.answered {
             return self.hint_slow_replicas();
@@ -376,7 +384,8 @@ impl Put {
         self.invariants();
     }
 
-    /// Hints all outstanding replicas now: the driver has too many answered writes.
+    /// Stops waiting for the outstanding replicas of an answered write, and stores hints for them.
+    /// The driver calls this when too many answered writes linger.
     pub fn hint_slow_replicas(&mut self) {
         if self.answered {
             self.hint_rest();
@@ -398,7 +407,7 @@ impl Put {
     pub fn poll_output(&mut self) -> Option<PutOutput> {
         loop {
             match self.outputs.pop_front()? {
-                // The deadline has passed since it was told to ask again.
+                // Drop a stale request: the deadline passed after `ask_again` had queued it.
                 PutOutput::Stamp { .. } if !self.stamping => {}
                 output => return Some(output),
             }
@@ -447,8 +456,8 @@ impl Put {
         }
     }
 
-    /// The replica has a newer event of the key: requests a greater stamp, unless it is too late or
-    /// has been tried too often.
+    /// Handles a replica that has a newer event of the key. Requests a greater stamp, unless the
+    /// client is already answered or there have been too many restamps.
     fn handle_superseded(&mut self, at: usize, newest: Stamp) {
         let hide = mutation::is(Mutation::HideSuperseded);
         if !self.answered && !self.superseded && self.restamps < RESTAMPS_MAX && !hide {
@@ -458,12 +467,14 @@ impl Put {
             self.ask_for_stamp(Some(newest));
             return;
         }
-        // After an `Ok` it is only history at this replica; before, the answer reports it.
+        // Send the event as an old version. If the client is not answered yet, the answer will say
+        // that the write was superseded.
         self.superseded |= !self.answered && !mutation::is(Mutation::HideSuperseded);
         self.send(at, Mode::Copy);
     }
 
-    /// The greatest stamp that a replica has closed which refused the event for that.
+    /// The greatest closed stamp among the replicas that refused the event because its time was
+    /// closed.
     fn closed(&self) -> Option<Stamp> {
         let closed = self.replicas.iter().filter_map(|replica| match replica.state {
             State::Refused(WriteOutcome::Closed(closed)) => Some(closed.0),
@@ -472,8 +483,8 @@ impl Put {
         closed.max()
     }
 
-    /// The level cannot be met without a replica that has closed the event's time: requests a
-    /// greater stamp, or sends copies if that was tried too often.
+    /// Handles a level that cannot be met without a replica that has closed the event's time.
+    /// Requests a greater stamp, or sends copies if there have been too many restamps.
     fn handle_closed(&mut self, closed: Stamp) {
         if self.restamps < RESTAMPS_MAX {
             self.restamps += 1;
@@ -529,16 +540,17 @@ impl Put {
         }
     }
 
-    /// The level can no longer be met. If all replicas refused cleanly, nothing happened and
-    /// nothing will.
+    /// Fails a write whose level can no longer be met. If all replicas refused it cleanly, the
+    /// client is told that nothing happened.
     fn answer_impossible(&mut self) {
         let clean = |replica: &Replica| match replica.state {
             State::Refused(outcome) if outcome != WriteOutcome::Poisoned => Some(outcome),
             _ => None,
         };
         let refusals: Vec<_> = self.replicas.iter().filter_map(clean).collect();
-        // Some replicas may have events with earlier stamps. They may also have this one, if an
-        // earlier request made it or a replica was asked twice.
+        // Only a first dispatch can be refused cleanly. After a restamp, replicas may have the
+        // event with an earlier stamp. They may also have this very event, if an earlier request
+        // created it or it was resent.
         let is_first = self.attempt == 1 && self.resends == 0 && self.mode == Mode::Direct;
         if refusals.len() == self.replicas.len() && is_first {
             self.replicas.clear();
@@ -590,7 +602,7 @@ impl Put {
         self.replicas.iter().any(|it| it.node == node && it.state == State::Acked)
     }
 
-    /// Whether the node will not ack any more.
+    /// Whether the node has not acked, and no longer will.
     fn has_failed(&self, node: NodeId) -> bool {
         let may_ack = |it: &Replica| it.state == State::Acked || it.is_open();
         !self.replicas.iter().any(|it| it.node == node && may_ack(it))

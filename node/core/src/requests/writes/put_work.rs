@@ -1,4 +1,4 @@
-//! [`PutWork`]: connects a [`Put`] to stamps, replicas and hints.
+//! [`PutWork`]: connects the [`Put`] state machine to the node's stamps, replicas and hints.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Event, Mode, Provenance};
@@ -21,10 +21,11 @@ use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
-/// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
-/// no limit. Later, that may have repeated it at another node, and written the key again.
+/// How long after its arrival a write may be restamped if its client has set no limit, in
+/// milliseconds. Any later, the client may have retried at another node and then written the key
+/// again, and a new stamp would overwrite that newer value.
 const RESTAMP_MS: u64 = 40;
-/// The same for its first stamp.
+/// The same limit for the first stamp of a write.
 const STAMP_MS: u64 = 1000;
 
 /// A client's write.
@@ -32,7 +33,7 @@ const STAMP_MS: u64 = 1000;
 pub(crate) struct PutWork {
     pub(super) put: Put,
     pub(super) job: WriteJob,
-    /// The encoded event and its dispatch number.
+    /// The encoded event with the number of its dispatch, so that it is encoded once for all peers.
     encoded: Option<(u32, Blob)>,
 }
 
@@ -41,7 +42,7 @@ pub(crate) struct PutWork {
 pub(super) struct WriteJob {
     pub(super) client: Client,
     pub(super) request: RequestId,
-    /// Distinguishes this start of the request from others.
+    /// Distinguishes this execution of the request from others with the same request id.
     pub(super) token: u64,
     pub(super) sync: bool,
     pub(super) level: Level,
@@ -49,7 +50,8 @@ pub(super) struct WriteJob {
     pub(super) seen: HybridTime,
     /// The greatest time that the event may be stamped with.
     pub(super) until: HybridTime,
-    /// When the request came. Without `until`, that limits its stamps.
+    /// When the request arrived. If the client has set no `until`, this limits when it may be
+    /// stamped.
     pub(super) arrived: Instant,
     /// Memory that the write takes, in bytes.
     pub(super) size: usize,
@@ -191,12 +193,14 @@ impl Work for PutWork {
     }
 }
 
-/// The replicas that get a write, each with whether it is reachable, and how many it needs.
+/// The replicas that get a write, each with whether it is reachable, and the acks that the write
+/// needs.
 pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId, bool)>, Needed) {
     let replicas = homes.iter().filter(|_| !homes.is_lost());
     let replicas = replicas.map(|node| (node, kernel.membership.is_reachable(node))).collect();
     let asked = settings::needed(level, u8::try_from(homes.replicas()).unwrap_or(u8::MAX)).into();
-    // The replication was lowered below the level while the write was under way: it cannot succeed.
+    // If the replication factor was lowered below the level while the write was in progress, use a
+    // quorum that cannot be met.
     let quorum = if homes.replicas() < asked {
         Quorum::new(homes, asked)
     } else {

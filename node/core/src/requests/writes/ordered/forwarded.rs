@@ -1,7 +1,7 @@
-//! [`Forwarded`]: the writes that peers have forwarded to this node lately.
+//! [`Forwarded`]: the ordered writes that peers have recently forwarded to this node.
 //!
-//! The answer `Refused` promises that nothing has happened, so a message that arrives twice must not
-//! be judged twice.
+//! The answer `Refused` promises that nothing has happened. So if a message arrives twice, the
+//! second copy must not be evaluated: it might succeed after the first was refused.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -10,7 +10,7 @@ use starling_clock::NodeId;
 /// How many messages are remembered.
 const REMEMBERED_MAX: usize = 4096;
 
-/// The senders and ids of the last messages.
+/// The senders and ids of the most recent messages.
 #[derive(Debug, Default)]
 pub(in crate::requests::writes) struct Forwarded {
     known: BTreeSet<(NodeId, u64)>,

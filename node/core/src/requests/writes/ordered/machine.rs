@@ -1,18 +1,21 @@
-//! [`Coordinator`]: takes one ordered write to a proposer, and to the next if that one fails.
+//! [`Coordinator`]: takes one ordered write to a *proposer*, the home replica that puts it into a
+//! cut of the partition's log, and to the next proposer if that one fails. Each submission to a
+//! proposer is a *try*.
 //!
 //! Invariants:
 //!
-//! - The write is answered exactly once, at the latest at its deadline.
-//! - A home replica that cannot decide, because its disk is new or full, says so, and the next one
-//!   is asked; so it is if one takes long. Only the answer of the last one that was asked counts.
-//! - Once an earlier try may have got into a cut, the event is `repeated`: it is looked for before
-//!   the write is evaluated again.
-//! - A node that the write is forwarded to may stamp it only for a while. Later tries have greater
-//!   stamps, so by the time one is evaluated, every earlier one is in the log or never will be: a
-//!   write that was refused does not happen afterwards.
-//! - A write without a condition that finds a newer event of one of its keys is stamped again: it
-//!   wins over what was acknowledged before it began. Plain writes at the same time cannot starve
-//!   it, because that happens once. Only an update must never pass an event that it has not seen.
+//! - The write is answered exactly once, at its deadline at the latest.
+//! - The next home replica is asked if one takes too long, or says that it cannot decide because
+//!   its disk is new or full. Only the answer of the replica that was asked last counts.
+//! - Once an earlier try may have entered a cut, the event is marked `repeated`, so that the
+//!   proposer looks for it before evaluating the write again.
+//! - A node to which the write is forwarded may stamp it only up to a time limit. Later tries have
+//!   greater stamps, so by the time a try is evaluated, every earlier try either is in the log or
+//!   never will be. Therefore a write that was refused cannot happen afterwards.
+//! - If a write without a condition finds a newer event of one of its keys, it is restamped, so
+//!   that it wins over everything that was acknowledged before it began. That happens only once, so
+//!   concurrent plain writes cannot starve it. The exception is an update, or a write that gets a
+//!   revision: it must never pass an event that it has not seen.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Expected, OrderedWrite, StampedWrite};
@@ -27,21 +30,21 @@ use crate::peer::ordered::needs_append;
 
 /// Pause before a write is forwarded again, in milliseconds.
 const RETRY_MS: u64 = 50;
-/// How long the first node that a write is forwarded to may stamp it, in milliseconds; each further
-/// one twice as long.
+/// How long the first node to which a write is forwarded may stamp it, in milliseconds. Each
+/// further node gets twice as long.
 const STAMP_WINDOW_MS: u64 = 500;
-/// How far a try may push the clock of the next node that is asked, in milliseconds.
+/// How far a try may push the next proposer's clock ahead, in milliseconds.
 const PUSH_MS_MAX: u64 = 50;
-/// How long the first home replica may take to decide, in milliseconds; twice as long after each
-/// that has used up its time.
+/// How long the first home replica may take to decide, in milliseconds. The time doubles after each
+/// replica that times out.
 const PROPOSER_TIMEOUT_MS: u64 = 1_000;
-/// How often that time doubles.
+/// The maximum number of times that `PROPOSER_TIMEOUT_MS` doubles.
 const DOUBLINGS_MAX: usize = 3;
 
-/// The write may have happened, or may yet.
+/// The error for an unknown outcome: the write may have happened, or may still happen.
 pub(crate) const LOST: Refusal = Refusal::Lost { acks: 0, needed: 1 };
 
-/// Between which times a write may be stamped, and how long it may take.
+/// The times between which a write may be stamped, and how long the write may take.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     pub(crate) seen: HybridTime,
@@ -55,7 +58,7 @@ pub(super) struct View {
     pub(super) own: NodeId,
     /// The cluster time, in milliseconds.
     pub(super) known_ms: u64,
-    /// The last reading of its hybrid clock.
+    /// The last reading of this node's hybrid clock.
     pub(super) clock: HybridTime,
     pub(super) lacks_room: bool,
     /// `None` if the keyspace was dropped.
@@ -65,7 +68,7 @@ pub(super) struct View {
     pub(super) has_revisions: bool,
 }
 
-/// Where a try goes. Answers to earlier tries no longer count.
+/// Where a new try goes. From then on, answers to earlier tries are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     /// Stamp the events, and call [`Coordinator::handle_stamped`].
@@ -76,16 +79,17 @@ pub(super) enum Route {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// To be started at this time.
+    /// The next try starts at this time.
     New(Instant),
-    /// Forwarded to another node, which may stamp it up to this time.
+    /// The write was forwarded to another node, which may stamp it up to this time.
     Forwarded(NodeId, HybridTime),
-    /// It waits for a cut here.
+    /// The write is queued for a cut on this node.
     Queued,
 }
 
-/// Has no I/O and no clock. After any input, call [`Self::handle_timeout`], then [`Self::begin`] if
-/// a try [is due](Self::is_due), then [`Self::poll_result`].
+/// The state machine for one ordered write. It has no I/O and no clock. After any input, call
+/// [`Self::handle_timeout`], then [`Self::begin`] if a try [is due](Self::is_due), then
+/// [`Self::poll_result`].
 #[derive(Debug)]
 pub(super) struct Coordinator {
     pub(super) write: OrderedWrite,
@@ -96,30 +100,30 @@ pub(super) struct Coordinator {
     pub(super) seen: HybridTime,
     /// The greatest time that the event may be stamped with.
     until: HybridTime,
-    /// How long the next node that it is forwarded to may stamp it, in milliseconds.
+    /// How long the next node to which the write is forwarded may stamp it, in milliseconds.
     stamp_window_ms: u64,
-    /// When the limit of the last try that was forwarded is at most [`PUSH_MS_MAX`] away.
+    /// When the stamp limit of the last forwarded try will be at most [`PUSH_MS_MAX`] away.
     near_limit_at: Instant,
     /// How many home replicas could not decide, or took too long.
     refusals: usize,
     /// How many of those took too long.
     timeouts: usize,
-    /// How often another event was between its stamps.
+    /// How many tries failed because another event fell between the write's stamps.
     pub(super) interleaved: u8,
     /// When to ask another home replica, if there is one.
     proposer_deadline: Instant,
-    /// An earlier try of this node may have got into a cut.
+    /// A try that this node started may have entered a cut.
     pub(super) may_happen: bool,
-    /// Its tries that wait for a verdict of the log.
+    /// The number of tries that are waiting for a verdict from this node's log.
     pub(super) queued: usize,
     deadline: Instant,
     stage: Stage,
-    /// A majority of the home replicas.
+    /// The size of a majority of the home replicas, which the answer reports as its acks.
     pub(super) acks: usize,
     result: Option<Result<Settled, Refusal>>,
 }
 
-/// The time that a large write gets for its way to another node, in milliseconds.
+/// The extra time allowed for sending a large write to another node, in milliseconds.
 fn extra_ms(write: &OrderedWrite) -> u64 {
     if needs_append(write) { transfer_ms(write.size()) } else { 0 }
 }
@@ -152,7 +156,7 @@ impl Coordinator {
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let is_under_way = !matches!(self.stage, Stage::New(_));
         if self.deadline <= now {
-            // It may still be in a cut that others decide.
+            // A try may still be in a cut that other nodes decide, so the outcome is unknown.
             let unknown = Refusal::Timeout { acks: 0, needed: 1 };
             let refusal = if is_under_way || self.may_happen { unknown } else { Refusal::NotAsked };
             self.result.get_or_insert(Err(refusal));
@@ -168,11 +172,12 @@ impl Coordinator {
         self.result.is_none() && matches!(self.stage, Stage::New(from) if from <= now)
     }
 
-    /// Picks the proposer of a try; `None` if the write has ended, or has to wait.
+    /// Picks the proposer for the next try. Returns `None` if the write has failed or has to wait.
     pub(super) fn begin(&mut self, now: Instant, view: View) -> Option<Route> {
         let View { own, known_ms, clock, lacks_room, homes, mut proposers, has_revisions } = view;
-        // A replica has probably refused for its clock. Asking another would use up the time that
-        // the client has for a retry.
+        // If the stamp limit has passed and a replica has refused, the limit was probably the
+        // reason. Asking another replica would only use up the time that the client has for a
+        // retry.
         let time = HybridTime::new(known_ms, 0).max(clock);
         if self.until <= self.seen || (0 < self.refusals && self.until < time) {
             self.give_up(Refusal::NoStamp);
@@ -192,7 +197,8 @@ impl Coordinator {
             return None;
         }
         self.acks = needed;
-        // A try that cannot succeed would use up the client's limit, in every attempt.
+        // Avoid proposing on a full disk if the others can form a majority. Such a try cannot
+        // succeed, and would use up the client's stamp limit in every attempt.
         if lacks_room && needed < reachable {
             if !self.is_own {
                 self.give_up(Refusal::DiskFull);
@@ -223,7 +229,7 @@ impl Coordinator {
         Route::Forward { to, until, timeout_ms }
     }
 
-    /// The try cannot begin.
+    /// Handles a try that cannot begin.
     pub(super) fn handle_obstacle(&mut self, now: Instant, refusal: Refusal) {
         if self.may_happen {
             // An earlier try may still get into a cut, so nothing is certain.
@@ -233,7 +239,8 @@ impl Coordinator {
         }
     }
 
-    /// The events have new stamps. Returns the try to queue for a cut, unless they are too late.
+    /// Handles the events' new stamps. Returns the try to queue for a cut, or `None` if the stamps
+    /// are past the client's limit.
     pub(super) fn handle_stamped(&mut self, now_ms: u64) -> Option<StampedWrite> {
         if self.until < self.write.last().time {
             self.give_up(Refusal::NoStamp);
@@ -245,7 +252,7 @@ impl Coordinator {
         Some(StampedWrite { write: self.write.clone(), has_revisions: self.has_revisions, now_ms })
     }
 
-    /// The log has dealt with the try that has this stamp. Only the last one counts.
+    /// Handles the log's verdict on the try with this stamp. Only the latest try counts.
     pub(super) fn handle_verdict(&mut self, now: Instant, stamp: Stamp, verdict: Verdict) {
         self.queued -= 1;
         if self.stage != Stage::Queued || self.write.first() != stamp {
@@ -270,7 +277,7 @@ impl Coordinator {
         }
     }
 
-    /// The node that the write was forwarded to has answered.
+    /// Handles the answer of the node to which the write was forwarded.
     pub(super) fn handle_answer(&mut self, now: Instant, answer: ConditionAnswer) {
         match answer {
             ConditionAnswer::Written(stamp) => {
@@ -298,7 +305,8 @@ impl Coordinator {
         }
     }
 
-    /// A node is unreachable, or has another disk. Returns whether it had the write.
+    /// Handles a node that is unreachable, or whose disk was replaced. Returns whether the write
+    /// had been forwarded to that node.
     pub(super) fn handle_lost(&mut self, now: Instant, node: NodeId) -> bool {
         let had_write = matches!(self.stage, Stage::Forwarded(to, _) if to == node);
         if had_write {
@@ -307,18 +315,19 @@ impl Coordinator {
         had_write
     }
 
-    /// The ring has changed. Returns whether that has ended the current try.
+    /// Handles a change of the ring. Returns whether the change has ended the current try.
     pub(super) fn handle_epoch(
         &mut self,
         now: Instant,
         homes: Option<Homes>,
         is_home: bool,
     ) -> bool {
-        // After a switch to more replicas, a majority of those has it.
+        // After a switch to more replicas, the write is on a majority of the new set.
         if let Some(homes) = homes {
             self.acks = Quorum::majority(homes).count(|_| false).needed;
         }
-        // A node that it was forwarded to answers in any epoch, and a replica's queue lasts.
+        // A forwarded try is answered in any epoch, and a queued try survives as long as this node
+        // is still a home replica.
         let is_stranded = self.stage == Stage::Queued && !is_home;
         if is_stranded && self.is_own {
             self.move_on(now);
@@ -347,7 +356,8 @@ impl Coordinator {
         match settled {
             Settled::Conflict(newest) if self.is_own && !self.write.has_condition() => {
                 self.seen = self.seen.max(newest.unwrap_or_default().time);
-                // A revision or an update follows from the newest event, so a majority is asked for it again.
+                // A revision or an update is computed from the newest event, so those writes must
+                // check for it again. Any other write now goes ahead unconditionally.
                 if !self.has_revisions && !matches!(self.write, OrderedWrite::Update(..)) {
                     let (_, expected) = self.write.parts_mut();
                     expected.fill(Expected::Anything);
@@ -358,9 +368,9 @@ impl Coordinator {
         }
     }
 
-    /// Another home replica is asked, although this one may yet decide.
+    /// Moves on to another home replica, although the current one may still decide the write.
     fn move_on(&mut self, now: Instant) {
-        // Whatever comes next is newer than this try.
+        // Every later try must be stamped after this one.
         let last = match self.stage {
             Stage::Forwarded(_, until) => until,
             Stage::Queued => self.write.last().time,
@@ -369,20 +379,22 @@ impl Coordinator {
         self.seen = self.seen.max(last);
         self.stamp_window_ms = (2 * self.stamp_window_ms).min(u32::MAX.into());
         self.note_open();
-        // No cut takes the next try before that time anyway. Stamping it sooner would push a clock so far
-        // ahead that other writes are refused.
+        // Wait until the previous try's limit is near. No cut could take the next try sooner
+        // anyway, and stamping it sooner would push a clock so far ahead that other writes are
+        // refused.
         let is_hopeless = self.until <= self.seen;
         let from = if is_hopeless { now } else { self.near_limit_at };
         self.stage = Stage::New(from.max(now.plus_ms(RETRY_MS)));
     }
 
-    /// A try may get into a cut although nobody has said so.
+    /// Notes that a try may enter a cut without this node hearing of it.
     fn note_open(&mut self) {
         self.may_happen = true;
         self.write.mark_repeated();
     }
 
-    /// Refuses the write, unless an earlier try may have got into a cut: then nothing is certain.
+    /// Fails the write with `refusal`, or with an unknown outcome if an earlier try may have
+    /// entered a cut.
     pub(super) fn give_up(&mut self, refusal: Refusal) {
         self.refuse(if self.may_happen { LOST } else { refusal });
     }

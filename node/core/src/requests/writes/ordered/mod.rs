@@ -1,5 +1,6 @@
-//! Ordered writes: each is decided by the cut of its partition's log that it would be in. Any node
-//! takes one, and forwards it to the home replica that proposes the cuts.
+//! Ordered writes: conditional writes, appends and other writes whose outcome is decided by a cut
+//! of their partition's log. Any node accepts such a write, and forwards it to the home replica
+//! that proposes the cuts.
 //!
 //! This file connects each write's [`Coordinator`] to stamps, cuts, peers and its origin.
 
@@ -52,10 +53,12 @@ pub(crate) struct PieceId {
     pub(crate) number: usize,
 }
 
-/// What became of a piece; `None`: its batches are not the producer's next ones.
+/// The outcome of a piece. `None` means that its batches are not the next in the producer's
+/// sequence.
 pub(crate) type Appended = (PieceId, Result<Option<Placed>, Refusal>);
 
-/// The flight of an erasure, and the first stamp of its deletes in a log.
+/// The outcome of an erasure's deletes in one log: the erasure's flight, the log, and the first
+/// stamp.
 pub(crate) type Deleted = (u64, LogId, Result<Stamp, Refusal>);
 
 /// An ordered write in flight.
@@ -63,7 +66,7 @@ pub(crate) type Deleted = (u64, LogId, Result<Stamp, Refusal>);
 pub(crate) struct OrderedWork {
     machine: Coordinator,
     origin: Origin,
-    /// In a topic, the newest event that its key had in any partition.
+    /// In a topic: the newest event that the write's key had in any partition.
     newest: Option<Stamp>,
 }
 
@@ -84,7 +87,7 @@ impl Work for OrderedWork {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         match replied.reply {
             Reply::Condition(answer) => self.machine.handle_answer(kernel.now.mono, answer),
-            // The node that it was to be forwarded to cannot be reached, or the queue to it is full.
+            // The proposer is unreachable, or the queue of messages to it is full.
             Reply::Unsent => self.machine.give_up(Refusal::NotAsked),
             _ => return Err(Mismatch),
         }
@@ -108,7 +111,7 @@ impl Work for OrderedWork {
     }
 }
 
-/// Passes on what the logs have decided, and drives the writes that are ready.
+/// Delivers the logs' verdicts, and drives the writes that are ready.
 pub(super) fn drive_all(
     writes: &mut Writes,
     kernel: &mut Kernel,
@@ -181,7 +184,7 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     }
 }
 
-/// Stamps the write, and lets it wait for a cut of this node.
+/// Stamps the write, and queues it for a cut on this node.
 fn queue(
     cuts: &mut Cuts,
     asker: &mut Asker<'_>,
@@ -189,8 +192,8 @@ fn queue(
     stamps: &mut Stamps,
 ) -> Result<(), Refusal> {
     let kernel = &mut *asker.kernel;
-    // The event must be newer than the one that it follows, which may be ahead of this node's time.
-    // So may a watermark.
+    // The stamp must be newer than the versions that the write expects, and than anything that this
+    // node has reported as closed. Either may be ahead of this node's clock.
     let reported = Some(cuts.reported()).filter(|it| kernel.time.clock.last() < it.time);
     if let Some(after) = machine.write.versions().max().max(reported) {
         kernel.take_stamp(after).map_err(|outcome| Refusal::Refused { outcome })?;
@@ -263,7 +266,8 @@ impl OrderedWork {
         match (settled, &self.machine.write) {
             (Settled::Written { stamp, offset, revision }, OrderedWrite::Append(..)) => {
                 let log = self.machine.write.log();
-                // If its keyspace is gone, it did happen all the same.
+                // If the keyspace has been dropped, the partition is unknown, but the write did
+                // happen. So the error must not say that nothing happened.
                 let keyspace = kernel.keyspaces.get_id(log.keyspace).ok_or(LOST)?;
                 let partitioning = kernel.cluster.partitioning(keyspace);
                 let partition = partitioning.partition_at(log.partition).ok_or(LOST)?;

@@ -1,5 +1,5 @@
-//! Stamps for the events of an ordered write. Those of an append are consecutive ticks of this
-//! node, and a batch takes one for each of its offsets.
+//! Assigns stamps to the events of an ordered write. The events of an append get consecutive ticks
+//! of this node's clock, and a producer's batch takes one tick for each of its offsets.
 
 use starling_clock::{HybridTime, Stamp};
 use starling_mutation::{self as mutation, Mutation};
@@ -9,14 +9,16 @@ use crate::base::error::Refusal;
 use crate::clock::stamps::Stamps;
 use crate::runtime::asker::Asker;
 
-/// The logical time at which the stamps of appends begin in a millisecond. Plain writes count up
-/// from 0, so those of other nodes do not get between them.
+/// The logical time within a millisecond at which the stamps of appends start. Plain writes count
+/// up from 0, so the plain writes of other nodes do not fall between the stamps of an append.
 const APPEND_TICK_MIN: u16 = 0x4000;
-/// If they do, as while clocks are ahead of the time, each further try skips this many more ticks.
+/// Another event can still fall between them, for example while clocks are ahead of the cluster
+/// time. Each further try then skips this many more ticks.
 const APPEND_TICKS_SKIPPED: i64 = 0x400;
 
-/// Gives the events stamps after `seen`; `false` if there are none yet, and the flight is told when to
-/// ask again. Another event has been between those of so many `interleaved` tries.
+/// Gives the events stamps after `seen`. Returns `false` if no stamp is available yet; the flight
+/// is then told when to ask again. `interleaved` is the number of earlier tries that failed because
+/// another event fell between their stamps.
 pub(super) fn stamp(
     asker: &mut Asker<'_>,
     stamps: &mut Stamps,
@@ -33,7 +35,7 @@ pub(super) fn stamp(
         let skipped = APPEND_TICKS_SKIPPED * i64::from(interleaved);
         seen = sibling(Stamp::new(least, now.node), skipped).time;
     }
-    // The time stands still meanwhile, so the clock counts up.
+    // The physical time does not change during this loop, so the stamps are consecutive ticks.
     for event in write.parts_mut().0 {
         let before_last =
             sibling(Stamp::new(seen, asker.kernel.node()), i64::from(event.span()) - 1);
