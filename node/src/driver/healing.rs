@@ -1,17 +1,20 @@
-//! A node heals a damaged table, archive or change log by itself: it stops, repairs its storage as
-//! `starling storage repair` does, and starts again as a new disk, which copies what it lacks from the
-//! other replicas.
+//! Automatic repair of a damaged table, archive or change log. The node stops, repairs its storage
+//! as `starling storage repair` does, and starts again as if it had a new disk, copying what it
+//! lacks from the other replicas.
 //!
-//! Until then it can neither read nor write the keys in the damaged place of a table, so their logs
-//! stand still there, and so do the hints for it. Damaged records of a log have one copy less, and
-//! Kafka's consumers, which stay with one node, cannot pass them.
+//! The repair is worth a restart. Until it happens, the node can neither read nor write the keys in
+//! the damaged part of a table, so their logs stall on this node, and so does the delivery of hints
+//! to it. Damaged records of a log have one copy fewer, and Kafka consumers, which stay with one
+//! node, cannot get past them.
 //!
 //! Invariants:
 //!
-//! - It stops only while all other members are up, and if it can, while they have all their data.
-//! - With a keyspace of one replica it leaves the decision to the operator: keys that are lost for
-//!   good would read as if they had never been written.
-//! - A repair that fails is not tried again by this process, and one that finds nothing only a few times.
+//! - The node stops only while all other members are up, and preferably while they all have their
+//!   complete data.
+//! - If any keyspace has a single replica, the decision is left to the operator, because keys that
+//!   are lost for good would read as if they had never been written.
+//! - This process does not retry a repair that has failed, and retries one that finds nothing only
+//!   a few times.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,15 +34,18 @@ use crate::error::NodeError;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LISTEN_EVERY: Duration = Duration::from_millis(50);
-/// Looks between the turns of two members, so that two with damage do not stop together.
+/// The number of checks between the turns of two members, so that two damaged nodes do not stop at
+/// the same time.
 const LOOKS_APART: usize = 3;
-/// After this many looks it no longer waits for a member to complete its data: that may be what the
-/// damage here holds up.
+/// After this many checks the node stops waiting for other members to complete their data, because
+/// the damage on this node may be what holds them up.
 const LOOKS_MAX: usize = 60;
-/// Repairs in a row that may find nothing. One is no reason to give up: the restart alone heals an
-/// archive that has lost a file, or whose damaged part has been fetched or has expired.
+/// How many repairs in a row may find nothing before the node gives up. One empty repair is no
+/// reason to do so: the restart alone heals an archive that has lost a file, or whose damaged part
+/// has since been fetched or has expired.
 const EMPTY_REPAIRS_MAX: usize = 3;
 
+/// The number of repairs in a row that have found nothing.
 static EMPTY_REPAIRS: AtomicUsize = AtomicUsize::new(0);
 
 /// Waits until the node should stop for a repair.
@@ -67,8 +73,9 @@ pub(crate) async fn is_due(driver: &Driver) {
     }
 }
 
-/// Waits for a new packet of each peer. Damage is often found by the consumers of a node that has just died, and that
-/// one still counts as reachable.
+/// Waits for a new packet from each peer, and returns whether all are really alive. Damage is often
+/// found by consumers that have just failed over from a dead node, which still counts as reachable
+/// then.
 async fn hears_all_peers(driver: &Driver) -> bool {
     let packets = |it: &quinn::Connection| it.stats().udp_rx.datagrams;
     let before: Vec<_> = driver
@@ -94,7 +101,7 @@ fn are_others_complete(core: &Core) -> bool {
     core.cluster().peers().all(|peer| core.disks().table().stage(peer) == Some(Stage::Complete))
 }
 
-/// Repairs the storage of a node that has stopped, without the steps that need an operator's consent.
+/// Repairs the storage of a stopped node, skipping the steps that need an operator's consent.
 pub(crate) fn repair(data_dir: &DataDir) -> Result<(), NodeError> {
     let disk = Arc::new(OsDisk::new(data_dir.storage()).map_err(NodeError::System)?);
     let options = RepairOptions {

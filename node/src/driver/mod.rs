@@ -1,4 +1,5 @@
-//! [`Driver`]: feeds inputs to the core and carries out its outputs, in order. It decides nothing.
+//! [`Driver`]: feeds inputs to the core and carries out its outputs, in order. The driver does the
+//! I/O, and the core makes all decisions.
 //!
 //! ```text
 //! network thread: quinn, the listeners of QUIC and Kafka, the core, timers
@@ -15,15 +16,16 @@
 //!
 //! Invariants:
 //!
-//! - The core runs on one thread, which never waits for the disk once the node serves.
-//! - After each batch of inputs the core is drained completely, and only then do the storage
-//!   threads get their requests: one wake-up per batch.
+//! - The core runs on one thread, which never waits for the disk once the node is serving.
+//! - After each batch of inputs the core's outputs are drained completely, and only then do the
+//!   storage threads get their requests. So they wake up once per batch.
 //! - The core is never re-entered: inputs that arise while an output is carried out are queued, and
 //!   fed by the same call.
-//! - Listeners are known only by the commands in the [`Inbox`] (`clients.rs`).
-//! - Memory is bounded: unsent messages to peers here, storage requests by their queue, a client's
-//!   requests and answers by its listener. At a limit, nothing more is read from clients and peers, and
-//!   messages to a peer go back to the core.
+//! - The driver knows listeners only through the commands in the [`Inbox`] (`clients.rs`).
+//! - Memory is bounded: the driver limits unsent messages to peers, the storage queue limits
+//!   storage requests, and each listener limits its clients' requests and answers. At a limit,
+//!   nothing more is read from clients and peers, and messages to a peer are returned to the core
+//!   as unsent.
 //!
 //! No borrow of the driver is held across an `await`.
 
@@ -65,29 +67,31 @@ use storage_queue::StorageQueue;
 
 /// The parameters of a driver.
 pub(crate) struct DriverConfig {
-    /// Drawn for this process: peers tell it from others of the same node by this.
+    /// A random number for this process, by which peers tell it from other processes with the same
+    /// node id.
     pub(crate) run: u64,
     /// This node.
     pub(crate) node: NodeId,
-    /// Has the formats of the data directory.
+    /// The identity file, which stores the data formats of the directory.
     pub(crate) identity: Arc<IdentityFile>,
     /// Whether the node was never started before.
     pub(crate) is_new: bool,
-    /// For dialling peers.
+    /// The endpoint from which peers are dialled.
     pub(crate) endpoint: quinn::Endpoint,
-    /// For dialling peers.
+    /// The QUIC settings for dialling peers.
     pub(crate) peer_config: RefCell<quinn::ClientConfig>,
     /// The credentials for checking connections; `certificates.rs` replaces them.
     pub(crate) credentials: watch::Sender<Credentials>,
-    /// For dialling nodes: their names are resolved at each dial.
+    /// Resolves the addresses of nodes, anew for each dial.
     pub(crate) resolver: Resolver,
-    /// Most bytes that may wait for a peer.
+    /// The most bytes of messages that may be queued for one peer.
     pub(crate) peer_queue_bytes: usize,
     /// See `limits.key_in_flight_max`.
     pub(crate) key_in_flight_max: usize,
     /// What storage has found damaged.
     pub(crate) damage: starling_storage::DamageLog,
-    /// Memory for large frames of peers: clients cannot use it up.
+    /// Memory for large frames from peers. It is a separate budget, so that clients cannot use it
+    /// up.
     pub(crate) peer_budget: LargeFrameBudget,
 }
 
@@ -97,19 +101,22 @@ struct State {
     storage: StorageThreads,
     clients: Clients,
     publisher: Publisher,
-    /// Since the last snapshot there was an input of which [`is_about_members`] holds.
+    /// An input for which [`is_about_members`] holds has been fed since the last snapshot.
     members_may_differ: bool,
     peers: BTreeMap<NodeId, Links>,
+    /// The core's answer to the push-pull exchange of gossip that is being fed, until it is taken.
     push_pull_answer: Option<Bytes>,
     dialling: BTreeSet<String>,
-    /// The id of the last push-pull that a peer began; none is reused.
+    /// Inputs not yet fed to the core.
     inputs: VecDeque<Input>,
+    /// A call of `feed_all` is draining the core, and will also feed any new `inputs`.
     draining: bool,
     storage_queue: StorageQueue,
+    /// The time for which the timer is set.
     armed_for: Option<Instant>,
     peer_messages_sent: u64,
     peer_messages_unsent: u64,
-    /// A peer has talked to this node, so they have the same ring.
+    /// A peer has talked to this node, which shows that both have the same ring.
     is_known: bool,
     /// Why this process must end.
     ended: Option<NodeError>,
@@ -136,7 +143,7 @@ pub(crate) struct Driver {
     signals: Rc<Signals>,
 }
 
-/// What tasks wait for.
+/// The notifications that the driver's tasks wait for.
 #[derive(Default)]
 struct Signals {
     /// The timer must be reset.
@@ -187,7 +194,7 @@ impl Driver {
         &self.inbox
     }
 
-    /// The members and keyspaces, whenever they change.
+    /// A channel that yields the members and keyspaces whenever they change.
     pub(crate) fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.state.borrow().publisher.subscribe()
     }
@@ -216,7 +223,7 @@ impl Driver {
         self.clock.mono()
     }
 
-    /// The core's state. Must not be held while anything is fed, or across an `await`.
+    /// Borrows the core. The borrow must not be held while an input is fed, or across an `await`.
     fn core(&self) -> Ref<'_, Core> {
         Ref::map(self.state.borrow(), |state| &state.core)
     }
@@ -240,7 +247,7 @@ impl Driver {
             std::mem::replace(&mut state.draining, true)
         };
         if draining {
-            // The call that is draining the core feeds them.
+            // An outer call is already draining the core, and will feed these inputs.
             return;
         }
         let now = self.clock.now();
@@ -324,12 +331,13 @@ impl Driver {
         }
     }
 
-    /// The node is no longer a member.
+    /// Handles the removal of this node from the cluster.
     fn leave(&self, is_dead: bool) {
         if is_dead {
             return self.end(StartError::Removed { is_dead }.into());
         }
-        // The others are about to disconnect, but Kafka's clients must still be sent to them.
+        // The other nodes are about to disconnect. Freeze the snapshot, so that Kafka clients are
+        // still redirected to them.
         self.state.borrow_mut().publisher.freeze();
         self.signals.removed.notify_one();
     }
@@ -378,7 +386,7 @@ impl Driver {
                 Some(when) => {
                     let wait = self.clock.until(when);
                     if wait.is_zero() {
-                        // Other tasks run between two timeouts.
+                        // Let other tasks run between two timeouts.
                         tokio::task::yield_now().await;
                         self.feed(Input::Timeout);
                         continue;
@@ -393,7 +401,7 @@ impl Driver {
         }
     }
 
-    /// Feeds the core storage's answers; returns if a storage thread is lost.
+    /// Feeds storage's answers to the core. Returns only if a storage thread has died.
     pub(crate) async fn run_storage_answers(self) {
         let arrived = self.state.borrow().storage.events();
         let mut events = Vec::new();
@@ -430,7 +438,7 @@ impl Driver {
         }
     }
 
-    /// Stops feeding the core: whatever ends later, ends without it.
+    /// Stops feeding the core. Inputs that arrive later are dropped.
     pub(crate) fn finish(&self) {
         self.state.borrow_mut().finished = true;
         self.inbox.close();

@@ -8,12 +8,17 @@ use starling_wire::{Freshness, IndexResponse};
 use super::Index;
 use super::layout::Stage;
 
-/// How long a node waits for an index before it says so: a client takes a long silence for a failure.
+/// How long a node waits for an index before it answers that the index is behind. A client would
+/// treat a long silence as a failure.
 pub(super) const WAIT: Duration = Duration::from_millis(500);
 const POLL_FIRST: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
-/// Waits until the index has reached a stage and is fresh; returns the answer if it has not. "Now" is replaced by its offsets.
+/// Waits until the index has reached `stage` in all partitions, and is as fresh as requested.
+/// Returns `None` then, or the answer `Behind` if the wait runs out.
+///
+/// `Freshness::Now` is replaced by the current ends of the logs, so that a retry waits for the same
+/// offsets.
 pub(super) async fn wait(
     index: &Index,
     freshness: &mut Freshness,
@@ -24,7 +29,8 @@ pub(super) async fn wait(
     let mut pause = POLL_FIRST;
     tokio::pin!(overdue);
     if *freshness == Freshness::Now {
-        // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
+        // No event has this stamp, so the subscription starts at the end of each log, and waits
+        // there until all earlier writes have arrived.
         *freshness = Freshness::Offsets(
             index.ends(Start::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)))).await?.into(),
         );

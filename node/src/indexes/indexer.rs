@@ -1,11 +1,16 @@
-//! [`Indexer`]: keeps the entries of one partition in step with its log.
+//! [`Indexer`]: keeps the index entries of one partition in step with that partition's log.
+//!
+//! An *entry* maps a field value to a key, and a *reverse entry* maps the key to its indexed value.
+//! A build has two stages: *sweeping* rechecks the keys that the index has, and *filling* scans the
+//! source keyspace.
 //!
 //! Invariants:
 //!
-//! - Reads may see one key of an append before the others, until it is acknowledged. So an indexer begins with an
-//!   append of its own, and tells queries its progress only after each.
-//! - A new index, or one whose log has had a gap, is built in place from the values. It follows the log meanwhile, so
-//!   a build may take longer than the log lasts.
+//! - Until an append is acknowledged, reads may see some of its keys and not others. So an indexer
+//!   starts with an append of its own, and publishes its progress to queries only after each
+//!   append.
+//! - A new index, or one whose log has had a gap, is built in place from the current values. The
+//!   indexer follows the log meanwhile, so a build may take longer than the log's retention.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,16 +31,19 @@ use super::writer::{Batch, KEYS_MAX, Writer};
 use super::{Index, Service, refused};
 use crate::io::repeats::Repeats;
 
-/// Each batch costs a cut, so one that is not full begins this many times as long after the last one as that took, within
-/// these milliseconds. Busy nodes then write fewer and larger ones.
+/// Start partial batches this many batch durations apart. Each batch costs a cut, so this makes
+/// busy nodes write fewer and larger batches.
 const SPACING: u64 = 2;
+/// The least and the greatest interval between partial batches, in milliseconds.
 const INTERVAL_MS: (u64, u64) = (20, 500);
-/// For the changes that have waited at their node meanwhile.
+/// The least time to collect changes, so that a batch gets those that have queued up at their node
+/// meanwhile.
 const LINGER_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
-/// How often an idle indexer looks whether a stalled one has replaced its progress.
+/// How often an idle indexer checks whether a stalled indexer has overwritten the published
+/// progress.
 const IDLE: Duration = Duration::from_secs(3);
-/// Reads at a time of values, which may be large.
+/// How many values are read concurrently. They may be large.
 const LARGE_READS: usize = 2;
 
 static FAILED: Repeats = Repeats::new();
@@ -47,6 +55,7 @@ struct Indexer<'a> {
     changes: ChangeStream,
 }
 
+/// Indexes one partition forever, and resumes from the stored state after each error.
 pub(super) async fn run(
     service: Rc<Service>,
     source: Arc<Keyspace>,
@@ -79,7 +88,7 @@ impl<'a> Indexer<'a> {
         partition: u32,
     ) -> Result<Self, ClientError> {
         let writer = Writer::open(index.entries.clone(), partition).await?;
-        // Hidden events count as progress.
+        // Include hidden events, so that the progress advances past them.
         let mut changes = index.source.changes().partitions([partition]).with_hidden();
         if writer.version.is_some() {
             changes =
@@ -89,7 +98,7 @@ impl<'a> Indexer<'a> {
         Ok(Self { service, index, writer, changes })
     }
 
-    /// Ends only with an error.
+    /// Follows the log and builds the index. Returns only with an error.
     async fn run(mut self) -> Result<(), ClientError> {
         let handle = &self.service.context.handle;
         let mut due = handle.mono();
@@ -144,7 +153,8 @@ impl<'a> Indexer<'a> {
         Ok(())
     }
 
-    /// What the reverse entry of a key with this version holds.
+    /// The value of the reverse entry for a key with this version: `None` for a delete, and empty
+    /// if the field is missing or cannot be indexed.
     fn value(&self, version: &Version) -> Option<Bytes> {
         (version.action == Action::Put).then(|| {
             let value = Value::of_field(&self.index.field, &version.payload);
@@ -152,7 +162,8 @@ impl<'a> Indexer<'a> {
         })
     }
 
-    /// Reads the next page of the stage, and passes it.
+    /// Reads the next page of the current build stage as a batch, and advances the state past that
+    /// page.
     async fn build(&mut self) -> Result<Batch, ClientError> {
         let Index { source, entries, described, .. } = &self.index;
         let Keys(partition) = self.writer.keys;
@@ -166,7 +177,7 @@ impl<'a> Indexer<'a> {
         let mut pages = scan.resume(cursor).level(Level::Quorum).page_size(KEYS_MAX).pages();
         let mut rows = pages.next().await?.unwrap_or_default();
         let mut batch = Batch::default();
-        // A page of the source goes on into the next partitions.
+        // A page of the source may continue into the next partitions.
         rows.retain(|row| is_sweep || described.settings.partition_of(&row.key) == partition);
         let mut next = pages
             .cursor()
@@ -186,7 +197,7 @@ impl<'a> Indexer<'a> {
         if is_sweep {
             self.read_values(&mut batch).await?;
         }
-        // The reads went by name.
+        // The reads above named the keyspace, so make sure that the name still means the same one.
         if self.service.context.handle.snapshot().keyspaces.get_live(described.id).is_none() {
             return Err(refused(ErrorCode::KeyspaceDropped, "the keyspace was dropped"));
         }

@@ -1,4 +1,5 @@
-//! Secondary indexes. A thread of its own keeps them up to date and answers queries, as a client of the cluster.
+//! Secondary indexes. A dedicated thread keeps them up to date and answers queries, acting as a
+//! client of the cluster.
 //!
 //! ```text
 //! layout      the keys and values in the keyspace of an index
@@ -40,33 +41,37 @@ use crate::io::runtime_thread::RuntimeThread;
 use crate::listeners::{Context, local};
 use layout::Progress;
 
-/// Requests that may wait for their turn.
+/// How many requests may wait for their turn.
 pub(crate) const WAITING_MAX: usize = 1024;
-/// Requests in progress. Each may need a stream to every node, and QUIC allows 100.
+/// How many requests may be in progress. Each may need a stream to every node, and QUIC allows 100
+/// streams.
 const REQUESTS_MAX: usize = 32;
 const TIMEOUT_MS_MAX: u32 = 30_000;
-/// Indexers that read or write a batch at the same time.
+/// How many indexers may read or write a batch at the same time.
 const BATCHES_MAX: usize = 8;
-/// Queries that read rows at the same time.
+/// How many queries may read rows at the same time.
 const READERS_MAX: usize = 4;
-/// Memory for large answers, and again for changes, in bytes.
+/// The memory for large answers, in bytes. Changes get the same amount again.
 const LARGE_BYTES: usize = 128 << 20;
 
 /// What indexers and requests share.
 struct Service {
     context: Context,
-    /// Connected once there is an index.
+    /// Connects on first use, so a node without indexes has no such client.
     client: OnceCell<Client>,
     batches: Semaphore,
     readers: Semaphore,
 }
 
-/// An index, with its two keyspaces.
+/// An index, with handles to the two keyspaces involved.
 struct Index {
     client: Client,
     field: Field,
+    /// The core's description of the source keyspace.
     described: Arc<starling_core::Keyspace>,
+    /// The keyspace that is indexed.
     source: Keyspace,
+    /// The keyspace that stores the index.
     entries: Keyspace,
 }
 
@@ -113,7 +118,7 @@ impl Service {
         })
     }
 
-    /// Sends this node a request that the library does not have.
+    /// Sends a request directly to this node, for cases that the client library does not cover.
     async fn ask(&self, request: Request, timeout_ms: u32) -> Result<Response, ClientError> {
         match self.context.handle.request(&Principal::Node, header(timeout_ms), request).await {
             Ok(Response::Error(error)) => Err(ClientError::Refused(error)),
@@ -141,7 +146,9 @@ impl Service {
 }
 
 impl Index {
-    /// Subscribes to the source. The library knows it by its name, which another keyspace may have had.
+    /// Subscribes to the source keyspace. The library looks the keyspace up by name, and may still
+    /// know an earlier keyspace of that name, so this checks the id and refreshes the topology if
+    /// it differs.
     async fn subscribe(&self, changes: Changes) -> Result<ChangeStream, ClientError> {
         match changes.await {
             Ok(stream) if stream.cursor().keyspace == self.described.id.0 => Ok(stream),
@@ -154,14 +161,15 @@ impl Index {
         }
     }
 
-    /// By partition, where the source's logs end for a subscription from there.
+    /// Reads the source's logs from `from` to their ends, and returns the end offset of each
+    /// partition.
     async fn ends(&self, from: starling_client::Start) -> Result<Vec<u64>, ClientError> {
         let mut changes = self.subscribe(self.source.changes().from(from).follow(false)).await?;
         while changes.next().await?.is_some() {}
         Ok(changes.cursor().offsets.into_values().collect())
     }
 
-    /// By partition, what is known to be indexed; `None` where that has not begun.
+    /// The published progress of each partition; `None` where indexing has not begun.
     async fn progress(&self) -> Result<Vec<Option<Progress>>, ClientError> {
         let mut all = vec![None; self.described.partitions() as usize];
         for row in self.entries.scan(layout::PROGRESS).level(Level::Quorum).collect().await? {

@@ -1,10 +1,11 @@
-//! A page of a query.
+//! Answers one page of a query on a secondary index. A *position* is the sort key of a field value
+//! followed by the row's key, and orders the entries.
 //!
 //! Invariants:
 //!
-//! - Entries only say where to look. Each row is read from the source at QUORUM, and returned only if its field is
-//!   in the range, and puts it at that entry.
-//! - A page looks at no more entries than it may have rows.
+//! - Entries only say where to look. Each row is read from the source at QUORUM, and is returned
+//!   only if its current field value is in the range and belongs at that entry's position.
+//! - A page examines no more entries than its limit of rows, so it may return fewer rows.
 
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
@@ -22,8 +23,9 @@ use super::{Index, Service, freshness, refused};
 
 const ROWS_MAX: u32 = 1000;
 
-/// Reads at a time: of entries, and of rows, which may be large.
+/// How many partitions' entries are scanned concurrently.
 const SCANS: usize = 32;
+/// How many rows are read concurrently. They may be large.
 const GETS: usize = 4;
 const GET_TIMEOUT_MS: u32 = 2000;
 
@@ -58,11 +60,11 @@ pub(super) async fn answer(
     Ok(IndexResponse::Page { rows: rows.into(), cursor: cursor.map(Into::into) })
 }
 
-/// What a query wants.
+/// The range that a query asks for.
 struct Range {
-    /// By whole values.
+    /// The bounds on the full sort keys. Entries hold only a prefix of a long value.
     values: (Bound<Vec<u8>>, Bound<Vec<u8>>),
-    /// The positions at which such entries can be, from the cursor on.
+    /// The positions at which matching entries can be, from the cursor on.
     positions: std::ops::Range<Vec<u8>>,
 }
 
@@ -81,7 +83,7 @@ impl Range {
         };
         let lower = query.lower.as_ref().map(parse).transpose()?;
         let upper = query.upper.as_ref().map(parse).transpose()?;
-        // A range with one bound stays within the type of that.
+        // A range with only one bound stays within the JSON type of that bound.
         let mut positions = match [&lower, &upper].map(|it| it.as_ref().map(|(short, _)| short[0]))
         {
             [None, None] => vec![]..vec![u8::MAX],
@@ -90,7 +92,8 @@ impl Range {
             }
             [Some(kind), _] | [_, Some(kind)] => vec![kind]..vec![kind + 1],
         };
-        // Longer values may share the entries of a bound that is left out.
+        // The entries of an excluded bound can be skipped only if the bound is short. Otherwise
+        // longer values that do match may share its truncated sort key.
         let is_apart = |short: &[u8], bound: &Bound<Vec<u8>>| {
             matches!(bound, Bound::Excluded(_)) && short.len() < VALUE_BYTES_MAX
         };
@@ -125,7 +128,7 @@ struct Entry {
     key: Bytes,
 }
 
-/// The entries of one partition.
+/// The entries of one partition, as a sorted input to the merge.
 struct Run {
     pages: ScanPages,
     prefix_size: usize,
@@ -133,7 +136,7 @@ struct Run {
 }
 
 impl Run {
-    /// Reads until it has an entry, or has ended.
+    /// Reads pages until there is an entry, or the scan has ended.
     async fn fill(&mut self) -> Result<(), ClientError> {
         while self.read.is_empty()
             && let Some(rows) = self.pages.next().await?
@@ -148,7 +151,7 @@ impl Run {
     }
 }
 
-/// The first entries of a range in all partitions, and whether there are more.
+/// The first `limit` entries of a range, merged from all partitions, and whether there are more.
 async fn entries(
     index: &Index,
     range: &Range,
@@ -165,14 +168,15 @@ async fn entries(
             .from(keys.entry(&positions.start))
             .before(keys.entry(&positions.end));
         let scan = if descending { scan.descending() } else { scan };
-        // With twice its fair share, a partition is rarely asked again.
+        // Read twice a partition's fair share, so that it rarely needs a second page.
         let pages = scan
             .level(Level::Quorum)
             .page_size((2 * limit / partitions + 4).min(limit + 1))
             .pages();
         Run { pages, prefix_size: keys.entry(b"").len(), read: VecDeque::new() }
     };
-    let (mut runs, mut entries): (Vec<Run>, _) = ((0..partitions).map(run).collect(), Vec::new());
+    let mut runs: Vec<Run> = (0..partitions).map(run).collect();
+    let mut entries = Vec::new();
     stream::iter(&mut runs).map(Ok).try_for_each_concurrent(SCANS, Run::fill).await?;
     loop {
         let heads =
@@ -187,7 +191,8 @@ async fn entries(
     }
 }
 
-/// The row of an entry, if it matches. The library would drop the annotation, which has its deadline.
+/// Reads the row of an entry, and returns it if it still matches. This bypasses the client library,
+/// which would drop the annotation that holds the row's expiry time.
 async fn row(
     service: &Service,
     index: &Index,

@@ -1,4 +1,6 @@
-//! [`Writer`]: changes the entries of one partition.
+//! [`Writer`]: updates the index entries of one partition. An *entry* maps a field value to a key.
+//! A *reverse entry* maps the key to its indexed value, so that the old entry can be found and
+//! deleted.
 //!
 //! Invariants:
 //!
@@ -14,29 +16,31 @@ use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, KEY_SIZE_MAX};
 
 use super::layout::{self, Keys, Progress, Stage, State, VALUE_BYTES_MAX};
 
-/// Keys of a batch. Each takes up to three events, and the state one.
+/// The most keys in a batch. Each key takes up to three events of the append, and the state takes
+/// one.
 pub(super) const KEYS_MAX: u32 = 340;
-/// Reads of reverse entries at a time.
+/// How many reverse entries are read concurrently.
 const SMALL_READS: usize = 64;
 
 const _: () = assert!(3 * (KEYS_MAX as usize) < APPEND_EVENTS_MAX);
 
-/// What the reverse entries of some keys are to be; `None` for a key without a value.
+/// The new values of the reverse entries of some keys; `None` for a key that has no value.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) keys: BTreeMap<Bytes, Option<Bytes>>,
-    /// The most that their events can take.
+    /// An upper bound on the size of the events for these keys, in bytes.
     bytes: usize,
 }
 
 impl Batch {
     pub(super) fn add(&mut self, key: &[u8], value: Option<Bytes>) {
         self.bytes += 5 * key.len() + 3 * (VALUE_BYTES_MAX + 64);
-        // A copy, since it shares its buffer with values.
+        // Copy the key: it shares its buffer with values, which would otherwise stay in memory.
         self.keys.insert(Bytes::copy_from_slice(key), value);
     }
 
-    /// It leaves room for the largest key, and for the state.
+    /// Whether the batch is full. The limit leaves room for one more key of the largest size, and
+    /// for the state.
     pub(super) fn is_full(&self) -> bool {
         KEYS_MAX as usize <= self.keys.len() || APPEND_BYTES_MAX <= self.bytes + 16 * KEY_SIZE_MAX
     }
@@ -64,7 +68,8 @@ impl Writer {
         Ok(Self { entries, keys, state, version: stored.map(|it| it.stamp) })
     }
 
-    /// Deletes all entries, as a sweep that finds no values. So it can be interrupted, and an indexer builds them again.
+    /// Deletes all entries, by running a sweep in which no key has a value. That makes it safe to
+    /// interrupt: an indexer then builds the entries again.
     pub(super) async fn clear(mut self) -> Result<(), ClientError> {
         if self.state.progress.stage != Stage::Sweeping {
             (self.state.progress.stage, self.state.after) = (Stage::Sweeping, None);
@@ -90,7 +95,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what has changed for the keys of a batch, and the state.
+    /// Writes the entries that have changed for the keys of a batch, together with the state, and
+    /// then publishes the progress.
     pub(super) async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
         let entries = &self.entries;
         let keys = self.keys;

@@ -1,15 +1,18 @@
-//! [`Lifecycle`]: whether clients see a keyspace, and the steps that change that.
+//! [`Lifecycle`]: whether a keyspace is live, dropped or being restored, and the steps between
+//! those stages.
 //!
-//! A keyspace that is dropped or being restored has no claim to its name, but is replicated as any
-//! other.
+//! Clients see only live keyspaces. A keyspace that is dropped or being restored does not reserve
+//! its name, but is replicated like any other.
 //!
 //! Invariants:
 //!
-//! - Repeating a step that has happened changes nothing.
-//! - A restored keyspace has a new id, so it contains nothing that nodes still have of the old one.
-//! - No keyspace is being restored while the ring changes, or after a disk was replaced: its logs are
-//!   in no state that a replica could copy.
-//! - The first keyspace `default` is never purged: a node that was away would bring it back.
+//! - Repeating a step that has already happened changes nothing.
+//! - A restored keyspace has a new id, so it contains none of the data that nodes still have of the
+//!   original.
+//! - A restore cannot continue while the ring changes, or after a disk was replaced, because a
+//!   replica cannot copy a half-restored log.
+//! - The cluster's original `default` keyspace is never purged, because a node that was offline
+//!   would bring it back.
 
 use std::sync::Arc;
 
@@ -22,30 +25,31 @@ use crate::base::error::Refusal;
 /// What has happened to a keyspace since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lifecycle {
-    /// Whether clients see it.
+    /// Whether the keyspace is live, dropped or being restored.
     pub stage: Stage,
-    /// It refuses to be dropped.
+    /// A protected keyspace cannot be dropped.
     pub is_protected: bool,
-    /// The keyspace whose backup it was restored from.
+    /// The id of the keyspace from whose backup this one was restored.
     pub former: Option<KeyspaceId>,
-    /// Its id has the upper half of the former one, with which the generated keys of records begin.
+    /// The keyspace's id has the same upper 32 bits as `former`. The generated keys of records
+    /// begin with those bits, so the restored records keep their keys.
     pub keeps_record_keys: bool,
 }
 
 /// Where a keyspace is in its lifecycle. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Clients see it.
+    /// Clients see the keyspace.
     Live {
-        /// Up to when its last backup goes; 0 if it has none.
+        /// The time up to which the last backup is complete, or 0 if there is no backup.
         backed_up_ms: u64,
     },
-    /// It is being filled from a backup.
+    /// The keyspace is being filled from a backup.
     Restoring {
         /// The digest of the disks that are being filled.
         disks: u64,
     },
-    /// It can be brought back.
+    /// The keyspace was dropped, but its data is kept, so the drop can be undone.
     Dropped {
         /// When it was dropped.
         at_ms: u64,
@@ -61,48 +65,49 @@ impl Default for Stage {
 /// A step in the lifecycle of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LifecycleStep {
-    /// Bring it back after a drop.
+    /// Undo a drop.
     Undrop,
-    /// Remove one that clients do not see.
+    /// Permanently remove a keyspace that is dropped or being restored.
     Purge,
-    /// Begin to restore it, under a new id.
+    /// Begin to restore the keyspace under a new id.
     Restore {
-        /// Its settings.
+        /// The settings of the restored keyspace.
         spec: Box<KeyspaceSpec>,
         /// See [`Import::source`].
         source: u64,
         /// See [`Stage::Restoring`].
         disks: u64,
-        /// No event is stamped after this, in milliseconds.
+        /// No event of the backup is stamped after this time, in milliseconds.
         until_ms: u64,
         /// See [`Lifecycle::keeps_record_keys`].
         keeps_record_keys: bool,
     },
-    /// Show it to clients, in place of the keyspace `default` with this id.
+    /// Finish a restore by making the keyspace live. A keyspace named `default` replaces the live
+    /// one with this id.
     Reveal(Option<KeyspaceId>),
-    /// These keyspaces have a backup up to this time, in milliseconds.
+    /// Record that these keyspaces are backed up to this time, in milliseconds.
     BackedUp(Vec<KeyspaceId>, u64),
 }
 
 impl Keyspace {
-    /// With this lifecycle, and the id that follows from it.
+    /// Sets the lifecycle, and adjusts the id if [`Lifecycle::keeps_record_keys`] is set.
     pub(super) fn with_lifecycle(self, lifecycle: Lifecycle) -> Self {
         let upper = lifecycle.former.filter(|_| lifecycle.keeps_record_keys).unwrap_or(self.id);
         let lower = u64::from(u32::MAX);
         Self { id: KeyspaceId((upper.0 & !lower) | (self.id.0 & lower)), lifecycle, ..self }
     }
 
-    /// Whether clients see it.
+    /// Whether clients see the keyspace.
     pub fn is_live(&self) -> bool {
         matches!(self.lifecycle.stage, Stage::Live { .. })
     }
 
-    /// Whether it is being filled from a backup.
+    /// Whether the keyspace is being filled from a backup.
     pub fn is_restoring(&self) -> bool {
         matches!(self.lifecycle.stage, Stage::Restoring { .. })
     }
 
-    /// Up to when its last backup goes, in milliseconds since the Unix epoch.
+    /// The time up to which the last backup is complete, in milliseconds since the Unix epoch.
     pub fn backed_up_ms(&self) -> Option<u64> {
         match self.lifecycle.stage {
             Stage::Live { backed_up_ms: ms @ 1.. } => Some(ms),
@@ -110,7 +115,7 @@ impl Keyspace {
         }
     }
 
-    /// When it was dropped, if it can be purged.
+    /// When the keyspace was dropped. `None` if it is not dropped, or may never be purged.
     pub(crate) fn dropped_ms(&self) -> Option<u64> {
         match self.lifecycle.stage {
             Stage::Dropped { at_ms } if self.created != Stamp::ZERO => Some(at_ms),
@@ -120,7 +125,8 @@ impl Keyspace {
 }
 
 impl Keyspaces {
-    /// All keyspaces whose data the nodes keep: first those of [`Self::iter`], then the hidden ones.
+    /// All keyspaces whose data the nodes keep: first the live ones, then those that are dropped or
+    /// being restored.
     pub fn stored(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
         self.iter().chain(self.by_id.values().filter(|keyspace| !keyspace.is_live()))
     }
@@ -140,13 +146,14 @@ impl Keyspaces {
         self.by_id.values().find(|it| it.is_restoring() && it.settings.name.as_str() == name)
     }
 
-    /// The keyspace that was dropped first, among those that can be brought back.
+    /// Of the dropped keyspaces that may be purged, the one that was dropped first.
     pub(crate) fn first_dropped(&self) -> Option<&Arc<Keyspace>> {
         let dropped = self.by_id.values().filter(|keyspace| keyspace.dropped_ms().is_some());
         dropped.min_by_key(|keyspace| keyspace.dropped_ms())
     }
 
-    /// Drops a keyspace that is live: for good, unless it `is_kept`.
+    /// Drops a live keyspace. If `is_kept`, its data stays so that the drop can be undone;
+    /// otherwise it is removed for good.
     pub(super) fn drop_live(
         &mut self,
         known: &Keyspace,
@@ -224,7 +231,8 @@ impl Keyspaces {
         Ok(())
     }
 
-    /// Adds a keyspace that is to be restored, in place of an earlier attempt with something else.
+    /// Adds a keyspace that is to be restored. It replaces an unfinished restore under the same
+    /// name, unless that is the same restore.
     fn begin_restore(&mut self, capacity: Capacity, keyspace: Keyspace) -> Result<(), Refusal> {
         let name = keyspace.settings.name.as_str();
         if name != DEFAULT_KEYSPACE {
@@ -249,7 +257,8 @@ impl Keyspaces {
             None => {}
         }
         if keyspace.lifecycle.former == Some(keyspace.id) {
-            // Once in 2^32 restores of a topic. Another time gives another id.
+            // The new id equals the old one, which happens once in 2^32 restores of a topic. A
+            // retry has another stamp, and so gets another id.
             return Err(Refusal::KeyspacesBusy);
         }
         self.add(capacity, keyspace)
@@ -272,12 +281,12 @@ impl Keyspaces {
         Ok(())
     }
 
-    /// Gives up all restores, because the ring begins to change.
+    /// Abandons all restores, because the ring is starting to change.
     pub(super) fn abandon_restores(&mut self) {
         self.by_id.retain(|_, keyspace| !keyspace.is_restoring());
     }
 
-    /// Checks that an operator may change the ring.
+    /// Checks that no restore is in progress, which would keep an operator from changing the ring.
     pub(super) fn check_no_restore(&self) -> Result<(), Refusal> {
         let Some(keyspace) = self.by_id.values().find(|it| it.is_restoring()) else {
             return Ok(());

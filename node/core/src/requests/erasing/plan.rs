@@ -1,4 +1,7 @@
-//! [`ErasurePlan`]: what a client wants erased, and the deletes and erasures that follow from it.
+//! [`ErasurePlan`]: what a client wants erased, and the deletes and erasures that carry that out.
+//!
+//! Erasing a key takes two steps. A *delete* goes through the log, so that consumers see it. An
+//! *erasure* then tells every node to redact the key's events from before that delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,14 +17,16 @@ use crate::base::quorum::{Count, Quorum};
 use crate::keyspaces::{Keyspace, is_internal};
 use crate::runtime::kernel::{Kernel, check_key};
 
-/// See the module documentation.
+/// A validated request to erase. See the module documentation.
 #[derive(Debug)]
 pub(super) struct ErasurePlan {
     keyspace: Arc<Keyspace>,
     header: Header,
-    /// The keys that get a delete, by their ring partition. In a topic they may be in any.
+    /// The keys that get a delete, by their ring partition. The partition is `None` in a topic,
+    /// where a key may be in any partition.
     keys: BTreeMap<Option<u32>, BTreeSet<Bytes>>,
-    /// What is erased without a delete, before these stamps at the latest.
+    /// The scopes that are erased without a delete, each with the stamp before which it is erased
+    /// at most.
     others: Vec<(Scope, Stamp)>,
 }
 
@@ -89,7 +94,7 @@ impl ErasurePlan {
             if self.keyspace.is_topic()
                 && (key == KEYLESS_MARKER || RecordKeys::is_of_keyspace(&key, self.keyspace.id))
             {
-                // Consumers know no key of such a record.
+                // A record without a key needs no delete, because consumers know no key to delete.
                 self.others.push((Scope::Key(Scope::hash(&key)), Stamp::MAX));
             } else {
                 self.keys.entry(kernel.only_place(self.keyspace.id, &key)).or_default().insert(key);
@@ -112,7 +117,8 @@ impl ErasurePlan {
             .unwrap_or_else(|| self.all_partitions(kernel))
     }
 
-    /// Checks that every node that starts, and every read at QUORUM, meets one of the nodes that `counts`.
+    /// Checks that the nodes for which `counts` holds form every relevant majority. Then each read
+    /// at QUORUM, and each node that starts, hears from at least one of them.
     pub(super) fn check_majorities(
         &self,
         kernel: &Kernel,
@@ -134,7 +140,8 @@ impl ErasurePlan {
     /// The deletes for one of [`Self::partitions`].
     pub(super) fn deletes(&self, partition: u32) -> OrderedWrite {
         let keys = self.keys.get(&None).unwrap_or_else(|| &self.keys[&Some(partition)]);
-        // Replicas take the events of one request and key for tries of one write, even in different partitions.
+        // Each partition needs its own request ids: replicas treat events with the same request and
+        // key as tries of one write, even in different partitions.
         let client = RequestId { client: self.header.request.hash(), sequence: partition.into() }
             .hash()
             .max(1);
@@ -159,7 +166,8 @@ impl ErasurePlan {
         )
     }
 
-    /// The erasures, given a stamp after all earlier writes, and the first stamp of the deletes in each partition.
+    /// The erasures to send to all members. `began` is a stamp after all earlier writes, and
+    /// `deleted` has the first stamp of the deletes in each partition.
     pub(super) fn erasures(
         &self,
         kernel: &Kernel,
@@ -183,7 +191,8 @@ impl ErasurePlan {
                 keys.iter().map(|key| erasure(partition, Scope::Key(Scope::hash(key)), *before)),
             );
         }
-        // A restore or an undrop may put one of these in its place.
+        // Also erase in dropped and restoring keyspaces of the same name, because an undrop or a
+        // restore may put one of them in this keyspace's place.
         let hidden = kernel
             .keyspaces
             .stored()

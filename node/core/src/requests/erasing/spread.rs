@@ -1,11 +1,14 @@
-//! [`Spread`]: brings this node's erasures to each member that may lack some.
+//! [`Spread`]: sends this node's erasures to each member that may lack some.
 //!
-//! A node that starts serves no reads until a majority has confirmed its disk (`topology/disks`). A member does so only
-//! once the node has its erasures, and one of any majority has each that was answered.
+//! This keeps a node that was offline from serving erased values. A starting node serves no reads
+//! until a majority has confirmed its disk (`topology/disks`). A member confirms the disk only once
+//! the node has that member's erasures, and every majority includes a member that has each
+//! acknowledged erasure.
 //!
 //! Invariants:
 //!
-//! - What a peer has taken counts only for its present connection. A peer with the same digest is sent nothing.
+//! - What a peer is known to have counts only for its current connection.
+//! - A peer whose digest of erasures equals this node's is sent no erasures.
 
 use std::collections::BTreeMap;
 
@@ -21,16 +24,18 @@ use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 
-/// How long a new erasure is left to its coordinator, in milliseconds.
+/// How long to wait before spreading a new erasure, in milliseconds. Its coordinator normally tells
+/// all members within that time.
 const PATIENCE_MS: u64 = 100;
-/// How long a step may take, in milliseconds. It doubles with each that has taken longer.
+/// How long one step of a push may take, in milliseconds. The limit doubles after each timeout, up
+/// to `TIMEOUT_MS_MAX`.
 const TIMEOUT_MS: u64 = 300;
 const TIMEOUT_MS_MAX: u64 = 10_000;
 
-/// See the module documentation.
+/// What each connected member has of this node's erasures. See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Spread {
-    /// At most one for each peer.
+    /// At most one push for each peer.
     pub(crate) flights: Flights<Push>,
     own: ErasureReport,
     peers: BTreeMap<NodeId, Peer>,
@@ -38,21 +43,21 @@ pub(crate) struct Spread {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// It has so many of the first erasures here.
+    /// How many of this node's erasures the peer has, counted from the first.
     taken: u64,
-    /// It needs so many for the confirmation that it has asked for.
+    /// How many the peer must have before this node confirms its disk, if it has asked for that.
     needed: Option<u64>,
     flight: Option<u64>,
 }
 
-/// Sends one peer what it lacks, a page at a time.
+/// Sends one peer the erasures that it lacks, a page at a time.
 #[derive(Debug)]
 pub(crate) struct Push {
     to: NodeId,
-    /// How many it has once it answers.
+    /// How many erasures the peer will have once it acknowledges the current page.
     sent: u64,
     reply: Option<Reply>,
-    /// When to begin, or to begin again.
+    /// When to start, or to start over if there is no reply.
     due: Instant,
     timeout_ms: u64,
 }
@@ -69,7 +74,7 @@ impl Spread {
         Self { flights: Flights::new(ids), own, peers: BTreeMap::new() }
     }
 
-    /// A member has a new connection, or another disk.
+    /// Handles a member that has a new connection or a new disk, by forgetting what it had.
     pub(crate) fn handle_connected(&mut self, kernel: &Kernel, peer: NodeId) {
         if let Some(flight) = self.peers.insert(peer, Peer::default()).and_then(|it| it.flight) {
             self.flights.remove(flight);
@@ -78,7 +83,8 @@ impl Spread {
         self.launch(kernel.now.mono);
     }
 
-    /// Whether a peer that asks about its disk lacks erasures that were here when it first asked.
+    /// Whether a peer that wants its disk confirmed still lacks erasures that this node had when
+    /// the peer first asked.
     pub(crate) fn is_behind(&mut self, peer: NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(&peer) else { return 0 < self.own.count };
         let needed = peer.needed.unwrap_or(self.own.count);
@@ -86,7 +92,7 @@ impl Spread {
         peer.needed.is_some() && !mutation::is(Mutation::VouchBeforeErasures)
     }
 
-    /// This node's storage has said what it has.
+    /// Handles storage's report of the erasures that this node has.
     pub(super) fn handle_report(&mut self, kernel: &Kernel, own: ErasureReport) {
         if self.own.count < own.count {
             self.own = own;

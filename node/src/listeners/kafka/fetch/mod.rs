@@ -1,13 +1,15 @@
-//! Reading the logs of partitions.
+//! Kafka's Fetch request: reads the logs of partitions.
 //!
 //! Invariants:
 //!
-//! - An answer has every event from the requested offset on that is not hidden, up to a limit.
+//! - An answer has every event from the requested offset on, up to a size limit, except for hidden
+//!   events.
 //! - A consumer that is ahead of this replica waits. It is told that its offset is out of range
-//!   only if the log has lost the offset, or never had it: many would then start from the end.
+//!   only if the log has lost that offset or never had it, because many consumers react to that
+//!   error by skipping to the end.
 //! - A consumer is told that it is at the end only once this replica is known to have caught up.
-//! - Partitions fill an answer in the order of the request, which clients rotate (KIP-74). Those for
-//!   which there is no room are not read, but get their true offsets.
+//! - Partitions fill an answer in the order of the request, which clients rotate (KIP-74).
+//!   Partitions for which there is no room are not read, but still get their true offsets.
 
 mod part;
 mod topic;
@@ -31,47 +33,51 @@ use topic::Topic;
 
 /// Most bytes of records in an answer; a single record may be larger.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// The same while there is no place for a large one.
+/// The same limit while all slots for large answers are taken.
 const CROWDED_ANSWER_MAX: usize = 512 << 10;
-/// An answer takes no more than this for a partition, or for a topic beside its name, in bytes.
+/// An upper bound on the bytes that an answer needs for each partition, and for each topic apart
+/// from its name.
 const ENTRY_BYTES: usize = 48;
 /// Answers up to about this size do not count as large, in bytes.
 const SMALL_ANSWER_MAX: usize = 64 << 10;
 /// Longest time that a client may wait for new events, in milliseconds.
 const WAIT_MS_MAX: u64 = 30_000;
-/// How long the disk may take.
+/// How long to wait for a read from storage.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection goes by the format that it has found for a topic, in milliseconds.
+/// How long a connection caches a topic's record format, in milliseconds.
 const FORMAT_KNOWN_MS: u64 = 10_000;
-/// Topics of a request whose formats are looked up at the same time.
+/// How many topics of one request have their formats looked up concurrently.
 const FORMATS_AT_ONCE: usize = 256;
-/// The first version whose clients know zstd.
+/// The first version of Fetch whose clients understand zstd.
 const TAKES_ZSTD: i16 = 10;
 
-/// What a connection has read.
+/// What a connection remembers from its earlier fetches.
 #[derive(Debug, Default)]
 pub(super) struct Known {
-    /// The ids of the keyspaces, by topic. The offset of a consumer counts only for the keyspace
-    /// that it has read.
+    /// The keyspace id of each topic. A consumer's offsets are valid only for the keyspace that it
+    /// has been reading, not for a new one with the same name.
     ids: RefCell<BTreeMap<String, u64>>,
-    /// Keyspace and partition of the logs whose ends the other replicas have confirmed once.
+    /// The logs, by keyspace and partition, whose end the other replicas have confirmed at least
+    /// once.
     confirmed: RefCell<BTreeSet<(u64, i32)>>,
-    /// By keyspace: the format of its records, and when to look at its settings again.
+    /// For each keyspace: the format of its records, and when to read its settings again.
     formats: RefCell<BTreeMap<u64, (Format, Instant)>>,
 }
 
-/// The memory of an answer.
+/// The memory budget of one answer.
 struct Budget<'a> {
     memory: &'a Memory,
     /// Most bytes of records.
     size_max: usize,
-    /// About how many were read.
+    /// The approximate number of bytes read so far.
     size: usize,
+    /// One of the limited slots for large answers, if this answer holds one.
     place: Option<Share>,
 }
 
 impl Budget<'_> {
-    /// Takes a place for a large answer. If slow consumers have them all, the answer gets smaller.
+    /// Takes a slot for a large answer. If slow consumers hold all slots, lowers the size limit
+    /// instead.
     fn reserve(&mut self) {
         self.place = self.place.take().or_else(|| self.memory.fetches.try_take(1));
         if self.place.is_none() {
@@ -95,7 +101,7 @@ impl Budget<'_> {
     }
 }
 
-/// The answer with as much of what was read as fits.
+/// Builds the answer from as many of the events read as fit.
 async fn answer(
     kafka: &Kafka,
     mut topics: Vec<Topic>,
@@ -111,7 +117,7 @@ async fn answer(
     for topic in &mut topics {
         topic.wrap(kafka).await;
     }
-    // Records may be much larger than what was read.
+    // Encoded records may be much larger than the events that were read.
     budget.reserve();
     let Budget { size_max, size, place, .. } = budget;
     let topics: Vec<_> = topics.into_iter().map(|it| (it.name, it.id, it.form, it.parts)).collect();
@@ -159,8 +165,8 @@ async fn next_item(topics: &mut [Topic]) -> Option<(usize, Item)> {
     .await
 }
 
-/// Reads partitions from an offset on each. Waits if there is nothing new. A large answer has a
-/// place until it is sent.
+/// Answers a Fetch request: reads each partition from its offset, and waits if there is nothing
+/// new. A large answer comes with its slot, which the caller holds until the answer is sent.
 pub(super) async fn fetch(
     kafka: &Kafka,
     request: FetchRequest,
@@ -172,8 +178,9 @@ pub(super) async fn fetch(
     let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default();
     let format = if kafka.config.add_headers { Format::Stamped } else { Format::Original };
     let form = Form { format, takes_zstd: TAKES_ZSTD <= version };
-    // Some clients name a topic again with other partitions.
-    let (mut topics, mut named) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
+    // Some clients list the same topic twice, with different partitions.
+    let mut topics = Vec::new();
+    let mut named = BTreeMap::<_, BTreeSet<_>>::new();
     for mut topic in request.topics {
         let named = named.entry((topic.name.clone(), topic.id)).or_default();
         topic.partitions.retain(|it| named.insert(it.partition));
@@ -183,7 +190,8 @@ pub(super) async fn fetch(
     }
     let ids = topics.iter().filter(|topic| topic.keyspace != 0);
     kafka.known.ids.borrow_mut().extend(ids.map(|topic| (topic.name.clone(), topic.keyspace)));
-    // Some clients take little more in all than they ask for in records.
+    // Subtract the overhead, because some clients reject a whole answer that is much larger than
+    // the bytes of records that they asked for.
     let overhead: usize =
         topics.iter().map(|it| it.name.len() + ENTRY_BYTES * (1 + it.parts.len())).sum();
     let size_max = (bytes_max - overhead.min(bytes_max / 2)).clamp(1, ANSWER_BYTES_MAX);
@@ -205,7 +213,8 @@ pub(super) async fn fetch(
     answer(kafka, topics, budget).await
 }
 
-/// Applies the topic's own setting to what was read. While that cannot be read, the last known one holds.
+/// Sets the record format from the topic's own setting. While that setting cannot be read, the last
+/// known format applies.
 async fn choose_format(kafka: &Kafka, topic: &mut Topic) {
     if !topic.form.adds_headers() || topic.parts.iter().all(|part| part.events.is_empty()) {
         return;
@@ -230,7 +239,7 @@ async fn read_backlog(kafka: &Kafka, topic: &mut Topic, budget: &mut Budget<'_>)
         while !topic.parts[at].is_read() {
             let Ok(Some(item)) = tokio::time::timeout(READ_TIMEOUT, subscription.next()).await
             else {
-                // The others would take as long.
+                // Mark the budget as spent: the other partitions would time out too.
                 budget.size = budget.size_max;
                 topic.parts[at].error = Code::StorageError;
                 break;
@@ -240,7 +249,8 @@ async fn read_backlog(kafka: &Kafka, topic: &mut Topic, budget: &mut Budget<'_>)
     }
 }
 
-/// Looks at the other partitions, and waits for `bytes_min` until the deadline.
+/// Reads the partitions that had no backlog, and waits until there are `bytes_min` bytes or the
+/// deadline passes.
 async fn follow(
     kafka: &Kafka,
     topics: &mut [Topic],
@@ -275,8 +285,8 @@ async fn follow(
     }
 }
 
-/// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the
-/// log.
+/// For consumers at or beyond the end of this replica's log, asks the other replicas where the log
+/// really ends. This replica may simply be behind.
 async fn check_ends(kafka: &Kafka, topic: &mut Topic) {
     let is_doubtful = |part: &&mut Part| {
         let is_new = !kafka.known.confirmed.borrow().contains(&(topic.keyspace, part.partition));
@@ -297,7 +307,7 @@ async fn check_ends(kafka: &Kafka, topic: &mut Topic) {
                 kafka.known.confirmed.borrow_mut().insert((topic.keyspace, part.partition));
                 part.end = Some(end.next);
             }
-            // There may be more.
+            // The end is unconfirmed, so tell the consumer that there may be more.
             None => part.end = Some(part.next + 1),
         }
     }

@@ -15,9 +15,9 @@ pub(super) struct Part {
     pub(super) partition: i32,
     pub(super) from: u64,
     pub(super) bytes_max: usize,
-    /// What is not hidden.
+    /// The events read so far, without hidden ones.
     pub(super) events: Vec<LogEvent>,
-    /// About how many bytes they take up in the answer.
+    /// The approximate size of those events in the answer, in bytes.
     pub(super) size: usize,
     /// The next offset to read.
     pub(super) next: u64,
@@ -25,14 +25,14 @@ pub(super) struct Part {
     pub(super) visible: u64,
     /// The end of the log; `None` until something was read.
     pub(super) end: Option<u64>,
-    /// Nothing more is taken.
+    /// The partition accepts no more events for this answer.
     pub(super) is_full: bool,
     pub(super) error: Code,
-    /// The offsets of the log when the request came.
+    /// The range of offsets that the log had when the request arrived.
     pub(super) offsets: Range<u64>,
-    /// Other keys and values for the events.
+    /// Replacement keys and values for the events, if they are sent in envelopes.
     pub(super) replaced: Vec<Encoded>,
-    /// The events as batches.
+    /// The events, encoded as record batches.
     pub(super) records: Pieces,
 }
 
@@ -46,17 +46,18 @@ impl Part {
         Self { partition, from, bytes_max, next: from, visible: from, error, ..Self::default() }
     }
 
-    /// Whether there is nothing to wait for but new events.
+    /// Whether reading is finished: the partition has failed, is full, or is at the end of its log.
     pub(super) fn is_read(&self) -> bool {
         self.error != Code::None || self.is_full || self.end.is_some_and(|end| end <= self.next)
     }
 
-    /// Whether the log had events for it when the request came.
+    /// Whether the log had events for the consumer when the request arrived.
     pub(super) fn has_backlog(&self) -> bool {
         self.error == Code::None && self.from < self.offsets.end
     }
 
-    /// `room`: about how many more bytes fit into the answer.
+    /// Adds the events of a batch. `room` is roughly how many more bytes fit into the answer, and
+    /// is reduced accordingly.
     pub(super) fn take(&mut self, batch: &LogBatch, room: &mut usize) {
         self.end = Some(batch.end);
         for event in batch.events.iter() {
@@ -71,7 +72,8 @@ impl Part {
                 self.size += size;
                 *room = room.saturating_sub(size);
                 self.events.push(event.clone());
-                // A next event of the same size would be read in vain.
+                // Stop if another event of the same size would not fit, instead of reading it for
+                // nothing.
                 self.is_full = self.bytes_max < self.size + size || *room < size;
             }
         }
@@ -80,7 +82,7 @@ impl Part {
         }
     }
 
-    /// Leaves the events after the first `count` to the next request.
+    /// Keeps the first `count` events, and leaves the rest for the next request.
     pub(super) fn keep(&mut self, count: usize) {
         if let Some(next) = self.events.get(count) {
             // A batch may begin before the offset that was asked for.
@@ -90,8 +92,8 @@ impl Part {
         }
     }
 
-    /// Turns events into records, for an answer that has `size` of at most `size_max` bytes. Returns how
-    /// many bytes that adds.
+    /// Encodes the events as records, for an answer that already has `size` of at most `size_max`
+    /// bytes. Returns the number of bytes added.
     pub(super) fn encode(&mut self, form: Form, size: usize, size_max: usize) -> usize {
         let room = Room {
             size_max: self.bytes_max.min(size_max.saturating_sub(size)),
@@ -109,10 +111,11 @@ impl Part {
 
     pub(super) fn finish(self) -> FetchedPartition {
         let end = match self.end {
-            // The answer had no room for it.
+            // The partition was not read, because the answer had no room for it.
             None => self.offsets.end.max(self.from),
             Some(end) if self.next < end => end,
-            // Nothing visible follows: a consumer has reached the end.
+            // Only hidden events follow, if any. Report the end of the visible ones, so that the
+            // consumer sees that it has caught up.
             Some(_) => self.visible,
         };
         let has_start = matches!(self.error, Code::None | Code::OffsetOutOfRange);

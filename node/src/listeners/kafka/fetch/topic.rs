@@ -1,4 +1,4 @@
-//! [`Topic`]: the partitions that a fetch reads of one topic.
+//! [`Topic`]: the partitions of one topic that a fetch reads.
 
 use starling_event::{KeyspaceId, LogId, Partitioning};
 use starling_wire::{LogFrom, LogItem};
@@ -13,10 +13,10 @@ use crate::listeners::kafka::{Kafka, code_of, debezium, logs};
 /// A topic that is being read.
 pub(super) struct Topic {
     pub(super) name: String,
-    /// As it was asked for.
+    /// The topic id as the request named it.
     pub(super) id: TopicId,
     pub(super) keyspace: u64,
-    /// `None` if it cannot be read.
+    /// `None` if the topic cannot be read.
     partitioning: Option<Partitioning>,
     /// Whether producers' batches are read as they are stored.
     is_stored: bool,
@@ -75,7 +75,8 @@ impl Topic {
         })
     }
 
-    /// Reads on in these of its partitions, if there are any.
+    /// Subscribes to these partitions from their next offsets. Returns `None` if there are no
+    /// partitions.
     pub(super) fn subscribe<'a>(
         &self,
         kafka: &Kafka,
@@ -106,7 +107,7 @@ impl Topic {
                     }
                 }
             }
-            // What was read before the gap is sent first.
+            // Send the events before the gap first. The next fetch then gets the error.
             LogItem::Gap { partition, .. } => {
                 if let Some(part) = self.part(*partition) {
                     part.is_full = !part.events.is_empty();
@@ -127,7 +128,7 @@ impl Topic {
         }
     }
 
-    /// Puts the events into envelopes, if the topic has those.
+    /// Wraps the events in Debezium envelopes, if the topic is served in that form.
     pub(super) async fn wrap(&mut self, kafka: &Kafka) {
         let Some(table) = kafka.table_of(&self.name) else { return };
         for part in &mut self.parts {
@@ -142,7 +143,7 @@ impl Topic {
         }
     }
 
-    /// The most that it takes to encode one of its events.
+    /// The most expensive kind of work that encoding any of the events takes.
     pub(super) fn work(&self) -> Option<Work> {
         self.parts.iter().flat_map(|part| &part.events).map(|event| self.form.work(event)).max()
     }

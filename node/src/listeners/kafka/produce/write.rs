@@ -1,10 +1,10 @@
-//! Has the core append a producer's records, and finds their offsets.
+//! Appends a Kafka producer's records through the core, and finds their offsets.
 //!
 //! Invariants:
 //!
-//! - A producer is told that nothing was written only if that is so.
-//! - Nothing more is tried for a producer that has stopped waiting: it may have sent the batch to
-//!   another node, and newer values after it.
+//! - A producer is told that nothing was written only if that is certain.
+//! - Nothing is retried for a producer that has stopped waiting, because it may already have sent
+//!   the batch to another node, followed by newer values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,29 +25,29 @@ use crate::listeners::kafka::messages::Code;
 use crate::listeners::kafka::{Kafka, code_of, logs};
 use crate::listeners::tcp::Presence;
 
-/// Pause before a write is repeated; it doubles up to the longest one.
+/// The pause before a write is retried. It doubles up to `REPEAT_PAUSE_MAX`.
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 const REPEAT_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Longest search for records in the log.
+/// The longest that a search for records in the log may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a producer has sent records.
+/// The partition to which a producer has sent records.
 pub(super) struct Target<'a> {
     pub(super) kafka: &'a Kafka,
     pub(super) keyspace: Arc<Keyspace>,
     pub(super) partition: u32,
 }
 
-/// How long a producer waits.
+/// How long a producer waits for its answer.
 #[derive(Clone)]
 pub(super) struct ProducerWait {
     pub(super) deadline: Instant,
-    /// The producer, unless it wants no answer.
+    /// Tells whether the producer is still connected. `None` if it wants no answer (`acks=0`).
     pub(super) waiter: Option<Presence>,
 }
 
 impl ProducerWait {
-    /// How long the producer still waits, in milliseconds; `None` if it has stopped.
+    /// How much longer the producer waits, in milliseconds; `None` if it has stopped waiting.
     pub(super) fn left_ms(&self, now: Instant) -> Option<u64> {
         let is_over = self.deadline < now || self.waiter.as_ref().is_some_and(Presence::has_left);
         (!is_over).then(|| self.deadline.since_ms(now))
@@ -63,22 +63,23 @@ impl Target<'_> {
         self.keyspace.is_topic()
     }
 
-    /// Most records in a batch. Outside topics each takes up some hundred bytes until it is written.
+    /// The most records in a batch. The limit is lower outside topics, where each record takes a
+    /// few hundred bytes of memory until it is written.
     pub(super) fn records_max(&self) -> u32 {
         let has_long =
             self.is_topic() && self.kafka.handle.snapshot().features().has_long_batches();
         if has_long { SPAN_MAX } else { SHORT_SPAN_MAX }
     }
 
-    /// The head of a batch that has not too many records.
+    /// Parses the head of a batch, and checks that the batch does not have too many records.
     pub(super) fn head_of(&self, batch: &[u8]) -> Result<Head, Code> {
         Some(Head::of(batch)?)
             .filter(|it| it.count <= self.records_max())
             .ok_or(Code::MessageTooLarge)
     }
 
-    /// Writes batches that follow each other. Returns for each the offset of its first record, if the others
-    /// follow it in the partition that they were sent to.
+    /// Writes consecutive batches. For each, returns the offset of its first record, provided that
+    /// its records are contiguous in the partition to which the producer sent them.
     pub(super) async fn write(
         &self,
         batches: &[Decoded],
@@ -100,7 +101,8 @@ impl Target<'_> {
         results
     }
 
-    /// The first offset of records that were placed by their keys.
+    /// The first offset of records in a keyspace that is not a topic, and so places each record by
+    /// its key.
     async fn locate(
         &self,
         placed: Placed,
@@ -115,13 +117,15 @@ impl Target<'_> {
         if placed.offset.is_some() {
             return placed.offset;
         }
-        // Without an offset rather than with an error, which would make clients write them again.
+        // If the search fails, answer without an offset. An error would make the client write the
+        // records again.
         let wait = self.kafka.handle.time_until(producer_wait.deadline).min(SEARCH_TIMEOUT);
         tokio::time::timeout(wait, self.search(placed.stamp, batches)).await.unwrap_or_default()
     }
 
-    /// Repeats what is not `placed` yet as long as there is time. A producer that does not number its
-    /// records would write twice what has got through.
+    /// Writes the batches, and retries those that are not `placed` yet for as long as the producer
+    /// waits. Retrying here is safer than returning an error: a producer that does not number its
+    /// records would write again what has already got through.
     async fn persist(
         &self,
         batches: &[Decoded],
@@ -161,7 +165,8 @@ impl Target<'_> {
                 Ok(Some(Rejected::Fenced)) if !may_have_written => {
                     return Err(Code::InvalidProducerEpoch);
                 }
-                // What it waits for may be behind it in this lane.
+                // Do not wait here: the missing earlier batch may be queued behind this one in the
+                // same lane.
                 Ok(Some(_)) => return Err(Code::RequestTimedOut),
                 Err(error) => error,
             };
@@ -176,11 +181,12 @@ impl Target<'_> {
         }
     }
 
-    /// The offset of the event with this stamp, if the log has all records from there on.
+    /// Searches the log for the records, starting at the event stamped `first`. Returns the first
+    /// offset if all of them are there, in order and contiguous.
     async fn search(&self, first: Stamp, batches: &[Decoded]) -> Option<u64> {
         let from = [(self.partition, LogFrom::Stamp(WireStamp(first)))];
         let request = LogRequest { hidden: false, ..logs::request(self.keyspace.id.0, from) };
-        // A producer is told its offsets without the right to read.
+        // Read with the node's rights: a producer gets its offsets even without the right to read.
         let mut subscription = self.kafka.handle.subscribe(&Principal::Node, Wanted::Logs(request));
         let mut wanted = records(batches).zip(0..).peekable();
         let mut base = None;

@@ -1,4 +1,5 @@
-//! Checks the ordered writes of clients, peers, producers and expiry, and begins them.
+//! Validates and starts ordered writes, whether they come from clients, peers, producers, expiry or
+//! erasures.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
@@ -14,7 +15,7 @@ use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::requests::writes::{WriteRequest, Writes, across, check_payload, event, seen, until};
 use crate::runtime::kernel::{Kernel, check_key};
 
-/// A client's conditional write.
+/// Validates and starts a client's conditional write.
 pub(in crate::requests::writes) fn handle(
     writes: &mut Writes,
     kernel: &mut Kernel,
@@ -39,7 +40,7 @@ pub(in crate::requests::writes) fn handle(
     admit(writes, kernel, client, header, OrderedWrite::Conditional(event, expected))
 }
 
-/// Begins a client's write, unless the node cannot take it.
+/// Starts a client's ordered write, unless the node cannot accept it.
 pub(in crate::requests::writes) fn admit(
     writes: &mut Writes,
     kernel: &mut Kernel,
@@ -48,7 +49,7 @@ pub(in crate::requests::writes) fn admit(
     write: OrderedWrite,
 ) -> Result<(), Refusal> {
     let size = write.events().iter().map(|event| event.payload.len()).max().unwrap_or_default();
-    // A cut with too large an event could never enter the log.
+    // Check the size now: a cut with an oversized event could never enter the log.
     check_payload(kernel, size)?;
     kernel.check_disk()?;
     let seen = seen(header.observed)?;
@@ -69,7 +70,8 @@ pub(in crate::requests::writes) fn admit(
     Ok(())
 }
 
-/// Goes on with a client's write to a topic, whose key had the `newest` event in all partitions.
+/// Continues a client's write to a topic after its key was looked up in all partitions. `newest` is
+/// the newest event that the lookup found.
 pub(in crate::requests::writes) fn resume(
     writes: &mut Writes,
     kernel: &mut Kernel,
@@ -84,8 +86,8 @@ pub(in crate::requests::writes) fn resume(
     }
 }
 
-/// Begins a write that no client's clock limits. Its outcome comes from [`Writes::poll_appended`] or
-/// [`Writes::poll_expired`].
+/// Starts a write that has no stamp limits from a client. Depending on `origin`, its outcome comes
+/// from [`Writes::poll_appended`], [`Writes::poll_expired`] or [`Writes::poll_deleted`].
 pub(crate) fn submit(
     writes: &mut Writes,
     kernel: &Kernel,
@@ -97,7 +99,7 @@ pub(crate) fn submit(
     launch(writes, kernel, origin, write, bounds);
 }
 
-/// A write that another node forwards.
+/// Validates and starts a write that another node has forwarded.
 pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, message: PeerMessage) {
     let (envelope, write) = decode(message, |event| kernel.check_event(node, event).ok());
     let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
@@ -105,7 +107,8 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, mess
         return;
     }
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
-    // With another ring it would be forwarded again: the sender asks later.
+    // If the two nodes disagree about the ring, the write might be forwarded yet again. Refuse it
+    // instead: the sender will retry.
     let is_ready = kernel.is_sound() && kernel.admit_peer(node, epoch).is_ok();
     let fits = |write: &OrderedWrite| {
         let is_large_record = needs_append(write) && write.events().len() == 1;

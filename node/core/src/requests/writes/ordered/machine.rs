@@ -232,7 +232,8 @@ impl Coordinator {
     /// Handles a try that cannot begin.
     pub(super) fn handle_obstacle(&mut self, now: Instant, refusal: Refusal) {
         if self.may_happen {
-            // An earlier try may still get into a cut, so nothing is certain.
+            // An earlier try may still enter a cut, so a refusal might be untrue. Try again
+            // instead.
             self.stage = Stage::New(now.plus_ms(RETRY_MS));
         } else {
             self.refuse(refusal);
