@@ -54,14 +54,13 @@ struct WaitingBatch {
 
 impl Clients {
     pub(super) fn new(load: Load) -> Self {
-        let (requests, free, batches, subscriptions, metrics) = Default::default();
         Self {
-            requests,
-            free,
-            batches,
+            requests: Vec::new(),
+            free: Vec::new(),
+            batches: BTreeMap::new(),
             last_batch: 0,
-            subscriptions,
-            metrics,
+            subscriptions: BTreeMap::new(),
+            metrics: RequestMetrics::default(),
             load,
             turns: Turns::default(),
         }

@@ -177,8 +177,8 @@ impl Handle {
             Ok(()) if submission.request == Request::Process => {
                 let mut told = NodeProcess::default();
                 told.http_url = self.http_url().map(Into::into);
-                (told.memory_bytes, told.memory_bytes_max) =
-                    (process::resident_bytes(), process::given_bytes());
+                told.memory_bytes = process::resident_bytes();
+                told.memory_bytes_max = process::given_bytes();
                 (submission.reply)(Response::Process(told));
                 None
             }
@@ -356,7 +356,7 @@ impl Handle {
         self.query(|answer| Query::Coordinators { groups, answer }).await
     }
 
-    /// Where each of these logs begins and ends at this node. The caller checks the client's rights.
+    /// The range of offsets of each log on this node. The caller checks the client's rights.
     pub(crate) async fn log_offsets(&self, logs: Vec<LogId>) -> Option<Vec<Range<u64>>> {
         self.query(|answer| Query::LogOffsets { logs, answer }).await
     }

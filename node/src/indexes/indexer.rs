@@ -145,8 +145,8 @@ impl<'a> Indexer<'a> {
                 batch.add(&change.key, self.value(&change.version));
             }
             ChangesEvent::Gap { .. } => {
-                (self.writer.state.progress.stage, self.writer.state.after) =
-                    (Stage::Sweeping, None);
+                self.writer.state.progress.stage = Stage::Sweeping;
+                self.writer.state.after = None;
             }
             _ => {}
         }

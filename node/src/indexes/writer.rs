@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //!
-//! - Entries and state are one append, on condition that the state is unchanged. So a second writer, or a stalled
-//!   one, does no harm.
+//! - Entries and state are one append, on condition that the state is unchanged. So a second
+//!   writer, or a stalled one, does no harm.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,8 @@ impl Writer {
     /// interrupt: an indexer then builds the entries again.
     pub(super) async fn clear(mut self) -> Result<(), ClientError> {
         if self.state.progress.stage != Stage::Sweeping {
-            (self.state.progress.stage, self.state.after) = (Stage::Sweeping, None);
+            self.state.progress.stage = Stage::Sweeping;
+            self.state.after = None;
         }
         while 0 < self.state.progress.indexed {
             let cursor =

@@ -242,7 +242,8 @@ fn divide(item: &ChangesItem, size_max: usize, mut visit: impl FnMut(&ChangesIte
             + version.payload.len();
         if first < at && size_max < size + more {
             visit(&part(&changes[first..at], ChangesCursor { sequence: *sequence, ..next }));
-            (first, size) = (at, 0);
+            first = at;
+            size = 0;
         }
         size += more;
     }

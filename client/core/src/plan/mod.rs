@@ -346,8 +346,11 @@ impl Plan {
                 // If the log was lost, it may now continue below the consumer's position. The size
                 // of that gap is unknown.
                 let from = part.next().min(to);
-                (part.newest, part.is_beyond) = (Newest::default(), false);
-                (part.from, part.gap, part.prefer) = (LogFrom::Offset(to), None, Some(node));
+                part.newest = Newest::default();
+                part.is_beyond = false;
+                part.from = LogFrom::Offset(to);
+                part.gap = None;
+                part.prefer = Some(node);
                 part.tried.clear();
                 self.news.push_back(News::Gap { partition, from, to });
             }
@@ -435,7 +438,8 @@ impl Plan {
                         // node together when the stream ends.
                         part.unconfirmed.get_or_insert((now, stream)).1 = stream;
                     } else {
-                        (part.stream, part.retry_at) = (None, Some(now));
+                        part.stream = None;
+                        part.retry_at = Some(now);
                         part.lost_since.get_or_insert(now);
                     }
                     part.tried.push(node);
@@ -476,7 +480,8 @@ impl Plan {
             part.newest.pass_event(std::mem::replace(&mut at, event.offset + 1), event);
         }
         part.newest.pass_batch(at, (batch.next, batch.end, batch.up_to.0));
-        (part.from, part.end) = (LogFrom::Offset(batch.next), Some(batch.end));
+        part.from = LogFrom::Offset(batch.next);
+        part.end = Some(batch.end);
         part.is_beyond &= batch.end < batch.next;
         if !part.is_beyond {
             part.lost_since = None;
@@ -485,11 +490,14 @@ impl Plan {
             if part.unconfirmed.is_none() {
                 part.tried.clear();
             }
-            (part.rounds, part.prefer, part.gap) = (0, None, None);
+            part.rounds = 0;
+            part.prefer = None;
+            part.gap = None;
         } else if part.gap.is_some() {
             // This node is behind the consumer, and another replica has lost the next events.
             part.tried.extend(self.streams.get(&stream).map(|stream| stream.node));
-            (part.stream, part.retry_at) = (None, Some(now));
+            part.stream = None;
+            part.retry_at = Some(now);
         } else if let Some(Stream { look: look @ Look::At(_), .. }) = self.streams.get_mut(&stream)
         {
             *look = Look::Soon(now + LAG_MAX);
@@ -536,7 +544,9 @@ impl Plan {
     /// Closes a stream. Its partitions get new streams, if possible at `prefer`.
     fn close(&mut self, now: Instant, stream: StreamId, prefer: Option<NodeId>) {
         for part in self.parts.values_mut().filter(|part| part.stream == Some(stream)) {
-            (part.stream, part.prefer, part.retry_at) = (None, prefer, Some(now));
+            part.stream = None;
+            part.prefer = prefer;
+            part.retry_at = Some(now);
         }
         self.streams.remove(&stream);
         self.actions.push_back(Action::Close { stream });
@@ -552,7 +562,9 @@ impl Plan {
         let mut is_done = true;
         for part in read {
             if let Some((since, _)) = part.unconfirmed.filter(|(_, by)| *by == stream) {
-                (part.stream, part.retry_at, part.lost_since) = (None, Some(now), Some(since));
+                part.stream = None;
+                part.retry_at = Some(now);
+                part.lost_since = Some(since);
                 continue;
             }
             part.is_done = part.is_checked;
@@ -646,7 +658,8 @@ impl Plan {
                 );
                 beyond.push(partition);
             } else if has_ended {
-                (part.is_checked, part.is_done) = (true, other_end <= next);
+                part.is_checked = true;
+                part.is_done = other_end <= next;
             }
         }
         let lacks = |(partition, end): &&(u32, u64)| self.lacks(stream, *partition, *end);

@@ -323,7 +323,8 @@ impl Stamps {
         if self.changed_for < WALL_CLOCK_LOOKS {
             return;
         }
-        (self.is_wrong, self.changed_for) = (is_wrong, 0);
+        self.is_wrong = is_wrong;
+        self.changed_for = 0;
         if is_wrong {
             tracing::warn!(
                 target: LOG_TARGET,

@@ -142,7 +142,8 @@ impl QuicListener {
         Ok(())
     }
 
-    /// Finishes all streams of answers, and waits until the clients have read them and disconnected.
+    /// Finishes all streams of answers, and waits until the clients have read them and
+    /// disconnected.
     pub(crate) async fn flush(&self) {
         let connections: Vec<_> = self.links().values().map(|link| link.finish()).collect();
         for connection in connections {

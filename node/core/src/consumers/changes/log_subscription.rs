@@ -203,17 +203,21 @@ impl LogSubscription {
             (Stage::Ended, _) => {}
             (_, StorageAnswer::Failed(failure)) => self.refuse(index, error_of(failure)),
             (Stage::Seeking(sought), StorageAnswer::Sequence(next)) => {
-                (part.next, part.is_found) = (next, true);
+                part.next = next;
+                part.is_found = true;
                 part.end = part.end.max(next);
                 part.stage = Stage::Reading;
                 if sought == Stamp::MAX && !self.plan.follow {
                     // There is nothing to read: the consumer wants to know where the log ends.
-                    (part.is_read, part.stop_at) = (true, Some(next));
+                    part.is_read = true;
+                    part.stop_at = Some(next);
                 }
                 self.pass(now, index);
             }
             (Stage::Rewinding, StorageAnswer::Log { first, end, .. }) => {
-                (part.next, part.is_found, part.stage) = (first, true, Stage::Reading);
+                part.next = first;
+                part.is_found = true;
+                part.stage = Stage::Reading;
                 part.grow(&end);
                 self.pass(now, index);
             }
@@ -375,7 +379,8 @@ impl LogSubscription {
         let check = part.check.as_mut().expect("the caller has seen it");
         let first = match answer {
             StorageAnswer::Sequence(from) if from < part.next => {
-                (check.from, check.is_sought) = (from, true);
+                check.from = from;
+                check.is_sought = true;
                 return;
             }
             StorageAnswer::Sequence(_) => part.next,
@@ -394,11 +399,14 @@ impl LogSubscription {
             }
             answer => panic!("{answer:?} does not answer a check"),
         };
-        (part.check, part.is_read, part.stop_at) = (None, false, None);
+        part.check = None;
+        part.is_read = false;
+        part.stop_at = None;
         if first < part.next {
             let partition = part.partition;
             let from = std::mem::replace(&mut part.next, first);
-            (part.up_to, part.told) = (Stamp::ZERO, None);
+            part.up_to = Stamp::ZERO;
+            part.told = None;
             self.moved.remove(&index);
             self.ready.push_back((LogItem::Gap { partition, from, to: first }, EVENT_OVERHEAD));
         }

@@ -360,7 +360,8 @@ impl LogState {
     /// Handles a change of members. The home replicas may differ now, so all votes and reports
     /// counted so far are void.
     pub(super) fn handle_members(&mut self, cx: &mut Context<'_>) {
-        (self.activity, self.watermark) = (Activity::Idle, None);
+        self.activity = Activity::Idle;
+        self.watermark = None;
         cx.has_news = true;
     }
 

@@ -76,7 +76,8 @@ impl Pace {
     /// Adapts the lag to how many of the writes that storage has just answered came too late.
     pub(crate) fn note_outcomes(&mut self, kernel: &Kernel, outcomes: &[Outcome]) {
         let now = kernel.now.mono;
-        let (mut applied, mut late) = (0, 0);
+        let mut applied = 0;
+        let mut late = 0;
         for outcome in outcomes {
             match outcome {
                 Outcome::Applied { .. } | Outcome::Replaced => applied += 1,
@@ -180,7 +181,8 @@ impl Pace {
     }
 
     pub(super) fn begin_survey(&mut self) {
-        (self.has_news, self.is_surveying) = (false, true);
+        self.has_news = false;
+        self.is_surveying = true;
     }
 
     pub(super) fn end_survey(&mut self, has_more: bool) {

@@ -167,7 +167,8 @@ impl Queue {
         let is_batches = |it: &StampedWrite| matches!(it.write, OrderedWrite::Batches { .. });
         for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {
             let write = &stamped.write;
-            (events, bytes) = (events + write.count(), bytes + write.size());
+            events += write.count();
+            bytes += write.size();
             // Conditions are evaluated against the key index, which learns of a batch only once its
             // cut is decided. So any other write after a batch waits for the next cut.
             let follows_batch = !is_batches(stamped) && writes.last().is_some_and(is_batches);

@@ -143,7 +143,8 @@ impl Push {
             _ if now < self.due => return Next::Wait(Some(self.due)),
             _ => {
                 asker.questions.forget_all();
-                (self.sent, self.timeout_ms) = (*taken, TIMEOUT_MS_MAX.min(2 * self.timeout_ms));
+                self.sent = *taken;
+                self.timeout_ms = TIMEOUT_MS_MAX.min(2 * self.timeout_ms);
                 tell(asker, self.to, &[], false);
             }
         }

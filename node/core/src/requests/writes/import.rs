@@ -56,7 +56,8 @@ pub(crate) fn handle(
     request: ImportRequest,
 ) -> Result<(), Refusal> {
     kernel.require(Features::has_imports)?;
-    let (name, id): (String, KeyspaceId) = (keyspace.settings.name.0.clone(), keyspace.id);
+    let name: String = keyspace.settings.name.0.clone();
+    let id: KeyspaceId = keyspace.id;
     match request {
         ImportRequest::State => {
             let import = keyspace.import.map(Import::to_wire);

@@ -138,7 +138,10 @@ impl Topic {
                     part.keep(encoded.len());
                     part.replaced = encoded;
                 }
-                Err(code) => (part.error, part.events) = (code, Vec::new()),
+                Err(code) => {
+                    part.error = code;
+                    part.events = Vec::new();
+                }
             }
         }
     }

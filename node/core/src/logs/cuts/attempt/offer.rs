@@ -125,7 +125,8 @@ impl Attempt {
         };
         let stamps = self.inputs.writes.iter().map(|it| it.write.first());
         self.outcomes = stamps.zip(outcomes).collect();
-        (self.cut, self.phase) = (cut, Phase::Voting);
+        self.cut = cut;
+        self.phase = Phase::Voting;
         self.offer = self.offer.take().map(|offer| Offer { newest, ..offer });
         for to in self.nodes(|it| it.is_asked) {
             self.send_cut(to, Vec::new());

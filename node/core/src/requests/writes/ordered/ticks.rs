@@ -42,7 +42,8 @@ pub(super) fn stamp(
         let Some(stamp) = stamps.give(asker.kernel, asker.id, before_last.time)? else {
             return Ok(false);
         };
-        (event.stamp, seen) = (stamp, stamp.time);
+        event.stamp = stamp;
+        seen = stamp.time;
     }
     assert!(!is_spread || write.last().time.packed() - write.first().time.packed() + 1 == ticks);
     Ok(true)
