@@ -93,7 +93,8 @@ async fn forget(
         }
     }
     // No indexer follows a dropped keyspace of the same name, which the erasure covers too.
-    let (snapshot, mut left) = (service.context.handle.snapshot(), Vec::new());
+    let snapshot = service.context.handle.snapshot();
+    let mut left = Vec::new();
     for dropped in snapshot
         .keyspaces
         .stored()
@@ -179,7 +180,8 @@ async fn list(
     for spec in specs {
         let index = service.open(source, &spec).await?;
         let ends = index.ends(Start::Latest).await?;
-        let (name, field) = (spec.name.into(), spec.field.into());
+        let name = spec.name.into();
+        let field = spec.field.into();
         let mut state = IndexState {
             name,
             field,

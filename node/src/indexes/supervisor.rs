@@ -12,9 +12,11 @@ use super::{Service, indexer};
 use crate::handle::Snapshot;
 
 pub(super) async fn run(service: Rc<Service>) {
-    let (handle, mut running) = (&service.context.handle, BTreeMap::new());
+    let handle = &service.context.handle;
+    let mut running = BTreeMap::new();
     loop {
-        let (snapshot, mut wanted) = (handle.snapshot(), BTreeSet::new());
+        let snapshot = handle.snapshot();
+        let mut wanted = BTreeSet::new();
         for source in snapshot.keyspaces.iter() {
             for (spec, entries) in snapshot.keyspaces.indexes(source.id) {
                 for partition in
