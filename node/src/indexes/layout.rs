@@ -1,4 +1,8 @@
-//! The keyspace of an index: see `docs/internals/formats.md`, "`_index.`". DO NOT CHANGE: it is stored.
+//! The keys and values in the keyspace that stores an index: see `docs/internals/formats.md`,
+//! "`_index.`". DO NOT CHANGE this layout: it is stored on disk.
+//!
+//! The *source* is the keyspace that is indexed. An *entry* maps a field value to a key of the
+//! source, and a *reverse entry* maps that key back to its indexed value.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -11,44 +15,47 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::refused;
 
 pub(super) const SEPARATOR: u8 = b'#';
-/// Begins the keys of the [`Progress`] of all partitions, so one read gets them.
+/// The prefix of the keys that hold each partition's [`Progress`], so that one scan reads them all.
 pub(super) const PROGRESS: &str = "done#";
-/// An entry has this many bytes of a string or a number, and of a key.
+/// An entry holds at most this many bytes of a string or a number.
 pub(super) const VALUE_BYTES_MAX: usize = 512;
+/// A longer key is truncated to this many bytes, and followed by its hash.
 const KEY_BYTES_MAX: usize = 1024;
-/// The header that has the whole of a longer key.
+/// The header of a reverse entry that holds the whole key, if the key was truncated.
 const KEY_HEADER: &str = "key";
 
-/// How far the entries of a partition are.
+/// How far the indexing of one partition has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Progress {
     pub(super) partition: u32,
-    /// The offset of the first event that they lack.
+    /// The offset of the first event that has not been indexed.
     pub(super) next: u64,
     pub(super) stage: Stage,
+    /// The number of keys that have an entry.
     pub(super) indexed: u64,
+    /// The number of keys whose value has no field that can be indexed.
     pub(super) skipped: u64,
 }
 
-/// What an indexer does beside following the log.
+/// The stage of an index's build. The indexer follows the log in all stages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Stage {
-    /// It compares the keys that the index has with the source.
+    /// The indexer rechecks the keys that the index already has against the source.
     #[default]
     Sweeping,
-    /// It adds the keys of the source.
+    /// The indexer scans the source, and adds its keys.
     Filling,
     Ready,
 }
 
-/// Where an indexer goes on. It is written together with the entries.
+/// The point from which an indexer resumes. It is written in the same append as the entries.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) progress: Progress,
-    /// In the source's log.
+    /// The position in the source's log.
     pub(super) checkpoint: String,
-    /// The last key that its stage has passed.
+    /// The last key that the current stage has processed.
     pub(super) after: Option<Vec<u8>>,
 }
 
@@ -67,7 +74,7 @@ pub(super) fn foreign() -> ClientError {
     )
 }
 
-/// The keys for one partition of the source.
+/// Builds the index's keys for one partition of the source.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Keys(pub(super) u32);
 
@@ -80,18 +87,19 @@ impl Keys {
         format!("{PROGRESS}{}", self.0)
     }
 
-    /// The entry at a [`position`]. Its payload is the key.
+    /// The key of the entry at a [`position`]. The entry's payload is the source's key.
     pub(super) fn entry(self, position: &[u8]) -> Bytes {
         [format!("{}#v/", self.0).as_bytes(), position].concat().into()
     }
 
-    /// Its payload is the value in the key's entry, and empty if the key has a value without the field.
+    /// The key of the reverse entry for a key of the source. Its payload is the sort key of the
+    /// indexed value, or empty if the source's value lacks the field.
     pub(super) fn reverse(self, key: &[u8]) -> Bytes {
         position(format!("{}#k/", self.0).as_bytes(), key).into()
     }
 }
 
-/// Where a key with this value is among the entries.
+/// The position among the entries of a key whose field has the sort key `value`.
 pub(super) fn position(value: &[u8], key: &[u8]) -> Vec<u8> {
     if key.len() <= KEY_BYTES_MAX {
         return [value, key].concat();
@@ -105,7 +113,7 @@ pub(super) fn attributes(key: &Bytes) -> Attributes {
     Attributes { headers: header.into_iter().collect(), produced_ms: None }
 }
 
-/// The key of the source that a reverse entry is about.
+/// The key of the source that a reverse entry describes.
 pub(super) fn key_of(keys: Keys, reverse: &Row) -> Bytes {
     reverse
         .version
@@ -114,7 +122,7 @@ pub(super) fn key_of(keys: Keys, reverse: &Row) -> Bytes {
         .unwrap_or_else(|| reverse.key.slice(keys.reverse(b"").len()..))
 }
 
-/// A value that an index can have.
+/// A field value that can be indexed.
 #[derive(Clone, Debug)]
 pub(super) enum Value {
     Bool(bool),
@@ -140,12 +148,14 @@ impl Value {
         }
     }
 
-    /// Bytes that sort as values do by their first `bytes_max` bytes. None begins with another, and the first names the type.
+    /// Bytes that sort in the same order as the values, judged by their first `bytes_max` bytes.
+    /// The first byte names the type, and no sort key is a prefix of another.
     pub(super) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
         match self {
             Self::Bool(flag) => vec![b'b', u8::from(*flag)],
             Self::Number(number) => [&b"n"[..], &number.sort_key(bytes_max)].concat(),
-            // UTF-8 has no byte 255, so adding one frees 0 for the end.
+            // UTF-8 never has the byte 255, so adding 1 to each byte frees 0 for use as the
+            // terminator.
             Self::String(text) => [b's']
                 .into_iter()
                 .chain(text.bytes().take(bytes_max).map(|byte| byte + 1))

@@ -1,4 +1,4 @@
-//! Answers requests about indexes, whose rights the handle has checked.
+//! Answers requests about indexes. The handle has already checked the client's rights.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,11 @@ use super::writer::Writer;
 use super::{BATCHES_MAX, Service, freshness, query, refused};
 use crate::handle::Snapshot;
 
-/// Nobody reads the logs of an index but replicas that catch up.
+/// The logs of an index are kept short, because only replicas that catch up read them.
 const LOG_AGE_MS: u64 = 10 * 60 * 1000;
 const LOG_BYTES: u64 = 8 << 20;
-/// Each takes a subscription, and most of those are for consumers.
+/// Each indexed partition takes a subscription, and most of a node's subscriptions must remain
+/// available to consumers.
 const PARTITIONS_PER_NODE_MAX: usize = 256;
 const ERASE_TIMEOUT_MS: u32 = 5000;
 
@@ -78,7 +79,8 @@ pub(super) async fn answer(
     Ok(IndexResponse::Done)
 }
 
-/// Once the indexes have deleted the entries of erased keys, erases what is left of those.
+/// Removes erased values from a keyspace's indexes, whose keys contain those values. Waits until
+/// the indexes have deleted the entries of the erased keys, and then erases all obsolete entries.
 async fn forget(
     service: &Service,
     source: &Arc<Keyspace>,
@@ -92,7 +94,8 @@ async fn forget(
             return Ok(behind);
         }
     }
-    // No indexer follows a dropped keyspace of the same name, which the erasure covers too.
+    // The erasure also covers dropped keyspaces of the same name. No indexer follows those, so
+    // clear their indexes here.
     let snapshot = service.context.handle.snapshot();
     let mut left = Vec::new();
     for dropped in snapshot
@@ -133,7 +136,7 @@ fn unknown(thing: &str, name: &str) -> ClientError {
     )
 }
 
-/// The keyspace for the entries.
+/// The definition of the keyspace that will store a new index.
 fn definition(
     snapshot: &Snapshot,
     source: &Keyspace,
@@ -160,7 +163,8 @@ fn definition(
         name: spec.keyspace().into(),
         replication: source.settings.replication,
         partitions: source.settings.log_count(),
-        // For the progress, which is told again if it is lost. Appends are always synced.
+        // This affects only the published progress, which is written again if it is lost. The
+        // entries are written by appends, which are always synced.
         durability: Durability::Interval,
         history_versions_max: Some(1),
         log_retention: LogRetention::AgeMs(LOG_AGE_MS),

@@ -1,5 +1,6 @@
-//! Runs an indexer for each index and partition whose first available replica this node is. Nodes that disagree on
-//! that only waste some work.
+//! Runs an indexer for each index and each partition of which this node is the first available
+//! replica. If nodes disagree about which one is first, two indexers run, which only wastes some
+//! work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
