@@ -19,15 +19,16 @@ pub struct AppendArgs {
     /// The key, 1 to 4096 bytes.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// The value of each event, in order: up to 1,024 events and 1 MiB. One may be `-`, which is
-    /// read from standard input.
+    /// The value of each event, in order: up to 1,024 events and 1 MiB in total. Write `-` for one
+    /// of them to read that value from standard input.
     #[arg(required = true, allow_negative_numbers = true, value_name = "VALUE")]
     values: Vec<String>,
     /// Add a header to each event, such as content-type=application/json; repeat the option for
     /// more.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<(String, String)>,
-    /// Let the values expire after this time (30m), or stay `forever` [default: as the keyspace says].
+    /// Expire the values after this time (such as 30m), or keep them `forever` [default: the
+    /// keyspace's time to live].
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
     /// Append only if the key has no value.
@@ -41,8 +42,8 @@ pub struct AppendArgs {
     /// count revisions.
     #[arg(long, group = "condition", value_name = "NUMBER")]
     if_revision: Option<u64>,
-    /// Append only if another key of the same partition key is `absent`, or at this stamp or revision. That key is
-    /// not written. Can be repeated.
+    /// Append only if another key with the same partition key is in this state: `absent`, a stamp,
+    /// or a revision. The other key is checked but not written. Can be repeated.
     #[arg(long = "check", value_name = "KEY=STATE", value_parser = parse_check)]
     checks: Vec<(String, State)>,
     #[arg(skip)]

@@ -16,14 +16,14 @@ use starling_node::tls::{self, Authority, TlsError};
 pub(crate) enum Command {
     /// Create a certificate authority: ca.pem and ca.key.
     Ca {
-        /// Directory to write them to.
+        /// Directory to write the files to.
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
         /// The cluster's name, for the certificate's subject.
         #[arg(long, default_value = "starling")]
         cluster: String,
-        /// Replace the authority in this directory while the cluster keeps running. Prints the
-        /// steps to follow.
+        /// Create the successor of the authority in this directory, to replace it while the cluster
+        /// keeps running. Prints the steps to follow.
         #[arg(long, value_name = "DIR")]
         replaces: Option<PathBuf>,
     },
@@ -35,11 +35,11 @@ pub(crate) enum Command {
         /// The node's id (`node.id`).
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
         id: u64,
-        /// A DNS name or IP address of the node, for Kafka's clients: they check it. Can be
-        /// repeated.
+        /// A DNS name or IP address of the node. Kafka clients check it against the address that
+        /// they connect to. Can be repeated.
         #[arg(long = "host", value_name = "NAME")]
         hosts: Vec<String>,
-        /// Directory to write them to, for the node's `tls.dir`.
+        /// Directory to write the files to. Use it as the node's `tls.dir`.
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },
@@ -51,14 +51,14 @@ pub(crate) enum Command {
         /// The client's name: 1 to 63 of a-z, 0-9 and '-'.
         #[arg(long)]
         name: String,
-        /// Directory to write them to, for --tls.
+        /// Directory to write the files to. Pass it to other commands with --tls.
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Revoke the certificate of a node or client, because its key has leaked: add it to the
+    /// Revoke the certificate of a node or client whose key has leaked, by adding it to the
     /// authority's revoked.pem. Prints the steps to follow.
     Revoke {
-        /// Directory of the authority that signed it, with ca.pem and ca.key.
+        /// Directory of the authority that signed the certificate, with ca.pem and ca.key.
         #[arg(long, value_name = "DIR")]
         ca: PathBuf,
         /// The certificate: a client.pem or a node.pem. Its key is not needed.

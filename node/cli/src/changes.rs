@@ -18,15 +18,15 @@ use starling_node::when::{ParseWhenError, When};
 /// `starling changes`.
 #[derive(Debug, Args)]
 pub struct ChangesArgs {
-    /// The keyspace [default: default]. With --node: only this one [default: all].
+    /// The keyspace [default: default]. With --node, show only this keyspace [default: all].
     #[arg(value_name = "KEYSPACE")]
     keyspace: Option<String>,
     /// The keyspace, as an option instead of an argument.
     #[arg(short = 'k', long = "keyspace", value_name = "NAME", conflicts_with = "keyspace")]
     named: Option<String>,
-    /// Where to start: earliest, latest, snapshot (the value of each key, then all changes), a
-    /// cursor, a stamp, a time (2026-12-17T15:19:47Z), or an age (5m). Cursors are printed by
-    /// --json and by Ctrl-C, and are valid at every node.
+    /// Where to start: earliest, latest, snapshot (the current value of each key, then all later
+    /// changes), a cursor, a stamp, a time (2026-12-17T15:19:47Z), or an age (5m). Cursors are
+    /// printed with --json and after Ctrl-C, and are valid at every node.
     #[arg(long, value_name = "PLACE", default_value = "earliest", value_parser = parse_from)]
     from: From,
     // What the first release called `--from latest` and `--from STAMP`.
@@ -34,8 +34,8 @@ pub struct ChangesArgs {
     new: bool,
     #[arg(long, hide = true, conflicts_with = "from")]
     from_stamp: Option<When>,
-    /// Stop at the events written later than this: a stamp, a time, or an age. Implies
-    /// --ordered.
+    /// Stop before the first event that was written later than this: a stamp, a time, or an age.
+    /// Implies --ordered.
     #[arg(long, value_name = "WHEN")]
     until: Option<When>,
     /// Keep running and show new events.
@@ -47,18 +47,19 @@ pub struct ChangesArgs {
     /// Only these partitions, separated by commas.
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
     partition: Vec<u32>,
-    /// Only puts, or only deletes.
+    /// Show only puts or only deletes.
     #[arg(long, value_name = "ACTION")]
     only: Option<Action>,
-    /// Include events that came late, when the log already had a newer one of their key.
+    /// Include hidden events: those that arrived late, when the log already had a newer event of
+    /// the same key.
     #[arg(long)]
     hidden: bool,
-    /// Show the events of all partitions in the order of their stamps, except for late ones and
-    /// those of a snapshot. To keep that order from one run to the next, add --follow or --until.
+    /// Merge the events of all partitions in stamp order. Late events and the values of a snapshot
+    /// are exempt. To keep the order from one run to the next, add --follow or --until.
     #[arg(long, conflicts_with_all = ["group", "node"])]
     ordered: bool,
-    /// Show up to which stamp all events have arrived, except for writes that were answered as late
-    /// or never acknowledged.
+    /// Also print watermarks: the stamp up to which all events have arrived. A watermark does not
+    /// cover writes that were reported as late or were never acknowledged.
     #[arg(long)]
     watermarks: bool,
     /// Show at most this many events.
@@ -67,9 +68,9 @@ pub struct ChangesArgs {
     /// Print only the keyspace, key and stamp of each event, separated by tabs.
     #[arg(long, conflicts_with_all = ["json", "summary", "watermarks"])]
     pub(super) ids: bool,
-    /// Take part in this consumer group until interrupted, or for --limit events: its members share
-    /// the partitions, and it goes on where it was. --from says where it starts in partitions that
-    /// are new to it, earliest or latest.
+    /// Join this consumer group until interrupted, or until --limit events are shown. The members
+    /// of a group share the partitions, and continue from the group's committed offsets. In a
+    /// partition without one, the group starts at --from: earliest or latest.
     #[arg(
         short,
         long,
@@ -77,16 +78,16 @@ pub struct ChangesArgs {
         conflicts_with_all = ["until", "prefix", "partition", "only", "hidden", "watermarks", "node"]
     )]
     group: Option<String>,
-    /// Show what this node applied instead, in the order in which it did. An event is in the change
-    /// logs of all nodes that hold it.
+    /// Show this node's own change log instead: the events that it applied, in the order in which
+    /// it applied them. An event appears in the change log of every node that stores it.
     #[arg(
         long,
         value_name = "ID",
         conflicts_with_all = ["until", "partition", "only", "hidden", "watermarks"]
     )]
     pub(super) node: Option<u64>,
-    /// Print only how many events arrived at the node, or at all nodes together, by writes, hints,
-    /// read repair, and so on.
+    /// Print only how many events arrived in each way (writes, hints, read repair, and so on), at
+    /// the node given by --node or at all nodes together.
     #[arg(
         long,
         conflicts_with_all = ["follow", "until", "partition", "only", "hidden", "watermarks", "ordered", "group"]

@@ -35,8 +35,8 @@ pub struct ConnectArgs {
         value_parser = clap::value_parser!(Address)
     )]
     pub connect: Vec<Address>,
-    /// Directory with ca.pem, client.pem and client.key. A node started without certificates
-    /// creates one in its data directory.
+    /// Directory with ca.pem, client.pem and client.key. A node that is started without
+    /// certificates creates such a directory in its data directory.
     #[arg(
         long,
         global = true,
@@ -72,7 +72,7 @@ impl ConnectArgs {
 /// Which keyspace.
 #[derive(Clone, Debug, Args)]
 pub struct KeyspaceArg {
-    /// The keyspace; `default` always exists, `starling keyspace create` makes others.
+    /// The keyspace. `default` always exists; create others with `starling keyspace create`.
     #[arg(short, long, default_value = "default", value_name = "NAME")]
     pub keyspace: String,
 }
@@ -92,8 +92,8 @@ impl KeyspaceArg {
 /// How a read is done.
 #[derive(Clone, Debug, Args)]
 pub struct ReadArgs {
-    /// How many replicas must answer: one, two, quorum, all, or a number [default: the keyspace's].
-    /// Fewer tolerate more failed nodes, but may miss the newest event.
+    /// How many replicas must answer: one, two, quorum, all, or a number [default: the keyspace's
+    /// read level]. A lower level tolerates more failed nodes, but may miss the newest event.
     #[arg(short, long)]
     pub level: Option<Level>,
 }
@@ -101,13 +101,15 @@ pub struct ReadArgs {
 /// How a write is done.
 #[derive(Clone, Debug, Args)]
 pub struct WriteArgs {
-    /// How many replicas must confirm the write: one, two, quorum, all, a number, or any (a hint
-    /// counts too) [default: the keyspace's]. Fewer tolerate more failed nodes, but reads may miss
-    /// the event for a while.
+    /// How many replicas must confirm the write: one, two, quorum, all, a number, or any (a hint,
+    /// which another node keeps for an unreachable replica, counts too) [default: the keyspace's
+    /// write level]. A lower level tolerates more failed nodes, but reads may miss the event for a
+    /// while.
     #[arg(short, long)]
     pub level: Option<Level>,
-    /// When a replica confirms: sync (the write is on disk) or interval (it is written to disk
-    /// shortly after: faster, but lost if all replicas crash at once) [default: the keyspace's].
+    /// When a replica confirms the write: sync (once it is on disk) or interval (shortly before it
+    /// is on disk: faster, but the write is lost if all replicas crash at once) [default: the
+    /// keyspace's durability].
     #[arg(short, long)]
     pub durability: Option<Durability>,
 }
@@ -130,78 +132,81 @@ impl WriteArgs {
 pub(crate) enum ClientCommand {
     /// Write a value.
     Put(data::PutArgs),
-    /// Write several events of a key, all or none.
+    /// Write several events of a key atomically.
     ///
-    /// They get consecutive offsets in the log of their partition, and no read shows only some of
-    /// them. The last one is the value of the key, and its stamp is printed.
+    /// The events get consecutive offsets in the log of their partition, and no read shows only
+    /// some of them. The last event becomes the value of the key, and its stamp is printed.
     Append(append::AppendArgs),
     /// Change fields of a JSON value, and print the new value.
     ///
-    /// All changes happen together and once, whatever other updates do meanwhile. The value keeps its headers.
+    /// All changes are applied atomically and exactly once, even if other updates of the key run at
+    /// the same time. The value keeps its headers.
     Update(update::UpdateArgs),
     /// Read the newest value of a key.
     Get(data::GetArgs),
     /// Delete a key; its history is kept.
     #[command(visible_alias = "delete")]
     Del(data::DelArgs),
-    /// Erase keys: remove their values from histories, logs and indexes, for good.
+    /// Erase keys: permanently remove their values from histories, logs and indexes.
     ///
-    /// No request returns those values afterwards, and consumers get a delete that is marked as an erasure. The bytes
-    /// leave the disks later: see --status and --now. Backups keep them until they are pruned.
+    /// Afterwards no request returns the erased values, and consumers get a delete that is marked
+    /// as an erasure. The bytes are removed from the disks later: see --status and --now. Backups
+    /// keep the values until those backups are pruned.
     Erase(erase::EraseArgs),
     /// Show all events of a key, oldest first.
     History(data::HistoryArgs),
     /// List keys and their values, partition by partition.
     Scan(data::ScanArgs),
-    /// Find keys by a field of their values, with an index.
+    /// Find keys by a field of their values, using a secondary index.
     Query(index::QueryArgs),
     /// Create, list and drop secondary indexes.
     #[command(subcommand)]
     Index(index::Command),
-    /// Import an export, JSON, CSV or the dump of another database, also compressed.
+    /// Import an export, JSON, CSV or the dump of another database. Files may be compressed.
     ///
     /// An export needs no options: it restores every value byte for byte, into the keyspace it came
     /// from or the one named by -k. The keyspace must exist, unless --keep-stamps is given.
     ///
-    /// In any other file each row becomes an event, and --key names the field that holds its key.
-    /// Rows with the same key are written in file order, and so are those of a topic's partition.
-    /// Importing a file twice writes every row twice, the second time as newer events.
+    /// In any other file, each row becomes an event, and --key names the field that holds its key.
+    /// Rows with the same key, or in the same partition of a topic, are written in file order.
+    /// Importing a file twice writes every row twice, the second time as a newer event.
     Import(Box<import::ImportArgs>),
     /// Export a keyspace to a file.
     ///
-    /// Writes every key and value as JSON lines that `starling import` restores byte for byte. This
-    /// is not a snapshot: keys that change during the export are written as they are when it
-    /// reaches them.
+    /// Writes every key and value as JSON lines that `starling import` restores byte for byte. The
+    /// export is not a snapshot: a key that changes meanwhile is written with the value that it has
+    /// when the export reaches it.
     Export(export::ExportArgs),
     /// Stream the events of a keyspace.
     ///
-    /// Each event appears once, and those of a partition in the order of its log. The log is the
-    /// same at every node, and gets an event a few milliseconds after it was written.
+    /// Each event appears once, and the events of a partition appear in the order of its log. The
+    /// log is the same at every node. An event enters it a few milliseconds after it was written.
     Changes(changes::ChangesArgs),
     /// Show the state of the cluster.
     ///
-    /// For health checks, the exit code is 0 if all nodes are well, 15 if one is down, refuses
-    /// writes, has a damaged disk or stale users, and 11 if none can be reached. With one of the --wait options
-    /// it is 0 once the condition holds, and 11 if --timeout passes first.
+    /// For health checks: the exit code is 0 if all nodes are healthy, 15 if a node is down,
+    /// refuses writes, has a damaged disk or has an outdated list of users, and 11 if no node can
+    /// be reached. With one of the --wait options, the exit code is 0 once the condition holds, and
+    /// 11 if --timeout passes first.
     Status(status::StatusArgs),
     /// Show the keys and partitions with the most requests.
     ///
-    /// The rates are those of the last 5 to 10 seconds, at all nodes that store data. Nodes count
-    /// in fixed memory, so among many keys a rate may be a little too low.
+    /// The rates cover the last 5 to 10 seconds, at all nodes that store data. Nodes count requests
+    /// in a fixed amount of memory, so a rate may be slightly too low when many keys are in use.
     Hot(hot::HotArgs),
     /// Show which nodes hold which keys, or add, remove and replace nodes.
     ///
-    /// The cluster serves all requests during a change, and there is nothing to clean up afterwards.
-    /// A command during a change edits that change. With --wait, the exit code is 11 if the change
-    /// was cancelled.
+    /// The cluster keeps serving all requests while the ring changes, and there is nothing to clean
+    /// up afterwards. A command that is given during a change modifies that change. With --wait,
+    /// the exit code is 11 if the change was cancelled.
     Ring(ring::RingArgs),
     /// Create, alter, drop and show keyspaces.
     #[command(subcommand)]
     Keyspace(keyspace::Command),
-    /// Show, move and delete consumer groups.
+    /// Show, reset and delete consumer groups.
     #[command(subcommand)]
     Groups(groups::Command),
-    /// Manage users and their rights, for nodes with `access.enabled`.
+    /// Manage users and their rights. They apply on nodes that have `access.enabled` set.
     #[command(subcommand)]
     User(user::Command),
 }

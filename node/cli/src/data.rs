@@ -35,11 +35,11 @@ pub struct PutArgs {
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Add a header, such as content-type=application/json; repeat the option for more.
-    /// `get --json` shows them.
+    /// `get --json` shows the headers.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<(String, String)>,
-    /// Let the value expire after this time (30m), or stay `forever` [default: as the keyspace says].
-    /// `get --json` shows the time that is left.
+    /// Expire the value after this time (such as 30m), or keep it `forever` [default: the
+    /// keyspace's time to live]. `get --json` shows the remaining time.
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
     /// Write only if the key has no value. Conditional writes are slower than plain ones.
@@ -85,7 +85,7 @@ pub struct GetArgs {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// Read the value as of then: a stamp as printed by `history`, a time
+    /// Read the value that the key had at this point: a stamp as printed by `history`, a time
     /// (2026-12-17T15:19:47Z), or an age (5m).
     #[arg(long, value_name = "WHEN")]
     at: Option<When>,
@@ -121,20 +121,20 @@ pub struct HistoryArgs {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// Only events since then: a stamp, a time (2026-12-17T15:19:47Z), or an age (5m).
+    /// Only events from this point on: a stamp, a time (2026-12-17T15:19:47Z), or an age (5m).
     #[arg(long, value_name = "WHEN")]
     from: Option<When>,
     /// Only events after the one with this stamp.
     #[arg(long, value_name = "STAMP", conflicts_with = "from")]
     after: Option<Stamp>,
     /// Only events from this revision on. Only conditional-only keyspaces count revisions; --json
-    /// shows them.
+    /// shows the revision of each event.
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["from", "after"])]
     from_revision: Option<u64>,
-    /// Only events up to and including then.
+    /// Only events up to and including this point: a stamp, a time, or an age.
     #[arg(long, value_name = "WHEN")]
     to: Option<When>,
-    /// Newest event first.
+    /// Show the newest event first.
     #[arg(short, long)]
     reverse: bool,
     /// Show at most this many events.
@@ -152,13 +152,13 @@ pub struct ScanArgs {
     /// Only keys with this prefix.
     #[arg(default_value = "", allow_negative_numbers = true)]
     prefix: String,
-    /// Only this key and greater ones, in key order.
+    /// Only this key and greater keys. Lists them in key order.
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     from: Option<String>,
-    /// Only keys that are less than this one, in key order.
+    /// Only keys that are less than this one. Lists them in key order.
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     before: Option<String>,
-    /// Greatest key first.
+    /// List the keys in descending order.
     #[arg(long)]
     descending: bool,
     /// List at most this many keys.

@@ -19,20 +19,21 @@ const POLL: Duration = Duration::from_millis(200);
 pub(crate) struct EraseArgs {
     #[command(flatten)]
     keyspace: KeyspaceArg,
-    /// The keys.
+    /// The keys to erase.
     #[arg(group = "what", value_name = "KEY", allow_negative_numbers = true)]
     keys: Vec<String>,
-    /// All keys that begin with this, including deleted ones.
+    /// Erase all keys with this prefix, including deleted keys.
     #[arg(long, group = "what", conflicts_with = "keys", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
-    /// Do not ask before erasing a prefix.
+    /// Do not ask for confirmation before erasing a prefix.
     #[arg(short, long)]
     yes: bool,
-    /// Erase nothing, and show whether erased values have left the disks.
+    /// Erase nothing; show whether the erased values have been removed from the disks.
     #[arg(long, group = "what", conflicts_with_all = ["keys", "prefix"])]
     status: bool,
-    /// Remove all erased values from the disks now, and wait for that. Each node drops its own changes
-    /// (`changes --node`); the logs of keyspaces stay. The exit code is 11 if a node is away.
+    /// Remove all erased values from the disks now, and wait until that is done. Each node discards
+    /// its own change log (`changes --node`) to do so; the logs of keyspaces are kept. The exit
+    /// code is 11 if a node does not answer.
     #[arg(long, group = "what")]
     now: bool,
 }

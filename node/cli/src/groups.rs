@@ -19,29 +19,30 @@ use super::output::{Out, count, printable};
 pub(crate) enum Command {
     /// List all consumer groups.
     List,
-    /// Show how far a group is in each partition, how much is left, and which member processes it.
+    /// Show a group's offset and lag in each partition, and which member consumes the partition.
     Describe {
-        /// Its name.
+        /// The name of the group.
         group: String,
     },
-    /// Reset a group's offsets. It must have no members.
+    /// Reset a group's offsets. The group must have no members.
     Reset {
-        /// Its name.
+        /// The name of the group.
         group: String,
-        /// The keyspace, or `KEYSPACE.debezium`. All that the group has read by default.
+        /// The keyspace, or `KEYSPACE.debezium`. By default, every keyspace that the group has
+        /// read.
         #[arg(short, long)]
         keyspace: Option<String>,
         /// Only these partitions, separated by commas.
         #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
         partition: Vec<u32>,
-        /// Where: earliest, latest, a cursor, a stamp, a time (2026-12-17T15:19:47Z), or an age
-        /// (5m).
+        /// The new position: earliest, latest, a cursor, a stamp, a time (2026-12-17T15:19:47Z), or
+        /// an age (5m).
         #[arg(long, value_name = "PLACE", value_parser = parse_from)]
         to: From,
     },
-    /// Forget a group and how far it is. It must have no members.
+    /// Delete a group and its offsets. The group must have no members.
     Delete {
-        /// Its name.
+        /// The name of the group.
         group: String,
     },
 }

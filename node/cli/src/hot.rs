@@ -11,7 +11,7 @@ use super::{Failure, keyspace};
 /// `starling hot`.
 #[derive(Debug, Args)]
 pub struct HotArgs {
-    /// Only this keyspace [default: all that you may read].
+    /// Only this keyspace [default: all keyspaces that you may read].
     #[arg(short, long, value_name = "NAME")]
     keyspace: Option<String>,
     /// What to sort by: requests, reads or writes.

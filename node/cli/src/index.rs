@@ -16,26 +16,27 @@ const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create an index, and wait until it is built. Writes go on meanwhile.
+    /// Create an index, and wait until it is built. The keyspace accepts writes meanwhile.
     Create {
         #[command(flatten)]
         keyspace: KeyspaceArg,
-        /// Its name: up to 64 letters, digits, - and _.
+        /// The name of the index: up to 64 letters, digits, '-' and '_'.
         name: String,
-        /// The field of the JSON values: city, address.city, or a JSON pointer.
+        /// The field of the JSON values to index: a path such as city or address.city, or a JSON
+        /// pointer.
         #[arg(long)]
         field: String,
-        /// Do not wait until it is built.
+        /// Do not wait until the index is built.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Show the indexes of a keyspace, and how far behind they are.
+    /// Show the indexes of a keyspace, and how far each lags behind the writes.
     List(KeyspaceArg),
-    /// Drop an index. The values stay.
+    /// Drop an index. The keys and values of the keyspace are not affected.
     Drop {
         #[command(flatten)]
         keyspace: KeyspaceArg,
-        /// Its name.
+        /// The name of the index.
         name: String,
     },
 }
@@ -46,31 +47,33 @@ pub(crate) struct QueryArgs {
     keyspace: KeyspaceArg,
     /// The name of the index.
     index: String,
-    /// Only this value. 42 and true are a number and a boolean, as in JSON; '"42"' and Oslo are strings.
+    /// Find the keys whose field equals this value. As in JSON, 42 is a number and true is a
+    /// boolean; '"42"' and Oslo are strings.
     #[arg(allow_negative_numbers = true, conflicts_with_all = ["lower", "upper"])]
     value: Option<String>,
-    /// Only this value and greater ones.
+    /// Only values that are greater than or equal to this one.
     #[arg(long, group = "lower", value_name = "VALUE", allow_negative_numbers = true)]
     from: Option<String>,
-    /// Only greater values.
+    /// Only values that are greater than this one.
     #[arg(long, group = "lower", value_name = "VALUE", allow_negative_numbers = true)]
     after: Option<String>,
-    /// Only this value and lesser ones.
+    /// Only values that are less than or equal to this one.
     #[arg(long, group = "upper", value_name = "VALUE", allow_negative_numbers = true)]
     to: Option<String>,
-    /// Only lesser values.
+    /// Only values that are less than this one.
     #[arg(long, group = "upper", value_name = "VALUE", allow_negative_numbers = true)]
     before: Option<String>,
-    /// Greatest value first.
+    /// List the greatest value first.
     #[arg(long)]
     descending: bool,
     /// List at most this many keys, and print a cursor if there may be more.
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Go on where the same query has ended.
+    /// Continue from the cursor that the same query printed.
     #[arg(long)]
     cursor: Option<QueryCursor>,
-    /// Do not wait for the index to have the latest writes. Rows may be missing, but none is wrong.
+    /// Do not wait for the index to catch up with the latest writes. Rows may be missing, but every
+    /// row that is shown matches the query.
     #[arg(long)]
     no_wait: bool,
     /// Print keys without values.

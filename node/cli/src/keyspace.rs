@@ -26,135 +26,140 @@ const KEYS_COUNTED_MAX: u32 = 1000;
 pub(crate) enum Command {
     /// Create a keyspace. Succeeds if it already exists with the same settings.
     Create(CreateArgs),
-    /// Change the settings of a keyspace. Its name and partitions stay; Kafka's tools can add
-    /// partitions to a topic.
+    /// Change the settings of a keyspace. Its name and number of partitions cannot be changed here;
+    /// Kafka's tools can add partitions to a topic.
     Alter(AlterArgs),
     /// Permanently delete a keyspace with all its keys and their history.
     #[command(visible_alias = "delete")]
     Drop(DropArgs),
-    /// Bring back a keyspace that a program has dropped, with its log and the offsets of its groups.
+    /// Bring back a keyspace that a program has dropped, with its log and its consumer groups'
+    /// offsets.
     ///
-    /// That is possible for a day after a drop over HTTP, Kafka's protocol or the library, unless the
-    /// nodes needed the room. `starling keyspace drop` cannot be undone.
+    /// This works for a day after a drop through HTTP, the Kafka protocol or the client library,
+    /// unless the nodes needed the disk space. `starling keyspace drop` cannot be undone.
     Undrop {
-        /// Its name.
+        /// The name of the keyspace.
         name: String,
     },
-    /// Free the space of a dropped keyspace now, or give up a restore.
+    /// Free the disk space of a dropped keyspace now, or abandon an unfinished restore.
     Purge(DropArgs),
     /// List the keyspaces.
     List {
-        /// List those that can be brought back, and those that are being restored.
+        /// List the dropped keyspaces that can be brought back, and the keyspaces that are being
+        /// restored.
         #[arg(long)]
         dropped: bool,
     },
-    /// Show one keyspace, and what each node keeps of it.
+    /// Show the settings of a keyspace, and how much of it each node stores.
     Show {
-        /// Its name.
+        /// The name of the keyspace.
         name: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Its name: 1 to 249 of A-Z, a-z, 0-9, '-', '_' and '.'.
+    /// The name of the keyspace: 1 to 249 of the characters A-Z, a-z, 0-9, '-', '_' and '.'.
     name: String,
     /// How many nodes keep each key: 1 to 16, and no more than the cluster has [default: 3, or all
     /// nodes of a smaller cluster]. More replicas survive more failures and use more disk.
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
     /// The number of partitions: a power of two, which cannot change later; for a topic, any
-    /// number. One consumer of a group reads a partition. Take 64 or 256 for a large keyspace on 12
-    /// nodes or more.
+    /// number. Each partition is read by one member of a consumer group. Choose 64 or 256 for a
+    /// large keyspace on 12 nodes or more.
     #[arg(short, long, default_value_t = 16)]
     partitions: u32,
-    /// The part of a key before this character picks its partition, such as # in order/7#item/1.
-    /// Keys that share that are stored together in order, and one append may change several of
-    /// them. Cannot change later.
+    /// Choose a key's partition by the part before this character, its partition key: with '#',
+    /// that is order/7 for order/7#item/1. Keys with the same partition key are stored together in
+    /// order, and one append may change several of them. Cannot change later.
     #[arg(long, value_name = "CHARACTER", value_parser = json::parse_separator, allow_hyphen_values = true)]
     key_separator: Option<u8>,
-    /// Make it a topic, as Kafka's clients create one: their records stay in the partitions that they
-    /// are sent to. Its history is kept as long as its change stream, unless it is given bounds.
+    /// Create a topic, like those that Kafka clients create: each record stays in the partition
+    /// that its producer sends it to. The history is kept as long as the change stream, unless you
+    /// set limits for the history.
     #[arg(long, conflicts_with_all = ["key_separator", "conditional_only"])]
     topic: bool,
-    /// The topic is only a log: faster and smaller, but only Kafka's producers write to it, and its
-    /// keys cannot be read. Cannot change later.
+    /// Store the topic only as a log. That is faster and smaller, but only Kafka producers can
+    /// write to the topic, and records cannot be read by key. Cannot change later.
     #[arg(long, requires = "topic")]
     no_key_index: bool,
-    /// Default level of writes.
+    /// Default consistency level of writes.
     #[arg(long, default_value = "quorum")]
     write_level: Level,
-    /// Default level of reads.
+    /// Default consistency level of reads.
     #[arg(long, default_value = "quorum")]
     read_level: Level,
     /// Default durability of writes: sync or interval.
     #[arg(long, default_value = "sync")]
     durability: Durability,
-    /// Keep only the newest versions of each key, this many [default: all]. Older ones are deleted
-    /// permanently.
+    /// Keep only this many of the newest versions of each key [default: all]. Older versions are
+    /// deleted permanently.
     #[arg(long, value_name = "VERSIONS", value_parser = clap::value_parser!(u32).range(1..))]
     history_versions: Option<u32>,
     /// Keep replaced versions for this long [default: forever]. Older ones are deleted permanently.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
     history_age: Option<u64>,
-    /// Refuse all writes but conditional ones (`put --if-absent`, `put --if-version`), so that
-    /// every key is linearizable. Cannot change later.
+    /// Accept only conditional writes (`put --if-absent`, `put --if-version`), so that every key is
+    /// linearizable. Cannot change later.
     #[arg(long)]
     conditional_only: bool,
-    /// Keep the change stream for this long, or `forever`, so that new consumers get everything.
-    /// Older events are deleted permanently [default: as the nodes' settings say: a week, and
-    /// unless it is a topic, up to 4GiB at each node].
+    /// Keep the change stream for this long, or `forever` so that new consumers get every event.
+    /// Older events are deleted permanently [default: set by the nodes, normally a week and, except
+    /// for topics, at most 4GiB per node].
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
-    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
-    /// given. Older events are deleted permanently.
+    /// Keep this much of each partition's change stream (such as 10GiB), regardless of its age
+    /// unless --log-age is given. Older events are deleted permanently.
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     log_size: Option<u64>,
-    /// Let values expire after this time (30m), unless their writes say otherwise [default: forever].
+    /// Expire values after this time (such as 30m), unless a write sets its own time to live
+    /// [default: forever].
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AlterArgs {
-    /// Its name.
+    /// The name of the keyspace.
     name: String,
-    /// How many nodes keep each key: 1 to 16. This is a change of the ring, and takes effect once the
-    /// data has moved. --dry-run, --wait and --force apply to it.
+    /// How many nodes keep each key: 1 to 16. This changes the ring, and takes effect once the data
+    /// has moved. --dry-run, --wait and --force apply only to this option.
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
-    /// Default level of writes.
+    /// Default consistency level of writes.
     #[arg(long)]
     write_level: Option<Level>,
-    /// Default level of reads.
+    /// Default consistency level of reads.
     #[arg(long)]
     read_level: Option<Level>,
     /// Default durability of writes: sync or interval.
     #[arg(long)]
     durability: Option<Durability>,
-    /// Keep only the newest versions of each key, this many, or `all`. Older ones are deleted
+    /// Keep only this many of the newest versions of each key, or `all`. Older versions are deleted
     /// permanently.
     #[arg(long, value_name = "VERSIONS", value_parser = parse_versions)]
     history_versions: Option<KeyspaceSetting>,
     /// Keep replaced versions for this long, or `all` of them. Older ones are deleted permanently.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     history_age: Option<KeyspaceSetting>,
-    /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. Older
-    /// events are deleted permanently, within a minute.
+    /// Keep the change stream for this long, or `forever`; `default` leaves it to the nodes'
+    /// settings. Older events are deleted permanently, within a minute.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
-    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
-    /// set; or `default`: no size of its own. Older events are deleted permanently.
+    /// Keep this much of each partition's change stream (such as 10GiB), regardless of its age
+    /// unless --log-age is set; `default` removes the keyspace's own size limit. Older events are
+    /// deleted permanently.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
-    /// Let values that are written from now on expire after this time (30m), or stay `forever`, unless
-    /// their writes say otherwise.
+    /// Expire values that are written from now on after this time (such as 30m), or keep them
+    /// `forever`, unless a write sets its own time to live.
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
-    /// Refuse to drop it, whoever asks.
+    /// Protect the keyspace: every request to drop it is refused.
     #[arg(long)]
     protect: bool,
-    /// Allow it to be dropped again.
+    /// Allow the keyspace to be dropped again.
     #[arg(long, conflicts_with = "protect")]
     unprotect: bool,
     #[command(flatten)]
@@ -215,7 +220,7 @@ fn parse_log_age(text: &str) -> Result<LogRetention, String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct DropArgs {
-    /// Its name.
+    /// The name of the keyspace.
     name: String,
     /// Do not ask for confirmation.
     #[arg(short, long)]

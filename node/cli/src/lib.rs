@@ -83,7 +83,7 @@ and use it from another, in the same directory:
   starling changes --follow
 
 `starling demo` starts a cluster of three nodes with sample data. In a checkout,
-`scripts/cluster up` starts one that stays.";
+`scripts/cluster up` starts a cluster that keeps its data.";
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -115,15 +115,15 @@ pub struct Cli {
 enum Command {
     /// Run a node.
     Node(Box<node::NodeArgs>),
-    /// Run three nodes with sample data and a little load, until Ctrl-C.
+    /// Run a cluster of three nodes with sample data and a light load, until Ctrl-C.
     ///
-    /// Prints the addresses of the console, of HTTP and for Kafka's clients, and how to add a node.
-    /// The nodes listen on free ports of 127.0.0.1. Their data is in a temporary directory, which
-    /// is deleted at the end.
+    /// Prints the addresses of the web console, the HTTP API and the Kafka listener, and how to add
+    /// a node. The nodes listen on free ports of 127.0.0.1. Their data is in a temporary directory,
+    /// which is deleted when the demo ends.
     Demo,
     #[command(flatten)]
     Client(Box<client::ClientCommand>),
-    /// Back up a running cluster to a directory or S3, and restore it to any moment.
+    /// Back up a running cluster to a directory or S3, and restore it to any point in time.
     #[command(subcommand)]
     Backup(Box<backup::Command>),
     /// Create certificates.
@@ -144,13 +144,13 @@ enum Command {
     ///
     /// For example: `starling completions bash > /etc/bash_completion.d/starling`
     Completions {
-        /// The shell to print them for.
+        /// The shell to print completions for.
         #[arg(ignore_case = true)]
         shell: Shell,
     },
     /// Write a manual page for each command.
     Manual {
-        /// Directory to write them to, such as /usr/local/share/man/man1.
+        /// Directory to write the pages to, such as /usr/local/share/man/man1.
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },

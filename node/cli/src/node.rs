@@ -40,9 +40,9 @@ then from flags; later ones win. --print-config shows the result.
 Exit codes:
   0  stopped by SIGTERM or SIGINT, or removed from the cluster
   1  any other error
-  2  invalid command line or configuration, or the cluster refuses to take the node
-  3  data directory: in use, of another node or cluster, of a node that was removed or
-     declared dead, or written by a newer release
+  2  invalid command line or configuration, or the cluster refuses to admit the node
+  3  the data directory is in use, belongs to another node or cluster, belongs to a node that
+     was removed or declared dead, or was written by a newer release
   4  address cannot be used, or no seed answers
   5  certificates missing or unusable
   6  storage failed or is damaged";
@@ -50,7 +50,7 @@ Exit codes:
 /// Exit code of a node that was told to stop twice.
 const NOT_WAITED: i32 = 1;
 
-/// A flag for what is most often set; `--set` for all else.
+/// The arguments of `starling node`. Common settings have their own flags; `--set` covers the rest.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
 pub struct NodeArgs {
@@ -75,17 +75,20 @@ pub struct NodeArgs {
     /// The cluster's name (`cluster.name`).
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// A member that the cluster begins with; repeat it for each one, this node included (`cluster.members`).
+    /// A founding member of the cluster; repeat the option for each one, including this node
+    /// (`cluster.members`).
     #[arg(long = "member", value_name = "ID@HOST:PORT[@ZONE[@WEIGHT]]")]
     members: Vec<String>,
-    /// Join the cluster of this running member, if the data directory is empty; repeatable
-    /// (`cluster.join`). The node stores nothing until `starling ring add`.
+    /// If the data directory is empty, join the cluster through the running member at this address;
+    /// can be repeated (`cluster.join`). The new node stores no data until you run
+    /// `starling ring add`.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     join: Vec<Address>,
-    /// Zone of a node that joins (`node.zone`).
+    /// The zone of this node, when it joins a cluster (`node.zone`).
     #[arg(long)]
     zone: Option<String>,
-    /// Share of the keys for a node that joins, relative to the others' (`node.weight`).
+    /// This node's share of the keys relative to the other nodes, when it joins a cluster
+    /// (`node.weight`).
     #[arg(long)]
     weight: Option<u32>,
     /// Directory with ca.pem, node.pem and node.key (`tls.dir`).
@@ -97,7 +100,7 @@ pub struct NodeArgs {
     /// Log format (`log.format`).
     #[arg(long, value_name = "FORMAT", value_parser = ["text", "json"], ignore_case = true)]
     log_format: Option<String>,
-    /// Set any other setting; repeatable.
+    /// Set any other setting; can be repeated.
     #[arg(long = "set", value_name = "SECTION.FIELD=VALUE")]
     settings: Vec<String>,
     /// Print the resulting settings as a configuration file and exit.

@@ -19,28 +19,32 @@ pub(crate) struct UpdateArgs {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// Set the members of this object, and remove those that are null in it: '{"state":"paid"}'.
+    /// Apply this JSON merge patch, such as '{"state":"paid"}': set the fields that it has, and
+    /// remove the fields that it sets to null.
     #[arg(long, group = "change", value_name = "JSON")]
     merge: Option<String>,
-    /// Add to a field, which counts as 0 if it is missing: stock=-1, or stock.oslo=2.5. Can be repeated.
+    /// Add a number to a field, such as stock=-1 or stock.oslo=2.5. A missing field counts as 0.
+    /// Can be repeated.
     #[arg(long, group = "change", value_name = "FIELD=NUMBER")]
     add: Vec<Amount>,
-    /// Change nothing if the field would be less than this. Can be repeated.
+    /// Reject the update if the field would end up less than this number. Can be repeated.
     #[arg(long, value_name = "FIELD=NUMBER")]
     min: Vec<Amount>,
-    /// Change nothing if the field would be greater than this. Can be repeated.
+    /// Reject the update if the field would end up greater than this number. Can be repeated.
     #[arg(long, value_name = "FIELD=NUMBER")]
     max: Vec<Amount>,
-    /// Let the value expire after this time (30m), or stay `forever` [default: it keeps its deadline].
+    /// Expire the value after this time (such as 30m), or keep it `forever` [default: the value
+    /// keeps its expiry time].
     #[arg(long, group = "change", value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
-    /// Change nothing if the key has no value [default: begin with {}].
+    /// Reject the update if the key has no value [default: start from {}].
     #[arg(long)]
     if_exists: bool,
-    /// Change nothing unless the newest event of the key has this stamp.
+    /// Reject the update unless the newest event of the key has this stamp.
     #[arg(long, value_name = "STAMP")]
     if_version: Option<Stamp>,
-    /// Repeat an update whose outcome was unknown, by the id that it printed. It happens once.
+    /// Retry an update whose outcome was unknown, using the id that it printed. The update is
+    /// applied only once.
     #[arg(long, value_name = "ID", value_parser = parse_id)]
     repeat: Option<RequestId>,
 }

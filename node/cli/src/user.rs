@@ -20,54 +20,55 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// `starling user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add a user: the client whose certificate has this name (`starling cert client --name`), or
-    /// one with a password.
+    /// Add a user. A client logs in as this user with a certificate of the same name
+    /// (`starling cert client --name`), or with a password.
     Add {
-        /// The name.
+        /// The name of the user.
         name: String,
-        /// Read a password from standard input, for clients of Kafka and HTTP.
+        /// Read a password from standard input, for Kafka and HTTP clients.
         #[arg(long)]
         password: bool,
     },
-    /// Set the password of a user, from standard input.
+    /// Set the password of a user. Reads it from standard input.
     Password {
-        /// The name.
+        /// The name of the user.
         name: String,
     },
-    /// Create a token for programs that use HTTP (`Authorization: Bearer TOKEN`), and print it.
-    /// Nobody can look it up later.
+    /// Create a token for programs that use HTTP (`Authorization: Bearer TOKEN`), and print it. The
+    /// token cannot be shown again later.
     Token {
         /// The name of the user.
         name: String,
-        /// Remove the token that `user list` shows under this name, instead.
+        /// Instead of creating a token, remove the one that `user list` shows with this id.
         #[arg(long, value_name = "TOKEN")]
         remove: Option<String>,
     },
-    /// Give a user rights in a keyspace or a consumer group, in place of those that it has there.
+    /// Grant a user rights in a keyspace or a consumer group, replacing the user's current rights
+    /// there.
     Grant {
-        /// The name.
+        /// The name of the user.
         name: String,
-        /// The keyspace; with `*` at its end, all whose names begin like it. `'*'` stands for all.
-        /// `group:NAME` is a consumer group, and may end in `*` too.
+        /// The keyspace. A name that ends in `*` matches all keyspaces with that prefix, and `'*'`
+        /// matches all keyspaces. `group:NAME` is a consumer group, and may end in `*` too.
         keyspaces: String,
         /// Comma-separated rights: read, write, admin. Admins may also erase keys, manage indexes,
-        /// and create, alter and drop the keyspace. In a group, read allows using it, and admin also
-        /// deleting it.
+        /// and create, alter and drop the keyspace. For a consumer group, read allows using the
+        /// group, and admin also allows deleting it.
         #[arg(value_delimiter = ',', required = true, value_parser = |text: &str| text.trim().to_lowercase().parse::<Right>())]
         rights: Vec<Right>,
     },
-    /// Take all rights in a keyspace or a consumer group from a user.
+    /// Revoke all rights of a user in a keyspace or a consumer group.
     Revoke {
-        /// The name.
+        /// The name of the user.
         name: String,
-        /// The keyspace or group, as it was granted.
+        /// The keyspace or consumer group, written as in the grant.
         keyspaces: String,
     },
     /// List the users and their rights.
     List,
-    /// Remove a user with all its rights.
+    /// Remove a user and all of the user's rights.
     Remove {
-        /// The name.
+        /// The name of the user.
         name: String,
     },
 }

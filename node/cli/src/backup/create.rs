@@ -41,22 +41,25 @@ const NOTE_MS: u64 = 60_000;
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(super) target: TargetArg,
-    /// Only this keyspace, and the offsets of groups; can be repeated [default: all, and the users].
+    /// Back up only this keyspace and the offsets of consumer groups; can be repeated [default: all
+    /// keyspaces and the users].
     #[arg(short, long = "keyspace", value_name = "NAME")]
     keyspaces: Vec<String>,
-    /// Keep adding what the logs gain, until interrupted.
+    /// Keep running and back up new events as they arrive, until interrupted.
     #[arg(short, long)]
     follow: bool,
-    /// With --follow: the pause between two backups. While nothing changes, fewer are recorded.
+    /// With --follow: the pause between two backups. Backups are recorded less often while nothing
+    /// changes.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = units::duration, requires = "follow")]
     interval: Duration,
-    /// Begin a new series with a full backup.
+    /// Start a new series with a full backup. A series is one full backup and the incremental
+    /// backups that follow it.
     #[arg(long)]
     full: bool,
-    /// Begin a new series once the last one is this old. `prune` deletes whole series.
+    /// Start a new series once the current one is this old. `prune` deletes only whole series.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = units::milliseconds)]
     full_every: u64,
-    /// Read at most this much a second.
+    /// Read at most this much data per second.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_rate)]
     rate: u64,
 }

@@ -40,32 +40,33 @@ use target::Target;
 /// `starling backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Back up the cluster as of one moment, while it runs.
+    /// Back up a running cluster as of one point in time.
     ///
-    /// If TARGET has a backup, this adds only what the logs have gained since. If it is interrupted,
-    /// run it again: it continues. If a keyspace is unavailable, the others are backed up, and the
-    /// exit code is 11.
+    /// If TARGET already holds a backup, only the events that were logged since then are added. To
+    /// continue an interrupted backup, run the command again. If a keyspace is unavailable, the
+    /// others are still backed up, and the exit code is 11.
     Create(create::CreateArgs),
-    /// Show which keyspaces a target has, and to which times they can be restored.
+    /// Show which keyspaces a backup target holds, and the times to which they can be restored.
     List(TargetArg),
     /// Read all backups of a target, and check every checksum. Needs no cluster.
     ///
     /// The exit code is 1 if anything is damaged or missing.
     Verify(TargetArg),
-    /// Delete the series of backups that end before a time. The last backup of each keyspace stays.
+    /// Delete old series of backups. The last backup of each keyspace is kept.
     Prune(prune::PruneArgs),
-    /// Restore keyspaces with their history and offsets, the offsets of groups, and users.
+    /// Restore keyspaces with their history and offsets, the offsets of consumer groups, and users.
     ///
-    /// The cluster may have any size, and all its nodes must be up. Clients see a keyspace only once
-    /// it is whole, and none that exists is overwritten. If this is interrupted, run it again: it
-    /// continues.
+    /// The cluster may have any size, but all its nodes must be up. Clients see a keyspace only
+    /// once it is completely restored, and an existing keyspace is never overwritten. To continue
+    /// an interrupted restore, run the command again.
     Restore(restore::RestoreArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TargetArg {
-    /// A directory, or `s3://bucket/prefix`. For S3, set `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`
-    /// and `AWS_REGION`, and for other providers `AWS_ENDPOINT_URL`.
+    /// Where the backups are stored: a directory, or `s3://bucket/prefix`. For S3, set
+    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_REGION`, and for other providers also
+    /// `AWS_ENDPOINT_URL`.
     target: String,
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct PruneArgs {
     /// to a moment in the last 30 days.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
     keep: u64,
-    /// Also delete the last backups of keyspaces that were dropped or lost, once they are that old.
+    /// Also delete the last backups of dropped or lost keyspaces, once they are older than --keep.
     #[arg(long)]
     dropped: bool,
     /// Show what would be deleted, and delete nothing.

@@ -50,21 +50,22 @@ const WHOLE_POLL: Duration = Duration::from_millis(500);
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(super) target: TargetArg,
-    /// Restore the state at the end of this millisecond: a time (2026-12-17T15:19:47Z), or an age (5m)
-    /// [default: the newest backup of each keyspace].
+    /// Restore the state as of this moment, including its whole millisecond: a time
+    /// (2026-12-17T15:19:47Z), or an age (5m) [default: the newest backup of each keyspace].
     #[arg(long, value_name = "TIME")]
     at: Option<When>,
-    /// Only this keyspace, with the offsets of its groups; can be repeated. `_users` names the users
-    /// [default: all].
+    /// Restore only this keyspace, with the offsets of its consumer groups; can be repeated. Use
+    /// `_users` to restore the users [default: everything].
     #[arg(short, long = "keyspace", value_name = "NAME")]
     keyspaces: Vec<String>,
-    /// Give the one keyspace that -k names this name.
+    /// Restore the keyspace under this name. Needs exactly one -k.
     #[arg(long = "as", value_name = "NAME", requires = "keyspaces")]
     name: Option<String>,
-    /// How many nodes keep each key [default: as in the backup, or all nodes of a smaller cluster].
+    /// How many nodes store each key [default: as in the backup, or all nodes of a smaller
+    /// cluster].
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
-    /// Read this series, for example because another one is damaged.
+    /// Restore from this series of backups, for example because another series is damaged.
     #[arg(long, value_name = "NUMBER")]
     series: Option<u64>,
 }

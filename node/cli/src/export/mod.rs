@@ -39,7 +39,7 @@ pub struct ExportArgs {
     #[command(flatten)]
     read: ReadArgs,
     /// File to write; standard output if missing or `-`. An existing file is replaced only once the
-    /// export is complete. A name that ends in .gz or .zst is compressed.
+    /// export is complete. The file is compressed if its name ends in .gz or .zst.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// File format [default: by the file's extension, else jsonl]. CSV is for other programs: it
@@ -52,10 +52,10 @@ pub struct ExportArgs {
     /// Export all versions of each key, deletes included, instead of only the newest value.
     #[arg(long)]
     history: bool,
-    /// CSV only: write the columns key, stamp and value, whatever the values are.
+    /// CSV only: always write the columns key, stamp and value, instead of a column for each field.
     #[arg(long)]
     with_keys: bool,
-    /// CSV only: put no apostrophe before text that a spreadsheet would run as a formula.
+    /// CSV only: do not put an apostrophe before text that a spreadsheet would run as a formula.
     #[arg(long)]
     verbatim: bool,
     /// Continue an interrupted export to the same file.
@@ -66,12 +66,12 @@ pub struct ExportArgs {
 /// What an export writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Format {
-    /// One JSON object a line.
+    /// One JSON object per line.
     #[value(aliases = ["json", "ndjson"])]
     Jsonl,
     /// Comma-separated values with a header.
     Csv,
-    /// The same with tabs.
+    /// Tab-separated values with a header.
     Tsv,
 }
 

@@ -64,7 +64,8 @@ pub struct ImportArgs {
     keyspace: Option<String>,
     #[command(flatten)]
     write: WriteArgs,
-    /// Exports, JSON or tables, also in gzip or Zstandard, or folders of them; `-` for standard input.
+    /// The files to import: exports, JSON or tables, optionally compressed with gzip or Zstandard.
+    /// A folder stands for its files, and `-` for standard input.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
@@ -81,20 +82,21 @@ pub struct ImportArgs {
     /// fails if all rows are bad.
     #[arg(long)]
     skip_bad: bool,
-    /// Continue after a row that could not be written, instead of stopping. Later rows of the same
-    /// key are written without it.
+    /// Continue after a row that could not be written, instead of stopping. Later rows with the
+    /// same key are still written.
     #[arg(long)]
     keep_going: bool,
-    /// Write one JSON line per written row to this file: row number, key, new stamp, and for
-    /// exports the original stamp. An existing file is replaced, or added to with --resume.
+    /// Write one JSON line per imported row to this file: the row number, key, new stamp, and for
+    /// exports the original stamp. An existing file is replaced, or appended to with --resume.
     #[arg(long, value_name = "FILE")]
     receipts: Option<PathBuf>,
-    /// Continue an interrupted import from the place that it printed.
+    /// Continue an interrupted import from the position that it printed.
     #[arg(long, value_name = "PLACE")]
     resume: Option<Place>,
-    /// Keep the stamps and request ids of an export, and create the keyspace with its settings. An
-    /// existing keyspace must never have been written to. Needs the right `admin`, all nodes, and
-    /// room for a copy of the file in TMPDIR. To continue after an interruption, run it again.
+    /// Keep the stamps and request ids of an export, and create the keyspace with the exported
+    /// settings. If the keyspace exists, it must never have been written to. Needs the `admin`
+    /// right, all nodes up, and room for a copy of the file in TMPDIR. To continue after an
+    /// interruption, run the command again.
     #[arg(
         long,
         conflicts_with_all = ["key", "level", "durability", "rate", "skip_bad", "keep_going", "receipts", "resume"]

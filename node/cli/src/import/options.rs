@@ -22,27 +22,28 @@ pub(super) struct Options {
     /// for a key of several fields. Not needed for an export, or for the records of `kcat -J`.
     #[arg(long, value_name = "FIELD")]
     key: Vec<KeyPath>,
-    /// What joins the fields of a key [default: the keyspace's key separator, else #].
+    /// The character that joins the fields of a key [default: the keyspace's key separator, else
+    /// #].
     #[arg(long, value_name = "CHARACTER", value_parser = json::parse_separator, allow_hyphen_values = true)]
     key_separator: Option<u8>,
     /// File format [default: by the file's extension or its first line]. Not needed for an export.
     #[arg(long, ignore_case = true)]
     format: Option<Format>,
-    /// The names of the fields of a table that has no header, separated by commas.
+    /// The column names of a table that has no header, separated by commas.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     columns: Vec<String>,
-    /// What separates the fields of a table: a character, or `tab` [default: a comma, a semicolon, a
-    /// tab or a bar, as in the first line].
+    /// The column separator of a table: a character, or `tab` [default: a comma, semicolon, tab or
+    /// vertical bar, detected from the first line].
     #[arg(long, value_name = "CHARACTER", value_parser = parse_separator)]
     separator: Option<u8>,
-    /// The field of a JSON document that has the array of rows, such as `Items`.
+    /// The field of a JSON document that holds the array of rows, such as `Items`.
     #[arg(long, value_name = "FIELD", conflicts_with_all = ["columns", "separator"])]
     rows: Option<String>,
     /// The encoding of a file without a byte-order mark, such as windows-1252 [default: utf-8].
     #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
     encoding: Option<&'static Encoding>,
-    /// Longest row to accept, in bytes or with a unit; exports are exempt. The nodes have a limit of
-    /// their own (`limits.payload_size_max`).
+    /// Longest row to accept, in bytes or with a unit. Does not apply to exports. The nodes have
+    /// their own limit (`limits.payload_size_max`).
     #[arg(long, value_name = "SIZE", default_value = "16MiB", value_parser = parse_row_size)]
     row_size_max: usize,
 }

@@ -11,11 +11,11 @@ use crate::{Failure, confirm, keyspace};
 /// The options of every change.
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct Options {
-    /// Only show what each node would gain and lose.
+    /// Change nothing; show what each node would gain and lose.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Follow the change until nothing is left to do, however long that takes. Without this, the
-    /// command returns once the change has begun.
+    /// Wait until the change is complete, however long that takes. Without this option, the command
+    /// returns as soon as the change has begun.
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
     /// Accept a placement that puts a majority of a partition's replicas into one zone.
@@ -110,19 +110,19 @@ pub(super) fn failure(error: ClientError) -> Failure {
 /// `starling ring recover`.
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
-    /// The nodes that are left, separated by commas. All of them must run.
+    /// The surviving nodes, separated by commas. All of them must be running.
     #[arg(long, required = true, value_name = "IDS", value_delimiter = ',', value_parser = parse_node)]
     keep: Vec<NodeId>,
-    /// Go on although acknowledged writes may be lost.
+    /// Proceed even though acknowledged writes may be lost.
     #[arg(long, required_unless_present = "dry_run")]
     accept_loss: bool,
-    /// The name of the cluster, instead of being asked for it.
+    /// Confirm by giving the name of the cluster here, instead of typing it at a prompt.
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
-    /// Only show the partitions at risk, and what each node would gain.
+    /// Change nothing; show the partitions at risk, and what each node would gain.
     #[arg(long)]
     dry_run: bool,
-    /// Follow the recovery until nothing is left to do, however long that takes.
+    /// Wait until the recovery is complete, however long that takes.
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
 }

@@ -28,20 +28,21 @@ pub struct RingArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Give spares their share of the data. A node becomes a spare with `starling node --join`.
+    /// Give spare nodes their share of the data. A spare is a node that has joined with
+    /// `starling node --join` and stores no data yet.
     Add {
-        /// The spares.
+        /// The ids of the spare nodes.
         #[arg(required = true, value_name = "ID", value_delimiter = ',', value_parser = parse_node)]
         nodes: Vec<NodeId>,
-        /// Also raise all keyspaces with fewer replicas to this many.
+        /// Also raise the number of replicas to this many in every keyspace that has fewer.
         #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
         replication: Option<u8>,
         #[command(flatten)]
         options: Options,
     },
-    /// Remove nodes. They hand over their data, and exit.
+    /// Remove nodes from the cluster. They hand over their data, and then exit.
     Remove {
-        /// The nodes.
+        /// The ids of the nodes to remove.
         #[arg(required = true, value_name = "ID", value_delimiter = ',', value_parser = parse_node)]
         nodes: Vec<NodeId>,
         #[command(flatten)]
@@ -49,12 +50,12 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Give a spare exactly the partitions of a node, and remove that node.
+    /// Replace a node with a spare node, which takes over exactly its partitions.
     Replace {
-        /// The node to remove.
+        /// The id of the node to remove.
         #[arg(value_parser = parse_node)]
         old: NodeId,
-        /// The spare. It takes over the zone and the weight too.
+        /// The id of the spare node. It also takes over the old node's zone and weight.
         #[arg(value_parser = parse_node)]
         new: NodeId,
         #[command(flatten)]
@@ -62,48 +63,52 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Give a node another zone or weight.
+    /// Change the zone or weight of a node.
     #[command(group = clap::ArgGroup::new("what").args(["zone", "weight"]).required(true).multiple(true))]
     Set {
-        /// The node.
+        /// The id of the node.
         #[arg(value_name = "ID", value_parser = parse_node)]
         node: NodeId,
-        /// Its zone. Replicas of a key are placed in different zones if there are enough.
+        /// The new zone. The replicas of a key are placed in different zones if there are enough
+        /// zones.
         #[arg(long)]
         zone: Option<String>,
-        /// Its share of the keys, relative to the weights of the others: 1 to 1000.
+        /// The new weight, 1 to 1000: the node's share of the keys relative to the other nodes.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
         weight: Option<u32>,
         #[command(flatten)]
         options: Options,
     },
-    /// Stop the change under way, and keep the data where it is. Dead nodes stay dead.
+    /// Cancel the change in progress, and keep the data where it is. Nodes that were declared dead
+    /// stay dead.
     Cancel(Options),
-    /// Show the members, and how far a change is.
+    /// Show the members of the ring, and the progress of the current change.
     Status {
-        /// Follow the change under way until nothing is left to do.
+        /// Wait until the change in progress is complete.
         #[arg(long)]
         wait: bool,
     },
     /// Limit how fast each node copies data.
     Throttle {
-        /// Bytes per node and second, such as 50MiB. 0 pauses, and `off` is no limit.
+        /// Bytes per second for each node, such as 50MiB. 0 pauses copying, and `off` removes the
+        /// limit.
         #[arg(value_parser = parse_rate)]
         rate: Rate,
     },
-    /// Go on with the nodes that are left, after half or more of them were lost for good.
+    /// Continue with the surviving nodes, after half or more of the nodes were permanently lost.
     ///
-    /// Acknowledged writes may be lost. All other nodes are dead from then on, and their data
-    /// directories must be wiped: together they could still run the old cluster.
+    /// Acknowledged writes may be lost. All other nodes are declared dead. You must wipe their data
+    /// directories, because together they could still run the old cluster.
     Recover(change::RecoverArgs),
 }
 
 #[derive(Debug, Args)]
 struct Death {
-    /// It is gone for good: nobody waits for it, and it can never come back.
+    /// Declare the node permanently dead: the cluster does not wait for it, and it can never
+    /// rejoin.
     #[arg(long)]
     dead: bool,
-    /// Declare it dead even if that may lose acknowledged writes.
+    /// Declare the node dead even if that may lose acknowledged writes.
     #[arg(long, requires = "dead")]
     accept_loss: bool,
 }

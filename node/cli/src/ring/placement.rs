@@ -19,11 +19,12 @@ pub(super) struct PlacementArgs {
     /// before a key that has the name of a subcommand.
     #[arg(allow_negative_numbers = true)]
     key: Option<String>,
-    /// Show each partition: the nodes that hold it, the first of which adds to its log, and where
-    /// the log ends.
+    /// Show each partition: the nodes that hold it (the first live one appends to its log), and the
+    /// offset at which its log ends.
     #[arg(long, conflicts_with = "key")]
     partitions: bool,
-    /// Show the placement for this many replicas, and without a key the shares of the whole ring.
+    /// Show the placement for this number of replicas. Without a key, show each node's share of the
+    /// whole ring.
     #[arg(short, long, conflicts_with = "partitions", value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
     #[command(flatten)]

@@ -6,12 +6,12 @@ use crate::compression::Compression;
 /// How the rows of a file are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// JSON: one object a line, an array of objects, or objects over several lines.
+    /// JSON: one object per line, an array of objects, or objects that span several lines.
     #[value(aliases = ["json", "ndjson"])]
     Jsonl,
     /// A table in which quotes enclose fields, as spreadsheets and pandas write it.
     Csv,
-    /// A table with tabs, read like `csv`, `psql` or `plain`, whichever fits its rows.
+    /// A tab-separated table, read like `csv`, `psql` or `plain`, whichever fits its rows.
     Tsv,
     /// A table with escapes and \N, as psql's \copy writes it.
     Psql,
@@ -19,7 +19,7 @@ pub enum Format {
     Cqlsh,
     /// A table in which quotes and backslashes are ordinary characters.
     Plain,
-    /// Kafka's records, as `kcat -J` writes them.
+    /// Kafka records, as `kcat -J` writes them.
     Kcat,
 }
 

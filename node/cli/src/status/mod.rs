@@ -27,19 +27,21 @@ pub struct StatusArgs {
     /// Show only this node.
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
-    /// Wait until this many nodes answer and see each other alive.
+    /// Wait until this many nodes answer and see each other as alive.
     #[arg(long, value_name = "NODES")]
     wait_alive: Option<usize>,
-    /// Wait until every reachable node sees this many others dead.
+    /// Wait until every reachable node sees this many other nodes as dead.
     #[arg(long, value_name = "NODES")]
     wait_dead: Option<usize>,
-    /// Wait until no reachable node holds hints for another.
+    /// Wait until no reachable node holds hints: writes that it still has to deliver to another
+    /// node.
     #[arg(long)]
     wait_hints: bool,
-    /// Wait until the disk of every reachable node is complete: it counts in reads, and its logs are whole.
+    /// Wait until every reachable node has all its data: its answers count in reads, and its logs
+    /// lack no records.
     #[arg(long)]
     wait_complete: bool,
-    /// Wait until the change stream of no reachable node is behind.
+    /// Wait until the change stream has caught up at every reachable node.
     #[arg(long)]
     wait_changes: bool,
     /// Wait until all members use this data format, or a later one.

@@ -33,7 +33,7 @@ enum What {
     Changes,
     /// Hints.
     Hints,
-    /// The indexes of the partitions' logs.
+    /// The indexes of the partition logs.
     Logs,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct DumpArgs {
     /// Only log records up to this number.
     #[arg(long, value_name = "NUMBER")]
     to: Option<u64>,
-    /// Only events of this keyspace, by name or by id as dumps show it.
+    /// Only events of this keyspace, given by its name or by the id that dumps show.
     #[arg(short, long, value_name = "NAME")]
     keyspace: Option<String>,
     /// Only events whose keys have this prefix.

@@ -49,9 +49,9 @@ pub(crate) enum Command {
     Dump(DumpArgs),
     /// Repair a damaged data directory so that the node can start again.
     ///
-    /// Shows what it would do and what would be lost; --write does it. Nothing is deleted:
-    /// unreadable files are renamed to end in `.damaged`. The node copies what was lost from the
-    /// other replicas when it starts.
+    /// Without --write, only shows what the repair would do and what would be lost. Nothing is
+    /// deleted: unreadable files are renamed to end in `.damaged`. When the node starts, it copies
+    /// the lost data from the other replicas.
     #[command(after_help = EXIT_CODES)]
     Repair(RepairArgs),
     /// Export all keyspaces from the data directories of a stopped cluster.

@@ -29,7 +29,7 @@ pub(crate) struct RepairArgs {
     #[arg(long)]
     cut_log: bool,
     /// Discard an unreadable state file, which holds what the node has promised to other nodes. If
-    /// the other replicas have its data, an empty data directory is safer.
+    /// the other replicas have this node's data, it is safer to start with an empty data directory.
     #[arg(long)]
     drop_state: bool,
 }

@@ -37,7 +37,7 @@ const DAMAGE_TOLD_MAX: usize = 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// The data directory of a stopped node. Repeat it for every node of the cluster.
+    /// The data directory of a stopped node. Repeat the option for every node of the cluster.
     #[arg(long = "data-dir", visible_alias = "data", value_name = "DIR", required = true)]
     data_dirs: Vec<PathBuf>,
     /// Directory for the exports and for temporary files; created if necessary.
