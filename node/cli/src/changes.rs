@@ -336,7 +336,8 @@ impl<'a> Printer<'a> {
 
     /// A value of the snapshot.
     fn row(&self, row: &Row, changes: Option<&ChangeStream>) -> Result<(), Failure> {
-        let (key, stamp) = (printable(&row.key), row.version.stamp);
+        let key = printable(&row.key);
+        let stamp = row.version.stamp;
         if self.args.ids {
             return self.out.raw(format!("{}\t{key}\t{stamp}\n", self.keyspace).as_bytes());
         }
@@ -346,7 +347,8 @@ impl<'a> Printer<'a> {
             json.extend(json::row(row));
             return self.with_cursor(json, changes);
         }
-        let (time, payload) = (utc(stamp.time.physical_ms()), printable(&row.version.payload));
+        let time = utc(stamp.time.physical_ms());
+        let payload = printable(&row.version.payload);
         self.out.raw(format!("snapshot  {time}  put {key}  {payload}\n").as_bytes())
     }
 
@@ -356,7 +358,8 @@ impl<'a> Printer<'a> {
         info: EventInfo,
         changes: Option<&ChangeStream>,
     ) -> Result<(), Failure> {
-        let (key, stamp) = (printable(&change.key), change.version.stamp);
+        let key = printable(&change.key);
+        let stamp = change.version.stamp;
         if self.args.ids {
             return self.out.raw(format!("{}\t{key}\t{stamp}\n", self.keyspace).as_bytes());
         }
@@ -366,8 +369,8 @@ impl<'a> Printer<'a> {
             return self.with_cursor(json, changes);
         }
         let Change { partition, offset, version, .. } = change;
-        let (time, action) =
-            (utc(stamp.time.physical_ms()), crate::data::action_name(version, info));
+        let time = utc(stamp.time.physical_ms());
+        let action = crate::data::action_name(version, info);
         let payload = printable(&version.payload);
         let marks = [(change.hidden, " hidden"), (change.late, " late"), (change.again, " again")];
         let marks: String = marks.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();

@@ -261,7 +261,8 @@ pub(crate) async fn connected(
     connecting: impl Future<Output = Result<Client, Failure>>,
     command: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (out, files) = (Out::new(connect.json), TlsFiles::of_client(&connect.tls));
+    let out = Out::new(connect.json);
+    let files = TlsFiles::of_client(&connect.tls);
     // If they cannot be read, connecting fails.
     let certificates = files.read().ok();
     let client = connecting.await?;

@@ -251,7 +251,8 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
     if args.reverse {
         history = history.newest_first();
     }
-    let (mut pages, mut found) = (history.pages(), false);
+    let mut pages = history.pages();
+    let mut found = false;
     while let Some(versions) = pages.next_with_info().await? {
         for (version, info) in versions {
             if left == 0 {
@@ -288,7 +289,8 @@ fn history_line(version: &Version, info: EventInfo) -> String {
     // An expiry is stamped right after its value.
     let expired_ms = json::expires_ms(info).filter(|_| info.is_expiry);
     let time = utc(expired_ms.unwrap_or(version.stamp.time.physical_ms()));
-    let (stamp, action) = (version.stamp, action_name(version, info));
+    let stamp = version.stamp;
+    let action = action_name(version, info);
     format!("{stamp}  {time}  {action}  {}\n", printable(&version.payload))
 }
 

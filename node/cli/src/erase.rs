@@ -87,8 +87,10 @@ async fn confirm_prefix(keyspace: &str, prefix: &str) -> Result<(), Failure> {
 
 /// Waits until the erasures so far are purged, or a node has been away for `timeout`.
 async fn purge(client: &Client, out: Out, timeout: Duration) -> Result<(), Failure> {
-    let (spinner, mut all_answered) = (out.spinner(), Clock::start());
-    let (mut status, mut goal) = (client.hurry_erasures().await?, None);
+    let spinner = out.spinner();
+    let mut all_answered = Clock::start();
+    let mut status = client.hurry_erasures().await?;
+    let mut goal = None;
     let result = loop {
         goal = goal.or(status.erasures);
         if goal.is_some_and(|goal| status.has_purged(goal)) {

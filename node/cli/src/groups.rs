@@ -98,8 +98,8 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
         return Err(Failure::Missing(format!("consumer group {group:?}")));
     };
     if !out.is_json() {
-        let (members, state) =
-            (count(info.members.len() as u64, "member"), groups::state_name(info.state));
+        let members = count(info.members.len() as u64, "member");
+        let state = groups::state_name(info.state);
         out.raw(format!("{state}, {members}\n").as_bytes())?;
     }
     progress.iter().try_for_each(|it| out.value(&json!(it), || progress_text(it)))

@@ -139,8 +139,9 @@ fn line(info: &IndexInfo) -> String {
     } else {
         format!("building {}", count((*building).into(), "partition"))
     };
-    let (field, indexed, lag) =
-        (printable(field.as_bytes()), count(*indexed, "key"), count(*lag, "event"));
+    let field = printable(field.as_bytes());
+    let indexed = count(*indexed, "key");
+    let lag = count(*lag, "event");
     format!("{name} on {field}: {state}, {indexed}, {skipped} without the field, {lag} behind")
 }
 

@@ -269,7 +269,8 @@ async fn show(
 ) -> Result<(), Failure> {
     let states = states(client).await?;
     for keyspace in keyspaces {
-        let (mut json, mut line) = (json::keyspace(&keyspace), line(&keyspace));
+        let mut json = json::keyspace(&keyspace);
+        let mut line = line(&keyspace);
         if states.iter().any(|it| it.is_protected && it.name == keyspace.settings().name) {
             json.insert("protected".to_owned(), true.into());
             line.insert_str(line.len() - 1, ", protected");
@@ -468,7 +469,8 @@ fn layout_text(keyspace: &KeyspaceDefinition) -> String {
 }
 
 fn line(keyspace: &KeyspaceDefinition) -> String {
-    let (settings, layout) = (keyspace.settings(), layout_text(keyspace));
+    let settings = keyspace.settings();
+    let layout = layout_text(keyspace);
     let history = match (settings.history_versions_max, settings.history_age_ms_max) {
         (None, None) => "all history".to_owned(),
         (Some(versions), None) => count(versions.into(), "version"),
@@ -505,7 +507,8 @@ fn line(keyspace: &KeyspaceDefinition) -> String {
 fn kept_text(kept: &Kept) -> String {
     let mut text = String::new();
     for (node, usage) in &kept.nodes {
-        let (tables, log) = (size(usage.table_bytes), size(log_bytes(usage)));
+        let tables = size(usage.table_bytes);
+        let log = size(log_bytes(usage));
         let oldest = usage.oldest_ms.map(|ms| format!(" since {}", utc(ms))).unwrap_or_default();
         let bounds = bounds_text(usage);
         text += &format!("  node {node}: tables {tables}, log {log}{oldest}, keeps {bounds}\n");

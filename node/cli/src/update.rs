@@ -80,7 +80,8 @@ pub(super) async fn run(client: &Client, out: Out, args: UpdateArgs) -> Result<(
         }
         result => result.map_err(ClientError::from)?,
     };
-    let (stamp, payload) = (updated.stamp.to_string(), updated.payload.as_deref());
+    let stamp = updated.stamp.to_string();
+    let payload = updated.payload.as_deref();
     let json = json!({ "stamp": stamp, "request": json::request(updated.request), "payload": payload.map(json::bytes) });
     out.value(&json, || match payload {
         Some(value) => format!("{}\n", printable(value)),

@@ -151,7 +151,8 @@ async fn add(client: &Client, out: Out, name: &str, password: bool) -> Result<()
 async fn list(client: &Client, out: Out) -> Result<(), Failure> {
     let known = client.keyspaces().await?.into_iter().map(|it| it.settings);
     let partitions = known.filter(|it| it.name.as_str() == USERS).map(|it| it.partitions).sum();
-    let (mut cursor, mut failure) = (Cursor { partition: 0, after: None }, None);
+    let mut cursor = Cursor { partition: 0, after: None };
+    let mut failure = None;
     while cursor.partition < partitions {
         let mut pages =
             client.keyspace(USERS).scan("").resume(cursor.clone()).timeout(PAGE_TIMEOUT).pages();

@@ -215,13 +215,15 @@ impl<'a> Job<'a> {
 }
 
 fn report(out: Out, round: &Round<'_>, series: u64, progress: &Progress) -> Result<(), Failure> {
-    let ((events, bytes), until) = (progress.done(), utc(round.until_ms));
+    let (events, bytes) = progress.done();
+    let until = utc(round.until_ms);
     let names: Vec<&str> = round.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
     let json = json!({
         "until": until, "series": series, "keyspaces": names, "events": events, "bytes": bytes,
     });
     out.value(&json, || {
-        let (keyspaces, added) = (count(names.len() as u64, "keyspace"), progress.text());
+        let keyspaces = count(names.len() as u64, "keyspace");
+        let added = progress.text();
         format!("backed up {keyspaces} as of {until}: added {added} to series {series}\n")
     })
 }

@@ -44,7 +44,8 @@ pub(crate) struct PruneArgs {
 type LastBackups = BTreeMap<u64, String>;
 
 pub(super) async fn run(out: Out, target: &Target, args: &PruneArgs) -> Result<(), Failure> {
-    let (all, dry_run) = (Series::some(target).await?, args.dry_run);
+    let all = Series::some(target).await?;
+    let dry_run = args.dry_run;
     let mut deleted = Vec::new();
     for series in needless(out, &all, args).await.map_err(advise)? {
         if !dry_run {
@@ -67,7 +68,8 @@ async fn needless<'a>(
     all: &[Series<'a>],
     args: &PruneArgs,
 ) -> Result<Vec<Series<'a>>, Failure> {
-    let (mut ends, oldest_ms) = (Vec::new(), wall_ms().saturating_sub(args.keep));
+    let mut ends = Vec::new();
+    let oldest_ms = wall_ms().saturating_sub(args.keep);
     for series in all {
         ends.push(series.end_ms().await?);
     }
@@ -81,7 +83,8 @@ async fn needless<'a>(
     for series in all {
         catalog::add(&mut catalog, *series).await?;
     }
-    let (present, any) = (of_present_keyspaces(&catalog), of_any_data(&catalog));
+    let present = of_present_keyspaces(&catalog);
+    let any = of_any_data(&catalog);
     old.retain(|&Series { number, .. }| {
         let (name, advice) = match (present.get(&number), any.get(&number)) {
             (Some(name), _) => (name, ""),
@@ -112,7 +115,8 @@ fn of_present_keyspaces(catalog: &[Backup]) -> LastBackups {
 
 /// Those of all keyspaces with data, unless a keyspace that was restored from one has a later backup.
 fn of_any_data(catalog: &[Backup]) -> LastBackups {
-    let (mut last, mut later) = (LastBackups::new(), BTreeSet::<(Hex, &str)>::new());
+    let mut last = LastBackups::new();
+    let mut later = BTreeSet::<(Hex, &str)>::new();
     for Backup { series, inventory, .. } in catalog.iter().rev() {
         for keyspace in inventory.with_data() {
             if later.insert((keyspace.id, keyspace.name.as_str())) {

@@ -150,7 +150,8 @@ async fn restore(
     at_ms: u64,
 ) -> Result<(), Failure> {
     let plans = plan(client, out, args, points).await?;
-    let (mut offsets, mut users) = (Vec::new(), BTreeMap::new());
+    let mut offsets = Vec::new();
+    let mut users = BTreeMap::new();
     for point in points {
         if point.keyspace.name == GROUPS {
             offsets.push((point.at_ms, system::values(out, point).await?));
@@ -194,14 +195,17 @@ async fn restore(
         create_indexes(client, out, keyspace, &point.keyspace.indexes).await?;
     }
     await_whole_logs(client, &all).await?;
-    let ((events, bytes), at) = (progress.done(), utc(at_ms));
+    let (events, bytes) = progress.done();
+    let at = utc(at_ms);
     let names: Vec<&str> = plans.iter().map(|plan| plan.name).collect();
     let json = json!({
         "at": at, "keyspaces": names, "groups": groups, "users": users, "events": events, "bytes": bytes,
     });
     out.value(&json, || {
-        let (keyspaces, written) = (count(names.len() as u64, "keyspace"), progress.text());
-        let (groups, users) = (count(groups, "group"), count(users, "user"));
+        let keyspaces = count(names.len() as u64, "keyspace");
+        let written = progress.text();
+        let groups = count(groups, "group");
+        let users = count(users, "user");
         format!("restored {keyspaces} ({written}), {groups} and {users} as of {at}\n")
     })
 }
@@ -273,7 +277,8 @@ async fn plan<'a>(
     args: &'a RestoreArgs,
     points: &'a [Point<'a>],
 ) -> Result<Vec<Plan<'a>>, Failure> {
-    let ((known, _), mut plans) = (client.keyspace_states().await?, Vec::new());
+    let (known, _) = client.keyspace_states().await?;
+    let mut plans = Vec::new();
     for point in with_logs(points) {
         let keyspace = &point.keyspace;
         let name = args.name.as_deref().unwrap_or(&keyspace.name);
@@ -303,7 +308,8 @@ async fn begin<'a>(
     erasures: &Erasures,
 ) -> Result<Restored<'a>, Failure> {
     let Plan { point, name, source, replication, replaces } = *plan;
-    let (keyspace, until_ms) = (&point.keyspace, point.at_ms);
+    let keyspace = &point.keyspace;
+    let until_ms = point.at_ms;
     let replication = match (replication, replaces) {
         // That of `default` follows the size of the cluster.
         (None, Some(_)) => Some(find(client, name).await?.settings().replication),

@@ -205,7 +205,8 @@ async fn lines(
         Some((target, written)) => (target, written, None),
         None => (Target::create(args.path())?, Written::default(), Some(head)),
     };
-    let (rows, is_terminal) = (written.rows, target.is_terminal());
+    let rows = written.rows;
+    let is_terminal = target.is_terminal();
     let mut export =
         Export { args, target: &mut target, is_terminal, head, has_ttl: false, rows, progress };
     let ended = tokio::select! {

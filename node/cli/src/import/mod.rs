@@ -219,7 +219,8 @@ async fn write_rows(
     source: Source,
     target: &KeyspaceDefinition,
 ) -> Result<(), Failure> {
-    let (numbering, order) = (source.numbering.clone(), Order::new(target, source.has_records));
+    let numbering = source.numbering.clone();
+    let order = Order::new(target, source.has_records);
     let receipts = args.receipts.as_deref().map(|it| Receipts::open(it, args.resume, &numbering));
     let receipts = receipts.transpose()?;
     let progress = out.progress_bar(source.size);
@@ -297,7 +298,8 @@ fn conclude(
         out.complain(&format!("the import stopped. Once the cause is fixed, {go_on}"));
     }
     if let Some((row, error)) = tally.first_failure {
-        let (failed, rows) = (tally.failed, tally.taken + tally.failed);
+        let failed = tally.failed;
+        let rows = tally.taken + tally.failed;
         let kind = if tally.unknown { ErrorKind::Unknown } else { error.kind() };
         let first = format!("{}: {error}", numbering.name(row));
         return Err(Failure::Import { failed, rows, first, kind });
@@ -387,7 +389,9 @@ fn spawn_lanes(
     let keep_going = args.keep_going;
     let lane = |_| {
         let (rows_in, mut rows) = channel::<Queued>(LANE_ROWS_MAX);
-        let (writer, stop, done) = (writer.clone(), stop.clone(), done.clone());
+        let writer = writer.clone();
+        let stop = stop.clone();
+        let done = done.clone();
         tokio::spawn(async move {
             while let Some(queued) = rows.recv().await {
                 if stop.load(Ordering::Relaxed) {

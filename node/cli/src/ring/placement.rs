@@ -103,7 +103,8 @@ pub(super) async fn show(client: &Client, out: Out, args: PlacementArgs) -> Resu
 fn key_homes(out: Out, key: &str, partition: u32, homes: &[NodeId]) -> Result<(), Failure> {
     let ids: Vec<u64> = homes.iter().map(|node| node.0).collect();
     let json = json!({ "key": key, "partition": partition, "home_replicas": ids });
-    let (key, homes) = (printable(key.as_bytes()), release::nodes(homes));
+    let key = printable(key.as_bytes());
+    let homes = release::nodes(homes);
     out.value(&json, || format!("{key} is in partition {partition} on {homes}\n"))
 }
 
