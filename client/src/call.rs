@@ -1,8 +1,11 @@
 //! [`Call`]: one request with its retries, until there is an answer or the timeout has passed.
 //!
-//! [`Retry`] makes every decision. This file carries out its actions with connections and timers,
-//! and tells it what came of them. A request that is answered at once costs no task and no
-//! allocation here.
+//! The [`Retry`] state machine makes every decision. This file carries out its actions with
+//! connections and timers, and reports the results back to it. A request that is answered at once
+//! needs no task and no allocation here.
+//!
+//! A call consists of *rounds*. In each round the request goes to one node. If that node is slow, a
+//! copy of the request, the *hedge*, may go to a second node.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,7 +43,9 @@ pub(crate) enum Target<'a> {
     Node(NodeId),
 }
 
-type Turns<'a> = (Option<Turn<'a>>, Result<SemaphorePermit<'a>, AcquireError>);
+/// The permits that a call holds while it runs: its turn among the requests for a hot key, if the
+/// key is hot, and its slot among all requests of the client.
+type Permits<'a> = (Option<Turn<'a>>, Result<SemaphorePermit<'a>, AcquireError>);
 
 /// A request with its retries.
 #[derive(Debug)]
@@ -84,7 +89,8 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Sets the request id. `repeated`: an earlier call with it may have taken effect.
+    /// Sets the request id, if `name` has one. `repeated` means that an earlier call with the same
+    /// id may have taken effect.
     pub(crate) fn named(mut self, name: Option<RequestId>, repeated: bool) -> Self {
         self.id = name.unwrap_or(self.id);
         self.is_repeated = repeated;
@@ -116,7 +122,8 @@ impl<'a> Call<'a> {
 
     /// Sends the request until it succeeds or fails permanently. Never returns [`Response::Error`].
     pub(crate) async fn run(&mut self) -> Result<Response, ClientError> {
-        let (client, deadline) = (self.client, Deadline::after(self.timeout));
+        let client = self.client;
+        let deadline = Deadline::after(self.timeout);
         let mut turn = self.turn(deadline, false).await;
         let mut driver = self.driver(deadline);
         let mut action = driver.handle(match &turn {
@@ -137,7 +144,8 @@ impl<'a> Call<'a> {
                         && !driver.is_answered
                         && matches!((self.target, &turn), (Target::Key(..), Ok((None, _))))
                     {
-                        // Other keys get its place meanwhile.
+                        // Release the client-wide permit while this request queues for its hot key,
+                        // so that requests for other keys can use it.
                         drop(turn);
                         turn = self.turn(deadline, true).await;
                     }
@@ -152,13 +160,16 @@ impl<'a> Call<'a> {
             };
         };
         let Driver { retry, aborted, .. } = driver;
-        (self.asked, self.attempts) = (asked, retry.rounds());
+        self.asked = asked;
+        self.attempts = retry.rounds();
         result.map(|(_, response)| response).map_err(|failure| self.error(failure, aborted))
     }
 
-    /// Waits for the turn of a hot key, and then for that among all requests of the client.
-    async fn turn(&self, deadline: Deadline, was_refused: bool) -> Result<Turns<'a>, Elapsed> {
-        let (client, target) = (self.client, self.target);
+    /// Waits for the request's turn if its key is hot, and then for a slot among all requests of
+    /// the client. `was_refused` means that a node has refused the request as overloaded.
+    async fn turn(&self, deadline: Deadline, was_refused: bool) -> Result<Permits<'a>, Elapsed> {
+        let client = self.client;
+        let target = self.target;
         let turns = async {
             let of_key = match target {
                 Target::Key(keyspace, key) => {
@@ -171,8 +182,10 @@ impl<'a> Call<'a> {
         timeout_at(deadline.at(), turns).await
     }
 
+    /// Converts the final failure of the state machine into the error that the caller gets.
     fn error(&self, failure: Failure, aborted: Option<ClientError>) -> ClientError {
-        let (request, timeout) = (self.id, self.timeout);
+        let request = self.id;
+        let timeout = self.timeout;
         match failure {
             Failure::Refused(error) => ClientError::Refused(error),
             Failure::NothingHappened(Cause { problem, last }) => {
@@ -215,7 +228,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The nodes as one round of a request sees them.
+/// The view of the cluster from which one round of a request picks its nodes.
 struct Route<'a> {
     client: &'a Inner,
     routing: Arc<Routing>,
@@ -247,24 +260,28 @@ impl retry::Nodes for Route<'_> {
     }
 }
 
-/// A call while it runs.
+/// The state of a running call. Feeds events to [`Retry`], and carries out the actions that it
+/// returns.
 struct Driver<'a> {
     retry: Retry,
     route: Route<'a>,
     request: &'a Request,
     scope: Scope,
     deadline: Deadline,
-    /// What ended the call. The caller gets it unless the request may have taken effect.
+    /// The error that aborted the call. The caller gets this error unless the request may have
+    /// taken effect.
     aborted: Option<ClientError>,
-    /// A node has refused the request for its load, or has carried it out.
+    /// A node has refused the request because it was overloaded.
     is_overloaded: bool,
+    /// A node has answered the request with something other than an error.
     is_answered: bool,
 }
 
 impl Driver<'_> {
     fn handle(&mut self, event: Event) -> Action {
         let client = self.route.client;
-        let (now, session) = (client.origin.now(), &client.session);
+        let now = client.origin.now();
+        let session = &client.session;
         match &event {
             Event::Answered(_, Response::Error(error)) => {
                 self.is_overloaded |= error.code == ErrorCode::Overloaded;
@@ -286,7 +303,8 @@ impl Driver<'_> {
         Event::Aborted(self.aborted.insert(error).to_string())
     }
 
-    /// Asks `node`, and maybe another one. Returns the action that ends the round.
+    /// Runs one round: asks `node`, and possibly a second node. Returns the action that ends the
+    /// round.
     async fn round(&mut self, node: NodeId) -> Action {
         let event = match self.connect(node).await {
             Ok(connection) => return self.ask(&connection).await,
@@ -298,7 +316,8 @@ impl Driver<'_> {
         self.handle(event)
     }
 
-    /// Connects to `node`, which may take long if it has stopped. Meanwhile, others may be there.
+    /// Connects to `node`. That can take long if the node has stopped, so the attempt is cut short
+    /// if another node could take the request and the client already has an open connection.
     async fn connect(&self, node: NodeId) -> Result<Arc<NodeConnection>, ClientError> {
         let nodes = &self.route.client.nodes;
         if let Some(connection) = nodes.connected(node) {
@@ -315,22 +334,29 @@ impl Driver<'_> {
         })
     }
 
+    /// Sends the request on `connection`, and a hedge if [`Retry`] asks for one. Returns the action
+    /// that ends the round.
     async fn ask(&mut self, connection: &NodeConnection) -> Action {
-        let (client, request, deadline) = (self.route.client, self.request, self.deadline);
-        let (usual_time, progress) = (connection.usual_time(), connection.progress());
+        let client = self.route.client;
+        let request = self.request;
+        let deadline = self.deadline;
+        let usual_time = connection.usual_time();
+        let progress = connection.progress();
         let Action::Send { header, mut wake_at } =
             self.handle(Event::Connected { usual_time, progress })
         else {
             unreachable!("a request is sent once its node is connected");
         };
-        let (sent, asked_at) = (AtomicBool::new(false), time::now());
+        let sent = AtomicBool::new(false);
+        let asked_at = time::now();
         let mut first = pin!(connection.ask(&header, request, &sent).fuse());
         let mut hedge = pin!(Fuse::terminated());
         loop {
             let event = tokio::select! {
                 biased;
                 answer = &mut first => {
-                    // Refusals are quick, however busy the node is.
+                    // Leave errors out of the node's usual response time: a refusal is quick
+                    // however busy the node is.
                     if answer.as_ref().is_ok_and(|it| !matches!(it, Response::Error(_))) {
                         connection.note_answer(asked_at.elapsed());
                     }
@@ -353,6 +379,7 @@ impl Driver<'_> {
         }
     }
 
+    /// Converts the result of the round's first request, as opposed to its hedge, into an event.
     fn first_ended(
         &mut self,
         connection: &NodeConnection,
@@ -370,7 +397,7 @@ impl Driver<'_> {
     }
 }
 
-/// Sends the hedge of a round, and returns what became of it.
+/// Sends the hedge of a round to `node`, and returns the result as an event.
 async fn ask_another(
     client: &Inner,
     node: NodeId,
@@ -381,7 +408,7 @@ async fn ask_another(
     let Ok(connection) = client.nodes.connect(node, deadline).await else {
         return Event::Lost { role: Role::Hedge, sent: false };
     };
-    // Connecting has taken some of the time.
+    // Connecting has used up part of the timeout.
     let header = Header { timeout_ms: retry::timeout_ms(deadline.remaining()), ..header };
     match connection.ask(&header, request, &AtomicBool::new(false)).await {
         Ok(response) => Event::Answered(Role::Hedge, response),

@@ -36,21 +36,21 @@ pub struct Client {
 }
 
 impl Client {
-    /// Finds the cluster through any of the configured addresses. Retries for up to
+    /// Connects to the cluster through any of the configured addresses. Retries for up to
     /// `request_timeout`.
     ///
     /// # Errors
     /// [`ClientError::Config`], [`ClientError::Tls`] or [`ClientError::Socket`] if the
     /// configuration cannot work; [`ClientError::NoNode`] if no node answers;
-    /// [`ClientError::Refused`] if the release of the nodes is too old or too new.
+    /// [`ClientError::Refused`] if the nodes run a release that is too old or too new.
     ///
     /// # Panics
-    /// Outside a tokio runtime with time and I/O enabled.
+    /// If it is called outside a tokio runtime that has time and I/O enabled.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
         Self::start(config, None).await
     }
 
-    /// As [`Self::connect`], for a client that runs in the process of a node.
+    /// Like [`Self::connect`], for a client that runs inside a node's process.
     #[doc(hidden)] // for nodes
     pub async fn connect_local(
         config: ClientConfig,
@@ -69,42 +69,44 @@ impl Client {
         Ok(Self { inner })
     }
 
-    /// A handle to the keyspace `name`. Sends nothing: requests to a keyspace that does not exist
-    /// fail. `default` always exists.
+    /// Returns a handle to the keyspace `name`, without sending a request. If the keyspace does not
+    /// exist, requests through the handle fail. The keyspace `default` always exists.
     pub fn keyspace(&self, name: impl Into<String>) -> Keyspace {
         Keyspace::new(self.inner.clone(), name.into())
     }
 
-    /// A consumer group, by its name. To take part in one, see [`Keyspace::group`].
+    /// Returns a handle to inspect or manage the consumer group `name`. To join a group, use
+    /// [`Keyspace::group`].
     pub fn group(&self, name: impl Into<String>) -> ConsumerGroup {
         ConsumerGroup::new(self.inner.clone(), name.into())
     }
 
-    /// The names of all consumer groups.
+    /// Returns the names of all consumer groups.
     ///
     /// # Errors
-    /// As any read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn groups(&self) -> Result<Vec<String>, ClientError> {
         group::list(&self.inner).await
     }
 
-    /// A handle to one node, to look into it. Sends nothing.
+    /// Returns a handle to inspect one node, without sending a request.
     pub fn node(&self, node: NodeId) -> Node {
         Node::new(self.inner.clone(), node)
     }
 
-    /// The status of `node`, as it reports it.
+    /// Asks `node` for its status.
     ///
     /// # Errors
-    /// [`ClientError::UnknownNode`] if it is not a member; otherwise as for a read.
+    /// [`ClientError::UnknownNode`] if the node is not a member; another [`ClientError`] if the
+    /// request is refused or times out.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
         self.inner.status(node).await
     }
 
-    /// What clients have asked of `node` lately.
+    /// Asks `node` which keys and partitions have had the most client requests recently.
     ///
     /// # Errors
-    /// As [`Self::status`], and [`ClientError::Refused`] if it runs release 0.2.
+    /// The errors of [`Self::status`], and [`ClientError::Refused`] if the node runs release 0.2.
     #[doc(hidden)] // for nodes and the command line
     pub async fn load(&self, node: NodeId) -> Result<NodeLoad, ClientError> {
         let mut call = self.inner.call(&Request::Load, Target::Node(node));
@@ -117,52 +119,56 @@ impl Client {
     /// Asks a node for the current members and their state.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn topology(&self) -> Result<Topology, ClientError> {
         self.inner.refresh().await?;
         Ok(self.inner.routing().topology().clone())
     }
 
-    /// The members from the last refresh. Sends nothing.
+    /// Returns the topology from the client's last refresh, without sending a request.
     #[doc(hidden)] // for nodes
     pub fn last_topology(&self) -> Topology {
         self.inner.routing().topology().clone()
     }
 
-    /// The members as `node` sees them now.
+    /// Asks `node` for its current view of the members.
     ///
     /// # Errors
-    /// [`ClientError::UnknownNode`] if it is not a member; otherwise as for a read.
+    /// [`ClientError::UnknownNode`] if the node is not a member; another [`ClientError`] if the
+    /// request is refused or times out.
     pub async fn topology_of(&self, node: NodeId) -> Result<Topology, ClientError> {
         self.inner.topology_from(Target::Node(node), false).await
     }
 
-    /// The home replicas of each partition of a keyspace, preferred one first. Empty if the
-    /// keyspace does not exist.
+    /// Returns the home replicas (the nodes that store it) of each partition of a keyspace, with
+    /// the preferred replica first. The result is empty if the keyspace does not exist.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn homes(&self, keyspace: &str) -> Result<Vec<Vec<NodeId>>, ClientError> {
         self.inner.refresh().await?;
         Ok(self.inner.routing().all_homes(keyspace))
     }
 
-    /// The ids of the members that store data, from the last refresh. Sends nothing.
+    /// Returns the ids of the members that store data, as of the client's last refresh. Sends no
+    /// request.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.inner.routing().members().collect()
     }
 
-    /// Short for [`Self::define_keyspace`] with `KeyspaceDefinition::new(settings)`. Prefer that
-    /// method, which takes every kind of keyspace.
+    /// Creates a keyspace. This is shorthand for [`Self::define_keyspace`] with
+    /// `KeyspaceDefinition::new(settings)`. Prefer that method, which can create every kind of
+    /// keyspace.
     ///
     /// # Errors
-    /// As [`Self::define_keyspace`].
+    /// The same as for [`Self::define_keyspace`].
     pub async fn create_keyspace(&self, settings: KeyspaceSettings) -> Result<u32, ClientError> {
         self.define_keyspace(KeyspaceDefinition::new(settings)).await
     }
 
-    /// Changes settings of a keyspace, and returns all of its settings. Another number of replicas
-    /// begins a change of the [ring](Self::ring), and shows in the settings once the data has moved.
+    /// Changes settings of a keyspace, and returns all of its settings. Changing the number of
+    /// replicas starts a change of the [ring](Self::ring); the settings show the new number once
+    /// the data has moved.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with `KeyspaceUnknown`, or with `KeyspaceSettingsInvalid` if a
@@ -181,13 +187,14 @@ impl Client {
         }
     }
 
-    /// Deletes a keyspace with all its keys and their history, and returns how many nodes know so
-    /// far. A new keyspace of the same name starts empty. For a day it can be
-    /// [brought back](Self::undrop_keyspace), unless it is [purged](Self::purge_keyspace).
+    /// Deletes a keyspace with all its keys and their history, and returns how many nodes have
+    /// learned of the drop so far. A new keyspace of the same name starts empty. The dropped
+    /// keyspace can be [brought back](Self::undrop_keyspace) for a day, unless it is
+    /// [purged](Self::purge_keyspace).
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist, or with `OutOfBounds` if
-    /// it is [protected](Self::protect_keyspace).
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if the keyspace does not exist, or with
+    /// `OutOfBounds` if it is [protected](Self::protect_keyspace).
     pub async fn drop_keyspace(&self, name: &str) -> Result<u32, ClientError> {
         // Drop it by id: a retry must not drop a new keyspace of the same name.
         let id = self.keyspace_definition(name).await?.map(|(id, _)| id);
@@ -202,28 +209,28 @@ impl Client {
         }
     }
 
-    /// All keyspaces, sorted by name. Prefer [`Self::keyspace_definitions`], which also has their
-    /// kinds, partition keys and times to live.
+    /// Returns all keyspaces, sorted by name. Prefer [`Self::keyspace_definitions`], which also
+    /// returns each keyspace's kind, key separator and time to live.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, ClientError> {
         Ok(self.inner.keyspaces().await?.into_iter().map(|(info, ..)| info).collect())
     }
 
     /// Uses these credentials for all new connections, so that a running program can renew its
-    /// certificate. Open connections stay until a node closes them, which it does when it no longer
-    /// trusts their authority.
+    /// certificate. Existing connections stay open until a node closes them, which it does when it
+    /// no longer trusts the authority that signed their certificate.
     ///
     /// # Errors
-    /// [`ClientError::Tls`] if certificate and key do not match. The client keeps its old
-    /// credentials then.
+    /// [`ClientError::Tls`] if the certificate and the key do not match. In that case the client
+    /// keeps its old credentials.
     pub fn use_credentials(&self, credentials: &Credentials) -> Result<(), ClientError> {
         Ok(self.inner.nodes.use_credentials(credentials)?)
     }
 
-    /// The greatest hybrid time that this client has seen. Pass it to [`Client::observe`] of
-    /// another client to order that client's writes after what this one has seen.
+    /// Returns the greatest hybrid time that this client has seen. Pass it to [`Client::observe`]
+    /// on another client to order that client's writes after everything that this client has seen.
     pub fn observed(&self) -> HybridTime {
         HybridTime::from_packed(self.inner.session.observed()).unwrap_or(HybridTime::MAX)
     }
@@ -233,8 +240,8 @@ impl Client {
         self.inner.session.observe(time.packed());
     }
 
-    /// Closes the client and all its clones, and waits until the nodes have been told. Open
-    /// requests fail, later ones return [`ClientError::Closed`].
+    /// Closes the client and all its clones, and waits until the nodes have been notified. Requests
+    /// in flight fail, and later requests return [`ClientError::Closed`].
     pub async fn close(&self) {
         self.inner.in_flight.close();
         self.inner.nodes.close();

@@ -1,7 +1,7 @@
 //! [`ClusterChanges`]: the change logs of any node, or of all nodes together.
 //!
-//! The first release offered changes in this way alone. Programs that want each event once use
-//! [`Keyspace::changes`](crate::Keyspace::changes).
+//! In the first release, this was the only way to read changes. Programs that want each event once
+//! use [`Keyspace::changes`](crate::Keyspace::changes).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -17,19 +17,19 @@ use crate::error::ClientError;
 use crate::event::NodeChangesEvent;
 use crate::node_changes::{NodeChangeStream, NodeChanges};
 
-/// Batches of all nodes that wait for the consumer.
+/// The maximum number of batches, from all nodes together, that wait for the consumer.
 const QUEUE_MAX: usize = 16;
 
 impl Client {
-    /// The events that nodes apply: each comes once from every node that holds it. To see each event
-    /// once, use [`Keyspace::changes`](crate::Keyspace::changes).
+    /// Selects the events that the nodes apply. Each event arrives once from every node that stores
+    /// it. To see each event only once, use [`Keyspace::changes`](crate::Keyspace::changes).
     pub fn changes(&self) -> ClusterChanges {
         let wanted = self.node(NodeId::default()).changes();
         ClusterChanges { members: self.nodes(), wanted, resume: BTreeMap::new() }
     }
 }
 
-/// Selects changes of nodes; [`Self::node`] and [`Self::all_nodes`] subscribe to them.
+/// A builder that selects changes of nodes. Subscribe with [`Self::node`] or [`Self::all_nodes`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing is subscribed to until a node is named"]
 pub struct ClusterChanges {
@@ -69,8 +69,8 @@ impl ClusterChanges {
         Self { wanted: self.wanted.patience(patience), ..self }
     }
 
-    /// Continues at these sequences of these nodes ([`AllChanges::positions`]); the others start as
-    /// [`Self::from`] says.
+    /// Continues each of these nodes at the given sequence, as returned by
+    /// [`AllChanges::positions`]. The other nodes start at the position set with [`Self::from`].
     pub fn resume(self, positions: BTreeMap<NodeId, u64>) -> Self {
         Self { resume: positions, ..self }
     }
@@ -87,7 +87,7 @@ impl ClusterChanges {
     /// Subscribes to the changes of every member.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// If it is called outside a tokio runtime.
     pub fn all_nodes(self) -> AllChanges {
         let (sender, events) = mpsc::channel(QUEUE_MAX);
         for &node in &self.members {
@@ -97,7 +97,7 @@ impl ClusterChanges {
     }
 }
 
-/// Passes on what comes from a node, until that ends or nobody listens.
+/// Forwards a node's events until its stream ends or the receiver is dropped.
 async fn forward(
     mut changes: NodeChangeStream,
     to: mpsc::Sender<Result<NodeChangesEvent, ClientError>>,
@@ -116,7 +116,8 @@ async fn forward(
     }
 }
 
-/// A subscription to the changes of all nodes, as they come.
+/// A subscription to the changes of all nodes, which are returned in the order in which they
+/// arrive.
 #[derive(Debug)]
 pub struct AllChanges {
     events: mpsc::Receiver<Result<NodeChangesEvent, ClientError>>,
@@ -124,11 +125,12 @@ pub struct AllChanges {
 }
 
 impl AllChanges {
-    /// Waits for the next event of any node; `None` once all have ended. Cancel-safe.
+    /// Waits for the next event of any node. Returns `None` once the streams of all nodes have
+    /// ended. Cancel-safe.
     ///
     /// # Errors
-    /// Those of [`NodeChangeStream::next`], for one node. The others go on with the next call, and
-    /// so does a lost node that is followed.
+    /// An error of [`NodeChangeStream::next`] from one node. The next call continues with the other
+    /// nodes, and keeps trying a lost node if the subscription follows new changes.
     pub async fn next(&mut self) -> Result<Option<NodeChangesEvent>, ClientError> {
         let Some(event) = self.events.recv().await.transpose()? else { return Ok(None) };
         let (NodeChangesEvent::Batch { node, next, .. }
@@ -138,7 +140,7 @@ impl AllChanges {
         Ok(Some(event))
     }
 
-    /// Where to continue at each node that has sent something.
+    /// The sequence at which to continue, for each node that has sent something.
     pub fn positions(&self) -> &BTreeMap<NodeId, u64> {
         &self.positions
     }

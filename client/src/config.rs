@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::error::ClientError;
 use crate::transport::{Credentials, FRAME_SIZE_MAX, LargeFrameBudget, Resolver, TransportOptions};
 
-/// Settings of a client. Create them with [`ClientConfig::new`] and change fields.
+/// The settings of a client. Create them with [`ClientConfig::new`], and then change the fields
+/// that you need.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Addresses of any nodes, as `host:port`, tried in this order. One reachable node is enough to
@@ -16,36 +17,41 @@ pub struct ClientConfig {
     pub resolver: Resolver,
     /// The client's certificate, and the authorities it trusts.
     pub credentials: Credentials,
-    /// Local address of the socket. `None` for any that reaches the first node.
+    /// The local address of the socket. `None` chooses an address that can reach the first node.
     pub bind: Option<SocketAddr>,
     /// How long to wait for a connection before the client avoids the node for a while. Default:
     /// 2 s.
     pub connect_timeout: Duration,
     /// How long a request may take, retries included, unless it sets a timeout. Default: 5 s.
     pub request_timeout: Duration,
-    /// How long a node that owes an answer may send nothing before it is given up. Default: 1 s.
-    /// Requests about a key go to another home replica as well after 40 ms, or 8 times the time
-    /// that the node usually takes.
+    /// How long a node may stay silent while a request waits for its answer, before the client
+    /// gives up on that node. Default: 1 s.
+    ///
+    /// Independently of this, a request for a key is also sent to another home replica after 40 ms,
+    /// or after 8 times the node's usual response time.
     pub silence_timeout: Duration,
-    /// Requests in flight at once; further ones wait within their timeout. Default: 4,096.
+    /// The maximum number of requests in flight. Further requests wait, and the wait counts towards
+    /// their timeout. Default: 4,096.
     pub in_flight_max: usize,
-    /// How often to refresh the list of members. The client also does so when it notices a change.
-    /// Default: 10 s.
+    /// How often to refresh the list of members. The client also refreshes it when it notices a
+    /// change. Default: 10 s.
     pub topology_refresh: Duration,
     /// Memory for large responses, in bytes. Default: 256 MiB. Must hold the largest message, about
     /// 64 MiB.
     pub large_bytes_max: usize,
-    /// Memory for what subscriptions to [changes](crate::Keyspace::changes) have received and their
-    /// consumers have not taken. Clients can share it. Only for programs whose consumers do not
-    /// wait for one another. Default: no limit, and each subscription holds two batches of a node,
-    /// of 256 KiB or a single event.
+    /// A memory limit for events that subscriptions to [changes](crate::Keyspace::changes) have
+    /// received but their consumers have not taken yet. Several clients can share one budget. Set
+    /// it only if your consumers never wait for one another.
+    ///
+    /// Default: no limit. Each subscription then holds two batches per node, each of 256 KiB or a
+    /// single event.
     pub changes_budget: Option<LargeFrameBudget>,
-    /// Timeouts and windows of QUIC.
+    /// The timeouts and flow-control windows of QUIC.
     pub transport: TransportOptions,
 }
 
 impl ClientConfig {
-    /// The default settings.
+    /// Returns the default settings for these addresses and credentials.
     pub fn new<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         credentials: Credentials,

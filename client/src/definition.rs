@@ -1,4 +1,4 @@
-//! [`KeyspaceDefinition`]: the settings of a keyspace, with how it places and keeps its records.
+//! [`KeyspaceDefinition`]: the settings of a keyspace, and how it places and keeps its records.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::ttl;
 
-/// The [settings](KeyspaceSettings) of a keyspace, with how it places and keeps its records. By
-/// default, the whole key picks the partition.
+/// The [settings](KeyspaceSettings) of a keyspace, together with how it places and keeps its
+/// records. By default, a key's partition is chosen by the whole key.
 ///
 /// ```no_run
 /// # async fn example(client: starling_client::Client) -> Result<(), starling_client::ClientError> {
@@ -29,36 +29,38 @@ pub struct KeyspaceDefinition {
 }
 
 impl KeyspaceDefinition {
-    /// A keyspace with these settings.
+    /// Defines a keyspace with these settings.
     pub fn new(settings: KeyspaceSettings) -> Self {
         Self { settings, layout: Layout::default(), ttl_ms: None }
     }
 
-    /// A keyspace with a layout as nodes have it.
+    /// Defines a keyspace with a layout in the form that nodes store.
     #[doc(hidden)] // for nodes and the command line
     pub fn with_layout(settings: KeyspaceSettings, layout: Layout) -> Self {
         Self { settings, layout, ttl_ms: None }
     }
 
-    /// What a key has before this byte, which must be ASCII punctuation, picks its partition. Keys
-    /// that share this *partition key* are stored together in order: one partition answers a
-    /// [scan](crate::Keyspace::scan) of them, and one [append](crate::Append::key) may change several.
+    /// Chooses a key's partition by the part of the key before `separator`, which must be ASCII
+    /// punctuation. Keys that share this *partition key* are stored together in order: one
+    /// partition answers a [scan](crate::Keyspace::scan) of them, and one
+    /// [append](crate::Append::key) may change several of them.
     #[must_use]
     pub fn with_key_separator(mut self, separator: u8) -> Self {
         self.layout.separator = Some(separator);
         self
     }
 
-    /// Its values expire after this time, unless their writes [say otherwise](crate::Write::ttl).
-    /// [`Client::set_keyspace_ttl`] changes that later.
+    /// Sets the default time to live: values expire after this time, unless a write [sets its
+    /// own](crate::Write::ttl). Change it later with [`Client::set_keyspace_ttl`].
     #[must_use]
     pub fn with_ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self {
         self.ttl_ms = ttl.into().map(ttl::milliseconds);
         self
     }
 
-    /// Makes it a topic, as Kafka's clients create one: their records stay in the partitions that they
-    /// are sent to. Its number of partitions need not be a power of two.
+    /// Makes the keyspace a topic, like those that Kafka clients create: each record stays in the
+    /// partition that its producer sends it to. A topic's number of partitions need not be a power
+    /// of two.
     #[must_use]
     pub fn topic(mut self) -> Self {
         let count = self.partitions();
@@ -69,8 +71,8 @@ impl KeyspaceDefinition {
         self
     }
 
-    /// Makes it a [topic](Self::topic) that is only a log. Only Kafka's producers write to it, and
-    /// its keys cannot be read.
+    /// Makes the keyspace a [topic](Self::topic) that is stored only as a log. Only Kafka producers
+    /// can write to it, and its records cannot be read by key.
     #[must_use]
     pub fn without_key_index(self) -> Self {
         let Self { settings, mut layout, ttl_ms } = self.topic();
@@ -78,43 +80,45 @@ impl KeyspaceDefinition {
         Self { settings, layout, ttl_ms }
     }
 
-    /// Its settings. A topic has its number of partitions rounded up to a power of two there.
+    /// The settings of the keyspace. For a topic, their `partitions` field is rounded up to a power
+    /// of two; [`Self::partitions`] returns the real number.
     pub fn settings(&self) -> &KeyspaceSettings {
         &self.settings
     }
 
-    /// Its layout as nodes have it.
+    /// The layout of the keyspace, in the form that nodes store.
     #[doc(hidden)] // for nodes and the command line
     pub fn layout(&self) -> Layout {
         self.layout
     }
 
-    /// The number of its partitions.
+    /// The number of partitions.
     pub fn partitions(&self) -> u32 {
         self.layout.partitions(&self.settings)
     }
 
-    /// The time to live of values whose writes name none.
+    /// The default time to live, for writes that do not set their own.
     pub fn ttl(&self) -> Option<Duration> {
         self.ttl_ms.map(Duration::from_millis)
     }
 
-    /// The byte that ends its partition keys.
+    /// The byte that ends the partition key within a key, if the keyspace has one.
     pub fn key_separator(&self) -> Option<u8> {
         self.layout.separator
     }
 
-    /// Whether it is a [topic](Self::topic).
+    /// Whether the keyspace is a [topic](Self::topic).
     pub fn is_topic(&self) -> bool {
         self.layout.topic.is_some()
     }
 
-    /// Whether its keys can be read.
+    /// Whether records can be read by key.
     pub fn has_key_index(&self) -> bool {
         self.layout.has_key_index()
     }
 
-    /// Set if it is a compacted topic: no record goes before it is this old.
+    /// For a compacted topic, the age that a record must reach before compaction may remove it.
+    /// `None` for any other keyspace.
     pub fn compaction_lag(&self) -> Option<Duration> {
         self.layout.topic?.compaction_lag_ms.map(Duration::from_millis)
     }
@@ -123,7 +127,8 @@ impl KeyspaceDefinition {
     /// partition of a topic.
     ///
     /// # Panics
-    /// If no keyspace can have this number of partitions. That of an existing one is fine.
+    /// If the number of partitions is invalid. That never applies to the definition of an existing
+    /// keyspace.
     pub fn partition_of(&self, key: &[u8]) -> u32 {
         self.layout.partitioning(&self.settings, self.settings.partitions).partition_of(key)
     }
@@ -134,14 +139,15 @@ impl Client {
     /// exists with the same settings. Topics, partition keys and times to live need data format 3.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceExists` if it has other settings, or with the code of
-    /// an invalid setting.
+    /// [`ClientError::Refused`] with `KeyspaceExists` if the keyspace exists with other settings,
+    /// or with another code if a setting is invalid.
     pub async fn define_keyspace(
         &self,
         definition: KeyspaceDefinition,
     ) -> Result<u32, ClientError> {
         let KeyspaceDefinition { settings, layout, ttl_ms } = definition;
-        // The oldest request that can express it, so that nodes of earlier releases accept it.
+        // Use the oldest request that can express the definition, so that nodes of earlier releases
+        // accept it.
         let request = match ttl_ms {
             None if layout == Layout::default() => Request::KeyspaceCreate { settings },
             None => Request::KeyspaceCreateWith { settings, layout },
@@ -157,10 +163,10 @@ impl Client {
         }
     }
 
-    /// All keyspaces with their [ids](KeyspaceInfo::id), sorted by name.
+    /// Returns all keyspaces with their [ids](KeyspaceInfo::id), sorted by name.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn keyspace_definitions(
         &self,
     ) -> Result<Vec<(u64, KeyspaceDefinition)>, ClientError> {
@@ -170,10 +176,10 @@ impl Client {
         Ok(self.inner.keyspaces().await?.into_iter().map(define).collect())
     }
 
-    /// The keyspace of this name with its [id](KeyspaceInfo::id), if it exists.
+    /// Returns the keyspace `name` with its [id](KeyspaceInfo::id), or `None` if it does not exist.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn keyspace_definition(
         &self,
         name: &str,

@@ -1,4 +1,4 @@
-//! [`ErasureStatus`]: how far erased values have left the disks.
+//! [`ErasureStatus`]: the progress of removing erased values from the disks.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +9,25 @@ use crate::call::Target;
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// How far the values of all [erasures](crate::Keyspace::erase) have left the disks.
+/// The progress of removing the values of all [erasures](crate::Keyspace::erase) from the disks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ErasureStatus {
-    /// Every member; `None` if it has not answered.
+    /// The progress of each member; `None` for a member that did not answer.
     pub nodes: BTreeMap<NodeId, Option<NodeErasures>>,
-    /// How many erasures there are, if all members have answered and know the same ones.
+    /// The total number of erasures, if all members answered and know the same erasures.
     pub erasures: Option<u64>,
 }
 
-/// How far one node is with its erasures.
+/// One node's progress in removing erased values from its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeErasures {
-    /// How many it knows.
+    /// The number of erasures that the node knows.
     pub erasures: u64,
-    /// For how many of them, oldest first, the values have left its disk.
+    /// The number of erasures, counted from the oldest, whose values are gone from the node's disk.
     pub purged: u64,
-    /// What the others wait for.
+    /// What the remaining erasures are waiting for.
     pub stage: PurgeStage,
 }
 
@@ -37,26 +37,28 @@ impl ErasureStatus {
         self.erasures.is_some_and(|count| self.has_purged(count))
     }
 
-    /// The same for the [`Self::erasures`] of an earlier status, whatever was erased since.
+    /// Whether every member has removed the values of the first `erasures` erasures. Pass the
+    /// [`Self::erasures`] of an earlier status to ignore everything that was erased since.
     pub fn has_purged(&self, erasures: u64) -> bool {
         self.nodes.values().all(|node| node.is_some_and(|it| erasures <= it.purged))
     }
 }
 
 impl Client {
-    /// How far erased values have left the disks. Needs data format 4.
+    /// Returns the progress of removing erased values from the disks. Needs data format 4.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn erasure_status(&self) -> Result<ErasureStatus, ClientError> {
         self.ask_about_erasures(ErasuresRequest::Status).await
     }
 
-    /// As [`Self::erasure_status`], and the members that answer begin at once to remove those values. They drop their
-    /// [own changes](crate::Node::changes) for that, so it needs the right `admin` in all keyspaces.
+    /// Like [`Self::erasure_status`], but also makes the members that answer start removing the
+    /// erased values at once. To do so they discard their [own change logs](crate::Node::changes),
+    /// so this needs the `admin` right in all keyspaces.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn hurry_erasures(&self) -> Result<ErasureStatus, ClientError> {
         self.ask_about_erasures(ErasuresRequest::Hurry).await
     }

@@ -7,8 +7,8 @@ use starling_clock::{NodeId, Stamp};
 use crate::transport::TlsError;
 use starling_wire::{ChangesCursor, ErrorCode, ErrorKind, GroupRefusal, RequestId, WireError};
 
-/// Why a request failed. Each variant says whether it may have happened; [`ClientError::kind`] sums
-/// it up.
+/// Why a request failed. Each variant says whether the request may have taken effect, and
+/// [`ClientError::kind`] tells the caller what to do next.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The configuration is invalid. Nothing was sent.
@@ -17,10 +17,10 @@ pub enum ClientError {
     /// The credentials are unusable, or a node rejected them. Nothing was sent.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The system refused a local socket. Nothing was sent.
+    /// The operating system refused to open a local socket. Nothing was sent.
     #[error("cannot open a local socket: {0}")]
     Socket(std::io::Error),
-    /// No configured address led to a node. Nothing was sent.
+    /// No node answered at any configured address. Nothing was sent.
     #[error("no node could be reached; last error: {0}")]
     NoNode(String),
     /// The node cannot be reached. Nothing was sent.
@@ -28,7 +28,7 @@ pub enum ClientError {
     Unreachable {
         /// The node.
         node: NodeId,
-        /// The reason, for people.
+        /// A human-readable reason.
         problem: String,
     },
     /// The cluster has no such member. Nothing was sent.
@@ -37,8 +37,8 @@ pub enum ClientError {
     /// The request is invalid and would fail again. Nothing happened.
     #[error("{0}")]
     Refused(WireError),
-    /// Retention has dropped versions that the answer needs. Nothing is known about the key at that
-    /// time, or in part of that range.
+    /// Retention has dropped versions that the answer needs, so the state of the key is unknown at
+    /// the requested time, or in part of the requested range.
     #[error(
         "this version is past the keyspace's retention, or was erased: the oldest that can be read is {oldest}"
     )]
@@ -51,20 +51,21 @@ pub enum ClientError {
     NothingHappened {
         /// The timeout.
         timeout: Duration,
-        /// The last problem, for people.
+        /// A human-readable description of the last problem.
         problem: String,
         /// The last error that a node returned, if any.
         last: Option<WireError>,
     },
-    /// The request timed out, and it may have happened or may yet happen. Repeating it with
-    /// `request` is safe.
+    /// The request timed out, and its outcome is unknown: it may have taken effect, or may still do
+    /// so. It is safe to repeat it with the id in `request`.
     #[error("not confirmed within {timeout:?}, but it may have happened; last error: {problem}")]
     Unknown {
-        /// The id to repeat it with: see [`Write::repeating`](crate::Write::repeating).
+        /// The id with which to repeat the request: see
+        /// [`Write::repeating`](crate::Write::repeating).
         request: RequestId,
         /// The timeout.
         timeout: Duration,
-        /// The last problem, for people.
+        /// A human-readable description of the last problem.
         problem: String,
         /// The last error that a node returned, if any.
         last: Option<WireError>,
@@ -74,10 +75,10 @@ pub enum ClientError {
     Protocol {
         /// The node.
         node: NodeId,
-        /// What it did, for people.
+        /// A human-readable description of the violation.
         problem: String,
     },
-    /// The cursor belongs to another keyspace, or to one of the same name that was dropped. Nothing
+    /// The cursor belongs to another keyspace, or to a dropped keyspace of the same name. Nothing
     /// was sent.
     #[error(
         "the cursor does not belong to keyspace {keyspace:?}, or only to an earlier one of that name, which was dropped: start at the earliest event"
@@ -86,24 +87,25 @@ pub enum ClientError {
         /// The name of the keyspace.
         keyspace: String,
     },
-    /// No node could serve these partitions for [`Changes::patience`](crate::Changes::patience).
-    /// The subscription continues with another call.
+    /// No node could serve these partitions within [`Changes::patience`](crate::Changes::patience).
+    /// The subscription is still usable: ask for the next event to keep trying.
     #[error("no node can serve partition {}: {problem}", list(partitions))]
     PartitionsLost {
         /// The partitions.
         partitions: Vec<u32>,
-        /// The last reason, for people.
+        /// A human-readable description of the last problem.
         problem: String,
     },
-    /// The node could not be reached for [`NodeChanges::patience`](crate::NodeChanges::patience).
-    /// Continue at `next`.
+    /// The node could not be reached within
+    /// [`NodeChanges::patience`](crate::NodeChanges::patience). To continue, subscribe again from
+    /// `next`.
     #[error("lost the subscription to node {node}: {problem}")]
     SubscriptionLost {
         /// The node.
         node: NodeId,
         /// Where to continue; `None` if nothing has arrived yet.
         next: Option<ChangesCursor>,
-        /// The reason, for people.
+        /// A human-readable reason.
         problem: String,
     },
     /// The condition of a write does not hold. Nothing was written.
@@ -117,7 +119,7 @@ pub enum ClientError {
     Group {
         /// The name of the group.
         group: String,
-        /// Why it was refused.
+        /// Why the group refused the request.
         refusal: GroupRefusal,
     },
     /// The client was closed. Nothing was sent.
@@ -126,7 +128,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// What the caller should do.
+    /// Classifies the error by what the caller should do next.
     pub fn kind(&self) -> ErrorKind {
         // No catch-all: a new variant does not compile until it is classified.
         match self {
@@ -148,12 +150,12 @@ impl ClientError {
         }
     }
 
-    /// The client refuses a request itself, with the code that a node would use.
+    /// The error for a request that the client refuses itself, with the code that a node would use.
     pub(crate) fn refused(code: ErrorCode, problem: impl Into<String>) -> Self {
         Self::Refused(WireError::new(code, problem))
     }
 
-    /// A node's answer does not match the request.
+    /// The error for a response that does not match its request.
     pub(crate) fn unexpected() -> Self {
         let problem = "the response does not match the request".to_owned();
         Self::Protocol { node: NodeId::default(), problem }
@@ -200,7 +202,7 @@ fn newest_is(newest: Option<Stamp>) -> String {
     newest.map_or("it has no version".to_owned(), |stamp| format!("its newest version is {stamp}"))
 }
 
-/// Numbers for people: `1, 2, 3`.
+/// Formats numbers as `1, 2, 3`.
 fn list(numbers: &[u32]) -> String {
     numbers.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -12,7 +12,7 @@ use starling_wire::{
 /// One event of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// When and where it was written. Unique in the cluster.
+    /// When and at which node the event was written. The stamp is unique in the cluster.
     pub stamp: Stamp,
     /// The id of the request that wrote it.
     pub request: RequestId,
@@ -20,7 +20,7 @@ pub struct Version {
     pub action: Action,
     /// Headers and the producer's time, as they were written.
     pub attributes: Attributes,
-    /// May be empty.
+    /// The value that was written. May be empty.
     pub payload: Bytes,
 }
 
@@ -30,12 +30,13 @@ impl Version {
         self.attributes.header(name)
     }
 
-    /// Whether it is the delete of an [erasure](crate::Keyspace::erase), or stands in the place of an erased event.
+    /// Whether this event is the delete that an [erasure](crate::Keyspace::erase) wrote, or a
+    /// placeholder for an erased event.
     pub fn is_erased(&self) -> bool {
         self.action == Action::Delete && self.header(wire::ERASED_HEADER).is_some()
     }
 
-    /// When the event happened according to its producer, if that said so.
+    /// When the event happened according to its producer; `None` if the producer set no time.
     pub fn produced_at(&self) -> Option<SystemTime> {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.attributes.produced_ms?))
     }
@@ -49,27 +50,30 @@ impl From<wire::Version> for Version {
     }
 }
 
-/// Where an event stands among those of its key, and what it has to do with expiry.
+/// Details of an event: its revision, its position in an append, and its expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventInfo {
-    /// The number of the event among those of its key, from 0. Only conditional-only keyspaces
-    /// count them. Events that were imported with their stamps, or written before data format 3,
-    /// have none.
+    /// The number of the event among the events of its key, counted from 0. Only conditional-only
+    /// keyspaces count revisions. Events that were imported with their stamps, or written before
+    /// data format 3, have no revision.
     pub revision: Option<u64>,
-    /// No event of the same [append](crate::Append) is before it. True of every put and delete.
-    /// After a gap, or from a stamp, a stream may begin within an append.
+    /// Whether this is the first event of its [append](crate::Append). Always true for a single put
+    /// or delete. A stream may start in the middle of an append after a gap, or when it starts from
+    /// a stamp.
     pub begins_append: bool,
-    /// No further event of the same [append](crate::Append) follows. True of every put and delete.
+    /// Whether this is the last event of its [append](crate::Append). Always true for a single put
+    /// or delete.
     pub ends_append: bool,
-    /// It is a delete that nobody has asked for: the value before it has expired. A read shows it with
-    /// a stamp right after that value, and [`Self::expires_at`] is its time. A change has a stamp of
-    /// its own time.
+    /// Whether this is a delete that records the expiry of the previous value, rather than a delete
+    /// that a client sent. In a read, its stamp directly follows that value's stamp, and
+    /// [`Self::expires_at`] is the time of the expiry. In a change stream, its stamp is the time at
+    /// which it was written.
     pub is_expiry: bool,
-    /// When the value expires or has expired, in cluster time. Reads tell it, changes do not.
+    /// When the value expires or expired, in cluster time. Set by reads, but not by change streams.
     pub expires_at: Option<SystemTime>,
-    /// How long a put had until [`Self::expires_at`] when it was read, by the client's estimate of the
-    /// cluster time; zero if that has passed.
+    /// The time that a put had left until [`Self::expires_at`] when it was read, by the client's
+    /// estimate of the cluster time. Zero if that time had already passed.
     pub time_left: Option<Duration>,
 }
 
@@ -98,7 +102,7 @@ impl EventInfo {
         }
     }
 
-    /// A version that was read when the cluster time was `now_ms`.
+    /// The details of a version that was read at cluster time `now_ms`.
     pub(crate) fn of_read(version: &wire::Version, now_ms: u64) -> Self {
         let deadline_ms = Annotation::of(&version.attributes).deadline_ms;
         let left_ms = deadline_ms
@@ -136,22 +140,23 @@ pub struct Written {
     /// The key already has a newer event, so this one is part of its history only (G4 in
     /// `GUARANTEES.md`).
     pub superseded: bool,
-    /// How many home replicas had acknowledged it when the node answered.
+    /// How many home replicas had acknowledged the write when the node answered.
     pub acks: u8,
-    /// The event may come out of stamp order in its partition's log: the write was repeated, or its
-    /// stamp was already old when it arrived.
+    /// The event may appear out of stamp order in its partition's log, because the write was
+    /// repeated or its stamp was already old when it arrived.
     pub late: bool,
     /// The id of the request.
     pub request: RequestId,
-    /// How many times the client sent it.
+    /// How many times the client sent the request.
     pub attempts: u32,
 }
 
 /// An event that a node applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeChange {
-    /// Its place in the change log of the node. Grows, with gaps where a filter applies. The records of
-    /// a batch that a producer has sent to a topic share one.
+    /// The position of the event in the node's change log. Sequences increase, with gaps where a
+    /// filter skips events. The records of one batch that a producer sent to a topic share a
+    /// sequence.
     pub sequence: u64,
     /// The name of the keyspace, or its id in hexadecimal if the node does not know the name yet.
     pub keyspace: String,
@@ -163,13 +168,13 @@ pub struct NodeChange {
     pub version: Version,
     /// How the event reached the node.
     pub provenance: Provenance,
-    /// The newest stamp that the node had for the key before.
+    /// The stamp of the key's newest version at this node before this event.
     pub previous: Option<Stamp>,
-    /// Set if the change log already has an event of the same write, because the write was repeated
-    /// or got a new stamp: the greatest stamp of those.
+    /// Set if the change log already has events of the same write, because the write was repeated
+    /// or got a new stamp. Holds the greatest stamp of those events.
     ///
-    /// To process each write once, skip changes that have this. To maintain the value of a key,
-    /// ignore this field and keep the version with the greatest stamp.
+    /// To process each write once, skip changes in which this field is set. To maintain the value
+    /// of a key, ignore this field and keep the version with the greatest stamp.
     pub again: Option<Stamp>,
 }
 
@@ -197,18 +202,18 @@ pub enum NodeChangesEvent {
         node: NodeId,
         /// The changes.
         changes: Vec<NodeChange>,
-        /// Where to continue after these.
+        /// Where to continue after these changes.
         next: ChangesCursor,
-        /// The end of the node's log when it sent this: one past the newest sequence. The consumer
-        /// is behind by the difference to `next`.
+        /// The end of the node's log when it sent this batch: one past the newest sequence. The
+        /// difference between `end` and `next` is the consumer's lag.
         end: u64,
     },
     /// The node no longer has the changes between `from` and `to`, and continues at `to` (G8 in
     /// `GUARANTEES.md`).
     ///
-    /// If both cursors are of the same log, retention dropped the changes. If not, the disk of the
-    /// node was replaced: its new log follows from the start and may repeat events, and what it
-    /// lacks is in the logs of other nodes.
+    /// If both cursors belong to the same log, retention dropped the changes. Otherwise the node's
+    /// disk was replaced: the stream continues at the start of the new log and may repeat events.
+    /// Events that the new log lacks are in the logs of other nodes.
     Gap {
         /// The node.
         node: NodeId,
@@ -217,7 +222,8 @@ pub enum NodeChangesEvent {
         /// The oldest change that the node has.
         to: ChangesCursor,
     },
-    /// The end of the node's log. Only without [`follow`](crate::NodeChanges::follow).
+    /// The stream has reached the end of the node's log. Only sent when
+    /// [`follow`](crate::NodeChanges::follow) is off.
     End {
         /// The node.
         node: NodeId,

@@ -2,9 +2,10 @@
 //!
 //! Invariants:
 //!
-//! - No event is sent before every member has stored that the import has begun. A replica that did
-//!   not know would take the events for ones whose deletes it has dropped.
-//! - A partition has one batch in flight at a time, which puts its log in stamp order.
+//! - No event is sent before every member has recorded that the import has begun. A replica that
+//!   did not know of the import would mistake the old events for ones whose deletes it has already
+//!   dropped.
+//! - A partition has one batch in flight at a time, which keeps its log in stamp order.
 //! - The import ends only once all events are in their logs.
 
 use std::collections::BTreeMap;
@@ -24,13 +25,13 @@ use crate::error::ClientError;
 use crate::event::Row;
 use crate::time::Deadline;
 
-/// Bytes of a batch of several events: every node takes a request of this size, whatever its limit
-/// on payloads.
+/// The maximum size of a batch with several events. Every node accepts a request of this size,
+/// whatever its payload limit.
 const BATCH_BYTES_MAX: usize = 120 << 10;
-/// Pause before the members that have not stored the beginning are asked again.
+/// The pause before asking again, while some members have not recorded the start of the import.
 const BEGIN_PAUSE: Duration = Duration::from_millis(100);
 
-/// An import that is under way: see [`Client::import`].
+/// An import in progress: see [`Client::import`].
 #[derive(Debug)]
 pub struct Import {
     client: Client,
@@ -38,26 +39,28 @@ pub struct Import {
     keyspace: KeyspaceDefinition,
     source: u64,
     is_complete: bool,
-    /// By partition, the last event that an earlier run has got into the log.
+    /// By partition, the stamp of the last event that an earlier run wrote to the log.
     logged: BTreeMap<u32, Stamp>,
 }
 
 impl Client {
-    /// Begins to fill a keyspace that was never written to with events that keep their stamps and
-    /// request ids, or continues to. It needs the right `admin`, and all nodes.
+    /// Starts or continues an import, which fills a keyspace with events that keep their stamps and
+    /// request ids. The keyspace must never have been written to. Needs the `admin` right, and all
+    /// nodes must be up.
     ///
-    /// `source` identifies the events, as a hash of them does. To continue an import that was
-    /// interrupted, call this with the same `source`, and write all events again.
+    /// `source` identifies the set of events, and can be a hash of them. To continue an interrupted
+    /// import, call this method with the same `source`, and write all events again.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceUnknown`, or with `KeyspaceExists` if the keyspace has
-    /// other events; otherwise as for a write.
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if the keyspace does not exist, or with
+    /// `KeyspaceExists` if it has other events; another [`ClientError`] if a request fails.
     pub async fn import(&self, keyspace: &str, source: u64) -> Result<Import, ClientError> {
         let Some((id, found)) = self.keyspace_definition(keyspace).await? else {
             let problem = format!("no such keyspace: {keyspace:?}");
             return Err(ClientError::refused(ErrorCode::KeyspaceUnknown, problem));
         };
-        let (client, logged) = (self.clone(), BTreeMap::new());
+        let client = self.clone();
+        let logged = BTreeMap::new();
         let mut import = Import { client, id, keyspace: found, source, is_complete: false, logged };
         let (state, _) = import.send(ImportRequest::State).await?;
         match state.filter(|state| state.source == source) {
@@ -80,16 +83,16 @@ impl Client {
 }
 
 impl Import {
-    /// Whether an earlier run has finished it. Writing events does nothing then.
+    /// Whether an earlier run has already finished the import. If so, writing events does nothing.
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
 
-    /// Writes the next events to all of their replicas. Events must come in stamp order, from one
-    /// call to the next too, and be older than the import.
+    /// Writes the next events to all of their replicas. The events must be in stamp order, also
+    /// across calls, and must be older than the start of the import.
     ///
     /// # Errors
-    /// As for a write. Repeating the call is safe.
+    /// A [`ClientError`] if a request fails. It is safe to repeat the call.
     pub async fn write(&mut self, rows: impl IntoIterator<Item = Row>) -> Result<(), ClientError> {
         let mut batches: BTreeMap<u32, Vec<(usize, Vec<wire::Row>)>> = BTreeMap::new();
         for row in rows {
@@ -97,7 +100,8 @@ impl Import {
             if self.is_complete || Some(&row.version.stamp) <= self.logged.get(&partition) {
                 continue;
             }
-            let (row, batches) = (to_wire(row)?, batches.entry(partition).or_default());
+            let row = to_wire(row)?;
+            let batches = batches.entry(partition).or_default();
             match batches.last_mut() {
                 Some((size, rows)) if *size + row.size() <= BATCH_BYTES_MAX => {
                     *size += row.size();
@@ -122,7 +126,7 @@ impl Import {
     /// the keyspace drops no old versions and no deletes.
     ///
     /// # Errors
-    /// As for a write. The import can be continued.
+    /// A [`ClientError`] if a request fails. The import can then be continued.
     pub async fn finish(self) -> Result<(), ClientError> {
         if !self.is_complete {
             self.read_to_ends(self.ends().await?.into()).await?;
@@ -154,7 +158,8 @@ impl Import {
         self.read_to_ends(Start::Latest).await
     }
 
-    /// From a cursor, this waits until the logs have all that was written before.
+    /// Reads the logs to their ends. When it starts from a cursor, this waits until the logs have
+    /// everything that was written before.
     async fn read_to_ends(&self, start: Start) -> Result<LogCursor, ClientError> {
         let keyspace = self.client.keyspace(self.keyspace.settings().name.as_str());
         let mut changes = keyspace.changes().from(start).follow(false).await?;
@@ -162,7 +167,7 @@ impl Import {
         Ok(changes.cursor())
     }
 
-    /// Finds how far an earlier run has come, so that those events are not sent again.
+    /// Finds how far an earlier run got, so that its events are not sent again.
     async fn find_logged(&mut self, state: ImportState) -> Result<(), ClientError> {
         let mut last = self.ends().await?;
         last.offsets.values_mut().for_each(|end| *end = end.saturating_sub(1));
@@ -185,7 +190,8 @@ impl Import {
         request: ImportRequest,
     ) -> Result<(Option<ImportState>, u32), ClientError> {
         let is_read = request == ImportRequest::State;
-        let (keyspace, id) = (self.keyspace.settings().name.clone(), self.id);
+        let keyspace = self.keyspace.settings().name.clone();
+        let id = self.id;
         let request = Request::Import { keyspace, id, request };
         let call = self.client.inner.call(&request, Target::Any);
         let mut call = if is_read { call } else { call.changes_something() };

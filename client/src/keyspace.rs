@@ -1,4 +1,4 @@
-//! [`Keyspace`]: reads and writes of one keyspace, each a builder that is awaited.
+//! [`Keyspace`]: the reads and writes of one keyspace. Each request is a builder that is awaited.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::group::Group;
 use crate::inner::Inner;
 use crate::requests::{Append, Erase, Get, Handle, History, Index, IndexInfo, Scan, Update, Write};
 
-/// A keyspace of a cluster: reads and writes its keys. Clones are cheap.
+/// A handle for reading and writing the keys of one keyspace. Clones are cheap.
 ///
 /// Each method returns a builder, which sends the request when it is awaited:
 ///
@@ -51,28 +51,28 @@ impl Keyspace {
         Write::new(self.handle.clone(), key.into(), Action::Put, payload.into())
     }
 
-    /// Deletes `key`. Its history is kept.
+    /// Deletes `key`. The key's history is kept.
     pub fn delete(&self, key: impl Into<Bytes>) -> Write {
         Write::new(self.handle.clone(), key.into(), Action::Delete, Bytes::new())
     }
 
-    /// Deletes `key`, and takes its earlier values out of its history, the logs and the indexes. That cannot be undone.
-    /// Needs data format 4, and the right `admin`.
+    /// Deletes `key`, and removes its earlier values from its history, the logs and the indexes.
+    /// This cannot be undone. Needs data format 4 and the `admin` right.
     pub fn erase(&self, key: impl Into<Bytes>) -> Erase {
         self.erase_keys([key])
     }
 
-    /// [Erases](Self::erase) several keys, which is much faster than one by one.
+    /// [Erases](Self::erase) several keys, which is much faster than erasing them one by one.
     pub fn erase_keys(&self, keys: impl IntoIterator<Item = impl Into<Bytes>>) -> Erase {
         Erase::keys(self.handle.clone(), keys.into_iter().map(Into::into))
     }
 
-    /// [Erases](Self::erase) all keys with this prefix, including those that were deleted long ago.
+    /// [Erases](Self::erase) all keys with this prefix, including keys that were deleted long ago.
     pub fn erase_prefix(&self, prefix: impl Into<Bytes>) -> Erase {
         Erase::prefix(self.handle.clone(), prefix.into())
     }
 
-    /// Writes several events of `key`, all or none.
+    /// Writes several events of `key` atomically: either all are written or none is.
     ///
     /// ```no_run
     /// # async fn example(orders: starling_client::Keyspace) -> Result<(), starling_client::ClientError> {
@@ -85,7 +85,8 @@ impl Keyspace {
         Append::new(self.handle.clone(), key.into())
     }
 
-    /// Changes fields of the JSON object of `key`, atomically and once. Needs data format 4.
+    /// Changes fields of the JSON object stored at `key`, atomically and exactly once. Needs data
+    /// format 4.
     ///
     /// ```no_run
     /// # async fn example(items: starling_client::Keyspace) -> Result<(), starling_client::ClientError> {
@@ -108,28 +109,28 @@ impl Keyspace {
         History::new(self.handle.clone(), key.into())
     }
 
-    /// Reads all keys with this prefix, ordered by partition, then key. An empty prefix reads the
-    /// whole keyspace. Those of a topic are ordered by key, and so are all with [`Scan::from`],
-    /// [`Scan::before`] or [`Scan::descending`].
+    /// Reads all keys with this prefix, ordered by partition and then by key. An empty prefix reads
+    /// the whole keyspace. The rows are ordered by key alone in a topic, and in any scan that uses
+    /// [`Scan::from`], [`Scan::before`] or [`Scan::descending`].
     pub fn scan(&self, prefix: impl Into<Bytes>) -> Scan {
         Scan::new(self.handle.clone(), prefix.into())
     }
 
-    /// The secondary index of this name, to create, query or drop.
+    /// Returns a handle to create, query or drop the secondary index `name`.
     pub fn index(&self, name: impl Into<String>) -> Index {
         Index::new(self.handle.clone(), name.into())
     }
 
-    /// Its secondary indexes, by name.
+    /// Returns the secondary indexes of the keyspace, sorted by name.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn indexes(&self) -> Result<Vec<IndexInfo>, ClientError> {
         self.handle.indexes().await
     }
 
-    /// Follows the events of the keyspace. Each arrives once, those of a partition in the order of
-    /// its log, which is the same for every consumer.
+    /// Streams the events of the keyspace. Each event arrives once. The events of a partition
+    /// arrive in the order of its log, which is the same for every consumer.
     ///
     /// ```no_run
     /// # async fn example(client: starling_client::Client) -> Result<(), starling_client::ClientError> {
@@ -156,8 +157,9 @@ impl Keyspace {
         Changes::new(self.handle.client.clone(), self.handle.name.0.clone())
     }
 
-    /// A member of a consumer group, which shares the partitions of this keyspace among its members
-    /// and remembers how far they are. Clients of Kafka may be members too.
+    /// Prepares to join the consumer group `name`. A group divides the partitions of this keyspace
+    /// among its members, and stores the offsets that they have reached. Kafka clients may be
+    /// members of the same group.
     ///
     /// ```no_run
     /// # async fn example(client: starling_client::Client) -> Result<(), starling_client::ClientError> {

@@ -29,19 +29,27 @@
 //! - [`Keyspace`] reads and writes: [`put`](Keyspace::put), [`get`](Keyspace::get),
 //!   [`delete`](Keyspace::delete), [`history`](Keyspace::history) and [`scan`](Keyspace::scan).
 //!   Each request can set its own [`Level`] and timeout.
-//! - [`Keyspace::update`] changes fields of a JSON value atomically, and [`Keyspace::index`] finds values by one.
-//! - [`Keyspace::erase`] removes the values of a key for good, from its history and the logs too.
+//! - [`Keyspace::update`] changes fields of a JSON value atomically, and [`Keyspace::index`] finds
+//!   keys by a field of their values.
+//! - [`Keyspace::erase`] permanently removes the values of a key, also from its history and the
+//!   logs.
 //! - [`Keyspace::changes`] streams all events of a keyspace, each once, in the order of its
 //!   partition's log.
-//! - [`Keyspace::group`] joins a consumer group, which shares the partitions of a keyspace.
+//! - [`Keyspace::group`] joins a consumer group, whose members share the partitions of a keyspace.
 //! - [`Client::define_keyspace`] creates a keyspace or a topic.
-//! - [`Client::ring`] adds, removes and replaces nodes. Requests and streams follow by themselves.
-//! - [`ClientError`] says what became of a request, and its [`ErrorKind`] what to do about it.
+//! - [`Client::ring`] adds, removes and replaces nodes. Requests and streams adapt to such changes
+//!   automatically.
+//! - [`ClientError`] says what happened to a failed request, and its [`ErrorKind`] says what to do
+//!   about it.
+//!
+//! Every event has a [`Stamp`], which is unique in the cluster and orders the events of a key. The
+//! *home replicas* of a key are the nodes that are assigned to store its partition.
 //!
 //! Keys have 1 to 4,096 bytes. Payloads have up to 16 MiB, unless the cluster is configured
 //! otherwise. `GUARANTEES.md` says what an acknowledged write and a read promise.
 
-// Nodes decide the placement and send it as tables. Only `time.rs` reads the clock.
+// The nodes decide where keys are placed, and send the placement to clients as routing tables. Only
+// `time.rs` reads the clock.
 
 #[doc(hidden)] // for the command line
 pub mod backup;
@@ -117,7 +125,8 @@ pub use users::UsersStatus;
 #[doc(hidden)] // for the command line
 pub use placement::seated_epoch_of;
 
-// Only for programs of the first release. The types in these grow with the protocol.
+// These exports exist only for programs written against the first release. Their types grow with
+// the protocol.
 #[doc(hidden)]
 pub use {placement::epoch_of, starling_wire as wire, starling_wire::codec};
 
@@ -126,7 +135,8 @@ pub use {placement::epoch_of, starling_wire as wire, starling_wire::codec};
 #[doc = include_str!("../../docs/rust.md")]
 struct Manual;
 
-// Its blocks are excerpts of `examples/event_sourcing.rs`, which a test of `starling-cli` runs.
+// The code blocks of this page are excerpts of `examples/event_sourcing.rs`, which a test of
+// `starling-cli` runs.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/event-sourcing.md")]
 struct EventSourcing;

@@ -1,4 +1,5 @@
-//! Brings back dropped keyspaces and purges them. Protects others, and sets their times to live.
+//! The lifecycle of keyspaces: bringing back and purging dropped ones, protecting them from being
+//! dropped, and setting their time to live.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +14,7 @@ use crate::inner::Inner;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DroppedKeyspace {
-    /// Its name, which another keyspace may have taken since.
+    /// The name of the keyspace. Another keyspace may have taken the name since.
     pub name: String,
     /// Its [`KeyspaceInfo::id`](crate::KeyspaceInfo::id).
     pub id: u64,
@@ -22,10 +23,10 @@ pub struct DroppedKeyspace {
 }
 
 impl Client {
-    /// The keyspaces that can be brought back, in the order in which they were dropped.
+    /// Returns the keyspaces that can be brought back, in the order in which they were dropped.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn dropped_keyspaces(&self) -> Result<Vec<DroppedKeyspace>, ClientError> {
         let dropped = |state: KeyspaceState| {
             let KeyspaceStage::Dropped { at_ms } = state.stage else { return None };
@@ -38,12 +39,13 @@ impl Client {
         Ok(all)
     }
 
-    /// Brings back the keyspace of this name that was dropped last, with its history, its logs and
-    /// the offsets of its groups. That is possible for a day, unless the nodes needed the room.
+    /// Brings back the most recently dropped keyspace of this name, with its history, its logs and
+    /// the offsets of its consumer groups. This works for a day after the drop, unless the nodes
+    /// needed the disk space.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceUnknown` if there is none, or with `KeyspaceExists` if
-    /// another keyspace has taken the name.
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if there is no such dropped keyspace, or
+    /// with `KeyspaceExists` if another keyspace has taken the name.
     pub async fn undrop_keyspace(&self, name: &str) -> Result<(), ClientError> {
         let all = self.dropped_keyspaces().await?;
         let Some(last) = all.iter().rfind(|keyspace| keyspace.name == name) else {
@@ -54,11 +56,11 @@ impl Client {
         self.step_keyspace(name, last.id, KeyspaceStep::Undrop).await
     }
 
-    /// Frees the space of all keyspaces of this name that are dropped or being restored, for good.
-    /// Returns how many there were.
+    /// Permanently deletes all keyspaces of this name that are dropped or being restored, which
+    /// frees their disk space. Returns how many there were.
     ///
     /// # Errors
-    /// As for a write.
+    /// A [`ClientError`] if a request is refused or times out.
     pub async fn purge_keyspace(&self, name: &str) -> Result<usize, ClientError> {
         let (mut states, _) = self.keyspace_states().await?;
         states.retain(|state| state.name.as_str() == name && !state.is_in_use());
@@ -68,10 +70,11 @@ impl Client {
         Ok(states.len())
     }
 
-    /// Makes a keyspace refuse to be dropped, or lifts that.
+    /// Protects a keyspace from being dropped, or removes that protection.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist; otherwise as for a write.
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if the keyspace does not exist; another
+    /// [`ClientError`] if a request fails.
     pub async fn protect_keyspace(
         &self,
         name: &str,
@@ -80,12 +83,14 @@ impl Client {
         self.step_live(name, KeyspaceStep::Protect(is_protected)).await
     }
 
-    /// Sets the time to live of values whose writes [name none](crate::Write::ttl); `None`: they stay.
-    /// Values that were written before keep what they had. Needs data format 3.
+    /// Sets the default time to live, for writes that do not [set their own](crate::Write::ttl).
+    /// With `None`, such values do not expire. Values that were written earlier keep their expiry
+    /// times. Needs data format 3.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist, or with
-    /// `KeyspaceSettingsInvalid` if it cannot have this time to live; otherwise as for a write.
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if the keyspace does not exist, or with
+    /// `KeyspaceSettingsInvalid` if it cannot have this time to live; another [`ClientError`] if a
+    /// request fails.
     pub async fn set_keyspace_ttl(
         &self,
         name: &str,
@@ -101,13 +106,14 @@ impl Client {
         self.step_keyspace(name, found.id, step).await
     }
 
-    /// All keyspaces that the nodes store, and a time that no acknowledged write is stamped after.
+    /// Returns all keyspaces that the nodes store, and an upper bound on the stamp times of all
+    /// acknowledged writes.
     #[doc(hidden)] // for the command line
     pub async fn keyspace_states(&self) -> Result<(Vec<KeyspaceState>, u64), ClientError> {
         self.inner.keyspace_states().await
     }
 
-    /// Takes a step in the life of the keyspace with this name and id.
+    /// Applies a lifecycle step to the keyspace with this name and id.
     #[doc(hidden)] // for the command line
     pub async fn step_keyspace(
         &self,
@@ -132,7 +138,8 @@ impl Inner {
         }
     }
 
-    /// Returns the keyspace as it is afterwards, and how many nodes have stored that.
+    /// Sends a lifecycle request. Returns the keyspace's new state, and how many nodes have stored
+    /// it.
     pub(crate) async fn change_life(
         &self,
         request: &Request,
@@ -151,7 +158,7 @@ impl Inner {
     pub(crate) async fn continues(&self, id: u64, former: u64) -> Result<bool, ClientError> {
         match self.keyspace_states().await {
             Ok((states, _)) => Ok(states.iter().any(|it| it.id == id && it.former == Some(former))),
-            // Nodes that do not know the question restore nothing.
+            // Nodes that do not know this request cannot restore keyspaces either.
             Err(ClientError::Refused(_)) => Ok(false),
             Err(error) => Err(error),
         }

@@ -26,7 +26,8 @@ use starling_wire::{ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, Err
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// One node of the cluster. Programs need it only to look into a node: requests find theirs.
+/// A handle to one node of the cluster. Programs need it only to inspect a node: ordinary requests
+/// are routed automatically.
 #[derive(Clone, Debug)]
 pub struct Node {
     client: Arc<Inner>,
@@ -38,10 +39,11 @@ impl Node {
         Self { client, node }
     }
 
-    /// The events that this node applies, in the order in which it does, with how they reached it.
+    /// Selects the events that this node applies, in the order in which it applies them. Each
+    /// change also says how the event reached the node.
     ///
-    /// An event is in the change logs of all its home replicas, at another place in each. To see
-    /// each event once, use [`Keyspace::changes`](crate::Keyspace::changes).
+    /// An event is in the change logs of all its home replicas, at a different position in each. To
+    /// see each event only once, use [`Keyspace::changes`](crate::Keyspace::changes).
     pub fn changes(&self) -> NodeChanges {
         let request = ChangesRequest {
             keyspace: None,
@@ -55,7 +57,7 @@ impl Node {
     }
 }
 
-/// Selects changes of a node; [`NodeChanges::stream`] subscribes to them.
+/// A builder that selects changes of a node. Subscribe with [`NodeChanges::stream`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing is subscribed to yet"]
 pub struct NodeChanges {
@@ -84,32 +86,32 @@ impl NodeChanges {
         self
     }
 
-    /// Where to start. Default: [`ChangesFrom::Now`], which is when the node is reached, not when
-    /// this is called.
+    /// Sets where to start. Default: [`ChangesFrom::Now`], which means the moment when the node is
+    /// reached, not the moment of this call.
     pub fn from(mut self, from: ChangesFrom) -> Self {
         self.request.from = from;
         self
     }
 
-    /// Whether to wait for new changes at the end of the log. Default: yes.
+    /// Sets whether to wait for new changes at the end of the log. Default: true.
     pub fn follow(mut self, follow: bool) -> Self {
         self.request.follow = follow;
         self
     }
 
-    /// How long to look for a lost node before reporting it. Default: `request_timeout` of the
-    /// client.
+    /// Sets how long to keep trying an unreachable node before reporting it as lost. Default: the
+    /// client's `request_timeout`.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
 
-    /// The same of another node.
+    /// The same selection for another node.
     pub(crate) fn at(self, node: NodeId) -> Self {
         Self { node, ..self }
     }
 
-    /// Subscribes.
+    /// Returns the subscription, which connects when its first event is requested.
     pub fn stream(self) -> NodeChangeStream {
         NodeChangeStream { wanted: self, next: None, stream: None, parts: Vec::new(), ended: false }
     }
@@ -122,16 +124,17 @@ pub struct NodeChangeStream {
     /// Where to continue; `None` to start as the request says.
     next: Option<ChangesCursor>,
     stream: Option<Exchange>,
-    /// The first changes of a producer's batch that takes several items. No cursor points between those.
+    /// The changes received so far of a producer's batch that spans several items. They are held
+    /// back because no cursor can point into the middle of a batch.
     parts: Vec<starling_wire::Change>,
     ended: bool,
 }
 
 impl NodeChangeStream {
-    /// Waits for the next event; `None` after the end. Cancel-safe.
+    /// Waits for the next event. Returns `None` after the end of the stream. Cancel-safe.
     ///
     /// # Errors
-    /// [`ClientError::SubscriptionLost`] if the node could not be reached for
+    /// [`ClientError::SubscriptionLost`] if the node could not be reached within
     /// [`NodeChanges::patience`]; another call tries again. [`ClientError::Refused`],
     /// [`ClientError::UnknownNode`] and [`ClientError::Protocol`] end the subscription.
     pub async fn next(&mut self) -> Result<Option<NodeChangesEvent>, ClientError> {
@@ -185,7 +188,7 @@ impl NodeChangeStream {
         }
     }
 
-    /// The node.
+    /// The node whose changes this stream returns.
     pub fn node(&self) -> NodeId {
         self.wanted.node
     }

@@ -16,28 +16,30 @@ const FORMAT_OF_PROTOCOL_1: u32 = 2;
 pub struct Release {
     /// Version of Starling.
     pub version: String,
-    /// The commit that the program was built from, if it knows that.
+    /// The commit that the program was built from, if known.
     pub commit: Option<String>,
-    /// The newest protocol that it speaks.
+    /// The newest protocol version that the node speaks.
     pub protocol: u16,
     /// The cluster's data format, which the node uses.
     pub format: u32,
-    /// The format of its data directory. It rises just before that of the cluster, and from then on
-    /// the node cannot go back to a release that does not know it.
+    /// The format of the node's data directory. It rises just before the cluster's format does.
+    /// From then on, the node cannot be downgraded to a release that does not know this format.
     pub directory_format: u32,
-    /// The highest format that its release and `cluster.format_max` allow.
+    /// The highest format that the node's release and its `cluster.format_max` allow.
     pub format_max: u32,
-    /// The newest format that its release knows.
+    /// The newest format that the node's release knows.
     pub format_newest: u32,
-    /// The members that keep the format below `format_max`: they are down, older, or held back.
+    /// The members that keep the format below `format_max`, because they are down, run an older
+    /// release, or are configured to stay at a lower format.
     pub waits_for: Vec<NodeId>,
 }
 
 impl Client {
-    /// The release that `node` runs.
+    /// Returns the release that `node` runs.
     ///
     /// # Errors
-    /// [`ClientError::UnknownNode`] if it is not a member; otherwise as for a read.
+    /// [`ClientError::UnknownNode`] if the node is not a member; another [`ClientError`] if the
+    /// request is refused or times out.
     pub async fn release(&self, node: NodeId) -> Result<Release, ClientError> {
         let mut call = self.inner.call(&Request::Release, Target::Node(node));
         match call.run().await {

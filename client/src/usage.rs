@@ -8,11 +8,11 @@ use crate::client::Client;
 use crate::error::ClientError;
 
 impl Client {
-    /// What a node's disk holds, by kind of file and by keyspace, and how much each keyspace keeps there; `None` if
-    /// the node runs a release before 0.4.
+    /// Returns a node's disk usage by kind of file and by keyspace, and each keyspace's retention
+    /// limits at that node. Returns `None` if the node runs a release before 0.4.
     ///
     /// # Errors
-    /// As [`Self::status`].
+    /// The same as for [`Self::status`].
     pub async fn usage(&self, node: NodeId) -> Result<Option<NodeUsage>, ClientError> {
         self.ask_since_0_4(node, &Request::Usage, |response| match response {
             Response::Usage(usage) => Some(std::mem::take(usage)),
@@ -21,10 +21,11 @@ impl Client {
         .await
     }
 
-    /// A node's HTTP address and memory; `None` if it runs a release before 0.4.
+    /// Returns a node's HTTP address and memory usage, or `None` if the node runs a release before
+    /// 0.4.
     ///
     /// # Errors
-    /// As [`Self::status`].
+    /// The same as for [`Self::status`].
     pub async fn process(&self, node: NodeId) -> Result<Option<NodeProcess>, ClientError> {
         self.ask_since_0_4(node, &Request::Process, |response| match response {
             Response::Process(process) => Some(std::mem::take(process)),

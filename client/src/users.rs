@@ -1,4 +1,4 @@
-//! [`UsersStatus`]: how well a node knows the users.
+//! [`UsersStatus`]: how up to date a node's list of users is.
 
 use std::time::Duration;
 
@@ -9,28 +9,30 @@ use crate::call::Target;
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// How well a node knows the users, whom it reads from their keyspace every few seconds. All is 0
-/// if nothing on the node depends on them.
+/// How up to date a node's list of users is. A node reads the users from their keyspace every few
+/// seconds. All fields are 0 if nothing on the node depends on users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UsersStatus {
-    /// The partitions of their keyspace; 1 while the node does not know it.
+    /// The number of partitions of the users' keyspace; 1 while the node does not know that
+    /// keyspace.
     pub partitions: u32,
-    /// Partitions that it has not read since it started. It cannot serve their users.
+    /// The number of partitions that the node has not read since it started. It cannot serve the
+    /// users in them.
     pub unread: u32,
-    /// Other partitions that it has not been able to read for a while. Their users keep the rights
-    /// that they had.
+    /// The number of other partitions that the node has been unable to read for a while. The users
+    /// in them keep their last known rights.
     pub stale: u32,
-    /// How long ago it has last read the stalest of those.
+    /// The time since the node last read the stalest of those partitions.
     pub age: Duration,
 }
 
 impl Client {
-    /// How well `node` knows the users.
+    /// Returns how up to date the list of users is at `node`.
     ///
     /// # Errors
-    /// [`ClientError::UnknownNode`] if it is not a member, [`ClientError::Refused`] if it runs
-    /// release 0.2; otherwise as for a read.
+    /// [`ClientError::UnknownNode`] if the node is not a member, [`ClientError::Refused`] if it
+    /// runs release 0.2; another [`ClientError`] if the request fails.
     pub async fn users_status(&self, node: NodeId) -> Result<UsersStatus, ClientError> {
         let mut call = self.inner.call(&Request::Users, Target::Node(node));
         match call.run().await? {

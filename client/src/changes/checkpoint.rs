@@ -1,8 +1,8 @@
-//! [`Checkpoint`]: a cursor that also tells its logs from others that have taken their place.
+//! [`Checkpoint`]: a cursor that can also detect that a log was lost and replaced by a new one.
 //!
-//! Events on time are in stamp order, and a log that begins anew after a loss has only later stamps
-//! from there on. So the time of the newest event before the cursor is all it takes to notice that,
-//! and to find where the new events begin.
+//! Events that are not late are in stamp order, and a log that restarts after a loss has only later
+//! stamps from that point on. So the time of the newest event before the cursor is enough to detect
+//! the loss, and to find where the new events begin.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,13 +10,14 @@ use std::str::FromStr;
 
 use super::cursor::{LogCursor, ParseLogCursorError, TIMES_FROM};
 
-/// A place in the logs of a keyspace, as a [`LogCursor`] is. A consumer that
-/// [resumes](super::Changes::resume) from it also gets a [gap](super::ChangesEvent::Gap) if a log
-/// was lost meanwhile, and then all events that are new.
+/// A position in the logs of a keyspace, like a [`LogCursor`], that also detects lost logs. If a
+/// log was lost in the meantime, a consumer that [resumes](super::Changes::resume) from a
+/// checkpoint gets a [gap](super::ChangesEvent::Gap), followed by all new events.
 ///
-/// Either reads the other's text. This one has a further entry for each partition whose time is
-/// known: its number plus 2^30, and in place of an offset the difference to the time before, in
-/// milliseconds and zigzag-encoded.
+/// A checkpoint and a cursor can each parse the other's text form. The text of a checkpoint has an
+/// extra entry for each partition whose time is known. That entry has the partition number plus
+/// 2^30, and instead of an offset the difference from the previous entry's time, in milliseconds
+/// and zigzag-encoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub(super) cursor: LogCursor,
@@ -25,13 +26,13 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Its offsets.
+    /// The offsets of the checkpoint.
     pub fn cursor(&self) -> &LogCursor {
         &self.cursor
     }
 
-    /// What a group keeps beside its offset in a partition: the text of a checkpoint of that
-    /// partition alone. Empty if that would say no more than the offset.
+    /// The note that a group stores with its offset in a partition: the text of a checkpoint for
+    /// that partition alone. Empty if the checkpoint would add nothing to the offset.
     pub(crate) fn note(&self, partition: u32) -> String {
         let known = self.cursor.offsets.get(&partition).zip(self.newest_ms.get(&partition));
         let Some((&offset, &ms)) = known else { return String::new() };
@@ -40,8 +41,9 @@ impl Checkpoint {
         Self { cursor, newest_ms: [(partition, ms)].into() }.to_string()
     }
 
-    /// Takes the time from a [note](Self::note), if that was made for the offset that this has.
-    /// Kafka's clients and tools commit other notes, or pass on one of an earlier offset.
+    /// Takes the partition's time from a [note](Self::note), but only if the note was made for this
+    /// checkpoint's offset. Kafka clients and tools commit notes of their own, or pass on the note
+    /// of an earlier offset.
     pub(crate) fn add_note(&mut self, partition: u32, note: &str) {
         if let Ok(Self { cursor, newest_ms }) = note.parse()
             && cursor.keyspace == self.cursor.keyspace
@@ -60,7 +62,8 @@ impl From<LogCursor> for Checkpoint {
 
 impl fmt::Display for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut all, mut before) = (self.cursor.clone(), 0);
+        let mut all = self.cursor.clone();
+        let mut before = 0;
         for (partition, &ms) in &self.newest_ms {
             let step = ms.wrapping_sub(std::mem::replace(&mut before, ms)).cast_signed();
             all.offsets.insert(TIMES_FROM + partition, (step << 1 ^ step >> 63).cast_unsigned());

@@ -1,4 +1,4 @@
-//! [`LogCursor`]: a place in the logs of a keyspace, as text that can be stored.
+//! [`LogCursor`]: a position in the logs of a keyspace, with a text form that can be stored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,37 +12,42 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// First byte of an encoded cursor.
 const VERSION: u8 = 1;
-/// The same while a snapshot is being read.
+/// First byte of an encoded cursor while a snapshot is being read.
 const WITH_SNAPSHOT: u8 = 2;
-/// Entries from this partition on are the times of a checkpoint. Earlier releases read them as
-/// partitions that do not exist, and pass over them.
+/// Entries from this partition number on hold the times of a checkpoint. Earlier releases read them
+/// as partitions that do not exist, and ignore them.
 pub(super) const TIMES_FROM: u32 = 1 << 30;
 
-/// A place in the logs of a keyspace: an offset in each partition. It is good at every node. To
-/// store a place, prefer a [`Checkpoint`](super::Checkpoint).
+/// A position in the logs of a keyspace: an offset in each partition. A cursor is valid at every
+/// node. To store a position, prefer a [`Checkpoint`](super::Checkpoint).
 ///
-/// Its text has letters, digits, `-` and `_`: the base64url form of a version (1), the keyspace's
-/// id (8 bytes, little-endian), and for each partition two varints: how many partitions were left
-/// out before it, and its offset. While a snapshot is being read, the version is 2, and its place
-/// is before the partitions: the partition (varint), and the length of the key (varint, 0 if there
-/// is none) and the key. Last come the low three bytes of the xxh3-64 of all that, little-endian.
+/// The text form consists of letters, digits, `-` and `_`. It is the base64url encoding of:
+///
+/// - a version byte: 1, or 2 while a snapshot is being read;
+/// - the keyspace's id (8 bytes, little-endian);
+/// - in version 2 only, the position in the snapshot: the partition (varint), the length of the key
+///   (varint, 0 if there is none), and the key;
+/// - for each partition, two varints: how many partitions were skipped before it, and its offset;
+/// - the low three bytes of the xxh3-64 of all the above, little-endian.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogCursor {
-    /// [`KeyspaceInfo::id`](crate::KeyspaceInfo::id). A keyspace that is dropped and created again
-    /// has a new id, and its logs begin anew.
+    /// The [`KeyspaceInfo::id`](crate::KeyspaceInfo::id) of the keyspace. A keyspace that is
+    /// dropped and created again has a new id and new logs.
     pub keyspace: u64,
-    /// The next offset to read in each partition. One that is missing starts at its earliest event.
+    /// The next offset to read in each partition. A partition without an entry starts at its
+    /// earliest event.
     pub offsets: BTreeMap<u32, u64>,
     /// Where to continue the snapshot, if it is not complete.
     pub snapshot: Option<SnapshotPlace>,
 }
 
-/// A place in the snapshot of a keyspace, which is read as a scan. The default is its beginning.
+/// A position in the snapshot of a keyspace, which is read as a scan. The default is the beginning
+/// of the snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotPlace {
     /// The partition of the keyspace.
     pub partition: u32,
-    /// The last key that was read; `None`: the beginning of the partition.
+    /// The last key that was read, or `None` at the beginning of the partition.
     pub after: Option<Bytes>,
 }
 
@@ -81,23 +86,26 @@ impl FromStr for LogCursor {
 }
 
 impl LogCursor {
-    /// The cursor in a text, and the entries that a checkpoint has added, by partition.
+    /// Parses the text of a cursor. Also returns the extra entries of a checkpoint, by partition.
     pub(super) fn parse(text: &str) -> Result<(Self, BTreeMap<u32, u64>), ParseLogCursorError> {
         let decode = || {
             let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
             let (bytes, _) =
                 bytes.split_last_chunk().filter(|(all, sum)| checksum(all) == **sum)?;
             let mut from = Reader(bytes);
-            let (version, keyspace) = (from.u8().ok()?, from.u64().ok()?);
+            let version = from.u8().ok()?;
+            let keyspace = from.u64().ok()?;
             let snapshot = match version {
                 VERSION => None,
                 WITH_SNAPSHOT => Some(take_place(&mut from)?),
                 _ => return None,
             };
-            let (mut offsets, mut times) = (BTreeMap::new(), BTreeMap::new());
+            let mut offsets = BTreeMap::new();
+            let mut times = BTreeMap::new();
             let mut next = 0_u32;
             while !from.0.is_empty() {
-                let (skipped, offset) = (from.varint().ok()?, from.varint().ok()?);
+                let skipped = from.varint().ok()?;
+                let offset = from.varint().ok()?;
                 let partition = next.checked_add(u32::try_from(skipped).ok()?)?;
                 match partition.checked_sub(TIMES_FROM).filter(|of| offsets.contains_key(of)) {
                     Some(of) => times.insert(of, offset),
@@ -111,14 +119,15 @@ impl LogCursor {
     }
 }
 
-/// Without it, a cursor that was cut short or mistyped would repeat or skip events.
+/// Without a checksum, a truncated or mistyped cursor would repeat or skip events.
 fn checksum(bytes: &[u8]) -> [u8; 3] {
     let [low, middle, high, ..] = xxh3_64(bytes).to_le_bytes();
     [low, middle, high]
 }
 
 fn take_place(from: &mut Reader<'_>) -> Option<SnapshotPlace> {
-    let (partition, length) = (from.varint().ok()?, from.varint().ok()?);
+    let partition = from.varint().ok()?;
+    let length = from.varint().ok()?;
     let key = from.take(usize::try_from(length).ok()?).ok()?;
     let key = (!key.is_empty()).then(|| Bytes::copy_from_slice(key));
     Some(SnapshotPlace { partition: u32::try_from(partition).ok()?, after: key })
@@ -136,7 +145,8 @@ mod tests {
         let text = cursor.to_string();
         assert_eq!(text.len(), 102);
         assert!(text.starts_with("Ae_Nq4lnRSMB"), "{text}");
-        let (padded, mistyped) = (format!("{text}="), text.replacen("Nq4", "Nq5", 1));
+        let padded = format!("{text}=");
+        let mistyped = text.replacen("Nq4", "Nq5", 1);
         let cut = (0..text.len()).map(|end| &text[..end]);
         for text in cut.chain(["42", "AO_Nq4lnRSMB", &padded, &mistyped, " ", "é"]) {
             assert_eq!(text.parse::<LogCursor>(), Err(ParseLogCursorError), "{text}");

@@ -12,22 +12,24 @@ use crate::event::{Row, Version};
 pub struct Change {
     /// The partition of the key.
     pub partition: u32,
-    /// Its place in the log of the partition, the same at every node. Grows, with gaps where a
-    /// filter applies.
+    /// The position of the event in the partition's log, which is the same at every node. Offsets
+    /// increase, with gaps where a filter skips events.
     pub offset: u64,
     /// The key.
     pub key: Bytes,
     /// The event.
     pub version: Version,
-    /// It is out of stamp order: the log had already passed its stamp.
+    /// The event is out of stamp order: the log had already passed its stamp when it arrived.
     pub late: bool,
-    /// The log already had a newer event of the key, or this very value from the same write. Only
-    /// with [`Changes::with_hidden`](crate::Changes::with_hidden).
+    /// The log already had a newer event of the key, or the same value from the same write. Such
+    /// events are returned only with [`Changes::with_hidden`](crate::Changes::with_hidden).
     pub hidden: bool,
-    /// An event of the same write is before it in the log, because the write was repeated or got a
-    /// new stamp. To process each write once, skip changes that have this, and subscribe
-    /// [with hidden ones](crate::Changes::with_hidden): the first event of a write may be one. To
-    /// maintain the value of each key, ignore it.
+    /// The log has an earlier event of the same write, because the write was repeated or got a new
+    /// stamp.
+    ///
+    /// To process each write once, skip changes in which this flag is set, and subscribe [with
+    /// hidden events](crate::Changes::with_hidden), because the first event of a write may be
+    /// hidden. To maintain the value of each key, ignore this flag.
     pub again: bool,
 }
 
@@ -52,8 +54,8 @@ impl Change {
 pub enum StreamItem {
     /// A change, a value of the snapshot, a watermark or a gap.
     Event(ChangesEvent),
-    /// The subscription has reached the end of each log, as the node that serves it had it. This
-    /// comes once; further events are new ones.
+    /// The subscription has reached the end of every log, as seen by the node that serves that log.
+    /// This item is returned once, and the events after it are new.
     CaughtUp,
 }
 
@@ -62,28 +64,31 @@ pub enum StreamItem {
 pub enum ChangesEvent {
     /// An event.
     Change(Change),
-    /// The value of a key when it was read, before all changes. Only with
-    /// [`Start::Snapshot`](crate::Start::Snapshot). A change that was made meanwhile comes again,
-    /// under the same stamp or followed by it.
+    /// The value of a key at the time when it was read. These values come before all changes, and
+    /// only with [`Start::Snapshot`](crate::Start::Snapshot). A write that was made while the
+    /// snapshot was read also arrives as a change, so a change may have the stamp of this value, or
+    /// be followed by the change that has it.
     Snapshot(Row),
-    /// All values have arrived, and changes follow.
+    /// All values of the snapshot have arrived, and changes follow.
     SnapshotEnd,
-    /// All events up to this stamp have arrived, from all partitions of the subscription, if they
-    /// were acknowledged at quorum without [`late`](crate::Written::late) or
-    /// [`superseded`](crate::Written::superseded). Others may still come, even without a
-    /// [`late`](Change::late) mark. Only with [`Changes::watermarks`](crate::Changes::watermarks).
+    /// All events up to this stamp have arrived, from all partitions of the subscription. This
+    /// covers the writes that were acknowledged at quorum without [`late`](crate::Written::late) or
+    /// [`superseded`](crate::Written::superseded). Other writes may still arrive with older stamps,
+    /// even without a [`late`](Change::late) mark. Returned only with
+    /// [`Changes::watermarks`](crate::Changes::watermarks).
     Watermark(Stamp),
     /// Retention has dropped the events of a partition from offset `from` up to `to`, exclusive;
     /// the subscription continues at `to` (G8 in `GUARANTEES.md`).
     ///
-    /// If the two are equal, the log was lost with the disks that had it, and has gone on from
-    /// `to`. Events may be missing, and offsets from there on come again, with other events.
+    /// If `from` equals `to`, the log was lost together with the disks that held it, and has
+    /// restarted at `to`. Events may be missing, and the offsets from `to` on are reused for other
+    /// events.
     Gap {
         /// The partition.
         partition: u32,
-        /// Where the consumer was.
+        /// The offset that the consumer had reached.
         from: u64,
-        /// The oldest event that is kept.
+        /// The offset of the oldest event that is kept.
         to: u64,
     },
 }

@@ -2,14 +2,15 @@
 //!
 //! Invariants:
 //!
-//! - Each event arrives once, and those of a partition in the order of its log, whatever becomes of
-//!   the nodes, unless the log itself is lost (G7). That, and what has expired, is named
-//!   ([`ChangesEvent::Gap`]).
-//! - The consumer sets the pace. What it does not take stays on the nodes: of each stream, only the
-//!   item that it is reading and the next one are here.
+//! - Each event arrives once, and the events of a partition arrive in the order of its log,
+//!   whatever happens to the nodes, unless the log itself is lost (G7). A lost log and events past
+//!   their retention are reported as a [`ChangesEvent::Gap`].
+//! - The consumer sets the pace. Events that it has not asked for stay on the nodes: for each
+//!   stream, the client holds only the item that is being read and the next one.
 //!
-//! This file selects what to read, and `stream.rs` returns it. `starling_client_core::plan` decides
-//! where to read, `reader.rs` reads, and `merge.rs` holds back events to order them.
+//! This file selects what to read, and `stream.rs` returns the events. `starling_client_core::plan`
+//! decides which node to read from, `reader.rs` reads, and `merge.rs` holds events back to order
+//! them.
 
 mod checkpoint;
 mod cursor;
@@ -39,16 +40,16 @@ pub use event::{Change, ChangesEvent, StreamItem};
 use snapshot::Snapshot;
 pub use stream::ChangeStream;
 
-/// Where to start.
+/// Where a subscription starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// At the oldest event that is kept.
     Earliest,
     /// After the newest event.
     Latest,
-    /// With the present value of each key, then everything that changes. For consumers that begin a
-    /// copy of the keyspace, the first time or after a gap: it does not depend on how long events
-    /// are kept.
+    /// With the current value of each key, followed by all changes. Use this to build a copy of the
+    /// keyspace, for the first time or after a gap: it works however short the retention of the
+    /// logs is.
     Snapshot,
     /// At these offsets. To continue another subscription, prefer [`Changes::resume`].
     Cursor(LogCursor),
@@ -81,14 +82,14 @@ impl From<Stamp> for Start {
     }
 }
 
-/// Selects changes of a keyspace. Await it to subscribe.
+/// A builder that selects changes of a keyspace. Await it to subscribe.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is subscribed to until it is awaited"]
 pub struct Changes {
     client: Arc<Inner>,
     keyspace: String,
     start: Start,
-    /// Those of a checkpoint.
+    /// The times of the checkpoint to resume from, by partition; empty without a checkpoint.
     newest_ms: BTreeMap<u32, u64>,
     partitions: Option<Vec<u32>>,
     ordered: bool,
@@ -120,48 +121,52 @@ impl Changes {
         }
     }
 
-    /// Where to start: a [`Start`], a [`LogCursor`] or a [`Stamp`]. Default: [`Start::Latest`],
-    /// which includes everything that is written after the subscription was awaited.
+    /// Sets where to start: a [`Start`], a [`LogCursor`] or a [`Stamp`]. Default:
+    /// [`Start::Latest`], which includes everything that is written after the subscription was
+    /// awaited.
     pub fn from(mut self, start: impl Into<Start>) -> Self {
         self.start = start.into();
         self.newest_ms.clear();
         self
     }
 
-    /// Starts where another subscription was: see [`ChangeStream::checkpoint`].
+    /// Starts where an earlier subscription stopped: see [`ChangeStream::checkpoint`].
     pub fn resume(mut self, checkpoint: Checkpoint) -> Self {
-        (self.start, self.newest_ms) = (Start::Cursor(checkpoint.cursor), checkpoint.newest_ms);
+        self.start = Start::Cursor(checkpoint.cursor);
+        self.newest_ms = checkpoint.newest_ms;
         self
     }
 
-    /// Only these partitions, to share the work with other consumers. Default: all.
+    /// Reads only these partitions, for example to share the work with other consumers. Default:
+    /// all.
     pub fn partitions(mut self, partitions: impl IntoIterator<Item = u32>) -> Self {
         self.partitions = Some(partitions.into_iter().collect());
         self
     }
 
-    /// Only keys with this prefix.
+    /// Returns only the events of keys with this prefix.
     pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
         self.request.prefix = prefix.into().into();
         self
     }
 
-    /// Only puts, or only deletes.
+    /// Returns only puts, or only deletes.
     pub fn only(mut self, action: Action) -> Self {
         self.request.action = Some(action);
         self
     }
 
-    /// Includes late events of keys that already have a newer one in the log, and repetitions. A
-    /// consumer that maintains the value of each key must then compare stamps.
+    /// Includes hidden events: late events of keys that already have a newer event in the log, and
+    /// repeats of the same write. A consumer that maintains the value of each key must then compare
+    /// stamps.
     pub fn with_hidden(mut self) -> Self {
         self.request.hidden = true;
         self
     }
 
-    /// Returns the events of all partitions in stamp order, as far as
-    /// [watermarks](ChangesEvent::Watermark) vouch for them. Each waits for the slowest partition,
-    /// usually some 100 ms, and about 64 MiB of them may wait in memory.
+    /// Returns the events of all partitions in stamp order, to the extent that
+    /// [watermarks](ChangesEvent::Watermark) guarantee it. Each event waits for the slowest
+    /// partition, usually about 100 ms, and about 64 MiB of events may wait in memory.
     ///
     /// Without [`follow`](Self::follow), partitions end at slightly different times, so a stream
     /// that continues from the last cursor may begin with slightly older events.
@@ -170,24 +175,24 @@ impl Changes {
         self
     }
 
-    /// Includes watermarks.
+    /// Includes [watermarks](ChangesEvent::Watermark) in the stream.
     pub fn watermarks(mut self) -> Self {
         self.request.watermarks = true;
         self
     }
 
-    /// Whether to wait for new events at the ends of the logs. Default: yes.
+    /// Sets whether to wait for new events at the ends of the logs. Default: true.
     ///
-    /// If not, the stream ends after all writes that were acknowledged on time before it began.
-    /// That takes a majority of the replicas; without one, it fails with
-    /// [`ClientError::PartitionsLost`].
+    /// With `false`, the stream ends once it has returned every write that was acknowledged, and
+    /// not as late, before the stream began. That needs a majority of the replicas; without one,
+    /// the stream fails with [`ClientError::PartitionsLost`].
     pub fn follow(mut self, follow: bool) -> Self {
         self.request.follow = follow;
         self
     }
 
-    /// How long to look for a node that has a partition before reporting it as lost. Default:
-    /// `request_timeout` of the client.
+    /// Sets how long to look for a node that can serve a partition before reporting the partition
+    /// as lost. Default: the client's `request_timeout`.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
@@ -198,12 +203,12 @@ impl Changes {
     /// # Errors
     /// [`ClientError::Refused`] if there is no such keyspace or partition,
     /// [`ClientError::OtherKeyspace`] if the cursor does not belong to the keyspace,
-    /// [`ClientError::PartitionsLost`] if the start has to be looked up and no node has a
-    /// partition.
+    /// [`ClientError::PartitionsLost`] if the start has to be looked up and no node can serve one
+    /// of the partitions.
     pub async fn subscribe(self) -> Result<ChangeStream, ClientError> {
         let Self { client, keyspace, start, partitions, request, .. } = &self;
         let routing = client.routing();
-        // A topic may have grown.
+        // A topic may have gained partitions since the last refresh.
         let is_known = |(_, count): (u64, u32)| {
             !routing.is_topic(keyspace)
                 || partitions.as_ref().is_some_and(|wanted| wanted.iter().all(|it| *it < count))

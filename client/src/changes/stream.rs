@@ -1,5 +1,10 @@
-//! [`ChangeStream`]: carries out the [`Plan`] of a subscription, hands its events to the consumer,
-//! and keeps the cursor.
+//! [`ChangeStream`]: carries out the [`Plan`] of a subscription, hands the events to the consumer,
+//! and keeps track of the consumer's position.
+//!
+//! The plan is a state machine that decides which node serves each partition. For each *stream* of
+//! the plan (some partitions at one node), a [`Reader`] task receives items and passes them here as
+//! messages. The plan turns those into batches and gaps, which wait in a queue until the consumer
+//! takes them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::IntoFuture;
@@ -25,62 +30,69 @@ use crate::error::ClientError;
 use crate::event::{EventInfo, Row};
 use crate::inner::Inner;
 
-/// Short, because a partition that is lost must not hold up the others.
+/// How long the first event waits for the start offsets of the other partitions. It is short,
+/// because a lost partition must not hold up the others.
 const STARTS_WAIT: Duration = Duration::from_millis(200);
 
-/// How far the consumer is in a partition.
+/// The consumer's position in a partition.
 #[derive(Clone, Copy, Debug)]
 enum Place {
-    /// At whatever is the earliest event.
+    /// At the earliest event, whose offset is not known yet.
     Earliest,
-    /// Not known yet.
+    /// At the latest event or at a stamp, whose offset is still being looked up.
     Sought,
+    /// At this offset, the next one to return.
     At(u64),
 }
 
-/// A subscription to the logs of a keyspace. It reads each partition at one of its home replicas,
-/// and continues at another one if that fails or lags behind.
+/// A subscription to the logs of a keyspace. It reads each partition from one of the partition's
+/// home replicas, and switches to another replica if that node fails or lags behind.
 #[derive(Debug)]
 pub struct ChangeStream {
     client: Arc<Inner>,
     keyspace: String,
     request: LogRequest,
     patience: Duration,
-    /// What was asked for, as long as that could mean a new keyspace of the same name.
+    /// The original request, kept until a node has accepted it. If the keyspace turns out to have
+    /// been dropped and created again, the subscription restarts from this request. `None` when
+    /// starting from a cursor, which belongs to one particular keyspace.
     origin: Option<Box<Changes>>,
     plan: Plan,
     merge: Option<Merge>,
-    /// Spreads consumers over the nodes.
+    /// Rotates the choice of replica, so that consumers spread over the nodes.
     turn: usize,
     readers: BTreeMap<StreamId, Reader>,
     sender: mpsc::Sender<Message>,
     messages: mpsc::Receiver<Message>,
-    /// The place and the watermark of each partition, as the consumer knows them.
+    /// The position and the watermark of each partition, as far as the consumer has seen them.
     places: BTreeMap<u32, (Place, Stamp)>,
-    /// How new the events before those places are.
+    /// For each partition, the time of the newest event before the position. Checkpoints store it.
     newest: BTreeMap<u32, Newest>,
-    /// About the last change that was returned.
+    /// The details of the last change that was returned.
     info: EventInfo,
-    /// Where the appends begin of which only some events were returned, by partition.
+    /// By partition, the first offset of an append that has been returned only in part.
     open_appends: BTreeMap<u32, u64>,
-    /// The partitions whose ends it has not reached yet; `None` once the consumer was told that
-    /// there are none.
+    /// The partitions whose end the consumer has not reached yet. `None` once
+    /// [`StreamItem::CaughtUp`] has been returned.
     behind: Option<BTreeSet<u32>>,
     /// The last watermark that was returned.
     watermark: Stamp,
-    /// The values that are still to come, before everything else.
+    /// The rest of the snapshot, which is returned before any change.
     snapshot: Option<Snapshot>,
-    /// What has arrived and was not taken.
+    /// Batches and gaps that have arrived, and that the consumer has not taken yet.
     ready: VecDeque<Ready>,
-    /// The consumer has taken something since it last waited.
+    /// Whether the consumer has taken an event since the stream last waited for the nodes.
     has_taken: bool,
-    /// When the last step ended; `None` while one waits, or if the consumer has cancelled it.
+    /// When the last call of `step` ended. `None` while a step is waiting, or if the consumer
+    /// cancelled it.
     stepped_at: Option<Instant>,
-    /// How long the first event may wait for the starts of other partitions.
+    /// How long the first event may wait for the start offsets of other partitions. `None` once
+    /// that wait has happened.
     starts_wait: Option<Duration>,
     ended: bool,
 }
 
+/// A batch or a gap that waits for the consumer.
 #[derive(Debug)]
 enum Ready {
     Batch {
@@ -89,7 +101,8 @@ enum Ready {
         next: u64,
         end: u64,
         up_to: Stamp,
-        /// Lets the stream continue when the consumer has all of its item.
+        /// Dropped when the consumer has taken the whole item that this batch came in, which lets
+        /// the reader fetch another item.
         _turn: Option<Arc<Turn>>,
     },
     Gap {
@@ -111,7 +124,7 @@ impl ChangeStream {
         let origin = (!matches!(wanted.start, Start::Cursor(_))).then(|| Box::new(wanted.clone()));
         let Changes { client, keyspace, start, newest_ms, ordered, request, patience, .. } = wanted;
         let from: Vec<_> = partitions.iter().map(|&it| (it, start.in_partition(it))).collect();
-        // One message waits here; those after it wait at their readers.
+        // The channel holds one message; further messages wait in their reader tasks.
         let (sender, messages) = mpsc::channel(1);
         let place = |from| match from {
             LogFrom::Earliest => Place::Earliest,
@@ -148,7 +161,8 @@ impl ChangeStream {
         for (partition, newest) in &stream.newest {
             stream.plan.set_newest(*partition, *newest);
         }
-        // A node's indexers have more such streams than its connections take.
+        // Read a single partition from the local node if there is one: a node's indexers open more
+        // such subscriptions than its connections have streams for.
         if let Some(local) = stream.client.routing().local().filter(|_| stream.places.len() == 1) {
             stream.plan.prefer(local);
         }
@@ -159,11 +173,11 @@ impl ChangeStream {
         Ok(stream)
     }
 
-    /// [`Self::next_item`], skipping all items but events. Prefer that method: new kinds of items
-    /// appear only there. Cancel-safe.
+    /// Like [`Self::next_item`], but skips every item that is not an event. Prefer `next_item`,
+    /// because new kinds of items will appear only there. Cancel-safe.
     ///
     /// # Errors
-    /// As [`Self::next_item`].
+    /// The same as for [`Self::next_item`].
     pub async fn next(&mut self) -> Result<Option<ChangesEvent>, ClientError> {
         loop {
             match self.next_item().await? {
@@ -174,16 +188,19 @@ impl ChangeStream {
         }
     }
 
-    /// Waits for the next item; `None` after the end, which is only reached without
-    /// [`follow`](Changes::follow). Cancel-safe.
+    /// Waits for the next item. Returns `None` at the end of the stream, which has an end only if
+    /// [`follow`](Changes::follow) is off. Cancel-safe.
     ///
     /// # Errors
-    /// [`ClientError::PartitionsLost`] if no node could serve some partitions for
-    /// [`Changes::patience`]; other partitions and another call continue. [`ClientError::Refused`]
-    /// ends the subscription, for example because the keyspace was dropped.
+    /// [`ClientError::PartitionsLost`] if no node could serve some partitions within
+    /// [`Changes::patience`]. The subscription stays usable: the next call continues with the other
+    /// partitions, and keeps trying the lost ones.
+    ///
+    /// [`ClientError::Refused`] ends the subscription, for example because the keyspace was
+    /// dropped.
     pub async fn next_item(&mut self) -> Result<Option<StreamItem>, ClientError> {
         loop {
-            // Events that keep coming must not hold it back.
+            // Check this first, so that a steady flow of events cannot delay `CaughtUp`.
             if self.behind.take_if(|behind| behind.is_empty() && self.snapshot.is_none()).is_some()
             {
                 return Ok(Some(StreamItem::CaughtUp));
@@ -212,20 +229,23 @@ impl ChangeStream {
         }
     }
 
-    /// The revision of the last [`Change`] that was returned, whether it is an expiry, and
-    /// whether it ends its append. The
-    /// events of an append come one after the other in their partition, but those of other
-    /// partitions may be between them. With [`Changes::only`], the last one may be left out.
+    /// Returns details of the last [`Change`] that was returned: its revision, whether it is an
+    /// expiry, and whether it ends its append.
+    ///
+    /// The events of an append are consecutive in their partition, but events of other partitions
+    /// may be returned between them. With [`Changes::only`], the last event of an append may be
+    /// filtered out.
     pub fn info(&self) -> EventInfo {
         self.info
     }
 
-    /// Where the appends begin of which only some events were returned, by partition.
+    /// By partition, the first offset of an append that has been returned only in part.
     pub(crate) fn open_appends(&self) -> &BTreeMap<u32, u64> {
         &self.open_appends
     }
 
-    /// Waits until the cursor names every partition, so that it notices what expires in any.
+    /// Waits until the cursor has an offset for every partition. A consumer that resumes from such
+    /// a cursor is told if retention has dropped events in any of them.
     async fn find_starts(&mut self) -> Result<(), ClientError> {
         let is_open = |(place, _): &(Place, Stamp)| matches!(place, Place::Earliest);
         while self.places.values().any(is_open) && !self.plan.is_done() {
@@ -234,15 +254,16 @@ impl ChangeStream {
         Ok(())
     }
 
-    /// The results of [`Self::next`] as a [`Stream`]. Once that is dropped, [`Self::checkpoint`]
-    /// covers what it has returned.
+    /// Returns the results of [`Self::next`] as a [`Stream`]. After that stream is dropped,
+    /// [`Self::checkpoint`] covers everything that it has returned.
     pub fn stream(&mut self) -> impl Stream<Item = Result<ChangesEvent, ClientError>> + Unpin {
         Box::pin(futures_util::stream::unfold(self, |changes| async move {
             Some((changes.next().await.transpose()?, changes))
         }))
     }
 
-    /// The next event, if it has already arrived: for consumers that work in batches.
+    /// Returns the next event if it has already arrived, without waiting. Useful for consumers that
+    /// work in batches.
     pub fn ready(&mut self) -> Option<ChangesEvent> {
         if let Some(snapshot) = &mut self.snapshot {
             self.has_taken = true;
@@ -291,7 +312,8 @@ impl ChangeStream {
         }
     }
 
-    /// The offsets of [`Self::checkpoint`]. To continue later, store the checkpoint instead.
+    /// Returns only the offsets of [`Self::checkpoint`]. To continue later, store the checkpoint
+    /// instead.
     pub fn cursor(&self) -> LogCursor {
         let offset = |(partition, (place, _)): (&u32, &(Place, Stamp))| match place {
             Place::At(offset) => Some((*partition, *offset)),
@@ -302,23 +324,25 @@ impl ChangeStream {
         LogCursor { keyspace: self.request.keyspace, offsets, snapshot }
     }
 
-    /// Where to continue later. Covers everything that was returned. Pass it to
-    /// [`Changes::resume`], which also notices if a log was lost meanwhile.
+    /// Returns the position after everything that this stream has returned. To continue later, pass
+    /// it to [`Changes::resume`], which also detects whether a log was lost in the meantime.
     pub fn checkpoint(&self) -> Checkpoint {
         let known = self.newest.iter().filter_map(|(partition, it)| Some((*partition, it.0?)));
         Checkpoint { cursor: self.cursor(), newest_ms: known.collect() }
     }
 
-    /// The partitions that it reads.
+    /// The partitions that this subscription reads.
     pub(crate) fn partitions(&self) -> Vec<u32> {
         self.places.keys().copied().collect()
     }
 
-    /// Whether the cursor names every partition that has to be looked up.
+    /// Whether every start offset that has to be looked up is known.
     fn is_placed(&self) -> bool {
         self.places.values().all(|(place, _)| !matches!(place, Place::Sought))
     }
 
+    /// Returns the lowest watermark of all partitions, if it has advanced and the consumer asked
+    /// for watermarks.
     fn new_watermark(&mut self) -> Option<Stamp> {
         let least = self.places.values().map(|(_, up_to)| *up_to).min()?;
         let is_news = self.request.watermarks && self.watermark < least;
@@ -328,7 +352,8 @@ impl ChangeStream {
         })
     }
 
-    /// Waits for something to happen, and takes it up. Cancel-safe.
+    /// Waits for a message or a timeout, and handles it. First tells the plan how long the consumer
+    /// was away since the last step. Cancel-safe.
     async fn step(&mut self) -> Result<(), ClientError> {
         if let Some(last) = self.stepped_at.take() {
             self.plan.handle_absence(self.client.origin.now().saturating_duration_since(last));
@@ -348,7 +373,7 @@ impl ChangeStream {
             self.check_keyspace().await?;
         }
         let now = self.client.origin.now();
-        // Nodes are not to blame for a pause that the consumer makes.
+        // Time that the consumer spent on its events must not count as silence of the nodes.
         let has_paused = std::mem::take(&mut self.has_taken);
         for (stream, reader) in &mut self.readers {
             if reader.has_progressed() || has_paused {
@@ -376,13 +401,14 @@ impl ChangeStream {
         }
     }
 
-    /// Carries out what the plan wants.
+    /// Lets the plan decide what to do next, and carries out its actions.
     fn proceed(&mut self) {
         let inner = &self.client;
         let routing = inner.routing();
         let homes = routing.all_homes(&self.keyspace);
         if homes.is_empty() {
-            // The last refresh met a change of the ring, and found no table for the keyspace.
+            // The last refresh coincided with a change of the ring, and found no routing table for
+            // the keyspace.
             inner.request_refresh();
         }
         let standing = |node| routing.standing(node, inner.nodes.is_cooling(node));
@@ -416,6 +442,7 @@ impl ChangeStream {
         }
     }
 
+    /// Passes a message from a reader to the plan, and queues the resulting batches and gaps.
     fn take(&mut self, message: Message) -> Result<(), ClientError> {
         let now = self.client.origin.now();
         let mut turn = None;
@@ -446,6 +473,7 @@ impl ChangeStream {
         Ok(())
     }
 
+    /// Returns the next batch or gap of the plan, through the merge if the stream is ordered.
     fn poll_news(&mut self) -> Option<News> {
         let Some(merge) = &mut self.merge else { return self.plan.poll_news() };
         while let Some(news) = self.plan.poll_news() {
@@ -454,7 +482,8 @@ impl ChangeStream {
         merge.pop(|partition| self.plan.has_ended(partition))
     }
 
-    /// Gets from the plan what the consumer is to have.
+    /// Moves the plan's batches and gaps to the consumer's queue. Each batch with events holds on
+    /// to `turn` until it is consumed.
     fn collect(&mut self, turn: Option<&Arc<Turn>>) {
         while let Some(news) = self.poll_news() {
             self.ready.push_back(match news {
@@ -463,19 +492,23 @@ impl ChangeStream {
                     self.client.session.observe_newest(stamps);
                     let place = self.places.get_mut(&partition).expect("the plan has it");
                     if let Place::Sought | Place::Earliest = place.0 {
-                        // A consumer that resumes before these events learns if they are gone.
+                        // Record the offset now, so that a consumer that resumes before these
+                        // events is told if they have been dropped.
                         let first = events.first().map_or(next, |event| event.offset);
                         place.0 = Place::At(first);
                     }
-                    // Empty ones may be many, as long as a consumer waits for its start.
+                    // Empty batches must not hold up the reader: many of them can pile up while the
+                    // subscription waits for its start offsets.
                     let turn = turn.filter(|_| !events.is_empty()).cloned();
-                    let (events, up_to) = (events.0.into_iter(), up_to.0);
+                    let events = events.0.into_iter();
+                    let up_to = up_to.0;
                     Ready::Batch { partition, events, next, end, up_to, _turn: turn }
                 }
                 News::Gap { partition, from, to } => {
                     let place = self.places.get_mut(&partition).expect("the plan has it");
                     if let Place::Earliest = place.0 {
-                        // Who wants the earliest event misses nothing before it.
+                        // A consumer that asked for the earliest event has missed nothing, so it
+                        // gets no gap.
                         place.0 = Place::At(to);
                         continue;
                     }
@@ -485,14 +518,16 @@ impl ChangeStream {
         }
     }
 
-    /// A node says that there is no such keyspace: asks for a list.
+    /// Handles a node's claim that the keyspace does not exist, by refreshing the list of
+    /// keyspaces. Ends the subscription if the keyspace is really gone.
     async fn check_keyspace(&mut self) -> Result<(), ClientError> {
         let inner = &self.client;
         inner.find_keyspace(&self.keyspace).await?;
         let id = inner.routing().logs(&self.keyspace).map(|(id, _)| id);
         let is_there = id == Some(self.request.keyspace);
         if let Some(origin) = self.origin.clone().filter(|_| id.is_some() && !is_there) {
-            // The client had not heard yet that it was dropped and created again.
+            // The keyspace was dropped and created again before the subscription began, and the
+            // client's list was out of date. Subscribe to the new keyspace.
             *self = origin.into_future().await?;
             return Ok(());
         }
@@ -502,6 +537,7 @@ impl ChangeStream {
         }
     }
 
+    /// Ends the subscription, and returns `error` for the caller to pass on.
     fn end(&mut self, error: ClientError) -> ClientError {
         self.readers.clear();
         self.ended = true;

@@ -1,4 +1,4 @@
-//! [`ConsumerGroup`]: looks at a group and changes it, without being a member.
+//! [`ConsumerGroup`]: inspects and manages a group without joining it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,31 +16,32 @@ use crate::inner::Inner;
 use crate::requests::Appended;
 use crate::time::Deadline;
 
-/// The first and the longest pause between two looks at a group's offsets.
+/// The first and the longest pause between two polls of a group's offsets.
 const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// A consumer group of a cluster, from [`Client::group`](crate::Client::group): what it has
-/// processed, and who does it.
+/// A handle to inspect and manage a consumer group, from [`Client::group`](crate::Client::group).
+/// It shows the group's offsets and members.
 #[derive(Clone, Debug)]
 pub struct ConsumerGroup {
     pub(super) client: Arc<Inner>,
     pub(super) group: Text,
 }
 
-/// What a consumer group is doing.
+/// The state and the members of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupInfo {
-    /// Its state.
+    /// The state of the group.
     pub state: GroupState,
     /// The name of the protocol by which partitions are assigned.
     pub protocol: String,
-    /// Its members.
+    /// The members of the group.
     pub members: Vec<GroupMember>,
 }
 
 impl GroupInfo {
-    /// The partitions of a member, by keyspace; `None` if it is not one of Kafka's consumer groups.
+    /// Decodes the partitions assigned to a member, by keyspace. Returns `None` if the assignment
+    /// is not in the format of Kafka's consumer protocol.
     pub fn partitions(member: &GroupMember) -> Option<BTreeMap<String, Vec<u32>>> {
         assign::decode(&member.assignment)
     }
@@ -51,10 +52,10 @@ impl ConsumerGroup {
         Self { client, group: Text(group) }
     }
 
-    /// The next offset to process in each partition that the group has processed.
+    /// Returns the group's committed offsets: the next offset to process in each partition.
     ///
     /// # Errors
-    /// As any read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn offsets(&self) -> Result<Vec<GroupOffset>, ClientError> {
         match ask(&self.client, &self.group, GroupRequest::Offsets, None).await? {
             GroupResponse::Offsets(offsets) => Ok(offsets.0),
@@ -62,13 +63,14 @@ impl ConsumerGroup {
         }
     }
 
-    /// Waits until the group has committed the events of an append, so that what it builds from
-    /// them can be read. Returns `false` if it has not within `timeout`.
+    /// Waits until the group has committed the events of an append, so that you can read whatever
+    /// the group derives from them. Returns `false` if that does not happen within `timeout`.
     ///
-    /// Members commit once a second, unless they [do so](crate::GroupStream::commit) sooner.
+    /// Members commit once a second, unless they call [`commit`](crate::GroupStream::commit)
+    /// sooner.
     ///
     /// # Errors
-    /// As any read.
+    /// A [`ClientError`] if a request is refused or times out.
     pub async fn wait_for(
         &self,
         appended: &Appended,
@@ -83,7 +85,7 @@ impl ConsumerGroup {
         let end = if let Some(offsets) = &appended.offsets {
             offsets.end
         } else {
-            // The log begins after it.
+            // Retention has dropped the append, so the log now begins after it.
             let changes = Changes::new(self.client.clone(), keyspace.clone());
             let changes = changes.partitions([*partition]).from(appended.version).await?;
             changes.cursor().offsets.get(partition).copied().unwrap_or_default()
@@ -106,7 +108,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Lets the group continue at a cursor of a keyspace, in the partitions that the cursor names.
+    /// Sets the group's offsets in `keyspace` to those of `cursor`. Partitions that the cursor does
+    /// not name keep their offsets.
     ///
     /// # Errors
     /// [`ClientError::Group`] if the group has members: stop them first.
@@ -120,7 +123,8 @@ impl ConsumerGroup {
     pub async fn commit(&self, offsets: Vec<GroupOffset>) -> Result<(), ClientError> {
         let commit = GroupRequest::Commit { member: None, offsets: offsets.into() };
         let done = ask(&self.client, &self.group, commit, None).await.map(drop);
-        // Who is no member may commit for a group that has none.
+        // A non-member may commit only while the group is empty, so these refusals mean that it has
+        // members.
         done.map_err(|error| match error {
             ClientError::Group {
                 group,
@@ -130,10 +134,10 @@ impl ConsumerGroup {
         })
     }
 
-    /// Shows the members.
+    /// Returns the state and the members of the group.
     ///
     /// # Errors
-    /// As any read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn describe(&self) -> Result<GroupInfo, ClientError> {
         match ask(&self.client, &self.group, GroupRequest::Describe, None).await? {
             GroupResponse::Described { state, protocol, members, .. } => {
@@ -143,7 +147,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Forgets the group and its offsets.
+    /// Deletes the group and its offsets.
     ///
     /// # Errors
     /// [`ClientError::Group`] if the group has members, or does not exist.

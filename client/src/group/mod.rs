@@ -37,8 +37,8 @@ pub use remote::Assignment;
 /// How often processed events are committed.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Settings of a member, from [`Keyspace::group`](crate::Keyspace::group). Awaiting
-/// [`Group::join`] makes it one.
+/// The settings of a future group member, from [`Keyspace::group`](crate::Keyspace::group). Call
+/// [`Group::join`] to join the group.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it joins"]
 pub struct Group {
@@ -59,35 +59,39 @@ impl Group {
         Self { client, settings, latest: false }
     }
 
-    /// Starts partitions that the group has not processed yet after their newest event, not at the
-    /// earliest.
+    /// In partitions without a committed offset, starts after the newest event instead of at the
+    /// earliest one.
     pub fn from_latest(mut self) -> Self {
         self.latest = true;
         self
     }
 
-    /// How long the group waits for a member that has fallen silent. Default: 10 s.
+    /// Sets the session timeout: how long the group waits for a silent member before removing it.
+    /// Default: 10 s.
     pub fn session(mut self, session: Duration) -> Self {
         self.settings.session = session;
         self
     }
 
-    /// How long a member may take to process an event while others join or leave. Default: 1 min.
+    /// Sets the rebalance timeout: how long a member may take to process an event while other
+    /// members join or leave. Default: 1 min.
     pub fn rebalance(mut self, rebalance: Duration) -> Self {
         self.settings.rebalance = rebalance;
         self
     }
 
-    /// A name that outlives the process: after a restart, the member takes its old place.
+    /// Gives the member a name that outlives the process, so that it takes its old place in the
+    /// group after a restart.
     pub fn instance(mut self, name: impl Into<String>) -> Self {
         self.settings.instance = Some(Text(name.into()));
         self
     }
 
-    /// Becomes a member.
+    /// Joins the group, and returns the stream of this member's events.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if there is no such keyspace, and the errors of any read.
+    /// [`ClientError::Refused`] if there is no such keyspace; another [`ClientError`] if a request
+    /// fails.
     pub async fn join(self) -> Result<GroupStream, ClientError> {
         let id = self.keyspace_id().await?;
         let (updates, membership) = watch::channel(Membership::Joining);
@@ -123,7 +127,8 @@ impl Group {
             .keyspace)
     }
 
-    /// Where a member starts in these partitions of the keyspace `id`, and what the group has committed there.
+    /// Returns where a member starts in these partitions of the keyspace `id`, and the offsets that
+    /// the group has committed in them.
     async fn start(
         &self,
         id: u64,
@@ -147,11 +152,11 @@ impl Group {
     }
 }
 
-/// A member of a group: the events of the partitions that it is assigned.
+/// A member of a group: a stream of the events in the partitions that are assigned to it.
 ///
-/// Events of a partition come in the order of its log. After a failure, those that were not
-/// committed come again, perhaps to another member. Dropping it lets the member leave without
-/// committing; [`GroupStream::close`] commits first.
+/// The events of a partition arrive in the order of its log. After a failure, events that were not
+/// committed are delivered again, possibly to another member. Dropping the stream leaves the group
+/// without committing; [`GroupStream::close`] commits first.
 #[derive(Debug)]
 pub struct GroupStream {
     group: Group,
@@ -159,11 +164,11 @@ pub struct GroupStream {
     id: u64,
     task: JoinHandle<()>,
     membership: watch::Receiver<Membership>,
-    /// Tells the member that nothing of its partitions is being processed any more.
+    /// Tells the membership task that the consumer has stopped processing its partitions.
     released: mpsc::Sender<()>,
     /// The id and generation that commits are made with.
     member: Option<(Text, u32)>,
-    /// The partitions of this member, until they are read.
+    /// Partitions that were assigned to this member, and that it has not begun to read yet.
     assigned: Vec<u32>,
     changes: Option<ChangeStream>,
     committed: BTreeMap<u32, u64>,
@@ -171,11 +176,12 @@ pub struct GroupStream {
 }
 
 impl GroupStream {
-    /// Waits for the next event. Everything returned before counts as processed. Cancel-safe.
+    /// Waits for the next event. Calling this marks all events returned earlier as processed.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// As [`ChangeStream::next_item`], after which another call continues, and
-    /// [`ClientError::Group`] if the group does not take the member.
+    /// The errors of [`ChangeStream::next_item`], after which another call continues, and
+    /// [`ClientError::Group`] if the group refuses the member.
     pub async fn next(&mut self) -> Result<ChangesEvent, ClientError> {
         loop {
             if self.commit_at <= time::now() {
@@ -201,7 +207,8 @@ impl GroupStream {
                         Membership::Joining => {}
                         Membership::Revoked => self.release().await?,
                         Membership::Assigned { member, partitions } => {
-                            (self.member, self.assigned) = (Some(member), partitions);
+                            self.member = Some(member);
+                            self.assigned = partitions;
                             self.changes = None;
                         }
                     }
@@ -220,7 +227,7 @@ impl GroupStream {
         ClientError::Group { group: self.group.settings.group.0.clone(), refusal }
     }
 
-    /// Starts to read the assigned partitions where the group is.
+    /// Starts to read the assigned partitions at the group's committed offsets.
     async fn begin(&mut self) -> Result<(), ClientError> {
         let (from, committed) = self.group.start(self.id, &self.assigned).await?;
         self.committed = committed;
@@ -233,19 +240,21 @@ impl GroupStream {
     /// Gives up the partitions.
     async fn release(&mut self) -> Result<(), ClientError> {
         let committed = self.commit_if_member().await;
-        (self.changes, self.member) = (None, None);
+        self.changes = None;
+        self.member = None;
         self.assigned.clear();
-        // The member may have ended.
+        // The membership task may have ended already.
         let _ = self.released.try_send(());
         committed
     }
 
-    /// Commits everything that [`GroupStream::next`] has returned. It does so by itself every
-    /// second and before partitions are given up, but then only up to the end of the last whole
-    /// [append](crate::Append).
+    /// Commits everything that [`GroupStream::next`] has returned. The stream also commits
+    /// automatically, every second and before it gives up partitions, but only up to the end of the
+    /// last complete [append](crate::Append).
     ///
     /// # Errors
-    /// [`ClientError::Group`] if this is no member any more: others process its events again.
+    /// [`ClientError::Group`] if this stream is no longer a member of the group. Other members then
+    /// process its uncommitted events again.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         self.commit_up_to(BTreeMap::new()).await
     }
@@ -273,8 +282,8 @@ impl GroupStream {
         Ok(())
     }
 
-    /// As [`Self::commit`]. Other errors than that it is refused for good pass, or show soon
-    /// anyway.
+    /// The automatic commit, which stops before incomplete appends. Reports only permanent errors:
+    /// any other error is temporary, or soon surfaces elsewhere.
     async fn commit_if_member(&mut self) -> Result<(), ClientError> {
         let open = self.changes.as_ref().map(|changes| changes.open_appends().clone());
         match self.commit_up_to(open.unwrap_or_default()).await {
@@ -283,7 +292,7 @@ impl GroupStream {
         }
     }
 
-    /// See [`ChangeStream::info`].
+    /// Returns details of the last change that was returned: see [`ChangeStream::info`].
     pub fn info(&self) -> EventInfo {
         self.changes.as_ref().map(ChangeStream::info).unwrap_or_default()
     }
@@ -297,12 +306,13 @@ impl GroupStream {
     /// Commits what was processed, and leaves the group.
     ///
     /// # Errors
-    /// As [`Self::commit`]. The member leaves all the same.
+    /// The same as for [`Self::commit`]. The member leaves the group even then.
     pub async fn close(mut self) -> Result<(), ClientError> {
         let committed = self.commit().await;
         let Self { membership, task, .. } = self;
         drop(membership);
-        // It leaves now. If it has ended before, there is nothing to leave.
+        // Dropping the receiver makes the task leave the group. If the task has already ended,
+        // there is nothing to leave.
         let _ = task.await;
         committed
     }

@@ -19,14 +19,13 @@ use super::{
 use crate::error::ClientError;
 use crate::ttl;
 
-/// Events for one key [or several](Self::key), which are written all or none, and once.
-/// They follow each other in the log
-/// of their partition, and no read shows only some of them (G19 in `GUARANTEES.md`). Await it to
-/// send it.
+/// Events for one key [or several](Self::key), which are written atomically and exactly once. The
+/// events are consecutive in the log of their partition, and no read shows only some of them (G19
+/// in `GUARANTEES.md`). Await the append to send it.
 ///
-/// An append has 1 to 1,024 events, and at most 1 MiB: payloads, headers, and the key once for each
-/// event. Like a [conditional write](crate::Write::if_absent), it waits for its place in the log,
-/// and is then on the disks of a majority of the home replicas.
+/// An append has 1 to 1,024 events and at most 1 MiB, counting payloads, headers, and the key once
+/// for each event. Like a [conditional write](crate::Write::if_absent), it returns once it has its
+/// place in the log and is on the disks of a majority of the home replicas.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written until it is awaited"]
 pub struct Append {
@@ -66,7 +65,8 @@ impl OfKey {
             if let Some(ttl) = ttl.filter(|_| *action == Action::Put) {
                 ttl::set(attributes.to_mut(), ttl)?;
             }
-            let (attributes, payload) = (encode_attributes(&attributes)?, payload.clone().into());
+            let attributes = encode_attributes(&attributes)?;
+            let payload = payload.clone().into();
             events.push(NewEvent { action: *action, attributes, payload });
         }
         Ok(KeyEvents { key: self.key.clone(), expected: self.expected, events: events.into() })
@@ -81,20 +81,21 @@ pub struct Appended {
     pub keyspace: String,
     /// The partition of the key.
     pub partition: u32,
-    /// The offsets of the events in its log. `None` if the append had happened before, and
-    /// retention has dropped it from the log since.
+    /// The offsets of the events in the partition's log. `None` if an earlier attempt had already
+    /// written the append, and retention has dropped it from the log since.
     pub offsets: Option<Range<u64>>,
     /// The stamp of each event.
     pub stamps: Vec<Stamp>,
-    /// The stamp of the last one: what the next append [expects](Append::expect).
+    /// The stamp of the last event. Pass it to [`Append::expect`] in the next append.
     pub version: Stamp,
-    /// The same for each [key](Append::key): the stamp of its last event.
+    /// For each [key](Append::key), the stamp of its last event.
     pub versions: Vec<Stamp>,
-    /// The revision of the last event, in a conditional-only keyspace. `None` for several keys.
+    /// The revision of the last event, in a conditional-only keyspace. `None` if the append has
+    /// several keys.
     pub revision: Option<u64>,
     /// The id of the request.
     pub request: RequestId,
-    /// How many times the client sent it.
+    /// How many times the client sent the request.
     pub attempts: u32,
 }
 
@@ -112,8 +113,9 @@ impl Append {
         }
     }
 
-    /// Goes on with another key: the expectation and the events that follow are its own. All keys must
-    /// differ, and have the same [partition key](crate::KeyspaceDefinition::with_key_separator).
+    /// Switches to another key: the expectation and the events that follow apply to that key. All
+    /// keys of an append must be different, and must have the same [partition
+    /// key](crate::KeyspaceDefinition::with_key_separator).
     ///
     /// ```no_run
     /// # async fn example(orders: starling_client::Keyspace) -> Result<(), starling_client::ClientError> {
@@ -126,23 +128,25 @@ impl Append {
         self
     }
 
-    /// Appends only if the newest event of the key has this stamp, or with `None`, if the key has no
-    /// value. Else the error is [`ClientError::Conflict`]. Default: whatever the key holds.
+    /// Appends only if the newest event of the key has this stamp, or with `None`, only if the key
+    /// has no value. Otherwise the append fails with [`ClientError::Conflict`]. By default the
+    /// append is unconditional.
     pub fn expect(mut self, version: impl Into<Option<Stamp>>) -> Self {
         let version = version.into().map(|stamp| Expectation::Version(stamp.into()));
         self.last.expected = version.unwrap_or(Expectation::Absent);
         self
     }
 
-    /// As [`Self::expect`], by the [revision](crate::EventInfo::revision) of the newest event. Only
-    /// in a conditional-only keyspace. Once a value has expired, its revision no longer holds.
+    /// Like [`Self::expect`], but compares the [revision](crate::EventInfo::revision) of the newest
+    /// event. Works only in a conditional-only keyspace. Once a value has expired, its revision no
+    /// longer matches.
     pub fn expect_revision(mut self, revision: impl Into<Option<u64>>) -> Self {
         self.last.expected = revision.into().map_or(Expectation::Absent, Expectation::Revision);
         self
     }
 
-    /// As [`Self::expect`], for another key of the same partition key, which the append does not write. Each check
-    /// counts as an event towards the limits. Needs data format 4.
+    /// Like [`Self::expect`], but for another key with the same partition key, which the append
+    /// does not write. Each check counts as an event towards the limits. Needs data format 4.
     pub fn check(mut self, key: impl Into<Bytes>, version: impl Into<Option<Stamp>>) -> Self {
         let expected =
             version.into().map_or(Expectation::Absent, |it| Expectation::Version(it.into()));
@@ -150,7 +154,7 @@ impl Append {
         self
     }
 
-    /// As [`Self::check`], by [revision](Self::expect_revision).
+    /// Like [`Self::check`], but compares the [revision](Self::expect_revision).
     pub fn check_revision(
         mut self,
         key: impl Into<Bytes>,
@@ -163,12 +167,12 @@ impl Append {
         self
     }
 
-    /// Adds an event. The last one is the value of the key.
+    /// Adds an event. The last event of a key becomes its value.
     pub fn event(self, payload: impl Into<Bytes>) -> Self {
         self.event_with(payload, Attributes::default())
     }
 
-    /// Adds an event with headers, or with a time of its own.
+    /// Adds an event with attributes: headers, or the producer's time.
     pub fn event_with(mut self, payload: impl Into<Bytes>, attributes: Attributes) -> Self {
         self.last.events.push((Action::Put, attributes, payload.into()));
         self
@@ -179,43 +183,46 @@ impl Append {
         payloads.into_iter().fold(self, Self::event)
     }
 
-    /// Adds an event that deletes the key. Its history is kept.
+    /// Adds an event that deletes the key. The key's history is kept.
     pub fn delete(self) -> Self {
         self.delete_with(Attributes::default())
     }
 
-    /// Adds a delete with headers, or with a time of its own.
+    /// Adds a delete with attributes: headers, or the producer's time.
     pub fn delete_with(mut self, attributes: Attributes) -> Self {
         self.last.events.push((Action::Delete, attributes, Bytes::new()));
         self
     }
 
-    /// The values of all its events, of all keys, expire after this time: see
-    /// [`Write::ttl`](crate::Write::ttl). For times that differ, give each event the header
-    /// `starling.ttl` instead.
+    /// Makes all values of the append, for all keys, expire after this time: see
+    /// [`Write::ttl`](crate::Write::ttl). To give the events different times, set the header
+    /// `starling.ttl` on each one instead.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(Ttl::Ms(ttl::milliseconds(ttl)));
         self
     }
 
-    /// None of its values expires, whatever the time to live of the keyspace is.
+    /// Keeps all values of the append from expiring, even if the keyspace has a time to live.
     pub fn forever(mut self) -> Self {
         self.ttl = Some(Ttl::Forever);
         self
     }
 
-    /// Repeats an append that failed with [`ClientError::Unknown`]. Key and events must be the same.
-    /// If the first attempt did happen, this one gets its result, whatever it expects. With
-    /// other keys or another number of events, it is refused.
+    /// Repeats an append that failed with [`ClientError::Unknown`]. The keys and events must be the
+    /// same as before. If the first attempt took effect, the repeat returns its result without
+    /// checking the expectations again. A repeat with other keys or another number of events is
+    /// refused.
     pub fn repeating(mut self, request: RequestId) -> Self {
-        (self.name, self.repeated) = (Some(request), true);
+        self.name = Some(request);
+        self.repeated = true;
         self
     }
 
-    /// Sets the request id, which the client otherwise chooses: for programs that may have to
-    /// repeat an append after a restart. Never use an id for two different writes.
+    /// Sets the request id, which the client otherwise chooses. Use this in a program that may have
+    /// to repeat an append after a restart. Never use one id for two different writes.
     pub fn named(mut self, request: RequestId) -> Self {
-        (self.name, self.repeated) = (Some(request), false);
+        self.name = Some(request);
+        self.repeated = false;
         self
     }
 
@@ -230,7 +237,7 @@ impl Append {
         let call = self.keyspace.call(&request, Some(&self.last.key), self.options);
         let mut call = call.changes_something().named(self.name, self.repeated);
         let response = call.run().await.map_err(|error| match error.wire() {
-            // Then no attempt of this append has happened, so nothing is unknown.
+            // The id belongs to a different write, so no attempt of this append has taken effect.
             Some(last) if last.message.as_str() == REQUEST_ID_REUSED => {
                 ClientError::Refused(last.clone())
             }
@@ -264,11 +271,12 @@ impl Append {
         }
     }
 
-    /// Reads its keys, and returns the first one that is not as expected now. Call it on a clone
-    /// after a [`ClientError::Conflict`], which does not say which of several keys it means.
+    /// Reads the keys of the append, and returns the first one that does not meet its expectation
+    /// now. [`ClientError::Conflict`] does not say which of several keys conflicted, so keep a
+    /// clone of the append and call this method on it afterwards.
     ///
     /// # Errors
-    /// [`ClientError`] of a read that failed.
+    /// The [`ClientError`] of a read that failed.
     pub async fn conflict(self) -> Result<Option<KeyConflict>, ClientError> {
         let Self { keyspace, earlier, last, checks, .. } = self;
         let written = earlier.into_iter().chain([last]).map(|it| (it.key, it.expected));
@@ -288,7 +296,7 @@ impl Append {
         self.keys().map(|of_key| of_key.events.len()).sum()
     }
 
-    /// The request, unless no node would take it.
+    /// Builds the request, or fails if every node would refuse it.
     fn request(&self) -> Result<Request, ClientError> {
         let count = self.count() + self.checks.len();
         if !(1..=APPEND_EVENTS_MAX).contains(&count) {

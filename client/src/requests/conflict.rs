@@ -1,4 +1,4 @@
-//! [`KeyConflict`]: which key of an append is not as expected. Nodes tell only a stamp.
+//! [`KeyConflict`]: which key of an append did not meet its expectation. Nodes report only a stamp.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -7,18 +7,19 @@ use starling_wire::{Action, Expectation, Level};
 use super::{Get, Handle};
 use crate::error::ClientError;
 
-/// A key that is not as an append expects: see [`Append::conflict`](crate::Append::conflict).
+/// A key that does not meet the expectation of an append: see
+/// [`Append::conflict`](crate::Append::conflict).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyConflict {
     /// The key.
     pub key: Bytes,
-    /// The stamp of its newest version, which may be a delete; `None` if there is none.
+    /// The stamp of the key's newest version, which may be a delete; `None` if there is none.
     pub newest: Option<Stamp>,
 }
 
 impl KeyConflict {
-    /// Reads a key; `None` if it is as expected.
+    /// Reads a key, and returns `None` if it meets the expectation.
     pub(super) async fn find(
         keyspace: Handle,
         key: Bytes,

@@ -1,4 +1,4 @@
-//! [`Erase`]: deletes keys, and takes their earlier values out of histories, logs and indexes.
+//! [`Erase`]: deletes keys, and removes their earlier values from histories, logs and indexes.
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
@@ -18,9 +18,11 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::time::Deadline;
 
-/// Bytes of keys in a request. Every node takes that, whatever its limit on payloads.
+/// The size of the keys at which a request is sent. Every node accepts a request of this size,
+/// whatever its payload limit.
 const REQUEST_BYTES: usize = 100 << 10;
-/// Deletes that a request causes. A key of a topic gets one in each partition.
+/// The number of deletes at which a request is sent. Erasing a key of a topic writes one delete in
+/// each partition.
 const DELETES_MAX: usize = 8192;
 
 #[derive(Clone, Debug)]
@@ -29,8 +31,10 @@ enum Subject {
     Prefix(Blob),
 }
 
-/// An erasure (G25 in `GUARANTEES.md`). Await it to send it. Many keys take several requests, and the timeout is for each.
-/// After [`ClientError::Unknown`] a part may have happened: erase the same again.
+/// A request to erase keys (G25 in `GUARANTEES.md`). Await it to send it.
+///
+/// Erasing many keys takes several requests, and the timeout applies to each one. After
+/// [`ClientError::Unknown`], only some of the keys may be erased: send the same erasure again.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is erased until it is awaited"]
 pub struct Erase {
@@ -43,7 +47,8 @@ pub struct Erase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Erased {
-    /// How many keys got a delete: all that were named, or those that were found with the prefix.
+    /// How many keys were deleted: all keys that were named, or all that were found with the
+    /// prefix.
     pub keys: u64,
 }
 
@@ -103,7 +108,7 @@ impl IntoFuture for Erase {
     }
 }
 
-/// An [`Erase`] while it runs.
+/// The state of a running [`Erase`].
 struct Eraser {
     keyspace: Handle,
     options: Options,
@@ -136,7 +141,7 @@ impl Eraser {
                 let (_, before) = self.send(EraseRequest::Keys(List::default())).await?;
                 self.add_all_with(&prefix.0).await?;
                 self.flush().await?;
-                // Logs also have keys that no scan finds any more.
+                // Erase the prefix itself as well: logs can hold keys that no scan finds any more.
                 self.last_change = Some(
                     self.send(EraseRequest::Prefix { prefix, before: before.into() }).await?.0,
                 );
@@ -145,12 +150,12 @@ impl Eraser {
         self.clear_indexes().await
     }
 
-    /// Adds the keys with a prefix whose erasure consumers have not been told.
+    /// Adds every key with this prefix for which consumers have not yet seen an erasure.
     async fn add_all_with(&mut self, prefix: &Bytes) -> Result<(), ClientError> {
         let Handle { client, name } = self.keyspace.clone();
         let definition = Client { inner: client.clone() }.keyspace_definition(&name).await?;
         let can_scan = definition.is_none_or(|(_, it)| it.has_key_index());
-        // From the last stamp there is, this only waits for the writes that are on their way.
+        // A stream from the greatest possible stamp only waits for the writes in flight.
         let start = if can_scan {
             Start::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)))
         } else {
@@ -182,11 +187,12 @@ impl Eraser {
     }
 
     async fn add(&mut self, key: &[u8]) -> Result<(), ClientError> {
-        // A copy, since it shares its buffer with values.
+        // Copy the key, because it shares its buffer with values.
         if self.waiting.insert(key.to_vec().into()) {
             self.bytes += key.len();
         }
-        let (routing, name) = (self.keyspace.client.routing(), &self.keyspace.name);
+        let routing = self.keyspace.client.routing();
+        let name = &self.keyspace.name;
         let logs = routing
             .logs(name)
             .filter(|_| routing.is_topic(name))
@@ -199,7 +205,8 @@ impl Eraser {
 
     async fn flush(&mut self) -> Result<(), ClientError> {
         let keys = std::mem::take(&mut self.waiting);
-        (self.bytes, self.erased) = (0, self.erased + keys.len() as u64);
+        self.bytes = 0;
+        self.erased += keys.len() as u64;
         if !keys.is_empty() {
             self.last_change =
                 Some(self.send(EraseRequest::Keys(keys.into_iter().collect())).await?.0);
@@ -217,7 +224,8 @@ impl Eraser {
     }
 
     async fn clear_indexes(&self) -> Result<(), ClientError> {
-        let (deadline, mut wanted) = (Deadline::after(self.timeout), Freshness::Now);
+        let deadline = Deadline::after(self.timeout);
+        let mut wanted = Freshness::Now;
         while let IndexResponse::Behind { freshness, .. } =
             self.keyspace.ask_index(IndexRequest::Forget(wanted), self.options).await?
         {

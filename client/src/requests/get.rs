@@ -42,7 +42,7 @@ impl Get {
         self
     }
 
-    /// Returns the delete of a deleted key, instead of `None`.
+    /// Returns the delete event of a deleted key, instead of `None`.
     pub fn with_deletes(mut self) -> Self {
         self.with_deletes = true;
         self
@@ -57,10 +57,10 @@ impl Get {
         Ok(self.send_with_info().await?.map(|(version, _)| version))
     }
 
-    /// As [`Self::send`], with the revision of the version, and when it expires.
+    /// Like [`Self::send`], but also returns the version's revision and expiry time.
     ///
     /// # Errors
-    /// As [`Self::send`].
+    /// The same as for [`Self::send`].
     pub async fn send_with_info(self) -> Result<Option<(Version, EventInfo)>, ClientError> {
         check_key(&self.key)?;
         let key = self.key.0.clone();

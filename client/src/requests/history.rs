@@ -21,7 +21,7 @@ pub struct History {
     keyspace: Handle,
     key: Blob,
     from: Stamp,
-    /// Raises `from` once its stamp is looked up.
+    /// The revision to start at. Once its stamp has been looked up, that stamp raises `from`.
     from_revision: Option<u64>,
     to: Stamp,
     descending: bool,
@@ -45,29 +45,29 @@ impl History {
 
     shared_options!();
 
-    /// Only versions from `stamp` on. Fails with [`ClientError::NotKept`] if retention has dropped
-    /// some of them. Default: the oldest version that is kept.
+    /// Reads only the versions from `stamp` on. The read fails with [`ClientError::NotKept`] if
+    /// retention has dropped some of them. Default: from the oldest version that is kept.
     pub fn from(mut self, stamp: Stamp) -> Self {
         self.from = stamp;
         self
     }
 
-    /// Only versions after `stamp`: those that a snapshot of that version lacks. Otherwise as
-    /// [`Self::from`].
+    /// Like [`Self::from`], but excludes the version at `stamp`. Use it to read the versions that
+    /// follow a snapshot of the key.
     pub fn after(self, stamp: Stamp) -> Self {
         self.from(successor(stamp).unwrap_or(Stamp::MAX))
     }
 
-    /// Only versions from this [revision](EventInfo::revision) on. It is looked for from the newest
-    /// version backwards, so [`Self::after`] reads half as much. Fails with
-    /// [`ClientError::Refused`] if the key's events have no revisions. With [`Self::from`] too, the
-    /// later start holds.
+    /// Reads only the versions from this [revision](EventInfo::revision) on. The client first
+    /// searches backwards from the newest version to find the revision, so [`Self::after`] reads
+    /// half as much. The read fails with [`ClientError::Refused`] if the key's events have no
+    /// revisions. If [`Self::from`] is set too, the later start applies.
     pub fn from_revision(mut self, revision: u64) -> Self {
         self.from_revision = Some(revision);
         self
     }
 
-    /// Only versions up to `stamp`, inclusive.
+    /// Reads only the versions up to and including `stamp`.
     pub fn to(mut self, stamp: Stamp) -> Self {
         self.to = stamp;
         self
@@ -79,8 +79,8 @@ impl History {
         self
     }
 
-    /// Versions per page, 1 to 10,000. Default: 1,000. A page goes on to the end of an
-    /// [append](crate::Append).
+    /// Sets the number of versions per page, 1 to 10,000. Default: 1,000. A page is extended to the
+    /// end of an [append](crate::Append), so that it never splits one.
     pub fn page_size(mut self, versions: u32) -> Self {
         self.page_size = versions;
         self
@@ -95,7 +95,7 @@ impl History {
     /// Reads all versions into memory.
     ///
     /// # Errors
-    /// [`ClientError`] of the first page that fails.
+    /// The [`ClientError`] of the first page that fails.
     pub async fn collect(self) -> Result<Vec<Version>, ClientError> {
         let mut pages = self.pages();
         let mut all = Vec::new();
@@ -120,17 +120,17 @@ impl HistoryPages {
     /// Reads the next page; `None` after the last one.
     ///
     /// # Errors
-    /// [`ClientError`]. Another call retries the same page.
+    /// A [`ClientError`] if the read fails. Calling this method again retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Version>>, ClientError> {
         let page = self.next_with_info().await?;
         Ok(page.map(|page| page.into_iter().map(|(version, _)| version).collect()))
     }
 
-    /// As [`Self::next`], with the revision of each version, whether it ends an append, and when it
-    /// expires.
+    /// Like [`Self::next`], but also returns each version's revision, its expiry time, and whether
+    /// it ends an append.
     ///
     /// # Errors
-    /// As [`Self::next`].
+    /// The same as for [`Self::next`].
     pub async fn next_with_info(
         &mut self,
     ) -> Result<Option<Vec<(Version, EventInfo)>>, ClientError> {
@@ -141,19 +141,21 @@ impl HistoryPages {
         self.kept_page().await
     }
 
-    /// The first stamp of a history from this revision on.
+    /// Finds the stamp at which a history that starts at revision `wanted` begins.
     async fn find(&self, wanted: u64) -> Result<Stamp, ClientError> {
         let all =
             History { from_revision: None, to: Stamp::MAX, page_size: 1, ..self.history.clone() };
         let mut pages = all.from(Stamp::ZERO).newest_first().pages();
-        let (mut oldest, mut expiry) = (None, None);
+        let mut oldest = None;
+        let mut expiry = None;
         while let Some(page) = pages.kept_page().await? {
             for (Version { stamp, .. }, EventInfo { revision, is_expiry, .. }) in page {
                 let Some(revision) = revision else {
                     let problem = "the events of this key have no revisions: read from a stamp";
                     return refuse(ErrorCode::OutOfBounds, problem);
                 };
-                // The value before it has the same revision.
+                // An expiry has the same revision as the value before it, so keep looking for that
+                // value.
                 if is_expiry && revision == wanted {
                     expiry = Some(stamp);
                     continue;
@@ -166,13 +168,15 @@ impl HistoryPages {
                     });
                 }
                 let left = u32::try_from(revision - wanted).unwrap_or(u32::MAX);
-                (oldest, pages.history.page_size) = (Some(stamp), left.min(PAGE_SIZE_DEFAULT));
+                oldest = Some(stamp);
+                pages.history.page_size = left.min(PAGE_SIZE_DEFAULT);
             }
         }
         match (expiry, oldest) {
             (Some(expiry), _) => Ok(expiry),
             (None, Some(oldest)) => Err(ClientError::NotKept { oldest }),
-            // What is written from now on may have lower revisions.
+            // The key has no events, and events written from now on may have lower revisions than
+            // the wanted one.
             (None, None) => Ok(Stamp::MAX),
         }
     }
@@ -196,8 +200,9 @@ impl HistoryPages {
         }
     }
 
-    /// Where the next page begins: the [`from`](History::from) of a history that continues there,
-    /// or the [`to`](History::to) if the newest version is first. `None` after the last page.
+    /// Returns the stamp at which the next page begins, or `None` after the last page. To continue
+    /// in a new history, pass it to [`from`](History::from), or to [`to`](History::to) if the
+    /// newest version comes first.
     pub fn cursor(&self) -> Option<Stamp> {
         let History { from, to, descending, .. } = self.history;
         let is_over = self.done || from > to;
@@ -231,7 +236,8 @@ impl HistoryPages {
             return Ok(None);
         };
         // A node that returns the same page again would keep us here forever.
-        let (from, to) = (history.from, history.to);
+        let from = history.from;
+        let to = history.to;
         if last < from || last > to {
             let outside =
                 WireError::new(ErrorCode::Malformed, "a version outside the requested range");

@@ -12,26 +12,26 @@ pub struct Index {
     name: String,
 }
 
-/// An index, and how far it is.
+/// The definition of an index, and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IndexInfo {
-    /// Its name.
+    /// The name of the index.
     pub name: String,
-    /// Its field, as it was given.
+    /// The indexed field, as it was given when the index was created.
     pub field: String,
     /// The number of partitions that are still being built.
     pub building: u32,
-    /// The number of keys that it has.
+    /// The number of keys in the index.
     pub indexed: u64,
     /// The number of keys whose values are not JSON, or have no string, number or boolean in the field.
     pub skipped: u64,
-    /// The number of events that it has yet to process.
+    /// The number of events that the index has yet to process.
     pub lag: u64,
 }
 
 impl IndexInfo {
-    /// Whether it answers queries.
+    /// Whether the index is built and can answer queries.
     pub fn is_ready(&self) -> bool {
         self.building == 0
     }
@@ -42,29 +42,33 @@ impl Index {
         Self { keyspace, name }
     }
 
-    /// Creates it on a field, such as `city` or `address.city`, unless it exists with that field. The nodes build it
-    /// afterwards, and queries wait for that. Needs data format 4, and the right `admin`.
+    /// Creates the index on a field, such as `city` or `address.city`. Succeeds if the index
+    /// already exists on that field. The nodes build the index in the background, and queries wait
+    /// until it is built. Needs data format 4 and the `admin` right.
     ///
     /// # Errors
-    /// As for a write.
+    /// A [`ClientError`], whose [`kind`](ClientError::kind) says whether the index may have been
+    /// created.
     pub async fn create(&self, field: &str) -> Result<(), ClientError> {
         let request = IndexRequest::Create { name: self.name.as_str().into(), field: field.into() };
         self.keyspace.ask_index(request, Options::default()).await.map(drop)
     }
 
-    /// Drops it, if it exists. Needs the right `admin`.
+    /// Drops the index, if it exists. Needs the `admin` right.
     ///
     /// # Errors
-    /// As for a write.
+    /// A [`ClientError`], whose [`kind`](ClientError::kind) says whether the index may have been
+    /// dropped.
     pub async fn remove(&self) -> Result<(), ClientError> {
         let request = IndexRequest::Drop { name: self.name.as_str().into() };
         self.keyspace.ask_index(request, Options::default()).await.map(drop)
     }
 
-    /// How far it is.
+    /// Returns the definition and progress of the index.
     ///
     /// # Errors
-    /// As for a read; the code is [`ErrorCode::KeyspaceUnknown`] if there is no such index.
+    /// [`ClientError::Refused`] with [`ErrorCode::KeyspaceUnknown`] if there is no such index;
+    /// another [`ClientError`] if the request fails.
     pub async fn info(&self) -> Result<IndexInfo, ClientError> {
         let found = self.keyspace.indexes().await?.into_iter().find(|it| it.name == self.name);
         found.ok_or_else(|| {
@@ -75,7 +79,7 @@ impl Index {
         })
     }
 
-    /// Reads rows in the order of their fields.
+    /// Starts a query, which reads rows in the order of the indexed field.
     pub fn query(&self) -> Query {
         Query::new(self.keyspace.clone(), &self.name)
     }

@@ -1,8 +1,9 @@
-//! The requests about keys, each a builder in a file of its own, and what they share.
+//! The requests for keys, each a builder in its own file, and the code that they share.
 //!
 //! Invariants:
 //!
-//! - What can be refused without a node is refused here, with the code that a node would use.
+//! - A request that is invalid whatever the cluster's state is refused here, with the code that a
+//!   node would use.
 //! - A page is one request: it is repeated as a whole, and no row is returned twice.
 
 mod append;
@@ -58,7 +59,7 @@ struct Options {
 /// The setters that all builders share.
 macro_rules! shared_options {
     () => {
-        /// How many home replicas must answer. Default: the level of the keyspace.
+        /// Sets how many home replicas must answer. Default: the level of the keyspace.
         pub fn level(mut self, level: Level) -> Self {
             self.options.level = Some(level);
             self
@@ -67,15 +68,15 @@ macro_rules! shared_options {
         shared_options!(without_level);
     };
     (without_level) => {
-        /// How long to wait, retries included; for pages, for each page. Default: `request_timeout`
-        /// of the client.
+        /// Sets how long to wait, including retries. In a paged read, the timeout applies to each
+        /// page. Default: the client's `request_timeout`.
         pub fn timeout(mut self, timeout: Duration) -> Self {
             self.options.timeout = Some(timeout);
             self
         }
 
-        /// Sends the request only to this node, whether it holds the key or not. For tests and
-        /// tools.
+        /// Sends the request only to this node, whether or not the node holds the key. Meant for
+        /// tests and tools.
         pub fn coordinator(mut self, node: NodeId) -> Self {
             self.options.coordinator = Some(node);
             self
@@ -96,7 +97,7 @@ impl Handle {
         Self { client, name: Text(name) }
     }
 
-    /// Rows that were just read.
+    /// Adds the [`EventInfo`] to rows that were just read.
     fn with_info(&self, rows: Vec<starling_wire::Row>) -> Vec<(Row, EventInfo)> {
         let now_ms = self.client.time_ms();
         let with_info = |row: starling_wire::Row| {

@@ -22,7 +22,7 @@ const BEHIND: &str = "the index is behind its keyspace: try again, or query with
 pub struct FieldValue(Scalar);
 
 impl FieldValue {
-    /// A number of any type that prints as JSON does.
+    /// Creates a number from any type that is displayed as a JSON number.
     pub fn number(number: impl Display) -> Self {
         Self(Scalar::Number(number.to_string().into()))
     }
@@ -42,7 +42,7 @@ field_values!(|flag| Self(Scalar::Bool(flag)) => bool);
 field_values!(|text| Self(Scalar::String(From::from(text))) => &str, String);
 field_values!(Self::number => i32, i64, u32, u64, f64);
 
-/// Where a query goes on. It can be printed and parsed.
+/// The position at which a query continues. It can be converted to a string and parsed back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueryCursor(Blob);
 
@@ -63,8 +63,9 @@ impl FromStr for QueryCursor {
     }
 }
 
-/// A read of the rows whose field is in a range, in the order of the field, then of the key: page by page with
-/// [`Query::pages`], or at once with [`Query::collect`]. A range has only values of the type of its bounds.
+/// A read of the rows whose indexed field is in a range, ordered by the field and then by key. Read
+/// them page by page with [`Query::pages`], or all at once with [`Query::collect`]. A range matches
+/// only values of the same type as its bounds.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read until pages are asked for"]
 pub struct Query {
@@ -75,7 +76,9 @@ pub struct Query {
 
 impl Query {
     pub(super) fn new(keyspace: Handle, index: &str) -> Self {
-        let (name, limit, freshness) = (index.into(), PAGE_SIZE_DEFAULT, Freshness::Now);
+        let name = index.into();
+        let limit = PAGE_SIZE_DEFAULT;
+        let freshness = Freshness::Now;
         let wanted = IndexQuery {
             name,
             lower: None,
@@ -90,50 +93,52 @@ impl Query {
 
     shared_options!(without_level);
 
-    /// Only this value.
+    /// Matches only rows whose field equals `value`.
     pub fn equal_to(self, value: impl Into<FieldValue>) -> Self {
         let value = value.into();
         self.from(value.clone()).to(value)
     }
 
-    /// Only this value and greater ones.
+    /// Matches only rows whose field is greater than or equal to `value`.
     pub fn from(mut self, value: impl Into<FieldValue>) -> Self {
         self.wanted.lower = Some((value.into().0, true));
         self
     }
 
-    /// Only greater values.
+    /// Matches only rows whose field is greater than `value`.
     pub fn after(mut self, value: impl Into<FieldValue>) -> Self {
         self.wanted.lower = Some((value.into().0, false));
         self
     }
 
-    /// Only this value and lesser ones.
+    /// Matches only rows whose field is less than or equal to `value`.
     pub fn to(mut self, value: impl Into<FieldValue>) -> Self {
         self.wanted.upper = Some((value.into().0, true));
         self
     }
 
-    /// Only lesser values.
+    /// Matches only rows whose field is less than `value`.
     pub fn before(mut self, value: impl Into<FieldValue>) -> Self {
         self.wanted.upper = Some((value.into().0, false));
         self
     }
 
-    /// Greatest value first.
+    /// Returns the greatest value first.
     pub fn descending(mut self) -> Self {
         self.wanted.descending = true;
         self
     }
 
-    /// Whether to wait until the index has the writes that were acknowledged before. Default: yes. If not, recent rows
-    /// may be missing, but none is wrong.
+    /// Sets whether the query waits until the index has all writes that were acknowledged before
+    /// the query. Default: true. Without waiting, recent rows may be missing, but every returned
+    /// row matches the query.
     pub fn wait(mut self, wait: bool) -> Self {
         self.wanted.freshness = if wait { Freshness::Now } else { Freshness::Any };
         self
     }
 
-    /// Most rows per page, from 1. A page also ends at 1,000 rows, which is the default, and at about 1 MiB.
+    /// Sets the maximum number of rows per page, at least 1. A page never has more than 1,000 rows,
+    /// which is the default, or more than about 1 MiB.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.wanted.limit = rows;
         self
@@ -153,9 +158,10 @@ impl Query {
     /// Reads all rows into memory.
     ///
     /// # Errors
-    /// [`ClientError`] of the first page that fails.
+    /// The [`ClientError`] of the first page that fails.
     pub async fn collect(self) -> Result<Vec<Row>, ClientError> {
-        let (mut pages, mut all) = (self.pages(), Vec::new());
+        let mut pages = self.pages();
+        let mut all = Vec::new();
         while let Some(page) = pages.next().await? {
             all.extend(page);
         }
@@ -174,16 +180,17 @@ impl QueryPages {
     /// Reads the next page, which may be empty; `None` after the last one.
     ///
     /// # Errors
-    /// [`ClientError::NothingHappened`] if the index is still being built or behind at the timeout, or any other
-    /// [`ClientError`]. Another call retries the same page.
+    /// [`ClientError::NothingHappened`] if the index is still being built or still lags behind when
+    /// the timeout passes; another [`ClientError`] if the read fails. Calling this method again
+    /// retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
         Ok(self.next_with_info().await?.map(|rows| rows.into_iter().map(|(row, _)| row).collect()))
     }
 
-    /// As [`Self::next`], with the revision of each version, and when it expires.
+    /// Like [`Self::next`], but also returns each version's revision and expiry time.
     ///
     /// # Errors
-    /// As [`Self::next`].
+    /// The same as for [`Self::next`].
     pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
         if self.done {
             return Ok(None);
@@ -191,13 +198,15 @@ impl QueryPages {
         let Query { keyspace, wanted, options } = &mut self.query;
         check_page_size(wanted.limit)?;
         let timeout = options.timeout.unwrap_or(keyspace.client.config.request_timeout);
-        let (deadline, mut delay) = (Deadline::after(timeout), None);
+        let deadline = Deadline::after(timeout);
+        let mut delay = None;
         loop {
             let options = Options { timeout: Some(deadline.remaining()), ..*options };
             match keyspace.ask_index(IndexRequest::Query(Box::new(wanted.clone())), options).await {
                 Ok(IndexResponse::Page { rows, cursor }) => {
                     self.done = cursor.is_none();
-                    (wanted.cursor, wanted.freshness) = (cursor, Freshness::Any);
+                    wanted.cursor = cursor;
+                    wanted.freshness = Freshness::Any;
                     return Ok(Some(keyspace.with_info(rows.0)));
                 }
                 Ok(IndexResponse::Behind { freshness, is_building })

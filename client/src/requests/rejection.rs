@@ -4,24 +4,25 @@ use starling_wire::{ErrorCode, Rejected, RejectionReason, UpdateStep};
 
 use crate::error::ClientError;
 
-/// Why an [`Update`](crate::Update) failed. `?` turns it into a [`ClientError`].
+/// Why an [`Update`](crate::Update) failed. The `?` operator converts it into a [`ClientError`].
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
-    /// It does not apply to the value. Nothing was written, and nothing will be.
+    /// The update cannot be applied to the current value. Nothing was written, and nothing will be.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// As for any write.
+    /// The request failed for a reason that can affect any write.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
 
-/// Why an update does not apply to a value.
+/// Why an update cannot be applied to a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}; nothing was changed")]
 pub struct Rejection {
     /// The cause.
     pub reason: RejectionReason,
-    /// The field, as the update has named it; `None` if the cause is the whole value.
+    /// The field that caused the rejection, as the update named it; `None` if the cause is the
+    /// whole value.
     pub field: Option<String>,
     problem: String,
 }

@@ -17,7 +17,7 @@ use crate::event::{EventInfo, Row};
 pub struct Scan {
     keyspace: Handle,
     prefix: Blob,
-    /// Set if the keys are read in their order.
+    /// Set if the scan is ordered by key rather than by partition.
     range: Option<KeyRange>,
     cursor: Option<Cursor>,
     with_deletes: bool,
@@ -34,7 +34,7 @@ struct KeyRange {
 }
 
 impl KeyRange {
-    /// What is left of it beyond this key.
+    /// The part of the range that remains after this key, in the direction of the scan.
     fn beyond(mut self, key: Option<&Blob>) -> Self {
         match key {
             Some(key) if self.is_descending => {
@@ -62,7 +62,8 @@ impl Scan {
 
     shared_options!();
 
-    /// Rows per page, 1 to 10,000. Default: 1,000. A page also ends at about 1 MiB.
+    /// Sets the number of rows per page, 1 to 10,000. Default: 1,000. A page also ends at about 1
+    /// MiB.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size = rows;
         self
@@ -74,22 +75,25 @@ impl Scan {
         self
     }
 
-    /// Only this key and greater ones, in key order. Needs data format 3.
+    /// Reads only this key and greater keys, and returns the rows in key order. Needs data format
+    /// 3.
     ///
-    /// If the prefix has a whole [partition key](crate::KeyspaceDefinition::with_key_separator), one
-    /// partition is asked for each page. Otherwise all are.
+    /// If the prefix contains a whole [partition
+    /// key](crate::KeyspaceDefinition::with_key_separator), each page is read from one partition.
+    /// Otherwise each page queries all partitions.
     pub fn from(mut self, key: impl Into<Bytes>) -> Self {
         self.range.get_or_insert_default().from = key.into().into();
         self
     }
 
-    /// Only keys that are less than this one, in key order as with [`Self::from`].
+    /// Reads only keys that are less than `key`, and returns the rows in key order as
+    /// [`Self::from`] does.
     pub fn before(mut self, key: impl Into<Bytes>) -> Self {
         self.range.get_or_insert_default().before = Some(key.into().into());
         self
     }
 
-    /// Greatest key first, in key order as with [`Self::from`].
+    /// Returns the rows in descending key order. See [`Self::from`] for the cost of key order.
     pub fn descending(mut self) -> Self {
         self.range.get_or_insert_default().is_descending = true;
         self
@@ -109,7 +113,7 @@ impl Scan {
     /// Reads all rows into memory.
     ///
     /// # Errors
-    /// [`ClientError`] of the first page that fails.
+    /// The [`ClientError`] of the first page that fails.
     pub async fn collect(self) -> Result<Vec<Row>, ClientError> {
         let mut pages = self.pages();
         let mut all = Vec::new();
@@ -121,8 +125,11 @@ impl Scan {
 
     /// The request for the next page.
     fn request(&self) -> Request {
-        let (keyspace, prefix) = (self.keyspace.name.clone(), self.prefix.clone());
-        let (limit, deletes, level) = (self.page_size, self.with_deletes, self.options.level);
+        let keyspace = self.keyspace.name.clone();
+        let prefix = self.prefix.clone();
+        let limit = self.page_size;
+        let deletes = self.with_deletes;
+        let level = self.options.level;
         let Some(range) = self.range.clone() else {
             let cursor = self.cursor.clone();
             return Request::Scan { keyspace, prefix, cursor, limit, deletes, level };
@@ -132,7 +139,7 @@ impl Scan {
         Request::Range { keyspace, prefix, from, before, descending, limit, deletes, level }
     }
 
-    /// Whether the page that ends at this cursor has moved on.
+    /// Whether `cursor` is past the scan's current position.
     fn advances_to(&self, cursor: &Cursor) -> bool {
         let Some(range) = &self.range else {
             let place = |cursor: &Cursor| (cursor.partition, cursor.after.clone());
@@ -156,15 +163,15 @@ impl ScanPages {
     /// Reads the next page, which may be empty; `None` after the last one.
     ///
     /// # Errors
-    /// [`ClientError`]. Another call retries the same page.
+    /// A [`ClientError`] if the read fails. Calling this method again retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
         Ok(self.page().await?.map(|rows| rows.into_iter().map(Into::into).collect()))
     }
 
-    /// As [`Self::next`], with the revision of each version, and when it expires.
+    /// Like [`Self::next`], but also returns each version's revision and expiry time.
     ///
     /// # Errors
-    /// As [`Self::next`].
+    /// The same as for [`Self::next`].
     pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
         Ok(self.page().await?.map(|rows| self.scan.keyspace.with_info(rows)))
     }

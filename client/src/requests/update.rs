@@ -20,10 +20,12 @@ use super::{
 use crate::error::ClientError;
 use crate::ttl;
 
-/// Changes to the JSON object of a key, which happen together and once (G23 in `GUARANTEES.md`). Await it to send it.
+/// Changes to the JSON object of a key, which are applied atomically and exactly once (G23 in
+/// `GUARANTEES.md`). Await the update to send it.
 ///
-/// A key without a value has the empty object. The value keeps its headers and its deadline, and has at most 1 MiB.
-/// A field is written `stock`, `stock.oslo`, or as a JSON pointer: `/stock/oslo`.
+/// A key without a value counts as the empty object. The value keeps its headers and its expiry
+/// time, and may have at most 1 MiB. Name a field as `stock`, as `stock.oslo`, or with a JSON
+/// pointer such as `/stock/oslo`.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written until it is awaited"]
 pub struct Update {
@@ -42,20 +44,29 @@ pub struct Update {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Updated {
-    /// The stamp of its event.
+    /// The stamp of the event that the update wrote.
     pub stamp: Stamp,
-    /// The new value. `None` only if an earlier attempt has made it, and the key's history has dropped it since.
+    /// The new value. `None` only if an earlier attempt applied the update, and the key's history
+    /// has dropped that version since.
     pub payload: Option<Bytes>,
     /// The id of the request.
     pub request: RequestId,
-    /// How many times the client sent it.
+    /// How many times the client sent the request.
     pub attempts: u32,
 }
 
 impl Update {
     pub(crate) fn new(keyspace: Handle, key: Bytes) -> Self {
-        let (steps, ttl, version, name, options) = Default::default();
-        Self { keyspace, key: key.into(), steps, ttl, version, name, repeated: false, options }
+        Self {
+            keyspace,
+            key: key.into(),
+            steps: Vec::new(),
+            ttl: None,
+            version: None,
+            name: None,
+            repeated: false,
+            options: Options::default(),
+        }
     }
 
     fn step(mut self, operator: Operator, field: &str, operand: impl Into<Bytes>) -> Self {
@@ -67,7 +78,8 @@ impl Update {
         self
     }
 
-    /// Sets the members that this JSON object has, and removes those that are `null` in it (RFC 7396).
+    /// Applies a JSON merge patch (RFC 7396): sets the fields that `patch` has, and removes the
+    /// fields that it sets to `null`.
     pub fn merge(self, patch: impl Into<Bytes>) -> Self {
         self.step(Operator::Merge, "", patch)
     }
@@ -77,48 +89,53 @@ impl Update {
         self.step(Operator::Add, field, amount.to_string())
     }
 
-    /// Changes nothing if the field would be less than this afterwards.
+    /// Rejects the update if the field would end up less than `least`.
     pub fn min(self, field: &str, least: impl Display) -> Self {
         self.step(Operator::Min, field, least.to_string())
     }
 
-    /// Changes nothing if the field would be greater than this afterwards.
+    /// Rejects the update if the field would end up greater than `most`.
     pub fn max(self, field: &str, most: impl Display) -> Self {
         self.step(Operator::Max, field, most.to_string())
     }
 
-    /// Changes nothing if the key has no value.
+    /// Rejects the update if the key has no value.
     pub fn if_exists(self) -> Self {
         self.step(Operator::Exists, "", "")
     }
 
-    /// Changes nothing unless the newest version of the key has this stamp. The error is then [`ClientError::Conflict`].
+    /// Applies the update only if the newest version of the key has this stamp. Otherwise the
+    /// update fails with [`ClientError::Conflict`].
     pub fn if_version(mut self, stamp: Stamp) -> Self {
         self.version = Some(stamp);
         self
     }
 
-    /// The value expires after this time from now: see [`Write::ttl`](crate::Write::ttl).
+    /// Makes the value expire after this time, counted from now: see
+    /// [`Write::ttl`](crate::Write::ttl).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(Ttl::Ms(ttl::milliseconds(ttl)));
         self
     }
 
-    /// The value no longer expires.
+    /// Removes the value's expiry time.
     pub fn forever(mut self) -> Self {
         self.ttl = Some(Ttl::Forever);
         self
     }
 
-    /// Repeats an update that failed with [`ClientError::Unknown`]. If the first attempt did happen, this one gets its result.
+    /// Repeats an update that failed with [`ClientError::Unknown`]. If the first attempt took
+    /// effect, the repeat returns its result.
     pub fn repeating(mut self, request: RequestId) -> Self {
-        (self.name, self.repeated) = (Some(request), true);
+        self.name = Some(request);
+        self.repeated = true;
         self
     }
 
     /// Sets the request id: see [`Write::named`](crate::Write::named).
     pub fn named(mut self, request: RequestId) -> Self {
-        (self.name, self.repeated) = (Some(request), false);
+        self.name = Some(request);
+        self.repeated = false;
         self
     }
 
@@ -127,7 +144,8 @@ impl Update {
     /// Sends the update.
     ///
     /// # Errors
-    /// [`UpdateError`].
+    /// [`UpdateError::Rejected`] if the update cannot be applied to the current value;
+    /// [`UpdateError::Client`] if the request fails.
     pub async fn send(self) -> Result<Updated, UpdateError> {
         let request = self.request()?;
         let call = self.keyspace.call(&request, Some(&self.key), self.options);
@@ -153,7 +171,7 @@ impl Update {
         }
     }
 
-    /// What an earlier attempt has made.
+    /// Reads the value that an earlier attempt of this update wrote.
     async fn value_at(
         &self,
         stamp: Stamp,
@@ -164,7 +182,7 @@ impl Update {
         match get.at(stamp).level(Level::Quorum).timeout(timeout).await {
             Ok(found) => Ok(found.filter(|it| it.stamp == stamp).map(|it| it.payload)),
             Err(ClientError::NotKept { .. }) => Ok(None),
-            // The error of the read would say that nothing happened.
+            // The read's own error would claim that nothing happened, but the update was applied.
             Err(error) => Err(ClientError::Unknown {
                 request,
                 timeout,
@@ -174,7 +192,7 @@ impl Update {
         }
     }
 
-    /// The request, unless no node would take it.
+    /// Builds the request, or fails if every node would refuse it.
     fn request(&self) -> Result<Request, ClientError> {
         check_key(&self.key)?;
         let headers = vec![("content-type".to_owned(), Some("application/json".into()))];

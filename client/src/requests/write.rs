@@ -59,72 +59,77 @@ impl Write {
         self
     }
 
-    /// When the event happened, to the millisecond, which readers get with the value. It does not
-    /// affect the order of events: that is the order of their stamps. A time before 1970 counts as
-    /// 1970.
+    /// Sets the time at which the event happened, to the millisecond. Readers get it with the
+    /// value. It does not affect the order of events, which is the order of their stamps. A time
+    /// before 1970 counts as 1970.
     pub fn produced_at(mut self, time: SystemTime) -> Self {
         let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         self.attributes.produced_ms = Some(u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
         self
     }
 
-    /// Sets all headers and the time at once, such as those of a [`Version`](crate::Version) that
-    /// is copied.
+    /// Sets all headers and the producer's time at once, for example to copy them from a
+    /// [`Version`](crate::Version).
     pub fn attributes(mut self, attributes: Attributes) -> Self {
         self.attributes = attributes;
         self
     }
 
-    /// The value of a put expires after this time, from 1 ms to 36,500 days (G21 in `GUARANTEES.md`).
-    /// Default: the [time to live](crate::KeyspaceDefinition::with_ttl) of the keyspace. Readers find it
-    /// in the header `starling.ttl`.
+    /// Makes the value of a put expire after this time, from 1 ms to 36,500 days (G21 in
+    /// `GUARANTEES.md`). Default: the [time to live](crate::KeyspaceDefinition::with_ttl) of the
+    /// keyspace. Readers find the time to live in the header `starling.ttl`.
     ///
-    /// A cluster before data format 3 refuses the write.
+    /// A cluster whose data format is below 3 refuses the write.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(Ttl::Ms(ttl::milliseconds(ttl)));
         self
     }
 
-    /// The value of a put does not expire, whatever the time to live of the keyspace is.
+    /// Keeps the value of a put from expiring, even if the keyspace has a time to live.
     pub fn forever(mut self) -> Self {
         self.ttl = Some(Ttl::Forever);
         self
     }
 
-    /// When a replica acknowledges the write. Default: the durability of the keyspace.
+    /// Sets when a replica acknowledges the write. Default: the durability of the keyspace.
     pub fn durability(mut self, durability: Durability) -> Self {
         self.durability = Some(durability);
         self
     }
 
-    /// Repeats a write that failed with [`ClientError::Unknown`]. Key and payload must be the same.
-    /// If the first attempt did happen, there is still only one event (G2 in `GUARANTEES.md`).
+    /// Repeats a write that failed with [`ClientError::Unknown`]. The key and payload must be the
+    /// same as before. Even if the first attempt took effect, there is only one event (G2 in
+    /// `GUARANTEES.md`).
     pub fn repeating(mut self, request: RequestId) -> Self {
-        (self.name, self.repeated) = (Some(request), true);
+        self.name = Some(request);
+        self.repeated = true;
         self
     }
 
-    /// Sets the request id, which the client otherwise chooses: for programs that may have to
-    /// repeat a write after a restart. Never use an id for two different writes.
+    /// Sets the request id, which the client otherwise chooses. Use this in a program that may have
+    /// to repeat a write after a restart. Never use one id for two different writes.
     pub fn named(mut self, request: RequestId) -> Self {
-        (self.name, self.repeated) = (Some(request), false);
+        self.name = Some(request);
+        self.repeated = false;
         self
     }
 
-    /// Writes only if the key has no value: it does not exist, is deleted, or has expired. Else the error is
-    /// [`ClientError::Conflict`].
+    /// Writes only if the key has no value: it does not exist, is deleted, or has expired.
+    /// Otherwise the write fails with [`ClientError::Conflict`].
     ///
-    /// A conditional write waits for its place in the log of the partition, some tens of
-    /// milliseconds. It is then on the disks of a majority of the home replicas, whatever level and
-    /// durability are. Key, attributes and payload have at most 1 MiB. It is linearizable for keys
-    /// that only conditional writes change (G15 in `GUARANTEES.md`).
+    /// A conditional write waits for its place in the log of the partition, which takes some tens
+    /// of milliseconds. It is then on the disks of a majority of the home replicas, regardless of
+    /// its level and durability. Its key, attributes and payload may have at most 1 MiB together.
+    /// Conditional writes are linearizable for keys that no other writes change (G15 in
+    /// `GUARANTEES.md`).
     pub fn if_absent(mut self) -> Self {
         self.condition = Some(Condition::Absent);
         self
     }
 
-    /// Writes only if the newest version of the key is the one with this stamp, as
-    /// [`Version`](crate::Version) and [`Written`] have it. See [`Self::if_absent`].
+    /// Writes only if the newest version of the key has this stamp, which you get from a
+    /// [`Version`](crate::Version) or a [`Written`]. See [`Self::if_absent`] for how conditional
+    /// writes behave.
     pub fn if_version(mut self, stamp: Stamp) -> Self {
         self.condition = Some(Condition::Version(stamp.into()));
         self
@@ -163,7 +168,8 @@ impl Write {
         let mut call = call.changes_something().named(self.name, self.repeated);
         match call.run().await? {
             Response::Written { stamp, superseded, acks, late } => {
-                let (request, attempts) = (call.id(), call.attempts());
+                let request = call.id();
+                let attempts = call.attempts();
                 Ok(Written { stamp: stamp.0, superseded, acks, late, request, attempts })
             }
             Response::Conflict { newest } => {

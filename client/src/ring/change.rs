@@ -8,11 +8,12 @@ use starling_wire::{ErrorCode, List, RingEdit, RingRequest, RingResponse, WireNo
 use super::{Ring, RingPlan};
 use crate::error::ClientError;
 
-/// A change of the [`Ring`]. Await it to send it. It completes once the target is decided, and
-/// [`Ring::settled`] waits for the rest. Repeating it is safe.
+/// A change of the [`Ring`]. Await it to send it. The request completes once the cluster has agreed
+/// on the target layout; use [`Ring::settled`] to wait until the data has moved. It is safe to
+/// repeat a change.
 ///
-/// A change that cannot work fails with [`ClientError::Refused`] and the code `OutOfBounds`, whose
-/// text says what to do.
+/// An impossible change fails with [`ClientError::Refused`] and the code `OutOfBounds`. The error's
+/// message says what to do.
 #[derive(Clone, Debug)]
 #[must_use = "it is sent when it is awaited"]
 pub struct RingChange {
@@ -46,7 +47,7 @@ impl RingChange {
         self
     }
 
-    /// Declares nodes dead even if they are most replicas of a partition, which may lose
+    /// Declares nodes dead even if they are a majority of some partition's replicas, which may lose
     /// acknowledged writes. A dry run lists such partitions in [`RingPlan::at_risk`].
     pub fn accept_loss(mut self) -> Self {
         self.accept_loss = true;

@@ -19,13 +19,14 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::inner::Inner;
 
-/// Pause between two looks at a change that is awaited.
+/// The pause between two polls while waiting for a change.
 const POLL: Duration = Duration::from_millis(200);
 
-/// The ring of a cluster. It changes while the cluster serves: `docs/scaling.md` says how.
+/// The ring of a cluster, which determines the nodes that store each partition. The cluster keeps
+/// serving requests while the ring changes: see `docs/scaling.md`.
 ///
-/// A change sets a *target*, towards which the nodes then move the data by themselves. Another one
-/// meanwhile edits that target. Changes need the right `admin` in all keyspaces.
+/// A change sets a *target* layout, and the nodes then move the data there on their own. A second
+/// change during that time modifies the target. Changes need the `admin` right in all keyspaces.
 ///
 /// ```no_run
 /// # async fn grow(client: starling_client::Client) -> Result<(), starling_client::ClientError> {
@@ -44,28 +45,29 @@ pub struct Ring {
 }
 
 impl Client {
-    /// A handle to the ring. Sends nothing.
+    /// Returns a handle to the ring, without sending a request.
     pub fn ring(&self) -> Ring {
         Ring { client: self.inner.clone() }
     }
 }
 
 impl Ring {
-    /// The members, spares included, and the progress of the change under way.
+    /// Returns the members, including spares, and the progress of the current change.
     ///
     /// # Errors
-    /// As for a read.
+    /// A [`ClientError`] if the request is refused or times out.
     pub async fn status(&self) -> Result<RingStatus, ClientError> {
         self.status_after(RingRequest::Status).await
     }
 
-    /// Waits until nothing is left to do, in `epoch` or a later one: that of a [`RingPlan`], or 0.
-    /// The change may have been edited or cancelled meanwhile, which the result shows.
+    /// Waits until the ring has settled in `epoch` or a later epoch. Pass the epoch of a
+    /// [`RingPlan`], or 0 for any epoch. The change may have been modified or cancelled in the
+    /// meantime, so check the returned status.
     ///
-    /// It has no deadline, and goes on while no node answers.
+    /// This method has no timeout, and keeps waiting while no node answers.
     ///
     /// # Errors
-    /// Those of [`Self::status`] that would not pass.
+    /// The errors of [`Self::status`] that a retry would not fix.
     pub async fn settled(&self, epoch: u64) -> Result<RingStatus, ClientError> {
         loop {
             match self.status().await {
@@ -76,12 +78,13 @@ impl Ring {
         }
     }
 
-    /// Gives spares their share of the data.
+    /// Gives spares their share of the data. A spare is a member that stores no data yet.
     pub fn add(&self, nodes: impl IntoIterator<Item = NodeId>) -> RingChange {
         self.edit(RingEdit::Add { nodes: on_the_wire(nodes), replication: None })
     }
 
-    /// As [`Self::add`], and raises all keyspaces with fewer replicas to `replication`.
+    /// Like [`Self::add`], but also raises the number of replicas to `replication` in every
+    /// keyspace that has fewer.
     pub fn add_with_replication(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -90,12 +93,12 @@ impl Ring {
         self.edit(RingEdit::Add { nodes: on_the_wire(nodes), replication: Some(replication) })
     }
 
-    /// Makes nodes hand over their data, and exit.
+    /// Removes nodes, which hand over their data and then exit.
     pub fn remove(&self, nodes: impl IntoIterator<Item = NodeId>) -> RingChange {
         self.edit(RingEdit::Remove { nodes: on_the_wire(nodes), dead: false })
     }
 
-    /// Removes nodes that are gone for good. This cannot be cancelled.
+    /// Removes nodes that are permanently lost, by declaring them dead. This cannot be cancelled.
     pub fn remove_dead(&self, nodes: impl IntoIterator<Item = NodeId>) -> RingChange {
         self.edit(RingEdit::Remove { nodes: on_the_wire(nodes), dead: true })
     }
@@ -105,36 +108,40 @@ impl Ring {
         self.edit(RingEdit::Replace { old: old.into(), new: new.into(), dead: false })
     }
 
-    /// As [`Self::replace`], for a node that is gone for good. That cannot be cancelled.
+    /// Like [`Self::replace`], but declares `old` permanently dead. That declaration cannot be
+    /// cancelled.
     pub fn replace_dead(&self, old: NodeId, new: NodeId) -> RingChange {
         self.edit(RingEdit::Replace { old: old.into(), new: new.into(), dead: true })
     }
 
-    /// Gives a node another zone or weight; `None` leaves it as it is.
+    /// Changes the zone or weight of a node. `None` keeps the current value.
     pub fn set(&self, node: NodeId, zone: Option<&str>, weight: Option<u32>) -> RingChange {
         self.edit(RingEdit::Set { node: node.into(), zone: zone.map(Into::into), weight })
     }
 
-    /// Gives a keyspace another number of replicas. Its settings show that once the data has moved.
+    /// Changes the number of replicas of a keyspace. Its settings show the new number once the data
+    /// has moved.
     pub fn set_replication(&self, keyspace: &str, replication: u8) -> RingChange {
         self.edit(RingEdit::Replication { keyspace: keyspace.into(), replication })
     }
 
-    /// Goes back to the layout that serves now.
+    /// Cancels the change in progress, and keeps the layout that currently serves requests.
     pub fn cancel(&self) -> RingChange {
         self.edit(RingEdit::Cancel)
     }
 
-    /// Goes on with the nodes in `keep` after half or more of the cluster was lost for good. All
-    /// others are dead from then on. Needs [`RingChange::accept_loss`].
+    /// Continues with only the nodes in `keep`, after half or more of the cluster was permanently
+    /// lost. All other nodes are declared dead. Needs [`RingChange::accept_loss`].
     pub fn recover(&self, keep: impl IntoIterator<Item = NodeId>) -> RingChange {
         RingChange::new(self.clone(), change::Kind::Recover(on_the_wire(keep)))
     }
 
-    /// Limits how many bytes each node copies per second. 0 pauses, and `None` is no limit.
+    /// Limits how many bytes each node copies per second. 0 pauses copying, and `None` removes the
+    /// limit.
     ///
     /// # Errors
-    /// As for a write.
+    /// A [`ClientError`], whose [`kind`](ClientError::kind) says whether the limit may have been
+    /// set.
     pub async fn throttle(&self, bytes_per_second: Option<u64>) -> Result<RingStatus, ClientError> {
         self.status_after(RingRequest::Throttle { bytes_per_second }).await
     }
@@ -147,7 +154,8 @@ impl Ring {
         let RingResponse::Status(status) = self.ask(request).await? else {
             return Err(ClientError::unexpected());
         };
-        // Otherwise the nodes that this client knows might all leave before it has heard of others.
+        // Refresh now, or all nodes that this client knows might leave before it has heard of the
+        // new ones.
         if self.client.routing().topology().epoch < status.epoch {
             self.client.request_refresh();
         }
@@ -157,7 +165,7 @@ impl Ring {
     /// Sends a request to any node.
     ///
     /// # Errors
-    /// As for a write.
+    /// A [`ClientError`] if the request is refused or times out.
     #[doc(hidden)] // for nodes that join
     pub async fn ask(&self, request: RingRequest) -> Result<RingResponse, ClientError> {
         let changes_something = match request {

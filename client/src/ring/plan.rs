@@ -2,38 +2,39 @@
 
 use starling_clock::NodeId;
 
-/// What moves between the layout that serves now and the target.
+/// The data that has to move to get from the current layout to the target layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RingPlan {
-    /// The epoch that has the target; after a dry run, the one that would.
+    /// The epoch in which the target was set; after a dry run, the epoch in which it would be set.
     pub epoch: u64,
     /// The nodes that gain or lose something, sorted by id.
     pub nodes: Vec<NodePlan>,
     /// The keyspaces whose number of replicas changes.
     pub replication: Vec<ReplicationChange>,
-    /// Keyspaces that keep fewer than three replicas although there are nodes for more, each with
-    /// its number.
+    /// The keyspaces that keep fewer than three replicas although there are enough nodes for more,
+    /// each with its number of replicas.
     pub few_replicas: Vec<(String, u8)>,
-    /// By keyspace, the partitions of which most replicas are dead: acknowledged writes may be lost.
+    /// By keyspace, the partitions in which a majority of the replicas is dead. Their acknowledged
+    /// writes may be lost.
     pub at_risk: Vec<(String, Vec<u32>)>,
-    /// What else the operator should know, for people.
+    /// Human-readable notes for the operator.
     pub notes: Vec<String>,
 }
 
-/// What a node gains and loses, in partitions of all keyspaces and roughly in bytes.
+/// What a node gains and loses, counted in partitions of all keyspaces and estimated in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodePlan {
     /// The node.
     pub node: NodeId,
-    /// Partitions that it copies.
+    /// The number of partitions that the node copies from others.
     pub gains: u64,
-    /// Their size.
+    /// The approximate size of the partitions that it copies.
     pub gains_bytes: u64,
-    /// Partitions that it drops.
+    /// The number of partitions that the node drops.
     pub loses: u64,
-    /// Their size.
+    /// The approximate size of the partitions that it drops.
     pub loses_bytes: u64,
 }
 
@@ -41,11 +42,11 @@ pub struct NodePlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicationChange {
-    /// Its name.
+    /// The name of the keyspace.
     pub keyspace: String,
-    /// The number now.
+    /// The current number of replicas.
     pub from: u8,
-    /// The number in the target.
+    /// The number of replicas in the target layout.
     pub to: u8,
 }
 

@@ -14,24 +14,24 @@ use super::ReplicationChange;
 pub struct RingStatus {
     /// The number of the epoch. It rises with every step of a change.
     pub epoch: u64,
-    /// The phase.
+    /// The phase of the current change.
     pub phase: RingPhase,
     /// Nothing is left to do: the phase is stable, no node is about to leave, and every member
     /// that answers has dropped what moved away.
     pub is_settled: bool,
-    /// Sorted by id.
+    /// The members, sorted by id.
     pub members: Vec<RingMember>,
     /// The keyspaces whose number of replicas changes.
     pub replication: Vec<ReplicationChange>,
-    /// About how many bytes the change copies in all.
+    /// The approximate number of bytes that the change copies in total.
     pub bytes: u64,
-    /// About how many of them are left.
+    /// The approximate number of bytes that remain to be copied.
     pub bytes_left: u64,
     /// How fast all nodes together are copying.
     pub bytes_per_second: u64,
-    /// The limit for each node, in bytes per second.
+    /// The limit on each node's copy rate, in bytes per second.
     pub throttle: Option<u64>,
-    /// The members that the change waits for, and why, for people.
+    /// The members that the change is waiting for, each with a human-readable reason.
     pub waits_for: Vec<(NodeId, String)>,
     /// The epoch that the last recovery began, if there was one.
     pub recovered: Option<u64>,
@@ -43,38 +43,38 @@ impl RingStatus {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// How long copying goes on at the present rate; `None` while nothing is being copied.
+    /// Estimates the remaining copy time at the current rate; `None` while nothing is being copied.
     pub fn time_left(&self) -> Option<Duration> {
         let is_copying = self.phase == RingPhase::Copying && 0 < self.bytes_per_second;
         is_copying.then(|| Duration::from_secs(self.bytes_left.div_ceil(self.bytes_per_second)))
     }
 }
 
-/// How far a change of the ring is.
+/// The phase of a change of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RingPhase {
-    /// Nothing moves.
+    /// No data is moving.
     Stable,
-    /// The new replicas copy their partitions. Only the old ones serve.
+    /// The new replicas copy their partitions. Only the old replicas serve requests.
     Copying,
     /// Requests need both the old and the new replicas. This takes seconds.
     Joint,
 }
 
-/// A member's part in the ring.
+/// A member's role in the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RingRole {
-    /// It stores data, and stays.
+    /// The node stores data, and stays in the ring.
     Storing,
-    /// It stores nothing.
+    /// The node stores no data.
     Spare,
-    /// It is in the target only.
+    /// The node stores data in the target layout, but not in the current one.
     Joining,
-    /// It exits once it has handed over its data and its hints.
+    /// The node exits once it has handed over its data and its hints.
     Leaving,
-    /// It was declared dead, and its partitions have not moved yet.
+    /// The node was declared dead, and its partitions have not moved yet.
     Dead,
 }
 
@@ -82,9 +82,10 @@ pub enum RingRole {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RingMember {
-    /// Its id.
+    /// The id of the node.
     pub node: NodeId,
-    /// The id by which its partitions are placed now: that of the node that it has replaced, or its own.
+    /// The id that currently determines which partitions the node stores: the id of the node that
+    /// it replaced, or else its own.
     pub seat: NodeId,
     /// Its address, as `host:port`.
     pub address: String,
@@ -92,17 +93,17 @@ pub struct RingMember {
     pub zone: String,
     /// Its weight in the target.
     pub weight: u32,
-    /// Its part.
+    /// The node's role in the ring.
     pub role: RingRole,
-    /// Its state, in the view of the node that answers.
+    /// Whether the node is alive, as seen by the node that answered.
     pub liveness: Liveness,
-    /// The partitions of all keyspaces that it is a replica of now.
+    /// The number of partitions, of all keyspaces, that the node currently stores.
     pub partitions: u64,
-    /// The same in the target.
+    /// The number of partitions that the node stores in the target layout.
     pub target_partitions: u64,
-    /// About how many bytes it holds of partitions; 0 if it has not answered.
+    /// The approximate size of the node's partitions; 0 if the node did not answer.
     pub bytes: u64,
-    /// About how many bytes it still has to copy.
+    /// The approximate number of bytes that the node still has to copy.
     pub bytes_left: u64,
 }
 
