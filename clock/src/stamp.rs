@@ -13,7 +13,8 @@ use std::str::FromStr;
 
 use hybrid_logical_clock::HybridLogicalClock;
 
-/// A member of the cluster. Chosen by the operator or drawn at random once; never reused.
+/// The id of a cluster member. It is chosen by the operator or drawn at random once, and is never
+/// reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -59,9 +60,9 @@ impl FromStr for NodeId {
 pub struct HybridTime(u64);
 
 impl HybridTime {
-    /// Before every event.
+    /// A time that sorts before every event.
     pub const ZERO: Self = Self(0);
-    /// After every event.
+    /// A time that sorts after every event.
     pub const MAX: Self = Self(i64::MAX as u64);
     /// The largest representable millisecond.
     pub const PHYSICAL_MS_MAX: u64 = (1 << 47) - 1;
@@ -75,7 +76,7 @@ impl HybridTime {
         Self(physical_ms << 16 | logical as u64)
     }
 
-    /// From the packed form; `None` if it is beyond [`Self::MAX`].
+    /// Creates a time from its packed form; `None` if that is beyond [`Self::MAX`].
     pub const fn from_packed(packed: u64) -> Option<Self> {
         if packed <= Self::MAX.0 { Some(Self(packed)) } else { None }
     }
@@ -105,7 +106,8 @@ impl HybridTime {
         Self(self.0 + 1)
     }
 
-    /// `ms` milliseconds later, at most [`Self::MAX`]; the logical part is kept.
+    /// The time `ms` milliseconds later, with the same logical counter. The milliseconds saturate
+    /// at those of [`Self::MAX`].
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {
         let room = Self::PHYSICAL_MS_MAX - self.physical_ms();
@@ -161,19 +163,20 @@ impl FromStr for HybridTime {
     }
 }
 
-/// When and where an event was made: unique in the cluster, and totally ordered, time first.
+/// When and at which node an event was created. Stamps are unique in the cluster and totally
+/// ordered: by time, and then by node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Hybrid time.
+    /// The hybrid time at which the event was created.
     pub time: HybridTime,
     /// The coordinator that issued the stamp; breaks ties.
     pub node: NodeId,
 }
 
 impl Stamp {
-    /// Before every event.
+    /// A stamp that sorts before every event.
     pub const ZERO: Self = Self { time: HybridTime::ZERO, node: NodeId(0) };
-    /// After every event.
+    /// A stamp that sorts after every event.
     pub const MAX: Self = Self { time: HybridTime::MAX, node: NodeId(u64::MAX) };
     /// Encoded size in bytes.
     pub const SIZE: usize = 16;
@@ -197,7 +200,7 @@ impl Stamp {
         }
     }
 
-    /// Big-endian, so that byte order is the order of stamps.
+    /// Encodes the stamp in big-endian order, so that the bytes sort as the stamps do.
     pub const fn to_bytes(self) -> [u8; Self::SIZE] {
         self.to_bits().to_be_bytes()
     }

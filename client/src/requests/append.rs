@@ -246,7 +246,8 @@ impl Append {
         match response? {
             Response::Appended { partition, stamp, offset, revision } => {
                 let stamps = (0..).take(self.count()).map(|ticks| sibling(stamp.0, ticks));
-                let (stamps, count) = (stamps.collect::<Vec<_>>(), self.count() as u64);
+                let stamps = stamps.collect::<Vec<_>>();
+                let count = self.count() as u64;
                 let versions = self.keys().scan(0, |end, of_key| {
                     *end += of_key.events.len();
                     Some(stamps[*end - 1])

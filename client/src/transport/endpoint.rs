@@ -63,19 +63,19 @@ const _: () = assert!(
     "streams that nobody reads leave room for those that somebody reads"
 );
 
-/// Timeouts and window of QUIC connections.
+/// The timeouts and flow-control windows of QUIC connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransportOptions {
     /// A connection is lost after this long without a packet. Default: 10 s.
     pub idle_timeout: Duration,
-    /// How often an idle connection sends a packet; `None` for never. Default: 3 s. At 1 s, 1,000
-    /// connections take 3.5 % of a core.
+    /// How often an idle connection sends a keep-alive packet; `None` for never. Default: 3 s. At
+    /// an interval of 1 s, 1,000 connections use 3.5 % of a core.
     pub keep_alive: Option<Duration>,
-    /// Unread bytes of all streams that the peer may send. Default: 128 MiB.
+    /// How many unread bytes the peer may send on all streams together. Default: 128 MiB.
     pub receive_window: u32,
-    /// Unread bytes of each stream that the peer may send. Default: 1 MiB.
+    /// How many unread bytes the peer may send on each stream. Default: 1 MiB.
     pub stream_window: u32,
-    /// Whether to try packets of up to 9,000 bytes, which only nodes accept. Default: no.
+    /// Whether to try packets of up to 9,000 bytes, which only nodes accept. Default: false.
     pub jumbo_frames: bool,
 }
 
@@ -282,7 +282,8 @@ mod tests {
 
     #[test]
     fn capped_buffers_are_named_with_their_remedy() {
-        let (whole, usual) = (2 * SOCKET_BUFFER_SIZE, 2 * 212_992);
+        let whole = 2 * SOCKET_BUFFER_SIZE;
+        let usual = 2 * 212_992;
         assert_eq!(capped(whole, whole), None);
         let both = capped(usual, usual).unwrap();
         assert!(both.contains("at 208 KiB"), "{both}");

@@ -48,7 +48,7 @@ pub const REVOKED: &str = "revoked.pem";
 pub struct TlsFiles {
     /// Certificates of the authorities to trust.
     pub authority: PathBuf,
-    /// The own certificate, followed by any intermediate ones.
+    /// The certificate of this client or node, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// The private key of the certificate.
     pub key: PathBuf,
@@ -73,7 +73,7 @@ impl TlsFiles {
         }
     }
 
-    /// Reads all files, and [`REVOKED`] if there is one.
+    /// Reads all three files, and [`REVOKED`] if it exists.
     ///
     /// # Errors
     /// [`TlsError::Read`], with the path of the file.
@@ -134,7 +134,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads PEM files.
+    /// Reads credentials from PEM files.
     ///
     /// # Errors
     /// [`TlsError`], with the path of the file.
@@ -142,7 +142,7 @@ impl Credentials {
         Self::from_read(&files.read()?)
     }
 
-    /// Reads PEM from memory.
+    /// Parses credentials from PEM data in memory.
     ///
     /// # Errors
     /// [`TlsError`] if a part is malformed or missing.
@@ -156,7 +156,7 @@ impl Credentials {
         })
     }
 
-    /// Uses files that were read before.
+    /// Parses credentials from files that [`TlsFiles::read`] has read.
     ///
     /// # Errors
     /// [`TlsError`], with the path of the file.
@@ -165,7 +165,8 @@ impl Credentials {
         for root in certificates(&pem.authority)? {
             roots.add(root).map_err(|error| TlsError::Authority(error.to_string()))?;
         }
-        let (authorities, roots) = (roots.len(), Arc::new(roots));
+        let authorities = roots.len();
+        let roots = Arc::new(roots);
         let unusable = |error: &dyn fmt::Display| TlsError::Authority(error.to_string());
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
             .build()
@@ -182,7 +183,7 @@ impl Credentials {
         Ok(Self { authorities, servers, clients, chain, key: Arc::new(key) })
     }
 
-    /// How many certificates of authorities are trusted: at least two while an authority is being
+    /// The number of trusted authority certificates: at least two while an authority is being
     /// replaced.
     pub fn authorities(&self) -> usize {
         self.authorities
@@ -222,8 +223,8 @@ impl Credentials {
         Ok(until_s)
     }
 
-    /// Whether this certificate names `host`, a DNS name or an IP address. `false` if it is no
-    /// valid certificate of a server at `now_s`, in seconds since the Unix epoch.
+    /// Whether this certificate names `host`, a DNS name or an IP address. Returns `false` if it is
+    /// not a valid server certificate at `now_s`, in seconds since the Unix epoch.
     pub fn names_host(&self, host: &str, now_s: u64) -> bool {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
         let name = ServerName::try_from(host);
@@ -238,7 +239,8 @@ impl Credentials {
         peer_chain(connection).is_ok_and(|chain| self.accepts_chain(&chain, now_s))
     }
 
-    /// As [`Self::accepts`], for a peer that has shown these certificates, its own first.
+    /// Like [`Self::accepts`], for a peer that presented this chain, with its own certificate
+    /// first.
     pub fn accepts_chain(&self, chain: &[CertificateDer<'_>], now_s: u64) -> bool {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
         chain.split_first().is_some_and(|(peer, between)| {
@@ -249,7 +251,7 @@ impl Credentials {
     /// The node or client that this certificate names.
     ///
     /// # Errors
-    /// [`TlsError::NotAnIdentity`].
+    /// [`TlsError::NotAnIdentity`] if the certificate does not name exactly one node or client.
     pub fn identity(&self) -> Result<PeerIdentity, TlsError> {
         PeerIdentity::of_certificate(self.chain.first().ok_or(TlsError::NoPeerCertificate)?)
     }
@@ -264,8 +266,8 @@ impl Credentials {
         QuicServerConfig::try_from(config).map_err(|error| TlsError::Setup(error.to_string()))
     }
 
-    /// TLS configuration for other protocols over TCP, and the basis of that for QUIC.
-    /// `with_clients`: clients need a certificate too.
+    /// TLS configuration for accepting connections over TCP, which is also the basis of the QUIC
+    /// configuration. With `with_clients`, clients must present a certificate too.
     ///
     /// # Errors
     /// [`TlsError`] if the credentials do not work together.

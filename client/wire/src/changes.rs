@@ -11,15 +11,16 @@ use crate::codec::{Blob, List, Text, WireStamp};
 use crate::{Provenance, Version, WireError};
 use bincode::{BorrowDecode, Encode};
 
-/// A place in the change log of one node, written as `<sequence>@<log>` with the log in 16 hex
-/// digits.
+/// A position in the change log of one node. Its text form is `<sequence>@<log>`, with the log's id
+/// in 16 hex digits.
 ///
-/// A node whose disk was replaced has a new log, in which the same sequences are other changes.
+/// A node whose disk was replaced has a new log, in which the same sequence numbers refer to other
+/// changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, BorrowDecode)]
 pub struct ChangesCursor {
     /// The id of the disk that holds the log.
     pub log: u64,
-    /// The next change to read.
+    /// The sequence number of the next change to read.
     pub sequence: u64,
 }
 
@@ -69,8 +70,8 @@ pub enum ChangesFrom {
     Oldest,
     /// After the newest change.
     Now,
-    /// At this place. If the log is not the node's current one, the subscription begins with a gap,
-    /// followed by the whole current log.
+    /// At this position. If the cursor does not belong to the node's current log, the subscription
+    /// begins with a gap, followed by the whole current log.
     Cursor(ChangesCursor),
     /// At the first change with this stamp or a later one. Changes are in order of arrival, so some
     /// that follow may have earlier stamps.
@@ -78,8 +79,8 @@ pub enum ChangesFrom {
 }
 
 impl ChangesFrom {
-    /// At this sequence of whichever log the node has now. A [`Self::Cursor`] is safer: it names
-    /// its log, so a new disk is noticed.
+    /// At this sequence of the node's current log, whichever that is. A [`Self::Cursor`] is safer:
+    /// it names its log, so a replaced disk is detected.
     #[expect(non_snake_case, reason = "programs of the first release know it as a variant")]
     pub const fn Sequence(sequence: u64) -> Self {
         Self::Cursor(ChangesCursor { log: ChangesCursor::CURRENT_LOG, sequence })
@@ -87,7 +88,7 @@ impl ChangesFrom {
 }
 
 impl ChangesCursor {
-    /// Stands for the log that a node has now. The client library asks the node for its id.
+    /// A placeholder for a node's current log. The client library asks the node for the real id.
     pub const CURRENT_LOG: u64 = u64::from_be_bytes(*b"current!");
 }
 

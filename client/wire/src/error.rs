@@ -9,7 +9,8 @@ use bincode::{BorrowDecode, Encode};
 pub enum ErrorKind {
     /// Nothing happened. Try again later.
     NothingHappened,
-    /// It may have happened, or may yet happen. Repeating it with the same request id is safe.
+    /// The request may have taken effect, or may still do so. It is safe to repeat it with the same
+    /// request id.
     Unknown,
     /// Nothing happened, and the same request will never succeed.
     ChangeRequest,
@@ -18,7 +19,7 @@ pub enum ErrorKind {
 }
 
 /// Why a request failed. The protocol numbers the variants in this order.
-// Programs may match on all of them, so a new one would break those.
+// Programs may match on all variants, so adding one would break them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum ErrorCode {
     /// The key is empty.
@@ -29,13 +30,13 @@ pub enum ErrorCode {
     PayloadTooLarge,
     /// No keyspace has this name.
     KeyspaceUnknown,
-    /// A keyspace of this name has other settings.
+    /// A keyspace of this name already exists, with other settings or other contents.
     KeyspaceExists,
-    /// Not a name: 1 to 249 of `A-Z a-z 0-9 - _ .`.
+    /// The keyspace name is invalid. A name has 1 to 249 of the characters `A-Z a-z 0-9 - _ .`.
     KeyspaceNameInvalid,
     /// A setting of the keyspace is out of range.
     KeyspaceSettingsInvalid,
-    /// The level requires more replicas than the keyspace has, or none.
+    /// The level requires more replicas than the keyspace has, or zero replicas.
     LevelTooLarge,
     /// The level is for writes only.
     LevelNotForReads,
@@ -45,19 +46,21 @@ pub enum ErrorCode {
     OutOfBounds,
     /// The stamp that the client has seen is too far ahead of the cluster's time.
     ClockSkew,
-    /// The request's epoch is not this node's.
+    /// The request was routed by a different ring epoch than this node's.
     WrongEpoch,
-    /// The node is starting or stopping, or its disk is new and the other nodes do not know yet.
+    /// The node is starting or stopping, or its disk is new and the other nodes do not know that
+    /// yet.
     NotReady,
-    /// A queue is full. Nothing was dispatched.
+    /// A queue is full. The request was not sent to any replica.
     Overloaded,
-    /// Fewer replicas are reachable than the level requires. Nothing was dispatched.
+    /// Fewer replicas are reachable than the level requires. The request was not sent to any
+    /// replica.
     Unavailable,
     /// Fewer replicas answered in time than the level requires.
     Timeout,
     /// A read was not answered by enough replicas in time. Reads change nothing.
     ReadTimeout,
-    /// Enough replicas failed that the level cannot be met any more, after dispatch.
+    /// The request was sent to the replicas, and too many of them failed for the level to be met.
     Failed,
     /// The disk is full. Nothing was written.
     DiskFull,
@@ -71,14 +74,14 @@ pub enum ErrorCode {
     SubscriptionsMax,
     /// The keyspace was dropped with all its contents.
     KeyspaceDropped,
-    /// Too few replicas are complete: the others have just started, or copy what their new, older
-    /// or repaired disk lacks.
+    /// Too few replicas have complete data. The others have just started, or are copying what their
+    /// new, outdated or repaired disk lacks.
     Incomplete,
-    /// The node is no home replica of the partition.
+    /// The node is not a home replica of the partition.
     NotHome,
-    /// The keyspace takes conditional writes only.
+    /// The keyspace accepts only conditional writes.
     ConditionalOnly,
-    /// The client lacks a right.
+    /// The client lacks a right that the request needs.
     Forbidden,
 }
 
@@ -124,7 +127,7 @@ impl ErrorCode {
 pub struct WireError {
     /// The precise reason.
     pub code: ErrorCode,
-    /// What happened and what to do about it, for people.
+    /// A human-readable description of what happened and what to do about it.
     pub message: Text,
 }
 

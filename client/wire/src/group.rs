@@ -16,18 +16,19 @@ pub struct GroupProtocol {
     pub metadata: Blob,
 }
 
-/// How far a group has processed a partition.
+/// A group's committed offset in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct GroupOffset {
     /// The name of the keyspace.
     pub keyspace: Text,
-    /// Its id: the offsets of a dropped keyspace mean nothing in a new one of the same name.
+    /// The id of the keyspace. The offsets of a dropped keyspace do not apply to a new one of the
+    /// same name.
     pub id: u64,
     /// The partition.
     pub partition: u32,
     /// The next offset to process.
     pub offset: u64,
-    /// What the member wants to remember with it.
+    /// Metadata that the member stored with the offset.
     pub note: Text,
 }
 
@@ -95,43 +96,44 @@ pub enum GroupRequest {
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct GroupMember {
-    /// Its id.
+    /// The id of the member.
     pub member: Text,
-    /// Its instance, if it has one.
+    /// The member's instance name, which survives restarts, if it has one.
     pub instance: Option<Text>,
     /// The client's name.
     pub client: Text,
-    /// What it said of itself under the group's protocol.
+    /// The metadata that the member sent for the group's assignment protocol.
     pub metadata: Blob,
-    /// What it is assigned; empty in the answer to [`GroupRequest::Join`].
+    /// The member's encoded assignment; empty in the answer to [`GroupRequest::Join`].
     pub assignment: Blob,
 }
 
-/// What a group is doing.
+/// The state of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum GroupState {
-    /// It has no members.
+    /// The group has no members.
     Empty,
-    /// Members join.
+    /// The group is waiting for its members to join.
     Joining,
-    /// The leader assigns partitions.
+    /// The group's leader is assigning the partitions.
     Assigning,
-    /// Members process their partitions.
+    /// The members are processing their partitions.
     Stable,
 }
 
 /// Why a request about a group was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum GroupRefusal {
-    /// Another node coordinates the group, or none can. `None`: unknown.
+    /// This node does not coordinate the group. Holds the node that does, or `None` if that is
+    /// unknown or no node can.
     Moved(Option<WireNode>),
-    /// The group has no such member (any more): join as a new one.
+    /// The group has no such member, or no longer has it: join as a new member.
     UnknownMember,
     /// The member belongs to an earlier generation: join again.
     OldGeneration,
     /// The members are changing: join again.
     Rebalancing,
-    /// The group is for something else, or knows no way to assign that the member knows.
+    /// The group is of another kind, or has no assignment protocol in common with the member.
     OtherProtocol,
     /// Another process has taken over the member's instance: stop.
     Replaced,
@@ -139,7 +141,7 @@ pub enum GroupRefusal {
     NotEmpty,
     /// The group does not exist.
     UnknownGroup,
-    /// The group has as many members as it may have.
+    /// The group has reached its maximum number of members.
     Full,
 }
 

@@ -4,14 +4,16 @@ use bincode::{BorrowDecode, Encode};
 
 use crate::codec::Text;
 
-/// The answer to [`Request::Process`](crate::Request::Process).
+/// A node's HTTP address and memory usage: the answer to
+/// [`Request::Process`](crate::Request::Process).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub struct NodeProcess {
-    /// Where it serves data over HTTP, such as `https://db-1:7400`; `None` if it does not.
+    /// The URL at which the node serves data over HTTP, such as `https://db-1:7400`; `None` if it
+    /// does not.
     pub http_url: Option<Text>,
-    /// The memory that it takes up, in bytes. Only Linux tells.
+    /// The memory that the node uses, in bytes. Available only on Linux.
     pub memory_bytes: Option<u64>,
-    /// The memory of its machine, or the limit of its container.
+    /// The memory of the node's machine, or the memory limit of its container, in bytes.
     pub memory_bytes_max: Option<u64>,
 }

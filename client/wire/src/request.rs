@@ -34,31 +34,31 @@ pub struct Header {
     pub until: u64,
 }
 
-/// How many distinct home replicas must answer.
+/// The consistency level of a request: how many distinct home replicas must answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Level {
-    /// One.
+    /// One replica.
     One,
-    /// Two.
+    /// Two replicas.
     Two,
-    /// More than half.
+    /// More than half of the replicas.
     Quorum,
-    /// All.
+    /// All replicas.
     All,
-    /// This many: at least 1, and at most N.
+    /// This many replicas: at least 1, and at most the number that the keyspace has.
     Count(u8),
-    /// Writes only: one replica, or a hint on the coordinator. Succeeds even while all home
-    /// replicas are down.
+    /// For writes only: one replica, or a hint that the coordinating node stores for later
+    /// delivery. Succeeds even while all home replicas are down.
     Any,
 }
 
 /// When a replica acknowledges a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Durability {
-    /// When it is on disk (`fdatasync`).
+    /// Once the write is on disk (`fdatasync`).
     Sync,
-    /// When it is in the file of the write-ahead log. It is on disk within the interval of the
-    /// node, 100 ms by default.
+    /// Once the write is in the file of the write-ahead log. It reaches the disk within the node's
+    /// sync interval, 100 ms by default.
     Interval,
 }
 
@@ -124,27 +124,29 @@ impl FromStr for Durability {
 /// How long a keyspace keeps the logs of its partitions, which consumers read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum LogRetention {
-    /// As the nodes' settings say: by default a week, and unless it is a topic, up to 4 GiB of its own
-    /// events at each node. With [`KeyspaceSettings::log_bytes`], only that size counts.
+    /// The nodes' settings decide. By default they keep a week, and except for topics at most 4 GiB
+    /// of the keyspace's events at each node. If [`KeyspaceSettings::log_bytes`] is set, only that
+    /// size applies.
     #[default]
     Node,
-    /// Each event for this many milliseconds after its stamp. It then goes within a minute. An age
-    /// below the default holds only if it was set in data format 4 or later.
+    /// Keep each event for this many milliseconds after its stamp, and then delete it within a
+    /// minute. An age below the default is enforced only if it was set in data format 4 or later.
     AgeMs(u64),
-    /// For ever.
+    /// Keep events regardless of their age.
     Forever,
 }
 
 /// The settings of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct KeyspaceSettings {
-    /// Its name.
+    /// The name of the keyspace.
     pub name: Text,
     /// N, the number of home replicas of each key: 1 to 16. When creating a keyspace, 0 means 3, or
     /// all nodes of a smaller cluster.
     pub replication: u8,
-    /// The number of partitions, which cannot change: a power of two, at most that of the ring.
-    /// When creating a keyspace, 0 means 16, or that of a smaller ring.
+    /// The number of partitions, which cannot change: a power of two, and at most the number of
+    /// ring partitions. When creating a keyspace, 0 means 16, or the number of ring partitions if
+    /// that is smaller.
     pub partitions: u32,
     /// Default level of writes.
     pub write_level: Level,
@@ -156,12 +158,14 @@ pub struct KeyspaceSettings {
     pub history_versions_max: Option<u32>,
     /// How long to keep a version after a newer one replaced it, in milliseconds; `None`: forever.
     pub history_age_ms_max: Option<u64>,
-    /// Refuses writes without a [`Condition`], so that every key is linearizable. Cannot change.
+    /// Whether writes without a [`Condition`] are refused, so that every key is linearizable.
+    /// Cannot change.
     pub conditional_only: bool,
-    /// How long to keep the logs of its partitions.
+    /// How long to keep the logs of the keyspace's partitions.
     pub log_retention: LogRetention,
-    /// How many bytes to keep of each partition's log, unless an age in `log_retention` ends it
-    /// sooner. A size below the default holds only if it was set in data format 4 or later.
+    /// How many bytes of each partition's log to keep, unless an age in `log_retention` drops
+    /// events sooner. A size below the default is enforced only if it was set in data format 4 or
+    /// later.
     pub log_bytes: Option<u64>,
 }
 
@@ -169,7 +173,8 @@ impl KeyspaceSettings {
     /// The partition of a key.
     ///
     /// # Panics
-    /// If the number of partitions is not a power of two, which it is for every existing keyspace.
+    /// If the number of partitions is not a power of two. That never applies to the settings of an
+    /// existing keyspace.
     pub fn partition_of(&self, key: &[u8]) -> u32 {
         Partitioning::new("", self.partitions, self.partitions).partition_of(key)
     }
@@ -196,7 +201,8 @@ impl Default for KeyspaceSettings {
 /// A new value for one of the [`KeyspaceSettings`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum KeyspaceSetting {
-    /// The number of replicas. Another one begins a change of the ring, and holds once that ends.
+    /// The number of replicas. A new number starts a change of the ring, and takes effect when that
+    /// change is complete.
     Replication(u8),
     /// Default level of writes.
     WriteLevel(Level),
@@ -204,11 +210,12 @@ pub enum KeyspaceSetting {
     ReadLevel(Level),
     /// Default durability of writes.
     Durability(Durability),
-    /// How many versions of a key to keep. Others are deleted permanently.
+    /// How many versions of a key to keep. Older versions are deleted permanently.
     HistoryVersionsMax(Option<u32>),
     /// How long to keep replaced versions, in milliseconds. Older ones are deleted permanently.
     HistoryAgeMsMax(Option<u64>),
-    /// How long to keep the logs of its partitions. What they have lost does not come back.
+    /// How long to keep the logs of the partitions. A longer retention does not bring back events
+    /// that were already dropped.
     LogRetention(LogRetention),
     /// How many bytes to keep of each partition's log.
     LogBytes(Option<u64>),
@@ -217,11 +224,12 @@ pub enum KeyspaceSetting {
 /// An existing keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct KeyspaceInfo {
-    /// Its id. A keyspace that is dropped and created again has a new one.
+    /// The id of the keyspace. A keyspace that is dropped and created again gets a new id.
     pub id: u64,
-    /// Its settings.
+    /// The settings of the keyspace.
     pub settings: KeyspaceSettings,
-    /// The ring partition of its first partition. The others follow at equal distances.
+    /// The ring partition that holds the keyspace's first partition. Its other partitions follow at
+    /// equal distances around the ring.
     pub ring_partition: u32,
 }
 
@@ -230,7 +238,7 @@ pub struct KeyspaceInfo {
 pub struct Cursor {
     /// The partition.
     pub partition: u32,
-    /// The last key that was read; `None`: the beginning of the partition.
+    /// The last key that was read, or `None` at the beginning of the partition.
     pub after: Option<Blob>,
 }
 

@@ -6,30 +6,30 @@ use bincode::{BorrowDecode, Encode};
 /// The state of a member, in the view of the node that answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Liveness {
-    /// It answers.
+    /// The member answers.
     Alive,
-    /// It has not answered, and is dead unless it does soon.
+    /// The member has stopped answering, and will be considered dead unless it answers soon.
     Suspect,
-    /// It is considered dead. It keeps its place in the ring.
+    /// The member is considered dead. It keeps its place in the ring.
     Dead,
-    /// It was stopped.
+    /// The member was shut down.
     Left,
-    /// It has not been heard from since the node started.
+    /// The answering node has not heard from the member since it started.
     Unknown,
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct MemberInfo {
-    /// Its id.
+    /// The id of the member.
     pub node: WireNode,
-    /// Its address for clients and peers, as `host:port`.
+    /// The address at which clients and other nodes reach the member, as `host:port`.
     pub address: Text,
-    /// Its zone; may be empty.
+    /// The member's zone; may be empty.
     pub zone: Text,
-    /// Its share of the keys, relative to the weights of the others.
+    /// The member's share of the keys, relative to the weights of the other members.
     pub weight: u32,
-    /// Its state.
+    /// Whether the member is alive.
     pub liveness: Liveness,
 }
 
@@ -48,7 +48,7 @@ pub struct RingTable {
 pub struct Topology {
     /// The name of the cluster.
     pub cluster: Text,
-    /// The node that answers.
+    /// The node that sent this topology.
     pub node: WireNode,
     /// The number of the ring epoch.
     pub epoch: u64,
@@ -58,12 +58,12 @@ pub struct Topology {
     pub partitions: u32,
     /// The members, sorted by id.
     pub members: List<MemberInfo>,
-    /// The node's limit of payloads, in bytes.
+    /// The largest payload that the node accepts, in bytes.
     pub payload_size_max: u64,
-    /// The cluster time at the node, in milliseconds since the Unix epoch; 0
-    /// if it does not know it yet.
+    /// The cluster time at the node, in milliseconds since the Unix epoch; 0 if the node does not
+    /// know it yet.
     pub time_ms: u64,
-    /// The placement tables, one per number of replicas that a keyspace has. Empty unless
+    /// The placement tables, one for each replica count that some keyspace uses. Empty unless
     /// requested.
     pub tables: List<RingTable>,
 }
@@ -205,7 +205,7 @@ pub struct DiskStatus {
 /// The status of a node. Counters start at 0 when the node starts.
 #[derive(Clone, Debug, PartialEq, Encode, BorrowDecode)]
 pub struct NodeStatus {
-    /// Its id.
+    /// The id of the node.
     pub node: WireNode,
     /// Version of Starling.
     pub version: Text,
@@ -213,18 +213,18 @@ pub struct NodeStatus {
     pub cluster: Text,
     /// Milliseconds since the node started.
     pub uptime_ms: u64,
-    /// Its hybrid clock, packed.
+    /// The node's hybrid clock, in packed form.
     pub clock: u64,
-    /// Its wall clock, in milliseconds since the Unix epoch.
+    /// The node's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// How far its wall clock is ahead of the median of the members, in milliseconds; 0 while it
-    /// hears from no other member.
+    /// How far the node's wall clock is ahead of the median of the members' clocks, in
+    /// milliseconds; 0 while it hears from no other member.
     pub wall_ahead_ms: i64,
-    /// The members as it sees them.
+    /// The members as this node sees them.
     pub members: List<MemberInfo>,
-    /// What its storage holds.
+    /// The sizes and state of the node's storage.
     pub storage: StorageStatus,
-    /// Hints that it holds for others.
+    /// The hints that the node holds: writes that it still has to deliver to other nodes.
     pub hints: List<PeerHints>,
     /// Writes coordinated.
     pub writes: u64,
@@ -244,12 +244,13 @@ pub struct NodeStatus {
     pub in_flight: u64,
     /// Open change subscriptions.
     pub subscriptions: u64,
-    /// How long the oldest event that is in no log yet has waited for that, in milliseconds.
+    /// How long the oldest event that is not yet in its partition's log has been waiting, in
+    /// milliseconds.
     pub log_delay_ms: u64,
-    /// Its certificates.
+    /// The node's certificates.
     pub certificate: CertificateStatus,
-    /// How complete its disk is.
+    /// Whether the node's disk has all the data that it should have.
     pub disk: DiskStatus,
-    /// Damage found on its disk.
+    /// Damage found on the node's disk.
     pub damage: DamageStatus,
 }

@@ -4,52 +4,60 @@ use bincode::{BorrowDecode, Encode};
 
 use crate::codec::{List, Text};
 
-/// The answer to [`Request::Usage`](crate::Request::Usage). A file with several names counts once.
+/// A node's disk usage: the answer to [`Request::Usage`](crate::Request::Usage). A file with
+/// several hard links counts once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub struct NodeUsage {
-    /// Bytes by kind of file: `tables`, `changes`, `archives`, `wal`, `hints`, `damaged` and `reserve`. There may be more kinds.
+    /// Bytes by kind of file: `tables`, `changes`, `archives`, `wal`, `hints`, `damaged` and
+    /// `reserve`. More kinds may be added.
     pub files: List<(Text, u64)>,
-    /// Each keyspace, whether or not the node has any of it.
+    /// The usage of every keyspace, including those of which the node stores nothing.
     pub keyspaces: List<KeyspaceUsage>,
-    /// Up to 16 topics that do not exist, and that Kafka's clients have wanted to use in the last ten minutes.
+    /// Up to 16 topics that do not exist, and that Kafka clients have tried to use in the last ten
+    /// minutes.
     pub missing_topics: List<Text>,
     /// How many erasures the node knows.
     pub erasures: u64,
-    /// For how many of them it may still have values on its disk.
+    /// The number of those erasures whose values may still be on the node's disk.
     pub erasures_on_disk: u64,
 }
 
-/// What one node keeps of a keyspace.
+/// How much of a keyspace one node stores, and the retention limits that apply there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub struct KeyspaceUsage {
-    /// Its id.
+    /// The id of the keyspace.
     pub id: u64,
-    /// Its name.
+    /// The name of the keyspace.
     pub name: Text,
-    /// Clients do not see it: it is dropped, or being restored. Another keyspace may have its name.
+    /// Whether clients cannot see the keyspace, because it is dropped or being restored. Another
+    /// keyspace may then have the same name.
     pub is_hidden: bool,
-    /// Its share of the tables, which have values and histories, in bytes: an estimate.
+    /// The keyspace's estimated share of the tables, which hold values and histories, in bytes.
     pub table_bytes: u64,
-    /// Its share of the change log, as far as its logs still need that, in bytes: an estimate.
+    /// The keyspace's estimated share of the node's change log, in bytes, counting only what its
+    /// partition logs still need.
     pub change_bytes: u64,
-    /// The size of its logs' archives, in bytes.
+    /// The size of the archives of the keyspace's logs, in bytes.
     pub archive_bytes: u64,
-    /// When the oldest record of its logs was written, in milliseconds since the Unix epoch. It may be some seconds
-    /// out of date.
+    /// When the oldest record in the keyspace's logs was written, in milliseconds since the Unix
+    /// epoch. May be a few seconds out of date.
     pub oldest_ms: Option<u64>,
-    /// Its logs keep records for this many milliseconds; `None`: at any age.
+    /// The age up to which the logs keep records, in milliseconds; `None` if there is no age limit.
     pub age_ms_max: Option<u64>,
-    /// Each of its logs keeps this many bytes.
+    /// The size limit of each partition's log, in bytes.
     pub partition_bytes_max: Option<u64>,
-    /// Its archives at this node together keep this many bytes.
+    /// The size limit of all the keyspace's archives at this node together, in bytes.
     pub node_bytes_max: Option<u64>,
-    /// One of its bounds is below the default, and was set before data format 4. Until it is set again, the logs
-    /// also keep what they would by default.
+    /// Whether one of the limits is not enforced, because it is below the default and was set
+    /// before data format 4. Until that limit is set again, the logs also keep what they would keep
+    /// by default.
     pub has_unenforced_bound: bool,
-    /// How many of its logs lack records here, which the node is fetching from other replicas.
+    /// The number of the keyspace's logs that lack records at this node. The node is fetching those
+    /// records from other replicas.
     pub lacking_logs: u64,
-    /// How many files of its archives the node has removed early since its start, because the disk was full.
+    /// The number of archive files that the node has deleted early since it started, because the
+    /// disk was full.
     pub files_given_up: u64,
 }

@@ -19,8 +19,8 @@ use crate::{ParseTtlError, TTL_HEADER, Ttl};
 pub struct Attributes {
     /// When the event happened according to its producer, in milliseconds since the Unix epoch.
     pub produced_ms: Option<u64>,
-    /// Names and values. `None` is a header without a value, which Kafka distinguishes from an
-    /// empty one. The content type is the value of `content-type`.
+    /// The headers, as names and values. `None` is a header without a value, which Kafka
+    /// distinguishes from an empty value. The content type is the value of `content-type`.
     pub headers: Vec<(String, Option<Bytes>)>,
 }
 
@@ -47,10 +47,10 @@ impl Attributes {
         self.headers.iter().rfind(|(it, _)| it == name)?.1.as_ref()
     }
 
-    /// Encodes them; no bytes if there is neither a time nor a header.
+    /// Encodes the attributes. The result is empty if there is neither a time nor a header.
     ///
     /// # Errors
-    /// [`AttributesTooLarge`].
+    /// [`AttributesTooLarge`] if the encoding would exceed [`ATTRIBUTES_SIZE_MAX`].
     pub fn encode(&self) -> Result<Bytes, AttributesTooLarge> {
         let size = self.encoded_len();
         if size == 0 {
@@ -103,7 +103,8 @@ impl Attributes {
         time + self.headers.iter().map(header).sum::<usize>()
     }
 
-    /// Decodes them, and passes over an [`Annotation`]. Values share the buffer of `bytes`.
+    /// Decodes attributes, skipping an [`Annotation`] if there is one. The header values share the
+    /// buffer of `bytes`.
     ///
     /// # Errors
     /// [`DecodeError`] if the bytes are malformed.
@@ -115,10 +116,10 @@ impl Attributes {
         Ok(Self { produced_ms, headers })
     }
 
-    /// The time to live that encoded attributes ask for, without allocating memory.
+    /// Reads the time to live from encoded attributes, without allocating memory.
     ///
     /// # Errors
-    /// [`ParseTtlError`] if [`TTL_HEADER`] has another value.
+    /// [`ParseTtlError`] if the value of [`TTL_HEADER`] is not a time to live.
     pub fn ttl(bytes: &[u8]) -> Result<Option<Ttl>, ParseTtlError> {
         let mut last = None;
         let visited = visit(bytes, |(name, value)| {
@@ -132,7 +133,7 @@ impl Attributes {
     /// Checks that [`Self::decode`] accepts the bytes, without allocating memory.
     ///
     /// # Errors
-    /// As [`Self::decode`].
+    /// The same as for [`Self::decode`].
     pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
         visit(bytes, |_| {}).map(drop)
     }
