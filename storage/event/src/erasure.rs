@@ -84,7 +84,8 @@ impl Erasure {
     /// Decodes the erasure at the start of `bytes`.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut from = Reader(bytes);
-        let (keyspace, name) = (KeyspaceId(from.u64().ok()?), from.u64().ok()?);
+        let keyspace = KeyspaceId(from.u64().ok()?);
+        let name = from.u64().ok()?;
         let partition = Some(from.u32().ok()?).filter(|it| *it != u32::MAX);
         let scope = match (from.u16().ok()?, u128::from_le_bytes(from.array().ok()?)) {
             (0, hash) => Scope::Key(hash),
@@ -120,25 +121,25 @@ pub struct ErasureReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub enum PurgeStage {
-    /// There are none.
+    /// No erased values are on the disk.
     #[default]
     Done,
-    /// It waits for its daily pass.
+    /// The node waits for its daily purge.
     Scheduled,
-    /// It rewrites its files.
+    /// The node is rewriting its files.
     Rewriting,
-    /// It waits until all replicas of an index have deleted its old entries.
+    /// The node waits until all replicas of an index have deleted the index's old entries.
     Indexes,
-    /// It waits until other nodes have taken its hints.
+    /// The node waits until it has delivered its hints to other nodes.
     Hints,
-    /// It waits until its change log has dropped them.
+    /// The node waits until its change log has dropped the erased values.
     ChangeLog,
-    /// It waits until a repair has ended, and the damaged files can go.
+    /// The node waits until a repair has finished, so that it can delete the damaged files.
     Repair,
 }
 
 impl PurgeStage {
-    /// Its name in JSON, such as `change-log`.
+    /// The name of the stage in JSON, such as `change-log`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Done => "done",

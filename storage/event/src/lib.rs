@@ -77,25 +77,25 @@ impl KeyspaceId {
     }
 }
 
-/// The client's id of a request, which tells a retry from a new write.
+/// The id that a client gives a request, which lets nodes distinguish a retry from a new write.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, BorrowDecode,
 )]
 pub struct RequestId {
     /// The client's id, which it draws at random.
     pub client: u64,
-    /// The client's own count of its requests.
+    /// The number of the request among this client's requests.
     pub sequence: u64,
 }
 
 impl RequestId {
-    /// Whether a client made it: no client has the id 0.
+    /// Whether the id came from a client. No client has the id 0.
     pub fn is_named(self) -> bool {
         self.client != 0
     }
 
-    /// The id that an event of this append has, with so many `before` it. That of the first one is
-    /// the append's own. DO NOT CHANGE: repetitions are recognized by it.
+    /// The request id of the event of this append that has `before` events before it. The first
+    /// event has the id of the append itself. DO NOT CHANGE: nodes recognize retries by these ids.
     #[must_use]
     pub fn of_part(self, before: u16) -> Self {
         // Odd, so that its multiples differ, and far from the ids of neighbouring clients.
@@ -132,7 +132,7 @@ impl Action {
         }
     }
 
-    /// Its name: `put` or `delete`.
+    /// The name of the action: `put` or `delete`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -159,22 +159,24 @@ impl FromStr for Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, BorrowDecode)]
 #[repr(u8)]
 pub enum Provenance {
-    /// A coordinator sent it as the write itself.
+    /// A coordinator sent the event as part of the original write.
     Write = 1,
-    /// The holder of a hint delivered it.
+    /// Another node had kept the event as a hint while this replica was unreachable, and delivered
+    /// it.
     Hint = 2,
-    /// A read found this replica behind.
+    /// A read found that this replica lacked the event.
     ReadRepair = 3,
-    /// A comparison of digests found it missing.
+    /// A comparison of digests between replicas found that the event was missing.
     AntiEntropy = 4,
-    /// A range moved here.
+    /// The event came with a range of keys that moved to this node.
     Transfer = 5,
-    /// Its time to live expired.
+    /// The event is the delete of a value whose time to live ran out.
     Expiry = 6,
-    /// A cut of its partition's log names it, and this replica lacked it.
+    /// The partition's log includes the event, and this replica lacked it.
     Log = 7,
-    /// A delete of a key that the other replicas deleted so long ago that they have no trace of it:
-    /// this disk is older. It is in no log.
+    /// The event deletes a key that this replica's outdated disk still had, and that the other
+    /// replicas deleted so long ago that they have no trace of it. Such a delete is in no partition
+    /// log.
     Forgotten = 0,
 }
 
@@ -210,10 +212,12 @@ impl EventId<'_> {
     /// xxh3-64 of keyspace (8 bytes, little-endian), key, stamp (16 bytes). It is the same on every
     /// node and must never change, as replicas compare digests of it.
     pub fn hash(&self) -> u64 {
-        let (keyspace, stamp) = (self.keyspace.0.to_le_bytes(), self.stamp.to_bytes());
+        let keyspace = self.keyspace.0.to_le_bytes();
+        let stamp = self.stamp.to_bytes();
         // Hashing one contiguous buffer is several times faster than hashing three pieces.
         let mut bytes = [0; 128];
-        let (head, size) = (keyspace.len(), keyspace.len() + self.key.len());
+        let head = keyspace.len();
+        let size = keyspace.len() + self.key.len();
         if let Some(piece) = bytes.get_mut(..size + stamp.len()) {
             put_array(piece, 0, keyspace);
             piece[head..size].copy_from_slice(self.key);
