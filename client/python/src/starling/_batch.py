@@ -22,7 +22,8 @@ def result_of(answer: Json) -> Result | Error:
 async def run(cluster: Cluster, template: Call, operations: list[Json]) -> list[Result]:
     results: dict[int, Result | Error] = {}
     maybe_done: set[int] = set()
-    left, deadline = list(range(len(operations))), cluster.deadline(template.timeout)
+    left = list(range(len(operations)))
+    deadline = cluster.deadline(template.timeout)
     while left:
         body = dumps({"operations": [operations[at] for at in left]})
         call = replace(template, body=body, timeout=deadline - monotonic())
@@ -47,6 +48,7 @@ async def run(cluster: Cluster, template: Call, operations: list[Json]) -> list[
     if errors := [it for it in results.values() if isinstance(it, Error)]:
         worst = max(errors, key=lambda it: isinstance(it, OutcomeUnknown))
         failure = BatchError(f"{len(errors)} of {len(results)} operations have failed: {worst}", worst.code)
-        failure.kind, failure.results = worst.kind, list(results.values())
+        failure.kind = worst.kind
+        failure.results = list(results.values())
         raise failure
     return [it for it in results.values() if not isinstance(it, Error)]

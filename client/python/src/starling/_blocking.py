@@ -1,4 +1,4 @@
-"""The classes for programs without asyncio. Their methods take their signatures from the asynchronous ones."""
+"""The blocking API, for programs without asyncio. Each method wraps the asynchronous method of the same name."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator
 from functools import wraps
@@ -58,14 +58,19 @@ def iterate_and_close(items: AsyncGenerator[T, None]) -> Generator[T, None, None
 
 
 class Member(Wrapper[AsyncMember]):
-    """Iterate over it. An event counts as processed when the loop asks for the next, or a `with` ends without error."""
+    """A member of a consumer group. Iterate over it to get the events of its partitions.
+
+    An event counts as processed when the loop asks for the next one, or when a `with` block around the member ends
+    without an exception. Processed events are committed about once a second. After a failure, the events that were not
+    committed are delivered again.
+    """
 
     commit = blocking(AsyncMember.commit)
     stop = adapted(AsyncMember.stop, lambda _: None)
 
     @property
     def partitions(self) -> list[int]:
-        """Those that this member reads now."""
+        """The partitions that are currently assigned to this member."""
         return self._inner.partitions
 
     def __enter__(self) -> Self:
@@ -76,22 +81,27 @@ class Member(Wrapper[AsyncMember]):
         complete(self._inner.__aexit__(*error))
 
     def __iter__(self) -> Iterator[Change]:
-        # The end of a `with` closes its loop, once it is known whether the last event has failed.
+        # Inside a `with` block, `__exit__` closes the generator, because only it knows whether the last event failed.
         return iterate(self._inner._loop) if self._inner._loop else iterate_and_close(self._inner._run())
 
 
 class Lease(Wrapper[AsyncLease]):
-    """A context manager that takes the lease, renews it, and gives it up. Its end raises `LeaseLost` if it was lost."""
+    """A lease on a key, used as a context manager.
+
+    Entering the `with` block acquires the lease, which is then renewed in the background. Leaving the block releases
+    the lease, or raises `LeaseLost` if it was lost in the meantime.
+    """
 
     wait_lost = blocking(AsyncLease.wait_lost)
 
     @property
     def held(self) -> bool:
+        """Whether this process still holds the lease."""
         return self._inner.held
 
     @property
     def token(self) -> int:
-        """A fencing token: that of each later holder is greater."""
+        """A fencing token: every later holder of the lease gets a greater one."""
         return self._inner.token
 
     def __enter__(self) -> Self:
@@ -103,7 +113,11 @@ class Lease(Wrapper[AsyncLease]):
 
 
 class Keyspace(Wrapper[AsyncKeyspace]):
-    """Times are in seconds. Writes with the same `request_id` and key happen once within an hour."""
+    """Reads and writes the keys of one keyspace. Get one from `Client.keyspace`.
+
+    All durations are in seconds. Writes with the same `request_id` and key are applied only once within an hour, so you
+    can safely repeat a write with the `request_id` of its `OutcomeUnknown` error.
+    """
 
     get = blocking(AsyncKeyspace.get)
     put = blocking(AsyncKeyspace.put)
@@ -126,6 +140,7 @@ class Keyspace(Wrapper[AsyncKeyspace]):
 
     @property
     def name(self) -> str:
+        """The name of the keyspace."""
         return self._inner.name
 
 
@@ -134,10 +149,10 @@ class ThreadedClient(AsyncClient):
 
 
 class Client(Wrapper[AsyncClient]):
-    """A client of a cluster. One is enough for all threads of a process."""
+    """A blocking client of a cluster. All threads of a process can share one."""
 
     def __init__(self, addresses: str | Iterable[str] = DEFAULT_ADDRESS, **options: Unpack[Options]) -> None:
-        """Connects at the first request. The options are those of `AsyncClient`."""
+        """Creates a client, which connects on its first request. See `AsyncClient` for the options."""
         super().__init__(ThreadedClient(addresses, **options))
 
     keyspace = adapted(AsyncClient.keyspace, Keyspace)
@@ -148,15 +163,16 @@ class Client(Wrapper[AsyncClient]):
     close = blocking(AsyncClient.close)
 
     def create_keyspace(self, name: str, **settings: Unpack[Settings]) -> Keyspace:
-        """Creates a keyspace, or gives these settings to the one that exists."""
+        """Creates a keyspace and returns it. If the keyspace already exists, these settings are applied to it."""
         return Keyspace(complete(self._inner.create_keyspace(name, **settings)))
 
     def alter_keyspace(self, name: str, **settings: Unpack[Settings]) -> None:
+        """Changes settings of a keyspace. Raises `Refused` if the keyspace does not exist."""
         complete(self._inner.alter_keyspace(name, **settings))
 
     @property
     def nodes(self) -> list[str]:
-        """The addresses that it knows. It uses the first."""
+        """The addresses of the known nodes, in the order in which the client tries them."""
         return self._inner.nodes
 
     def __enter__(self) -> Self:

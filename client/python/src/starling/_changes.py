@@ -1,4 +1,4 @@
-"""Reads a stream of changes, and continues it at another node."""
+"""Reads a stream of changes, and resumes it at another node after a failure."""
 
 import inspect
 import json
@@ -24,14 +24,20 @@ async def notify(callback: Callable[..., object] | None, *arguments: object) -> 
 async def report_gap(line: Json, on_gap: OnGap | None) -> None:
     partition, first, end = (line["gap"][name] for name in ("partition", "from", "to"))
     gap = Gap(f"partition {partition} has lost events before offset {end}: start at a snapshot, or pass on_gap", "Gap")
-    gap.partition, gap.first, gap.end, gap.cursor = partition, first, end, line["cursor"]
+    gap.partition = partition
+    gap.first = first
+    gap.end = end
+    gap.cursor = line["cursor"]
     if not on_gap:
         raise gap
     await notify(on_gap, gap)
 
 
 def parse(pending: bytearray, chunk: bytes) -> list[Json]:
-    """The lines that this chunk completes. `iter_lines` would also split at U+2028 within a value."""
+    """Returns the JSON lines that this chunk completes, and keeps the incomplete rest in `pending`.
+
+    httpx's `iter_lines` cannot be used, because it also splits at a U+2028 inside a value.
+    """
     whole, newline, rest = chunk.rpartition(b"\n")
     lines: list[Json] = []
     if newline:
@@ -42,12 +48,16 @@ def parse(pending: bytearray, chunk: bytes) -> list[Json]:
 
 
 async def read(cluster: Cluster, keyspace: str, query: Json) -> AsyncGenerator[list[Json], None]:
-    """Yields lines as they arrive, and none after each failure. A stream that follows waits out any outage."""
+    """Yields lists of lines as they arrive, and an empty list after each failure.
+
+    With `follow`, the stream keeps reconnecting however long an outage lasts.
+    """
     query = query | {"marks": True, "heartbeat_ms": HEARTBEAT_MS}
     deadline = None
     while True:
         call = Call("GET", f"{keyspace}/changes", query, answer="stream")
-        response, pending = None, bytearray()
+        response = None
+        pending = bytearray()
         error: Error = Unavailable("the stream of changes broke off")
         try:
             response = await cluster.request(call)
@@ -55,7 +65,8 @@ async def read(cluster: Cluster, keyspace: str, query: Json) -> AsyncGenerator[l
                 lines = parse(pending, chunk)
                 cursor = next((line["cursor"] for line in reversed(lines) if "cursor" in line), query["from"])
                 if cursor != query["from"]:
-                    query["from"], deadline = cursor, None
+                    query["from"] = cursor
+                    deadline = None
                 cluster.refresh()
                 yield lines
                 for line in (line for line in lines if "key" not in line):
@@ -64,7 +75,7 @@ async def read(cluster: Cluster, keyspace: str, query: Json) -> AsyncGenerator[l
                     if "problem" in line:
                         raise of_problem(line["problem"])
                     if "lost" in line:
-                        # This node may be the one that is cut off.
+                        # Try another node: this one may be the node that is cut off from the rest.
                         raise Unavailable(f"no node serves the partitions {line['lost']}", "PartitionsLost")
         except (Unavailable, Unreachable) as cause:
             if not cluster.has_connected or not (response or query["follow"]):

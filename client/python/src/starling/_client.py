@@ -20,6 +20,8 @@ DEFAULT_ADDRESS = "http://127.0.0.1:7400"
 
 
 class Options(TypedDict, total=False):
+    """The keyword arguments of `Client`. `AsyncClient` describes them."""
+
     user: str | None
     password: str
     token: str | None
@@ -29,7 +31,7 @@ class Options(TypedDict, total=False):
 
 
 class AsyncClient:
-    """A client for asyncio. One is enough for all tasks of an event loop."""
+    """A client of a cluster, for asyncio. All tasks of an event loop can share one."""
 
     _runtime: ClassVar[type[Runtime]] = Asyncio
 
@@ -44,11 +46,15 @@ class AsyncClient:
         timeout: float = 15,
         discover: bool = True,
     ) -> None:
-        """Connects at the first request, and then finds the other nodes, unless `discover` is false.
+        """Creates a client, which connects on its first request.
 
-        `ca` names the authority that signs the nodes' certificates. `timeout` is for a request with all its retries.
+        `addresses` are the URLs of one or more nodes. The client finds the other nodes by itself, unless `discover` is
+        false. It authenticates with `token` if that is given, and otherwise with `user` and `password`. `ca` is the
+        certificate file of the authority that signed the nodes' certificates, or an SSL context. `timeout` is the
+        default time limit of a request including its retries, in seconds.
         """
-        nodes, headers = Nodes([addresses] if isinstance(addresses, str) else addresses), {}
+        nodes = Nodes([addresses] if isinstance(addresses, str) else addresses)
+        headers = {}
         if token is not None:
             headers["authorization"] = f"Bearer {token.strip()}"
         elif user is not None:
@@ -59,33 +65,36 @@ class AsyncClient:
 
     @property
     def nodes(self) -> list[str]:
-        """The addresses that it knows. It uses the first."""
+        """The addresses of the known nodes, in the order in which the client tries them."""
         return list(self._cluster.nodes.order)
 
     def keyspace(self, name: str = "default") -> AsyncKeyspace:
-        """Sends nothing, so the keyspace need not exist yet."""
+        """Returns a handle to a keyspace. This sends no request, so the keyspace need not exist yet."""
         return AsyncKeyspace(self._cluster, name)
 
     async def keyspaces(self) -> dict[str, Settings]:
+        """Returns the settings of all keyspaces, by name."""
         listed = (await self._cluster.request(Call("GET", "keyspaces"))).json()["keyspaces"]
         return {settings.pop("name"): settings for settings in listed}
 
     async def create_keyspace(self, name: str, **settings: Unpack[Settings]) -> AsyncKeyspace:
-        """Creates a keyspace, or gives these settings to the one that exists."""
+        """Creates a keyspace and returns it. If the keyspace already exists, these settings are applied to it."""
         await self._change("PUT", segment(name), dumps(settings))
         return self.keyspace(name)
 
     async def alter_keyspace(self, name: str, **settings: Unpack[Settings]) -> None:
+        """Changes settings of a keyspace. Raises `Refused` if the keyspace does not exist."""
         try:
             await self._change("PUT", segment(name), dumps(settings), if_match="*")
         except Conflict:
             raise Refused(f"no such keyspace: {name!r}", "KeyspaceUnknown") from None
 
     async def drop_keyspace(self, name: str) -> None:
+        """Drops a keyspace with all its keys and their history. `undrop_keyspace` can bring it back for a day."""
         try:
             await self._change("DELETE", segment(name))
         except OutcomeUnknown as error:
-            # An earlier attempt has dropped it.
+            # If the keyspace is gone, an earlier attempt of this request has dropped it.
             if error.code not in ("KeyspaceUnknown", "KeyspaceDropped"):
                 raise
 
@@ -94,11 +103,11 @@ class AsyncClient:
         await self._change("POST", f"{segment(name)}/undrop")
 
     async def protect_keyspace(self, name: str, protected: bool = True) -> None:
-        """Makes a keyspace refuse to be dropped, or lifts that."""
+        """Protects a keyspace from being dropped. With `protected=False`, removes the protection."""
         await self._change("PUT" if protected else "DELETE", f"{segment(name)}/protection")
 
     async def close(self) -> None:
-        """Members of groups commit what they have processed, and leave."""
+        """Closes the client. Its consumer group members first commit what they have processed, and leave."""
         await self._cluster.close()
 
     async def __aenter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""Sends a request until a node answers it."""
+"""Sends a request, and retries it at other nodes until one answers or the timeout passes."""
 
 import logging
 import math
@@ -20,13 +20,14 @@ from ._runtime import Runtime
 
 log = logging.getLogger("starling")
 
-# In seconds. A node that is silent for this long is taken for frozen. It doubles each time, in case all are only slow.
+# A node that is silent for this many seconds is considered frozen. The limit doubles after each timeout, in case all
+# nodes are merely slow.
 SILENCE = 1.5
 PAUSE = 0.2
 DISCOVERY_INTERVAL = 10
 # The slowest rate at which a node is expected to store a body, in bytes per second.
 PACE = 1 << 20
-# Further requests wait: a node has few connections, and httpx slows down with many.
+# The most requests in flight. Further ones wait: a node accepts few connections, and httpx slows down with many.
 REQUESTS_MAX = 16
 
 
@@ -43,12 +44,13 @@ class Call:
     query: Mapping[str, object] = field(default_factory=dict)
     body: bytes = b""
     headers: Mapping[str, str | None] = field(default_factory=dict)
-    # Only writes have one.
+    # Only writes have a request id.
     request_id: str | None = None
     timeout: float | None = None
     # A slow request may take all its time, as long as its node answers health checks.
     answer: Literal["quick", "slow", "stream"] = "quick"
-    # Set while it runs: the last node, and whether an attempt may have taken effect without saying so.
+    # Updated while the call runs: the last node that was tried, and whether an attempt may have taken effect without
+    # confirming it.
     node: str = ""
     is_open: bool = False
 
@@ -61,11 +63,15 @@ def problem_of(response: httpx.Response) -> Json:
 
 class Cluster:
     def __init__(self, runtime: Runtime, nodes: Nodes, headers: dict[str, str], timeout: float, discover: bool) -> None:
-        self.runtime, self.nodes, self.headers, self.timeout = runtime, nodes, headers, timeout
+        self.runtime = runtime
+        self.nodes = nodes
+        self.headers = headers
+        self.timeout = timeout
         self.discover_at = -math.inf if discover else math.inf
         self.has_connected = False
         self.turns = runtime.Semaphore(REQUESTS_MAX)
-        # How each member leaves its group. After a `break`, asyncio ends its loop only some time later.
+        # For each group member, a function that makes it leave its group. `close` calls them, because after a `break`
+        # asyncio finalizes the member's generator only some time later.
         self.farewells: set[Callable[[], Awaitable[None]]] = set()
 
     async def close(self) -> None:
@@ -80,7 +86,7 @@ class Cluster:
             return await self.request_now(call)
 
     async def request_now(self, call: Call) -> httpx.Response:
-        """Does not wait for other requests."""
+        """Sends the request at once, even if `REQUESTS_MAX` others are in flight."""
         deadline = self.deadline(call.timeout)
         if self.discover_at == -math.inf:
             await self.discover(deadline)
@@ -92,7 +98,7 @@ class Cluster:
 
     async def discover(self, deadline: float) -> None:
         call = Call("GET", "nodes")
-        # A proxy may refuse this route alone. Any other cause comes up again with the request itself.
+        # A proxy may refuse just this route. Any other cause of a refusal will recur with the actual request.
         with suppress(Refused):
             answer = (await self.retry(call, deadline)).json()
             self.nodes.learn(call.node, answer)
@@ -108,7 +114,8 @@ class Cluster:
             self.runtime.spawn(discover())
 
     async def retry(self, call: Call, deadline: float) -> httpx.Response:
-        silence, attempts = SILENCE + len(call.body) / PACE, 0
+        silence = SILENCE + len(call.body) / PACE
+        attempts = 0
         error: Error | None = None
         while (left := deadline - monotonic()) > 0:
             if self.runtime.http.is_closed:
@@ -120,7 +127,7 @@ class Cluster:
             except httpx.TransportError as cause:
                 call.is_open |= not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout)
                 silence *= 2 if isinstance(cause, httpx.TimeoutException) else 1
-                # A node's reason says more.
+                # Keep an earlier error from a node, which is more informative.
                 if not isinstance(error, Unavailable):
                     error = Unreachable(f"{call.node} does not answer ({cause!r}): check the address and the node")
             else:
@@ -146,7 +153,8 @@ class Cluster:
     async def attempt(self, call: Call, silence: float, left: float) -> httpx.Response:
         headers = self.headers | {name: value for name, value in call.headers.items() if value is not None}
         if call.request_id is not None:
-            # A header cannot have every text. DO NOT CHANGE: a repetition may come from another release or language.
+            # Hex-encoded, because a header cannot hold arbitrary text. DO NOT CHANGE the encoding: a retry may come
+            # from another release, or from the client of another language.
             headers["idempotency-key"] = key_bytes(call.request_id).hex()
         wait = min(silence, left)
         timeouts = {
@@ -165,7 +173,7 @@ class Cluster:
         except httpx.InvalidURL as error:
             raise Refused(f"a key or an option is too long: {error}", "Malformed") from None
         except httpx.LocalProtocolError:
-            # Its text may quote the token.
+            # Hide the original error, whose text may quote the token.
             raise Refused(
                 "a token, a stamp or a time to live has a character that it cannot have", "Malformed"
             ) from None
@@ -175,5 +183,5 @@ class Cluster:
         try:
             await self.runtime.send(httpx.Request("GET", f"{node}/health/live", extensions={"timeout": timeouts}))
         except httpx.TransportError as error:
-            # Not an error of connecting, because the request itself was sent.
+            # Report a read error rather than a connect error, because the request itself was sent.
             raise httpx.ReadTimeout("it fails its health check") from error

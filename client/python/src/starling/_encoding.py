@@ -33,7 +33,7 @@ def key_bytes(key: Key) -> bytes:
 
 
 def key_text(key: str | Json) -> str:
-    """As with file names, bytes that are not UTF-8 become surrogates, which `key_bytes` turns back."""
+    """Decodes a key. As with file names, bytes that are not UTF-8 become surrogates, which `key_bytes` restores."""
     return key if isinstance(key, str) else from_json(key).decode(errors="surrogateescape")
 
 
@@ -67,14 +67,14 @@ def ttl_text(ttl: Ttl | None) -> str | None:
 
 
 def segment(name: str) -> str:
-    # In a URL, these would name the resource above.
+    # In a URL, these names would refer to a parent resource.
     if name in ("", ".", ".."):
         raise ValueError(f"{name!r} cannot be the name of a keyspace, an index or a group")
     return quote(name, safe="")
 
 
 def query_string(query: Mapping[str, object]) -> str:
-    """Leaves out what is None, and repeats the name for a list."""
+    """Encodes a query. Omits parameters that are None, and repeats a parameter for each item of a list."""
     pairs = []
     for name, values in query.items():
         for value in values if isinstance(values, list) else [values]:

@@ -1,4 +1,4 @@
-"""Errors, by what the caller should do: see G2 in GUARANTEES.md."""
+"""The errors, classified by what the caller should do: see G2 in GUARANTEES.md."""
 
 from collections.abc import Sequence
 from typing import Literal
@@ -10,7 +10,10 @@ REJECTIONS = {"NotJson", "NotObject", "NotNumber", "Overflow", "BelowMinimum", "
 
 
 class Error(Exception):
-    """`kind` says what to do, and `code` names the node's reason, if it gave one."""
+    """The base class of this package's errors.
+
+    `kind` says what the caller should do, and `code` is the node's error code, if it sent one.
+    """
 
     kind: Kind
 
@@ -20,7 +23,7 @@ class Error(Exception):
 
 
 class Unavailable(Error):
-    """Nothing happened: try again later."""
+    """The cluster cannot serve the request now. Nothing happened: try again later."""
 
     kind = "nothing_happened"
 
@@ -32,7 +35,10 @@ class Unreachable(Error):
 
 
 class OutcomeUnknown(Error):
-    """The write may have happened, or may yet. Repeat it with this `request_id`, and it happens once."""
+    """The write may have taken effect, or may still do so.
+
+    Repeat the write with this error's `request_id`, and it is applied only once.
+    """
 
     kind = "unknown"
 
@@ -42,13 +48,16 @@ class OutcomeUnknown(Error):
 
 
 class Refused(Error):
-    """Nothing happened, and the same request would be refused again."""
+    """The request was refused. Nothing happened, and the same request would be refused again."""
 
     kind = "change_request"
 
 
 class Conflict(Refused):
-    """A condition on `key` does not hold. `newest` and `revision` are those of its newest version, if it has one."""
+    """A condition on `key` does not hold, so nothing was written.
+
+    `newest` and `revision` are the stamp and the revision of the key's newest version, if it has one.
+    """
 
     key: str | None = None
     newest: str | None = None
@@ -56,11 +65,14 @@ class Conflict(Refused):
 
 
 class Rejected(Refused):
-    """An update does not apply to the value, for example because it would break a bound."""
+    """An update cannot be applied to the current value, for example because it would violate `min` or `max`."""
 
 
 class Gap(Refused):
-    """The offsets of `partition` from `first` up to `end` are lost. To go on without them, start at `cursor`."""
+    """The events of `partition` from offset `first` up to, but excluding, `end` are no longer available.
+
+    To continue without them, start a new stream at `cursor`.
+    """
 
     partition: int
     first: int
@@ -69,11 +81,11 @@ class Gap(Refused):
 
 
 class LeaseLost(Refused):
-    """Somebody else may hold the lease by now."""
+    """The lease has expired or could not be renewed. Another process may hold it by now."""
 
 
 class BatchError(Error):
-    """Some operations of a batch have failed. `results` has the result or the error of each."""
+    """Some operations of a batch failed. `results` has the result or the error of each operation, in order."""
 
     results: Sequence[object]
 
@@ -84,24 +96,30 @@ def unknown(cause: Error, request_id: str) -> OutcomeUnknown:
 
 
 def may_have_happened(problem: Json) -> bool:
-    # Only a node says with 503 and 507 that nothing happened. A proxy's answer has no code.
+    # A 503 or 507 means that nothing happened only if it comes from a node. A proxy's answer has no code.
     status: int = problem["status"]
     return status >= 500 and (status not in (503, 507) or "code" not in problem)
 
 
 def of_problem(problem: Json) -> Refused | Unavailable:
-    """The error of a single attempt, apart from whether it may have happened."""
-    status, detail, code = problem["status"], problem["detail"], problem.get("code")
+    """Returns the error for a single attempt, without regard to whether the attempt may have taken effect."""
+    status = problem["status"]
+    detail = problem["detail"]
+    code = problem.get("code")
     if status >= 500 or status in (408, 429):
         return Unavailable(detail, code)
     if status != 412:
         return (Rejected if code in REJECTIONS else Refused)(detail, code)
     conflict = Conflict(detail, code)
     conflict.key = key_text(problem["key"]) if "key" in problem else None
-    conflict.newest, conflict.revision = problem.get("newest"), problem.get("revision")
+    conflict.newest = problem.get("newest")
+    conflict.revision = problem.get("revision")
     return conflict
 
 
 def settle(error: Error, open_request: str | None) -> Error:
-    """The error of a whole request. A node looks for earlier attempts before it reports a conflict or a rejection."""
+    """Returns the final error of a request. `open_request` is its id if some attempt may have taken effect.
+
+    A conflict or a rejection is definite even then, because a node looks for earlier attempts before it reports one.
+    """
     return error if open_request is None or isinstance(error, Conflict | Rejected) else unknown(error, open_request)

@@ -1,4 +1,4 @@
-"""A member of a consumer group. Nodes keep nothing about its connection, so it outlives any of them."""
+"""A member of a consumer group. Membership is not tied to a connection, so it survives the failure of any node."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
@@ -11,25 +11,30 @@ from ._encoding import Json, segment
 from ._errors import Error, Refused, Unavailable, Unreachable
 from ._records import Change
 
-# Between commits and heartbeats, in seconds.
+# The interval between heartbeats, and between commits, in seconds.
 INTERVAL = 1.0
 
 
 class Generation:
-    """A member from one join to the next. `keep` runs beside the program, and sends its commits and heartbeats."""
+    """The state of a member from one join to the next. `keep` sends its heartbeats and commits in the background."""
 
     def __init__(self, cluster: Cluster, path: str, settings: Json, assignment: Json) -> None:
-        self.cluster, self.path, self.keyspace = cluster, path, settings["keyspace"]
+        self.cluster = cluster
+        self.path = path
+        self.keyspace = settings["keyspace"]
         self.session: float = settings["session_ms"] / 1000
         self.who = {name: assignment[name] for name in ("member", "generation")}
         self.partitions: list[int] = assignment["partitions"]
-        # The cursors after what the program has got, after the whole appends that it has processed, and in the group.
+        # Three cursors: `delivered` is after the last event that the program got, `processed` is after the last
+        # complete append that it has processed, and `committed` is what the group has stored.
         self.delivered: str = assignment["cursor"]
-        self.processed, self.committed = self.delivered, ""
+        self.processed = self.delivered
+        self.committed = ""
         self.open_appends: set[int] = set()
         self.heard_at = monotonic()
         self.refusal: Refused | None = None
-        self.ended, self.committing = cluster.runtime.Flag(), cluster.runtime.Semaphore(1)
+        self.ended = cluster.runtime.Flag()
+        self.committing = cluster.runtime.Semaphore(1)
 
     async def keep(self) -> None:
         while not await self.ended.within(min(INTERVAL, self.session / 4)):
@@ -83,10 +88,18 @@ class Generation:
 
 
 class AsyncMember:
-    """Iterate over it. An event counts as processed when the loop asks for the next, or a `with` ends without error."""
+    """A member of a consumer group. Iterate over it with `async for` to get the events of its partitions.
+
+    An event counts as processed when the loop asks for the next one, or when an `async with` block around the member
+    ends without an exception. Processed events are committed about once a second. After a failure, the events that were
+    not committed are delivered again.
+    """
 
     def __init__(self, cluster: Cluster, group: str, settings: Json, on_gap: _changes.OnGap | None) -> None:
-        self._cluster, self._path, self._settings, self._on_gap = cluster, f"groups/{segment(group)}", settings, on_gap
+        self._cluster = cluster
+        self._path = f"groups/{segment(group)}"
+        self._settings = settings
+        self._on_gap = on_gap
         self._generation: Generation | None = None
         self._id: str | None = None
         self._loop: AsyncGenerator[Change, None] | None = None
@@ -94,15 +107,15 @@ class AsyncMember:
 
     @property
     def partitions(self) -> list[int]:
-        """Those that this member reads now."""
+        """The partitions that are currently assigned to this member."""
         return list(generation.partitions) if (generation := self._generation) else []
 
     def stop(self) -> None:
-        """Lets the loop end after the current append. Any thread or signal handler may call this."""
+        """Ends the loop after the current append. Safe to call from any thread or signal handler."""
         self._is_stopping = True
 
     async def commit(self) -> None:
-        """Commits all events so far, including the current one, instead of within a second."""
+        """Commits all events delivered so far, including the current one, without waiting for the automatic commit."""
         if generation := self._generation:
             generation.processed = generation.delivered
             await generation.commit()
@@ -114,7 +127,8 @@ class AsyncMember:
     async def __aexit__(self, error: object, *_: object) -> None:
         if self._generation and error is None:
             self._generation.mark_processed()
-        loop, self._loop = self._loop, None
+        loop = self._loop
+        self._loop = None
         if loop:
             await loop.aclose()
 
@@ -147,7 +161,7 @@ class AsyncMember:
     async def _leave(self) -> None:
         if generation := self._generation:
             await generation.end()
-        # An instance keeps its place. If the group does not hear this, the session ends by itself.
+        # A member with an instance name keeps its place. If the leave request fails, the session times out.
         if self._id and not self._settings["instance"]:
             with suppress(Error):
                 await self._cluster.request_now(Call("POST", f"{self._path}/leave", {"member": self._id}))

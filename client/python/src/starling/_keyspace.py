@@ -1,4 +1,4 @@
-"""The requests about one keyspace."""
+"""The requests to one keyspace."""
 
 import json
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
@@ -45,15 +45,25 @@ def tag(stamp: str | None) -> str | None:
 
 
 class AsyncKeyspace:
-    """Times are in seconds. Writes with the same `request_id` and key happen once within an hour."""
+    """Reads and writes the keys of one keyspace. Get one from `AsyncClient.keyspace`.
+
+    All durations are in seconds. Writes with the same `request_id` and key are applied only once within an hour, so you
+    can safely repeat a write with the `request_id` of its `OutcomeUnknown` error.
+    """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
-        self.name, self._cluster, self._path = name, cluster, f"keyspaces/{segment(name)}"
+        self.name = name
+        self._cluster = cluster
+        self._path = f"keyspaces/{segment(name)}"
 
     async def get(
         self, key: Key, *, at: When | None = None, level: Level | None = None, timeout: float | None = None
     ) -> Record | None:
-        """The value of a key, now or `at` an earlier time; None if it has none."""
+        """Returns the value of a key, or None if it has no value.
+
+        With `at` (a stamp, a time, or an age such as "5m"), returns the value that the key had then. `level` is the
+        number of replicas that must answer, and defaults to the keyspace's read level.
+        """
         query = {"key": key_bytes(key), "row": True, "at": at, "level": level}
         try:
             return Record(await self._json(Call("GET", f"{self._path}/keys", query, timeout=timeout)))
@@ -76,7 +86,12 @@ class AsyncKeyspace:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> Written:
-        """Stores bytes and text as they are, and other values as JSON. Raises `Conflict` if a condition fails."""
+        """Sets the value of a key. Bytes and text are stored as they are, and other values as JSON.
+
+        The value expires after `ttl`, which defaults to the keyspace's time to live. With `if_absent`, the key must
+        have no value; with `if_version`, its newest event must have that stamp. Raises `Conflict` if the condition does
+        not hold.
+        """
         query = {"key": key_bytes(key), "level": level, "durability": durability}
         head = {
             "if-match": tag(if_version),
@@ -97,8 +112,12 @@ class AsyncKeyspace:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> Written:
-        """Deletes a key, and keeps its history."""
-        query, head = {"key": key_bytes(key), "level": level, "durability": durability}, {"if-match": tag(if_version)}
+        """Deletes a key, and keeps its history.
+
+        With `if_version`, raises `Conflict` unless the key's newest event has that stamp.
+        """
+        query = {"key": key_bytes(key), "level": level, "durability": durability}
+        head = {"if-match": tag(if_version)}
         return Written.of(
             await self._json(Call("DELETE", f"{self._path}/keys", query, b"", head, named(request_id), timeout))
         )
@@ -115,7 +134,11 @@ class AsyncKeyspace:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> Appended:
-        """Writes all events or none. `also` writes or checks further keys of the same partition key."""
+        """Writes several events of a key atomically: either all are written or none is.
+
+        Each event is a value, an `Event` or a `Tombstone`. `also` writes or checks other keys with the same partition
+        key in the same append. Raises `Conflict` if a condition does not hold.
+        """
         body = Part(key, events, if_absent=if_absent, if_version=if_version, if_revision=if_revision).encode()
         for part in map(Part.encode, also):
             body.setdefault("more_keys" if "events" in part else "checks", []).append(part)
@@ -137,7 +160,12 @@ class AsyncKeyspace:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> Updated:
-        """Changes fields of a JSON value atomically. Raises `Rejected` if the result would break a bound."""
+        """Changes fields of a JSON value atomically, and returns the new value.
+
+        `merge` is a JSON merge patch. `add` maps fields to the numbers to add, and `min` and `max` map fields to the
+        bounds of the result. Raises `Rejected` if the update cannot be applied, for example because it would violate a
+        bound, and `Conflict` if `if_exists` or `if_version` does not hold.
+        """
         if if_exists and if_version is not None:
             raise TypeError("expected either if_exists or if_version")
         query: Json = {"key": key_bytes(key)}
@@ -158,18 +186,23 @@ class AsyncKeyspace:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> list[Record | Written | None]:
-        """Up to 1,000 operations on different keys. It is no transaction: `BatchError` says which have failed."""
-        encoded, query = [it.encode() for it in operations], {"level": level, "durability": durability}
+        """Runs up to 1,000 operations on different keys, and returns their results in order.
+
+        A batch is not a transaction: if some operations fail, the others still take effect, and `BatchError` has the
+        result or the error of each.
+        """
+        encoded = [it.encode() for it in operations]
+        query = {"level": level, "durability": durability}
         request_id = named(request_id) if any(it["action"] != "get" for it in encoded) else None
         call = Call("POST", f"{self._path}/batch", query, request_id=request_id, timeout=timeout)
         return await _batch.run(self._cluster, call, encoded)
 
     async def erase(self, *keys: Key, request_id: str | None = None, timeout: float | None = None) -> int:
-        """Deletes keys with all their earlier values, for good. Returns how many."""
+        """Permanently erases keys together with all their earlier values. Returns the number of keys erased."""
         return await self._erase({"keys": [to_json(key) for key in keys]}, request_id, timeout)
 
     async def erase_prefix(self, prefix: Key, *, request_id: str | None = None, timeout: float | None = None) -> int:
-        """The same for all keys that begin with this. Give it a longer `timeout` if they are very many."""
+        """Like `erase`, for all keys with this prefix. Pass a longer `timeout` if there are very many."""
         return await self._erase({"prefix": to_json(prefix)}, request_id, timeout)
 
     def history(
@@ -184,7 +217,11 @@ class AsyncKeyspace:
         level: Level | None = None,
         page_size: int | None = None,
     ) -> AsyncGenerator[Record, None]:
-        """The events of a key, oldest first."""
+        """Yields the events of a key, including deletes, oldest first unless `descending` is set.
+
+        `after` starts after the event with that stamp. `since` and `until` are inclusive, and each may be a stamp, a
+        time, or an age such as "5m".
+        """
         bounds = {"after": after, "from": since, "to": until, "from_revision": from_revision, "reverse": descending}
         query = {"key": key_bytes(key), **bounds, "level": level, "limit": page_size}
         return self._pages("history", query, "versions", {"key": to_json(key)})
@@ -199,7 +236,11 @@ class AsyncKeyspace:
         level: Level | None = None,
         page_size: int | None = None,
     ) -> AsyncGenerator[Record, None]:
-        """The values of the keys with a prefix. Order and bounds apply within one partition key."""
+        """Yields the current value of each key with this prefix.
+
+        `gte` is an inclusive lower bound on the keys, and `lt` an exclusive upper bound. The keys come in key order if
+        they share a partition key, or with a bound or `descending`. Otherwise they may come partition by partition.
+        """
         bounds = {"prefix": key_bytes(prefix), "from": gte, "before": lt, "descending": descending}
         return self._pages("keys", {**bounds, "level": level, "limit": page_size}, "keys", {})
 
@@ -215,8 +256,11 @@ class AsyncKeyspace:
         wait: bool = True,
         page_size: int | None = None,
     ) -> AsyncGenerator[Record, None]:
-        """The values whose indexed field equals one value, or is within bounds, in the order of that field."""
-        # A value that is missing by mistake must not select everything.
+        """Yields the records whose indexed field equals a value or lies within bounds, in the order of that field.
+
+        The query first waits until the index has all earlier writes. With `wait=False`, recent records may be missing.
+        """
+        # A value that is None by mistake must not select everything.
         if len(equal_to) > 1 or None in equal_to:
             raise TypeError("expected one text, number or boolean to look for")
         bounds = {"value": next(iter(equal_to), None), "from": gte, "after": gt, "to": lte, "before": lt}
@@ -236,9 +280,14 @@ class AsyncKeyspace:
         on_caught_up: Callable[[], object] | None = None,
         on_gap: _changes.OnGap | None = None,
     ) -> AsyncGenerator[Change, None]:
-        """The events of all keys, from "earliest", "latest", "snapshot", a time, or the `cursor` of a change.
+        """Yields the events of all keys, each once, in the order of its partition's log.
 
-        Raises `Gap` where events are no longer kept, unless `on_gap` takes it.
+        `start` is "earliest", "latest", "snapshot", a time, or the `cursor` of a change. With `follow=False`, the
+        stream ends at the end of the logs instead of waiting for new events. `on_caught_up` is called once, when the
+        stream first reaches that end. `hidden` includes events that arrived after a newer event of their key.
+
+        Raises `Gap` if some events are no longer kept. If `on_gap` is given, it is called with the `Gap` instead, and
+        the stream continues.
         """
         chosen = None if partitions is None else ",".join(map(str, partitions))
         query = {"from": start, "follow": follow, "prefix": prefix, "partition": chosen, "only": only, "hidden": hidden}
@@ -263,9 +312,11 @@ class AsyncKeyspace:
         rebalance: float = 60,
         on_gap: _changes.OnGap | None = None,
     ) -> AsyncMember:
-        """A member of a consumer group, which joins when its loop begins.
+        """Returns a member of the consumer group `name`. The member joins when you begin to iterate over it.
 
-        The group waits for `session` if the member falls silent, and for `rebalance` while it processes an event.
+        `start` applies to partitions in which the group has no committed offset. A member with an `instance` name takes
+        its old place after a restart. The group removes a member that is silent for `session` seconds. While members
+        join or leave, it waits up to `rebalance` seconds for a member to finish its current event.
         """
         times = {"session_ms": milliseconds(session), "rebalance_ms": milliseconds(rebalance)}
         return AsyncMember(
@@ -273,7 +324,10 @@ class AsyncKeyspace:
         )
 
     async def wait_for_group(self, name: str, *, until: Appended | None = None, timeout: float | None = None) -> None:
-        """Waits until a group has committed an append, or all that was written so far. Else raises `Unavailable`."""
+        """Waits until a group has committed the append `until`, or by default everything written so far.
+
+        Raises `Unavailable` if the group has not got that far when the timeout passes.
+        """
         goal: Json = {"partition": until.partition, "offset": until.offsets[-1]} if until and until.offsets else {}
         deadline = self._cluster.deadline(timeout)
         while True:
@@ -298,23 +352,31 @@ class AsyncKeyspace:
         wait: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> AsyncLease:
-        """A lease, with `holder` as its value. Entering it raises `Conflict` if another has it for all of `wait`."""
+        """Returns a lease on `key`, which is acquired by entering it as a context manager.
+
+        The lease stores `holder` as the key's value, and expires after `ttl` seconds unless it is renewed. If another
+        process holds it, entering waits for up to `wait` seconds (by default forever), and then raises `Conflict`.
+        `on_lost` is called if the lease is lost.
+        """
         return AsyncLease(self._cluster, f"{self._path}/keys", key_bytes(key), value_bytes(holder), ttl, wait, on_lost)
 
     async def create_index(self, name: str, field: str, *, wait: bool = True) -> None:
-        """Creates an index unless it exists, and waits until it is built."""
-        path, body = f"{self._path}/indexes/{segment(name)}", dumps({"field": field})
+        """Creates an index on a JSON field unless it exists. Waits until it is built, unless `wait` is false."""
+        path = f"{self._path}/indexes/{segment(name)}"
+        body = dumps({"field": field})
         index = await self._json(Call("PUT", path, body=body, request_id=named(), answer="slow"))
         while wait and not index["ready"]:
             await self._cluster.pause()
             index = await self._json(Call("GET", path))
 
     async def drop_index(self, name: str) -> None:
+        """Drops an index. The keys and values of the keyspace are not affected."""
         await self._cluster.request(
             Call("DELETE", f"{self._path}/indexes/{segment(name)}", request_id=named(), answer="slow")
         )
 
     async def indexes(self) -> list[Index]:
+        """Returns the indexes of the keyspace, with their progress."""
         return list((await self._json(Call("GET", f"{self._path}/indexes")))["indexes"])
 
     async def _erase(self, wanted: Json, request_id: str | None, timeout: float | None) -> int:

@@ -1,4 +1,4 @@
-"""A key that one holder at a time has, and that expires unless it is renewed."""
+"""A lease: a key that has one holder at a time, and expires unless that holder renews it."""
 
 import math
 from collections.abc import Callable
@@ -11,12 +11,16 @@ from ._cluster import Call, Cluster, named
 from ._encoding import ttl_text
 from ._errors import Conflict, Error, LeaseLost
 
-# The holder gives up after this share of the time to live, since clocks run at different rates.
+# The holder considers the lease lost after this fraction of its time to live, since clocks run at different rates.
 TRUSTED = 0.9
 
 
 class AsyncLease:
-    """A context manager that takes the lease, renews it, and gives it up. Its end raises `LeaseLost` if it was lost."""
+    """A lease on a key, used as an asynchronous context manager.
+
+    Entering the `async with` block acquires the lease, which is then renewed in the background. Leaving the block
+    releases the lease, or raises `LeaseLost` if it was lost in the meantime.
+    """
 
     def __init__(
         self,
@@ -28,23 +32,32 @@ class AsyncLease:
         wait: float | None,
         on_lost: Callable[[], object] | None,
     ) -> None:
-        self._cluster, self._path, self._key, self._holder = cluster, path, key, holder
-        self._ttl, self._wait, self._on_lost = ttl, math.inf if wait is None else wait, on_lost
-        self._stamp, self._token, self._until = "", 0, -math.inf
-        self._released, self._lost = cluster.runtime.Flag(), cluster.runtime.Flag()
+        self._cluster = cluster
+        self._path = path
+        self._key = key
+        self._holder = holder
+        self._ttl = ttl
+        self._wait = math.inf if wait is None else wait
+        self._on_lost = on_lost
+        self._stamp = ""
+        self._token = 0
+        self._until = -math.inf
+        self._released = cluster.runtime.Flag()
+        self._lost = cluster.runtime.Flag()
         self._writing = cluster.runtime.Semaphore(1)
 
     @property
     def held(self) -> bool:
+        """Whether this process still holds the lease."""
         return monotonic() < self._until and not self._lost.is_set() and not self._released.is_set()
 
     @property
     def token(self) -> int:
-        """A fencing token: that of each later holder is greater."""
+        """A fencing token: every later holder of the lease gets a greater one."""
         return self._token
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
-        """Returns True once the lease is lost, or False after so many seconds."""
+        """Waits until the lease is lost and returns True, or returns False after `timeout` seconds."""
         return await self._lost.within(timeout)
 
     async def __aenter__(self) -> Self:
@@ -72,7 +85,7 @@ class AsyncLease:
         if was_held:
             async with self._writing:
                 call = Call("DELETE", self._path, {"key": self._key}, headers=self._unchanged(), request_id=named())
-                # Otherwise it expires.
+                # If the delete fails, the lease simply expires.
                 with suppress(Error):
                     await self._cluster.request_now(call)
         elif error is None:
@@ -82,14 +95,15 @@ class AsyncLease:
         return {"if-match": f'"{self._stamp}"'}
 
     async def _write(self, condition: dict[str, str], timeout: float | None) -> None:
-        sent_at, headers = monotonic(), {**condition, "starling-ttl": ttl_text(self._ttl)}
+        sent_at = monotonic()
+        headers = {**condition, "starling-ttl": ttl_text(self._ttl)}
         call = Call("PUT", self._path, {"key": self._key}, self._holder, headers, named(), timeout)
         self._stamp = (await self._cluster.request_now(call)).json()["stamp"]
         self._until = sent_at + TRUSTED * self._ttl
 
     async def _renew(self) -> None:
         try:
-            # After a quarter of its time, counted from when the last write was sent.
+            # Renew after a quarter of the time to live, counted from when the last write was sent.
             while not await self._released.within(self._until - (TRUSTED - 0.25) * self._ttl - monotonic()):
                 async with self._writing:
                     if not self.held:
@@ -99,7 +113,7 @@ class AsyncLease:
             self._lost.set()
 
     async def _watch(self) -> None:
-        """Apart from `_renew`, so that a request that hangs does not delay the news."""
+        """Reports the loss of the lease. Runs separately from `_renew`, so that a hanging request cannot delay it."""
         while self.held:
             await self._lost.within(min(1, self._until - monotonic()))
         if not self._released.is_set():

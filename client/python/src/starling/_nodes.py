@@ -20,9 +20,10 @@ def normalize(address: str) -> str:
 
 
 def reachable(asked: str, answer: Json) -> dict[str, bool]:
-    """The addresses in an answer of /v1/nodes that mean the same to this client, and whether each node is alive."""
-    used, own = httpx.URL(asked), httpx.URL(answer["url"] or "")
-    # Otherwise a proxy or a tunnel is in between.
+    """Returns the addresses in a /v1/nodes answer that this client can use, each with whether its node is alive."""
+    used = httpx.URL(asked)
+    own = httpx.URL(answer["url"] or "")
+    # If the node's own URL differs, a proxy or a tunnel is in between, and the listed addresses are of no use.
     if (used.scheme, used.port, used.path) != (own.scheme, own.port, own.path):
         return {}
     found = {}
@@ -34,7 +35,7 @@ def reachable(asked: str, answer: Json) -> dict[str, bool]:
 
 
 class Nodes:
-    """A client stays at the first node until that fails, so a node that is away costs it one delay."""
+    """The known addresses. A client uses the first until it fails, so a node that is down delays it only once."""
 
     def __init__(self, seeds: Iterable[str]) -> None:
         self.seeds = self.order = list(dict.fromkeys(map(normalize, seeds)))
@@ -50,12 +51,13 @@ class Nodes:
 
     def learn(self, asked: str, answer: Json) -> None:
         alive = reachable(asked, answer)
-        # While the address of a member is not told, it may be one of those that are known.
+        # If some member's address is missing from the answer, keep all known addresses: it may be one of them.
         is_whole = len(alive) == len(answer["nodes"])
         with self.lock:
             known = [it for it in self.order if it in alive or it in self.seeds or not is_whole]
             order = known[:1] + [it for it in alive if it not in known] + known[1:]
             if not self.has_chosen:
-                # Clients spread over the nodes, even if all were given the same one.
+                # Spread clients over the nodes, even if all were given the same address.
                 random.SystemRandom().shuffle(order)
-            self.order, self.has_chosen = sorted(order, key=lambda it: not alive.get(it, it == asked)), True
+            self.order = sorted(order, key=lambda it: not alive.get(it, it == asked))
+            self.has_chosen = True

@@ -9,7 +9,11 @@ from ._encoding import Durability, Json, from_json, key_bytes, key_text
 
 
 class Record:
-    """One event of a key."""
+    """One event of a key.
+
+    `value` holds the payload as bytes, and `action` is "put" or "delete". `stamp` identifies the event, and can be
+    passed as `if_version`. In `key`, bytes that are not UTF-8 appear as surrogates: see `key_bytes`.
+    """
 
     __slots__ = ("_fields", "action", "key", "stamp", "value")
 
@@ -24,44 +28,47 @@ class Record:
         return f"<{type(self).__name__} {self.stamp} {self.action} {self.key!r} {self.value[:60]!r}>"
 
     def json(self, **options: Any) -> Any:
-        """Parses the value. The options are those of `json.loads`."""
+        """Parses the value as JSON. The options are passed to `json.loads`."""
         return json.loads(self.value, **options)
 
     @property
     def text(self) -> str:
+        """The value, decoded as UTF-8."""
         return self.value.decode()
 
     @property
     def key_bytes(self) -> bytes:
+        """The exact bytes of the key."""
         return key_bytes(self.key)
 
     @property
     def headers(self) -> list[tuple[str, bytes | None]]:
+        """The names and values of the headers, in order. A name may occur more than once."""
         return [(name, None if value is None else from_json(value)) for name, value in self._fields["headers"]]
 
     @property
     def revision(self) -> int | None:
-        """Its number among the events of its key, from 0. Only conditional-only keyspaces count them."""
+        """The number of the event among its key's events, from 0. Only conditional-only keyspaces count revisions."""
         return self._fields.get("revision")
 
     @property
     def expires(self) -> datetime | None:
-        """Reads tell this, changes do not."""
+        """When the value expires, or None if it does not. Always None in a stream of changes."""
         return datetime.fromisoformat(self._fields["expires"]) if "expires" in self._fields else None
 
     @property
     def expired(self) -> bool:
-        """It is the delete of a value that has expired."""
+        """Whether this is the delete of a value that expired."""
         return "expired" in self._fields
 
     @property
     def erased(self) -> bool:
-        """It is the delete of an erasure, or stands in the place of an erased event."""
+        """Whether this is the delete that an erasure wrote, or a placeholder for an erased event."""
         return "erased" in self._fields
 
     @property
     def continued(self) -> bool:
-        """In a history or among changes: the next event of its partition belongs to the same append."""
+        """Whether the next event of the partition belongs to the same append. Set in histories and changes."""
         return "continued" in self._fields
 
 
@@ -72,27 +79,32 @@ class Change(Record):
 
     @property
     def cursor(self) -> str:
-        """Where to start after it."""
+        """The position after this change. Pass it to `changes` as `start` to continue from there."""
         return str(self._fields["cursor"])
 
     @property
     def partition(self) -> int | None:
-        """None in a snapshot, as is the offset."""
+        """The partition whose log has the event, or None for a value of a snapshot."""
         return self._fields.get("partition")
 
     @property
     def offset(self) -> int | None:
+        """The position of the event in its partition's log, or None for a value of a snapshot."""
         return self._fields.get("offset")
 
     @property
     def again(self) -> bool:
-        """The log has an earlier event of the same plain write, which was repeated."""
+        """Whether the log has an earlier event of the same write, because a plain put or delete was retried."""
         return bool(self._fields.get("again"))
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """`acks` replicas have confirmed it. If it is `superseded`, the key already has a newer event."""
+    """The result of a put or a delete.
+
+    `stamp` identifies the new event, and `acks` is the number of replicas that confirmed it. `superseded` means that
+    the key already has a newer event.
+    """
 
     stamp: str
     acks: int
@@ -105,7 +117,11 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Appended:
-    """`stamp` and `revision` are those of the last event. A late repetition may no longer learn the `offsets`."""
+    """The result of an append.
+
+    `stamp` and `revision` belong to the last event. `offsets` are the positions of the events in the log of
+    `partition`. They are None if the append was repeated after retention had dropped it from the log.
+    """
 
     stamp: str
     revision: int | None
@@ -115,16 +131,26 @@ class Appended:
 
 @dataclass(frozen=True, slots=True)
 class Updated:
-    """`value` is None only if the update was repeated after its value had left the history."""
+    """The result of an update: the stamp of its event, and the new value.
+
+    `value` is None only if the update was repeated after the key's history had dropped that value.
+    """
 
     stamp: str
     value: bytes | None
 
     def json(self, **options: Any) -> Any:
+        """Parses the new value as JSON. The options are passed to `json.loads`."""
         return None if self.value is None else json.loads(self.value, **options)
 
 
 class Index(TypedDict):
+    """A secondary index and its progress.
+
+    `building` counts the partitions that are still being built, `indexed` the keys in the index, `skipped` the keys
+    whose values lack the field, and `lag` the events that the index has yet to process.
+    """
+
     name: str
     field: str
     ready: bool

@@ -18,11 +18,11 @@ import httpx
 
 T = TypeVar("T")
 Job = Coroutine[Any, Any, None]
-# Raises an error if a request is to be given up.
+# A function that raises an error if a pending request should be abandoned.
 Watch = Callable[[], Awaitable[None]]
 
 WATCH_INTERVAL = 0.5
-# `Cluster` limits the requests. Streams and heartbeats must not wait behind them.
+# No limit here: `Cluster` limits ordinary requests, and streams and heartbeats must not wait behind them.
 LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=None)
 
 
@@ -121,7 +121,7 @@ class Threads:
         return response
 
     async def send_watched(self, request: httpx.Request, watch: Watch) -> httpx.Response:
-        """Uses a connection of its own. Only shutting that down ends a blocked read, and withdraws the request."""
+        """Sends the request on its own connection, since only a shutdown of the socket can end a blocked read."""
         answer: futures.Future[httpx.Response] = futures.Future()
         sockets: list[socket.socket] = []
 

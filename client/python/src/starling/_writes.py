@@ -8,7 +8,7 @@ from ._encoding import Headers, Json, Key, Ttl, Value, headers_json, to_json, tt
 
 @dataclass(frozen=True)
 class Event:
-    """In an append, a value with headers or a time to live."""
+    """An event of an append, for a value that needs headers or a time to live."""
 
     value: Value
     _: KW_ONLY
@@ -22,7 +22,7 @@ class Event:
 
 @dataclass(frozen=True, kw_only=True)
 class Tombstone:
-    """In an append, a delete."""
+    """An event of an append that deletes the key."""
 
     headers: Headers = ()
 
@@ -35,7 +35,7 @@ Events = Iterable[Value | Event | Tombstone]
 
 @dataclass(frozen=True)
 class Part:
-    """What an append does to one key. Without events, it only checks the condition."""
+    """The events and the condition of an append for one key. Without events, the condition is only checked."""
 
     key: Key
     events: Events = ()
@@ -54,7 +54,7 @@ class Part:
 
 @dataclass(frozen=True)
 class Get:
-    """In a batch, `Keyspace.get`."""
+    """A read in a batch: see `Keyspace.get`."""
 
     key: Key
 
@@ -64,7 +64,7 @@ class Get:
 
 @dataclass(frozen=True)
 class Put:
-    """In a batch, `Keyspace.put`."""
+    """A write in a batch: see `Keyspace.put`."""
 
     key: Key
     value: Value
@@ -81,7 +81,7 @@ class Put:
 
 @dataclass(frozen=True)
 class Delete:
-    """In a batch, `Keyspace.delete`."""
+    """A delete in a batch: see `Keyspace.delete`."""
 
     key: Key
     _: KW_ONLY

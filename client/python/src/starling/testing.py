@@ -1,4 +1,4 @@
-"""Fixtures for pytest, which finds them once this package is installed."""
+"""Fixtures for pytest, which discovers them automatically once this package is installed."""
 
 import os
 import re
@@ -17,13 +17,14 @@ START_SECONDS = 60
 
 @pytest.fixture(scope="session")
 def starling_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a real node. Its program is the one in STARLING_BIN, or `starling` on the path."""
+    """Starts a real node and yields its URL. Runs the program named by STARLING_BIN, or `starling` on the PATH."""
     program = shutil.which(os.environ.get("STARLING_BIN") or "starling")
     if not program:
         pytest.fail("there is no program `starling`: put it on the PATH, or name it in STARLING_BIN", pytrace=False)
     folder = tmp_path_factory.mktemp("starling")
-    data, log = folder / "data", folder / "log"
-    # The developer's settings may lead to a real cluster, or hide the lines that are looked for.
+    data = folder / "data"
+    log = folder / "log"
+    # The developer's settings may point to a real cluster, or hide the log lines that this fixture waits for.
     environment = {name: it for name, it in os.environ.items() if not name.startswith(("STARLING_", "RUST_LOG"))}
     listeners = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--set", "kafka.enabled=false"]
     with log.open("wb") as output:
@@ -48,7 +49,7 @@ def starling_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def starling_client(starling_url: str) -> Iterator[Client]:
-    """A client of that node. The keyspaces that a test creates are dropped after it."""
+    """A client of the test node. Keyspaces that a test creates are dropped when the test ends."""
     with Client(starling_url) as client, Client(starling_url) as cleaner:
         before = cleaner.keyspaces()
         yield client
@@ -59,5 +60,5 @@ def starling_client(starling_url: str) -> Iterator[Client]:
 
 @pytest.fixture
 def starling_keyspace(starling_client: Client) -> Keyspace:
-    """An empty keyspace."""
+    """A new, empty keyspace on the test node."""
     return starling_client.create_keyspace(f"test-{uuid.uuid4().hex}")
