@@ -8,6 +8,7 @@ import { type Fields, Row, type Written } from "./rows.js";
 import { now, pause } from "./waiting.js";
 
 type Put = { action: "put"; key: Key; value: Value; ifAbsent?: boolean; ifVersion?: string } & EventOptions;
+/** One operation of a batch: a get, a put or a delete. */
 export type Operation = { action: "get"; key: Key } | Put | { action: "delete"; key: Key; ifVersion?: string };
 export type Result<T> = T extends { action: "get" } ? Row | undefined : Written;
 type Outcome = Problem | ((Fields | Written) & { status: number });
@@ -25,7 +26,9 @@ function resultOf(outcome: Outcome): Result<Operation> | StarlingError {
 }
 
 export async function runBatch(cluster: Cluster, template: Call, operations: readonly Operation[]): Promise<unknown[]> {
-  const [encoded, maybeDone, deadline] = [operations.map(encode), new Set<number>(), now() + (template.timeout ?? cluster.timeout)];
+  const encoded = operations.map(encode);
+  const maybeDone = new Set<number>();
+  const deadline = now() + (template.timeout ?? cluster.timeout);
   const results: unknown[] = [];
   for (let left = [...encoded.keys()]; left.length > 0; ) {
     const call = { ...template, body: JSON.stringify({ operations: left.map((at) => encoded[at]) }), timeout: deadline - now() };

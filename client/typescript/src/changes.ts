@@ -1,4 +1,4 @@
-// Reads a stream of changes, and continues it at another node.
+// Reads a stream of changes, and resumes it at another node after a failure.
 
 import { type Cluster, SILENCE_MS } from "./cluster.js";
 import type { Query } from "./encoding.js";
@@ -26,10 +26,11 @@ export async function reportGap({ partition, from, to }: NonNullable<Line["gap"]
   await onGap(gap);
 }
 
-/** Ends when the connection does, or falls silent. */
+/** Yields the JSON lines of a response as they arrive. Ends when the connection closes or falls silent. */
 async function* linesOf({ body }: Response, signal?: AbortSignal): AsyncGenerator<Line[]> {
   if (!body) throw new TypeError("this fetch cannot read a stream");
-  const [reader, decoder] = [body.getReader(), new TextDecoder()];
+  const reader = body.getReader();
+  const decoder = new TextDecoder();
   const cancel = (): void => void reader.cancel().catch(() => {});
   const forget = onAbort(signal, cancel);
   try {
@@ -49,23 +50,30 @@ async function* linesOf({ body }: Response, signal?: AbortSignal): AsyncGenerato
   }
 }
 
-/** Yields lines as they arrive, and none after each failure. A stream that follows waits out any outage. */
+/**
+ * Yields arrays of lines as they arrive, and an empty array after each failure. With `follow`, the stream keeps
+ * reconnecting however long an outage lasts.
+ */
 export async function* read(cluster: Cluster, keyspace: string, wanted: Query, signal?: AbortSignal): AsyncGenerator<Line[]> {
   const query: Query = { ...wanted, marks: true, heartbeat_ms: HEARTBEAT_MS };
   for (let deadline: number | undefined; ; ) {
-    let [node, error]: [string, Error] = ["", new Unavailable("the stream of changes broke off")];
+    let node = "";
+    let error: Error = new Unavailable("the stream of changes broke off");
     try {
       const answer = await cluster.requestNow({ path: `${keyspace}/changes`, query, isStream: true, signal });
       node = answer.node;
       for await (const lines of linesOf(answer.response, signal)) {
         const cursor = lines.findLast((line) => line.cursor)?.cursor ?? query.from;
-        if (cursor !== query.from) [query.from, deadline] = [cursor, undefined];
+        if (cursor !== query.from) {
+          query.from = cursor;
+          deadline = undefined;
+        }
         cluster.refresh();
         yield lines;
         for (const { end, problem, lost } of lines) {
           if (end) return;
           if (problem) throw errorOf(problem);
-          // This node may be the one that is cut off.
+          // Try another node: this one may be the node that is cut off from the rest.
           if (lost) throw new Unavailable(`no node serves the partitions ${lost}`, "PartitionsLost");
         }
       }

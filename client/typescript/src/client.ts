@@ -28,45 +28,51 @@ const renamed = (fields: object, part: RegExp, to: (part: string) => string): ob
   Object.fromEntries(Object.entries(fields).map(([name, value]) => [name.replace(part, to), value]));
 const encode = (settings: Settings): string => stringify(renamed(settings, /[A-Z]/g, (it) => `_${it.toLowerCase()}`));
 
-/** One is enough for a process or a page. It needs no closing. */
+/** A client of a cluster. One is enough for a whole process or page, and it does not need to be closed. */
 export class Client {
   readonly #cluster: Cluster;
 
-  /** Connects at the first request, and then finds the other nodes. */
+  /**
+   * Creates a client from the URLs of one or more nodes. It connects on its first request, and then finds the other
+   * nodes by itself.
+   */
   constructor(addresses: string | readonly string[] = "http://127.0.0.1:7400", options: ClientOptions = {}) {
     this.#cluster = new Cluster([addresses].flat(), options);
   }
 
-  /** The addresses that it knows. It uses the first. */
+  /** The addresses of the known nodes, in the order in which the client tries them. */
   get nodes(): string[] {
     return [...this.#cluster.nodes.order];
   }
 
-  /** Sends nothing, so the keyspace need not exist yet. */
+  /** Returns a handle to a keyspace. This sends no request, so the keyspace need not exist yet. */
   keyspace(name = "default"): Keyspace {
     return new Keyspace(this.#cluster, name);
   }
 
+  /** Returns the settings of all keyspaces, by name. */
   async keyspaces(options?: RequestOptions): Promise<Record<string, Settings>> {
     const { keyspaces } = await this.#cluster.json<{ keyspaces: { name: string }[] }>({ ...options, path: "keyspaces" });
     return Object.fromEntries(keyspaces.map(({ name, ...settings }) => [name, renamed(settings, /_./g, (it) => it[1].toUpperCase())]));
   }
 
-  /** Creates a keyspace, or gives these settings to the one that exists. */
+  /** Creates a keyspace and returns it. If the keyspace already exists, these settings are applied to it. */
   async createKeyspace(name: string, settings: Settings = {}, options?: RequestOptions): Promise<Keyspace> {
     await this.#change("PUT", segment(name), { ...options, body: encode(settings) });
     return this.keyspace(name);
   }
 
+  /** Changes settings of a keyspace. Throws `Refused` if the keyspace does not exist. */
   async alterKeyspace(name: string, settings: Settings, options?: RequestOptions): Promise<void> {
     await this.#change("PUT", segment(name), { ...options, body: encode(settings), headers: { "if-match": "*" } }).catch((error) => {
       throw error instanceof Conflict ? new Refused(`no such keyspace: "${name}"`, "KeyspaceUnknown") : error;
     });
   }
 
+  /** Drops a keyspace with all its keys and their history. `undropKeyspace` can bring it back for a day. */
   async dropKeyspace(name: string, options?: RequestOptions): Promise<void> {
     await this.#change("DELETE", segment(name), options).catch((error) => {
-      // An earlier attempt has dropped it.
+      // If the keyspace is gone, an earlier attempt of this request has dropped it.
       if (!(error instanceof OutcomeUnknown && ["KeyspaceUnknown", "KeyspaceDropped"].includes(error.code ?? ""))) throw error;
     });
   }
@@ -76,7 +82,7 @@ export class Client {
     await this.#change("POST", `${segment(name)}/undrop`, options);
   }
 
-  /** Makes a keyspace refuse to be dropped, or lifts that. */
+  /** Protects a keyspace from being dropped. With `isProtected` set to false, removes the protection. */
   async protectKeyspace(name: string, isProtected = true, options?: RequestOptions): Promise<void> {
     await this.#change(isProtected ? "PUT" : "DELETE", `${segment(name)}/protection`, options);
   }

@@ -1,37 +1,45 @@
-// Sends a request until a node answers it.
+// Sends a request, and retries it at other nodes until one answers or the timeout passes.
 
 import { type Bytes, type Query, checkOptions, hex, keyBytes, queryString, toJson } from "./encoding.js";
 import { type Problem, Refused, type StarlingError, Unavailable, Unreachable, errorOf, mayHaveHappened, settle } from "./errors.js";
 import { Nodes } from "./nodes.js";
 import { Semaphore, backoff, later, now, onAbort, pause } from "./waiting.js";
 
-/** A node that is silent for this long is taken for frozen. It doubles each time, in case all are only slow. */
+/**
+ * A node that is silent for this long is considered frozen. The limit doubles after each timeout, in case all nodes are
+ * merely slow.
+ */
 export const SILENCE_MS = 1500;
-/** A request may take all its time, as long as its node answers a health check this often. */
+/**
+ * While a request waits, its node gets a health check this often. If those pass, the request may use its whole timeout.
+ */
 const WATCH_MS = 500;
 const DISCOVERY_MS = 10_000;
-/** Further requests wait, since each needs a connection. */
+/** The most requests in flight. Further requests wait, since each one needs a connection. */
 const REQUESTS_MAX = 32;
-/** Errors of Node.js before anything was sent. A browser does not tell. */
+/** The error codes with which Node.js reports that nothing was sent. Browsers do not reveal this. */
 const NOT_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$|CERT|SIGNATURE/;
 
 export interface ClientOptions {
+  /** The user to authenticate as, together with `password`. */
   user?: string;
   password?: string;
+  /** A bearer token. If it is set, `user` and `password` are ignored. */
   token?: string;
-  /** For a request with all its retries, in milliseconds. Default: 15 s. */
+  /** The default time limit of a request including its retries, in milliseconds. Default: 15 s. */
   timeout?: number;
-  /** Whether to find the other nodes. Default: yes. */
+  /** Whether to find the other nodes of the cluster. Default: true. */
   discover?: boolean;
-  /** Is told of the outages that streams and groups wait out. Default: `console.warn`. */
+  /** Called with a message when a stream or a group member is waiting out an outage. Default: `console.warn`. */
   warn?: (message: string) => void;
+  /** A replacement for the global `fetch`. */
   fetch?: typeof fetch;
 }
 
 export interface RequestOptions {
-  /** In milliseconds, with all retries. */
+  /** The time limit of the request including its retries, in milliseconds. Default: the client's `timeout`. */
   timeout?: number;
-  /** A write that is aborted may still happen. */
+  /** Aborts the request. A write that is aborted may still take effect. */
   signal?: AbortSignal;
 }
 
@@ -41,12 +49,13 @@ export interface Call extends RequestOptions {
   query?: Query;
   body?: Bytes | string;
   headers?: Record<string, string | undefined>;
-  /** Only writes have one. */
+  /** Only writes have a request id. */
   requestId?: string;
-  /** The caller reads the body. */
+  /** Whether the caller reads the response body as a stream. */
   isStream?: boolean;
-  /** Set while it runs: the last node, and whether an attempt may have taken effect without saying so. */
+  /** Updated while the call runs: the last node that was tried. */
   node?: string;
+  /** Updated while the call runs: whether an attempt may have taken effect without confirming it. */
   isOpen?: boolean;
 }
 
@@ -58,7 +67,7 @@ export interface Answer {
 
 export function named(requestId?: string): string {
   if (requestId === "") throw new TypeError("requestId is empty");
-  // Pages without TLS have only the second.
+  // Pages served without TLS have `getRandomValues`, but not `randomUUID`.
   return requestId ?? crypto.randomUUID?.() ?? hex(crypto.getRandomValues(new Uint8Array(16)));
 }
 
@@ -96,7 +105,7 @@ export class Cluster {
     return this.#turns.run(() => this.requestNow(call), call.signal);
   }
 
-  /** Neither waits for other requests, nor keeps them waiting. */
+  /** Sends the request at once. It does not count towards `REQUESTS_MAX`. */
   async requestNow(call: Call): Promise<Answer> {
     const deadline = now() + (call.timeout ?? this.timeout);
     if (this.#discoverAt === -Infinity) await this.#discover(deadline, call.signal);
@@ -107,7 +116,7 @@ export class Cluster {
   refresh(): void {
     if (now() < this.#discoverAt) return;
     this.#discoverAt = now() + DISCOVERY_MS;
-    // The known addresses will do until the next time.
+    // If discovery fails, the known addresses are good enough until the next attempt.
     this.#discover(now() + DISCOVERY_MS).catch(() => {});
   }
 
@@ -116,26 +125,31 @@ export class Cluster {
       const { node, text } = await this.#retry({ path: "nodes", signal }, deadline);
       this.nodes.learn(node, JSON.parse(text));
     } catch (error) {
-      // A proxy may refuse this route alone. Any other cause comes up again with the request itself.
+      // A proxy may refuse just this route. Any other cause of a refusal will recur with the actual request.
       if (!(error instanceof Refused)) throw error;
     }
     this.#discoverAt = now() + DISCOVERY_MS;
   }
 
   #headers({ headers, requestId }: Call): [string, string][] {
-    // A header cannot have every text. DO NOT CHANGE: a repetition may come from another release or language.
+    // The request id is hex-encoded, because a header cannot hold arbitrary text. DO NOT CHANGE the encoding: a retry
+    // may come from another release, or from the client of another language.
     const all = Object.entries({ ...headers, authorization: this.#authorization, "idempotency-key": requestId && hex(keyBytes(requestId)) });
     if (all.some(([, value = ""]) => /[^ -~]/.test(value))) throw new Refused("a token, a stamp or a time to live has a character that it cannot have", "Malformed");
     return all.filter((it): it is [string, string] => it[1] !== undefined);
   }
 
   async #retry(call: Call, deadline: number): Promise<Answer> {
-    const [target, headers] = [`/v1/${call.path}?${queryString(call.query)}`, this.#headers(call)];
+    const target = `/v1/${call.path}?${queryString(call.query)}`;
+    const headers = this.#headers(call);
     let error: StarlingError | undefined;
     for (let attempts = 1, silence = SILENCE_MS; now() < deadline; attempts++) {
       call.signal?.throwIfAborted();
-      const [node, attempt] = [(call.node = this.nodes.order[0]), new AbortController()];
-      const [unwatch, forget] = [this.#watch(node, attempt, silence, deadline), onAbort(call.signal, () => attempt.abort())];
+      const node = this.nodes.order[0];
+      call.node = node;
+      const attempt = new AbortController();
+      const unwatch = this.#watch(node, attempt, silence, deadline);
+      const forget = onAbort(call.signal, () => attempt.abort());
       try {
         const response = await this.#fetch(node + target, { method: call.method, headers, body: call.body, signal: attempt.signal, redirect: "manual", cache: "no-store" });
         const answer = { node, response, text: call.isStream && response.ok ? "" : await response.text() };
@@ -149,7 +163,7 @@ export class Cluster {
         const { code, message } = ((failure as Error).cause ?? failure) as { code?: string; message?: string };
         call.isOpen ||= !NOT_SENT.test(String(code));
         silence *= attempt.signal.aborted ? 2 : 1;
-        // A node's reason says more.
+        // Keep an earlier error from a node, which is more informative.
         if (!(error instanceof Unavailable)) error = new Unreachable(`${node} does not answer (${message || code}): check the address and the node`);
       } finally {
         unwatch();
@@ -164,7 +178,7 @@ export class Cluster {
     throw settle(error ?? new Unavailable("the timeout has passed"), call.isOpen ? call.requestId : undefined);
   }
 
-  /** Aborts an attempt at the deadline, or when its node is frozen. Returns a function that ends this. */
+  /** Aborts an attempt at the deadline, or when its node is frozen. Returns a function that stops watching. */
   #watch(node: string, attempt: AbortController, silence: number, deadline: number): () => void {
     let isOver = false;
     const look = async (): Promise<void> => {
@@ -183,7 +197,7 @@ export class Cluster {
   }
 
   #isHealthy(node: string, silence: number): Promise<boolean> {
-    // Any answer will do, even one that a page may not read.
+    // Any response shows that the node is alive, even one that CORS keeps the page from reading.
     const begin = (): Promise<boolean> =>
       this.#fetch(`${node}/health/live`, { method: "HEAD", mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(silence) })
         .then(() => true, () => false)

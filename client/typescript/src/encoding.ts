@@ -1,11 +1,14 @@
 // How keys, values and options are written in requests and answers.
 
+/** A key: text, which is stored as UTF-8, or bytes. */
 export type Key = string | Uint8Array;
-/** Bytes and text are stored as they are, and everything else as JSON. */
+/** A value to write. Bytes and text are stored as they are, and everything else as JSON. */
 export type Value = Key | object | number | boolean | null;
+/** The headers of an event, as an object or as pairs of name and value. */
 export type EventHeaders = Record<string, Key | null> | Iterable<readonly [string, Key | null]>;
+/** A consistency level: how many replicas must answer. "any" is for writes only. */
 export type Level = "any" | "one" | "two" | "quorum" | "all" | number;
-/** In milliseconds. */
+/** A time to live in milliseconds, or "forever" for a value that does not expire. */
 export type Ttl = number | "forever";
 /** A stamp, a time, or an age such as "5m". */
 export type When = string | Date;
@@ -18,14 +21,14 @@ const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const LONE_SURROGATE = /\p{Surrogate}/u;
 /** In the text of a key that is not UTF-8, each byte from 0x80 on stands at this offset. */
 const ESCAPED = 0xdc00;
-/** A function takes only so many arguments. */
+/** Bytes are converted in pieces of this size, because a function accepts only a limited number of arguments. */
 const PIECE = 8192;
 
 export const text = (bytes: Uint8Array): string => decoder.decode(bytes);
 export const hex = (bytes: Uint8Array, before = ""): string => bytes.reduce((all, byte) => all + before + byte.toString(16).padStart(2, "0"), "");
 
 export function keyBytes(key: Key): Bytes {
-  // A copy, so that all attempts send the same.
+  // Copy the bytes, so that every attempt sends the same data even if the caller changes the buffer.
   if (ArrayBuffer.isView(key)) return new Uint8Array(key.buffer, key.byteOffset, key.byteLength).slice();
   if (typeof key !== "string") throw new TypeError(`expected a string or bytes, not ${typeof key}`);
   if (!LONE_SURROGATE.test(key)) return encoder.encode(key);
@@ -81,18 +84,18 @@ export function headersJson(headers: EventHeaders = []): [string, JsonBytes | nu
   return pairs.map(([name, value]) => [name, value === null ? null : toJson(value)]);
 }
 
-/** JSON that fits into a header. */
+/** Encodes a value as JSON with only ASCII characters, so that it fits into a header. */
 export const ascii = (value: unknown): string => JSON.stringify(value).replace(/[^ -~]/g, (it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, "0")}`);
 export const ttlText = (ttl?: Ttl): string | undefined => (typeof ttl === "number" ? `${Math.ceil(ttl)}ms` : ttl);
 export const tag = (stamp?: string): string | undefined => (stamp === undefined ? undefined : `"${stamp}"`);
 
 export function segment(name: string): string {
-  // In a URL, these would name the resource above.
+  // In a URL, these names would refer to a parent resource.
   if (!name || name === "." || name === "..") throw new TypeError(`"${name}" cannot be the name of a keyspace, an index or a group`);
   return encodeURIComponent(name);
 }
 
-/** Leaves out what is undefined, and repeats the name for a list. */
+/** Encodes a query. Omits parameters that are undefined, and repeats a parameter for each item of an array. */
 export function queryString(query: Query = {}): string {
   const pairs: string[] = [];
   for (const [name, values] of Object.entries(query)) {
@@ -105,7 +108,7 @@ export function queryString(query: Query = {}): string {
   return pairs.join("&");
 }
 
-/** Refuses an option that does not exist: without types, a misspelt condition would pass for none. */
+/** Throws on an unknown option. In plain JavaScript, a misspelt condition would otherwise be silently ignored. */
 export function checkOptions(rest: object, ...known: string[]): void {
   for (const name in rest) if (!known.includes(name)) throw new TypeError(`there is no option "${name}" here`);
 }

@@ -1,7 +1,8 @@
-// Errors, by what the caller should do: see G2 in GUARANTEES.md.
+// The errors, classified by what the caller should do: see G2 in GUARANTEES.md.
 
 import { type JsonBytes, keyText } from "./encoding.js";
 
+/** What an error means for the caller: whether the request may have taken effect, and whether a retry can help. */
 export type Kind = "nothing_happened" | "unknown" | "change_request" | "try_elsewhere";
 
 /** An error as a node sends it. */
@@ -16,7 +17,10 @@ export interface Problem {
 
 const REJECTIONS = ["NotJson", "NotObject", "NotNumber", "Overflow", "BelowMinimum", "AboveMaximum", "TooLarge"];
 
-/** `kind` says what to do, and `code` names the node's reason, if it gave one. */
+/**
+ * The base class of this package's errors. `kind` says what the caller should do, and `code` is the node's error code,
+ * if it sent one.
+ */
 export abstract class StarlingError extends Error {
   abstract readonly kind: Kind;
 
@@ -26,7 +30,7 @@ export abstract class StarlingError extends Error {
   }
 }
 
-/** Nothing happened: try again later. */
+/** The cluster cannot serve the request now. Nothing happened: try again later. */
 export class Unavailable extends StarlingError {
   readonly kind = "nothing_happened";
 }
@@ -36,7 +40,10 @@ export class Unreachable extends StarlingError {
   readonly kind = "try_elsewhere";
 }
 
-/** The write may have happened, or may yet. Repeat it with this `requestId`, and it happens once. */
+/**
+ * The write may have taken effect, or may still do so. Repeat the write with this error's `requestId`, and it is
+ * applied only once.
+ */
 export class OutcomeUnknown extends StarlingError {
   readonly kind = "unknown";
 
@@ -45,12 +52,15 @@ export class OutcomeUnknown extends StarlingError {
   }
 }
 
-/** Nothing happened, and the same request would be refused again. */
+/** The request was refused. Nothing happened, and the same request would be refused again. */
 export class Refused extends StarlingError {
   readonly kind = "change_request";
 }
 
-/** A condition on `key` does not hold. `newest` and `revision` are those of its newest version, if it has one. */
+/**
+ * A condition on `key` does not hold, so nothing was written. `newest` and `revision` are the stamp and the revision of
+ * the key's newest version, if it has one.
+ */
 export class Conflict extends Refused {
   readonly key?: string;
   readonly newest?: string;
@@ -58,24 +68,29 @@ export class Conflict extends Refused {
 
   constructor({ detail, code, key, newest, revision }: Problem) {
     super(detail, code);
-    [this.key, this.newest, this.revision] = [key && keyText(key), newest, revision];
+    this.key = key && keyText(key);
+    this.newest = newest;
+    this.revision = revision;
   }
 }
 
-/** An update does not apply to the value, for example because it would break a bound. */
+/** An update cannot be applied to the current value, for example because it would violate `min` or `max`. */
 export class Rejected extends Refused {}
 
-/** The offsets of `partition` from `first` up to `end` are lost. To go on without them, start at `cursor`. */
+/**
+ * The events of `partition` from offset `first` up to, but excluding, `end` are no longer available. To continue
+ * without them, start a new stream at `cursor`.
+ */
 export class Gap extends Refused {
   constructor(readonly partition: number, readonly first: number, readonly end: number, readonly cursor: string) {
     super(`partition ${partition} has lost events before offset ${end}: start at a snapshot, or pass onGap`, "Gap");
   }
 }
 
-/** Somebody else may hold the lease by now. */
+/** The lease has expired or could not be renewed. Another process may hold it by now. */
 export class LeaseLost extends Refused {}
 
-/** Some operations of a batch have failed. `results` has the result or the error of each. */
+/** Some operations of a batch failed. `results` has the result or the error of each operation, in order. */
 export class BatchError extends StarlingError {
   readonly kind: Kind;
 
@@ -86,18 +101,21 @@ export class BatchError extends StarlingError {
   }
 }
 
-/** Only a node says with 503 and 507 that nothing happened. A proxy's answer has no code. */
+/** A 503 or 507 means that nothing happened only if it comes from a node. A proxy's answer has no code. */
 export const mayHaveHappened = ({ status, code }: { status: number; code?: string }): boolean => status >= 500 && !(code && [503, 507].includes(status));
 export const isOutage = (error: unknown): error is Unavailable | Unreachable => error instanceof Unavailable || error instanceof Unreachable;
 export const isAbsent = (code = ""): boolean => ["KeyUnknown", "KeyDeleted", "KeyExpired"].includes(code);
 
-/** The error of a single attempt, apart from whether it may have happened. */
+/** Returns the error for a single attempt, without regard to whether the attempt may have taken effect. */
 export function errorOf(problem: Problem): Refused | Unavailable {
   const { status, detail, code } = problem;
   if (status >= 500 || status === 408 || status === 429) return new Unavailable(detail, code);
   return status === 412 ? new Conflict(problem) : new (REJECTIONS.includes(code ?? "") ? Rejected : Refused)(detail, code);
 }
 
-/** The error of a whole request. A node looks for earlier attempts before it reports a conflict or a rejection. */
+/**
+ * Returns the final error of a request. `openRequest` is its id if some attempt may have taken effect. A conflict or a
+ * rejection is definite even then, because a node looks for earlier attempts before it reports one.
+ */
 export const settle = (error: StarlingError, openRequest?: string): StarlingError =>
   openRequest === undefined || error instanceof Conflict || error instanceof Rejected ? error : new OutcomeUnknown(error, openRequest);

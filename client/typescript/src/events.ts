@@ -3,11 +3,13 @@
 import { type EventHeaders, type Key, type Ttl, type Value, checkOptions, headersJson, toJson, ttlText, valueBytes } from "./encoding.js";
 
 export interface EventOptions {
+  /** Headers that readers get with the value. */
   headers?: EventHeaders;
+  /** How long until the value expires. Default: the keyspace's time to live. */
   ttl?: Ttl;
 }
 
-/** In an append, a value with headers or a time to live. */
+/** An event of an append, for a value that needs headers or a time to live. */
 export class Event {
   constructor(readonly value: Value, readonly options: EventOptions = {}) {
     checkOptions(options, "headers", "ttl");
@@ -18,7 +20,7 @@ export class Event {
   }
 }
 
-/** In an append, a delete. */
+/** An event of an append that deletes the key. */
 export class Tombstone {
   constructor(readonly options: Pick<EventOptions, "headers"> = {}) {}
 
@@ -27,12 +29,15 @@ export class Tombstone {
   }
 }
 
-/** What an append does to one key. Without events, it only checks the condition. */
+/** The events and the condition of an append for one key. Without events, the condition is only checked. */
 export interface Part {
   key: Key;
   events?: readonly (Value | Event | Tombstone)[];
+  /** Requires that the key has no value. */
   ifAbsent?: boolean;
+  /** Requires that the key's newest event has this stamp. */
   ifVersion?: string;
+  /** Requires that the key's newest event has this revision. Only conditional-only keyspaces count revisions. */
   ifRevision?: number;
 }
 

@@ -1,4 +1,4 @@
-// A member of a consumer group. Nodes keep nothing about its connection, so it outlives any of them.
+// A member of a consumer group. Membership is not tied to a connection, so it survives the failure of any node.
 
 import { type Line, type OnGap, isChange, read, reportGap } from "./changes.js";
 import type { Cluster, RequestOptions } from "./cluster.js";
@@ -7,18 +7,22 @@ import { Refused, isOutage } from "./errors.js";
 import { Change } from "./rows.js";
 import { Semaphore, now, pause, within } from "./waiting.js";
 
-/** Between commits and heartbeats. */
+/** The interval between heartbeats, and between commits. */
 const INTERVAL_MS = 1000;
 
 export interface GroupOptions {
-  /** Where to start in partitions that the group has not read yet. Default: "earliest". */
+  /** Where to start in partitions in which the group has no committed offset. Default: "earliest". */
   start?: "earliest" | "latest";
   /** A name that outlives the process: after a restart, the member takes its old place. */
   instance?: string;
-  /** How long the group waits if the member falls silent, in milliseconds. Default: 10 s. */
+  /** How long the group waits for a silent member before removing it, in milliseconds. Default: 10 s. */
   session?: number;
-  /** How long it waits while the member processes an event. Default: 1 min. */
+  /**
+   * While members join or leave, how long the group waits for this member to finish its current event, in milliseconds.
+   * Default: 1 min.
+   */
   rebalance?: number;
+  /** Called if some events are no longer kept, after which the loop continues. Without it, the loop throws `Gap`. */
   onGap?: OnGap;
   signal?: AbortSignal;
 }
@@ -40,12 +44,14 @@ interface Group {
 const post = ({ cluster, path }: Group, step: string, query: Query, options?: RequestOptions): Promise<{ text: string }> =>
   cluster.requestNow({ method: "POST", path: `${path}/${step}`, query, ...options });
 
-/** A member from one join to the next. `keep` runs beside the program, and sends its commits and heartbeats. */
+/** The state of a member from one join to the next. `keep` sends its heartbeats and commits in the background. */
 class Generation {
   readonly partitions: number[];
-  /** The cursors after what the program has got, after the whole appends that it has processed, and in the group. */
+  /** The cursor after the last event that the program got. */
   delivered: string;
+  /** The cursor after the last complete append that the program has processed. */
   processed: string;
+  /** The cursor that the group has stored. */
   #committed = "";
   refusal?: Refused;
   #heardAt = now();
@@ -57,11 +63,13 @@ class Generation {
   constructor(readonly group: Group, { member, generation, partitions, cursor }: Assignment) {
     this.#who = { member, generation };
     this.partitions = partitions;
-    this.delivered = this.processed = cursor;
+    this.delivered = cursor;
+    this.processed = cursor;
   }
 
   async keep(): Promise<void> {
-    const [{ cluster, path, session }, { signal }] = [this.group, this.#ended];
+    const { cluster, path, session } = this.group;
+    const { signal } = this.#ended;
     while (!(await within(Math.min(INTERVAL_MS, session / 4), signal))) {
       const sentAt = now();
       try {
@@ -113,7 +121,12 @@ class Generation {
   }
 }
 
-/** Iterate over it. An event counts as processed when the loop asks for the next one. */
+/**
+ * A member of a consumer group. Iterate over it with `for await` to get the events of its partitions.
+ *
+ * An event counts as processed when the loop asks for the next one. Processed events are committed about once a second.
+ * After a failure, the events that were not committed are delivered again.
+ */
 export class Member implements AsyncIterable<Change> {
   readonly #group: Group;
   readonly #options: GroupOptions;
@@ -127,17 +140,17 @@ export class Member implements AsyncIterable<Change> {
     this.#options = options;
   }
 
-  /** Those that this member reads now. */
+  /** The partitions that are currently assigned to this member. */
   get partitions(): number[] {
     return [...(this.#generation?.partitions ?? [])];
   }
 
-  /** Lets the loop end after the current append. */
+  /** Ends the loop after the current append. */
   stop(): void {
     this.#isStopping = true;
   }
 
-  /** Commits all events so far, including the current one, instead of within a second. */
+  /** Commits all events delivered so far, including the current one, without waiting for the automatic commit. */
   async commit(): Promise<void> {
     if (this.#generation) this.#generation.processed = this.#generation.delivered;
     await this.#generation?.commit();
@@ -156,13 +169,14 @@ export class Member implements AsyncIterable<Change> {
         if (generation.refusal && !["Rebalancing", "NoMember"].includes(generation.refusal.code ?? "")) throw generation.refusal;
       }
     } finally {
-      // An instance keeps its place. If the group does not hear this, the session ends by itself.
+      // A member with an instance name keeps its place. If the leave request fails, the session times out.
       if (this.#id && !this.#options.instance) await post(this.#group, "leave", { member: this.#id }).catch(() => {});
     }
   }
 
   async #join(): Promise<Generation | undefined> {
-    const [{ cluster, path, keyspace, session }, { start, instance, rebalance = 60_000, signal }] = [this.#group, this.#options];
+    const { cluster, path, keyspace, session } = this.#group;
+    const { start, instance, rebalance = 60_000, signal } = this.#options;
     const query = { keyspace, from: start, instance, session_ms: session, rebalance_ms: rebalance, member: this.#id };
     while (!this.#isStopping) {
       try {

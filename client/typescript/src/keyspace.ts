@@ -1,4 +1,4 @@
-// The requests about one keyspace.
+// The requests to one keyspace.
 
 import { type Operation, type Result, runBatch } from "./batch.js";
 import { isChange, read, reportGap } from "./changes.js";
@@ -21,7 +21,7 @@ const checked = (key: Key): Key => (typeof key === "string" ? key : keyBytes(key
 const amounts = (all: options.Amounts = {}): string[] => Object.entries(all).map(([field, number]) => `${field}=${number}`);
 const scalar = (value?: options.Scalar): string | undefined => (value === undefined || typeof value === "bigint" ? value?.toString() : stringify(value));
 
-/** Times are in milliseconds. */
+/** Reads and writes the keys of one keyspace. Get one from `Client.keyspace`. All durations are in milliseconds. */
 export class Keyspace {
   readonly #cluster: Cluster;
   readonly #path: string;
@@ -31,7 +31,7 @@ export class Keyspace {
     this.#path = `keyspaces/${segment(name)}`;
   }
 
-  /** The value of a key, now or `at` an earlier time; undefined if it has none. */
+  /** Returns the value of a key, or undefined if it has no value. With `at`, returns the value that it had then. */
   async get(key: Key, { at, level, ...rest }: options.GetOptions = {}): Promise<Row | undefined> {
     try {
       return new Row(await this.#cluster.json(this.#read("keys", { key: checked(key), row: true, at, level }, rest)));
@@ -40,7 +40,10 @@ export class Keyspace {
     }
   }
 
-  /** Stores bytes and text as they are, and other values as JSON. Throws `Conflict` if a condition fails. */
+  /**
+   * Sets the value of a key. Bytes and text are stored as they are, and other values as JSON. Throws `Conflict` if
+   * `ifAbsent` or `ifVersion` does not hold.
+   */
   async put(key: Key, value: Value, { headers, ttl, ifAbsent, ifVersion, level, durability, ...rest }: options.PutOptions = {}): Promise<Written> {
     const call = this.#write("PUT", "keys", { key: checked(key), level, durability }, rest, valueBytes(value));
     call.headers = {
@@ -52,12 +55,15 @@ export class Keyspace {
     return this.#cluster.json(call);
   }
 
-  /** Deletes a key, and keeps its history. */
+  /** Deletes a key, and keeps its history. Throws `Conflict` if `ifVersion` does not hold. */
   async delete(key: Key, { ifVersion, level, durability, ...rest }: options.DeleteOptions = {}): Promise<Written> {
     return this.#cluster.json({ ...this.#write("DELETE", "keys", { key: checked(key), level, durability }, rest), headers: { "if-match": tag(ifVersion) } });
   }
 
-  /** Writes all events or none. */
+  /**
+   * Writes several events of a key atomically: either all are written or none is. Each event is a value, an `Event` or
+   * a `Tombstone`. Throws `Conflict` if a condition does not hold.
+   */
   async append(key: Key, events: Required<Part>["events"], { ifAbsent, ifVersion, ifRevision, also = [], ...rest }: options.AppendOptions = {}): Promise<Appended> {
     const [first, ...parts] = [{ key, events, ifAbsent, ifVersion, ifRevision }, ...also].map(encodePart);
     const body = stringify({ ...first, more_keys: parts.filter((it) => "events" in it), checks: parts.filter((it) => !("events" in it)) });
@@ -65,7 +71,10 @@ export class Keyspace {
     return { stamp, revision: revision ?? undefined, partition, offsets: offsets ?? undefined };
   }
 
-  /** Changes fields of a JSON value atomically. Throws `Rejected` if the result would break a bound. */
+  /**
+   * Changes fields of a JSON value atomically, and returns the new value. Throws `Rejected` if the update cannot be
+   * applied, for example because it would violate a bound, and `Conflict` if `ifExists` or `ifVersion` does not hold.
+   */
   async update(key: Key, { merge, add, min, max, ttl, ifExists, ifVersion, ...rest }: options.UpdateOptions): Promise<Updated> {
     if (ifExists && ifVersion !== undefined) throw new TypeError("expected either ifExists or ifVersion");
     const query = { key: checked(key), add: amounts(add), min: amounts(min), max: amounts(max) };
@@ -75,44 +84,53 @@ export class Keyspace {
     return new Updated(String(response.headers.get("etag")).split('"')[1], text || undefined);
   }
 
-  /** Up to 1,000 operations on different keys. It is no transaction: `BatchError` says which have failed. */
+  /**
+   * Runs up to 1,000 operations on different keys, and returns their results in order. A batch is not a transaction: if
+   * some operations fail, the others still take effect, and `BatchError` has the result or the error of each.
+   */
   async batch<const T extends readonly Operation[]>(operations: T, { level, durability, ...rest }: options.BatchOptions = {}): Promise<{ [At in keyof T]: Result<T[At]> }> {
     const call = this.#write("POST", "batch", { level, durability }, rest);
     if (operations.every((it) => it.action === "get")) call.requestId = undefined;
     return (await runBatch(this.#cluster, call, operations)) as { [At in keyof T]: Result<T[At]> };
   }
 
-  /** Deletes keys with all their earlier values, for good. Returns how many. */
+  /** Permanently erases keys together with all their earlier values. Returns the number of keys erased. */
   async erase(keys: Key | Key[], rest: options.WriteOptions = {}): Promise<number> {
     return this.#erase({ keys: [keys].flat().map(toJson) }, rest);
   }
 
-  /** The same for all keys that begin with this. Give it a longer `timeout` if they are very many. */
+  /** Like `erase`, for all keys with this prefix. Pass a longer `timeout` if there are very many. */
   async erasePrefix(prefix: Key, rest: options.WriteOptions = {}): Promise<number> {
     return this.#erase({ prefix: toJson(prefix) }, rest);
   }
 
-  /** The events of a key, oldest first. */
+  /** Yields the events of a key, including deletes, oldest first unless `descending` is set. */
   history(key: Key, { after, since, until, fromRevision, descending, level, ...rest }: options.HistoryOptions = {}): AsyncGenerator<Row> {
     const query = { key: checked(key), after, from: since, to: until, from_revision: fromRevision, reverse: descending, level };
     return this.#pages("history", query, rest, { key: toJson(key) });
   }
 
-  /** The values of the keys with a prefix. Order and bounds apply within one partition key. */
+  /**
+   * Yields the current value of each key with this prefix. The keys come in key order if they share a partition key, or
+   * with a bound or `descending`. Otherwise they may come partition by partition.
+   */
   scan(prefix: Key = "", { gte, lt, descending, level, ...rest }: options.ScanOptions = {}): AsyncGenerator<Row> {
     return this.#pages("keys", { prefix: checked(prefix), from: gte, before: lt, descending, level }, rest);
   }
 
-  /** The values whose indexed field equals one value, or is within bounds, in the order of that field. */
+  /** Yields the rows whose indexed field equals a value or lies within bounds, in the order of that field. */
   query(index: string, wanted: options.Scalar | options.QueryOptions, more: options.QueryOptions = {}): AsyncGenerator<Row> {
-    // A value that is missing by mistake must not select everything.
+    // A value that is undefined by mistake must not select everything.
     if (wanted === undefined || wanted === null || Array.isArray(wanted) || wanted instanceof Date) throw new TypeError("expected a value to look for, or bounds");
     const { gte, gt, lte, lt, descending, wait, ...rest } = { ...(typeof wanted === "object" ? wanted : { gte: wanted, lte: wanted }), ...more };
     const query = { from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt), descending, wait };
     return this.#pages(`indexes/${segment(index)}/keys`, query, rest);
   }
 
-  /** The events of all keys. */
+  /**
+   * Yields the events of all keys, each once, in the order of its partition's log. Throws `Gap` if some events are no
+   * longer kept, unless `onGap` is given.
+   */
   async *changes({ start, follow = true, prefix, partitions, only, hidden, onCaughtUp, onGap, signal, ...rest }: options.ChangesOptions = {}): AsyncGenerator<Change> {
     checkOptions(rest);
     for await (const lines of read(this.#cluster, this.#path, { from: start, follow, prefix, partition: partitions?.join(), only, hidden }, signal)) {
@@ -128,12 +146,15 @@ export class Keyspace {
     }
   }
 
-  /** A member of a consumer group, which joins when its loop begins. */
+  /** Returns a member of the consumer group `name`. The member joins when you begin to iterate over it. */
   group(name: string, settings: GroupOptions = {}): Member {
     return new Member(this.#cluster, this.name, name, settings);
   }
 
-  /** Waits until a group has committed an append, or all that was written so far. Else throws `Unavailable`. */
+  /**
+   * Waits until a group has committed the append `until`, or by default everything written so far. Throws `Unavailable`
+   * if the group has not got that far when the timeout passes.
+   */
   async waitForGroup(name: string, { until, timeout = this.#cluster.timeout, signal }: { until?: Appended } & RequestOptions = {}): Promise<void> {
     let goal: Query = until?.offsets ? { partition: until.partition, offset: until.offsets.at(-1) } : {};
     for (const deadline = now() + timeout; ; ) {
@@ -147,12 +168,15 @@ export class Keyspace {
     }
   }
 
-  /** Takes a lease. */
+  /**
+   * Acquires a lease on `key`. If another process holds the lease, waits for up to `wait` (by default forever), and
+   * then throws `Conflict`.
+   */
   async lease(key: Key, settings: LeaseOptions = {}): Promise<Lease> {
     return Lease.take(this.#cluster, `${this.#path}/keys`, checked(key), settings);
   }
 
-  /** Creates an index unless it exists, and waits until it is built. */
+  /** Creates an index on a JSON field unless it exists. Waits until it is built, unless `wait` is false. */
   async createIndex(name: string, field: string, { wait = true, ...rest }: { wait?: boolean } & RequestOptions = {}): Promise<void> {
     const path = `indexes/${segment(name)}`;
     let index = await this.#cluster.json<Index>(this.#write("PUT", path, {}, rest, JSON.stringify({ field })));
@@ -162,10 +186,12 @@ export class Keyspace {
     }
   }
 
+  /** Drops an index. The keys and values of the keyspace are not affected. */
   async dropIndex(name: string, rest: RequestOptions = {}): Promise<void> {
     await this.#cluster.request(this.#write("DELETE", `indexes/${segment(name)}`, {}, rest));
   }
 
+  /** Returns the indexes of the keyspace, with their progress. */
   async indexes(rest: RequestOptions = {}): Promise<Index[]> {
     return (await this.#cluster.json<{ indexes: Index[] }>(this.#read("indexes", {}, rest))).indexes;
   }

@@ -1,26 +1,27 @@
-// A key that one holder at a time has, and that expires unless it is renewed.
+// A lease: a key that has one holder at a time, and expires unless that holder renews it.
 
 import { type Call, type Cluster, named } from "./cluster.js";
 import { type Key, type Value, checkOptions, tag, ttlText, valueBytes } from "./encoding.js";
 import { Conflict, LeaseLost } from "./errors.js";
 import { now, pause, within } from "./waiting.js";
 
-/** The holder gives up after this share of the time to live, since clocks run at different rates. */
+/** The holder considers the lease lost after this fraction of its time to live, since clocks run at different rates. */
 const TRUSTED = 0.9;
+/** The holder renews the lease after this fraction of its time to live. */
 const RENEWED = 0.25;
 
 export interface LeaseOptions {
-  /** In milliseconds. Default: 10 s. */
+  /** How long the lease lasts unless it is renewed, in milliseconds. Default: 10 s. */
   ttl?: number;
-  /** The value of the key. */
+  /** The value to store at the key, such as the name of this process. */
   holder?: Value;
-  /** How long to wait while another has it, before throwing `Conflict`. Default: for ever. */
+  /** How long to wait while another process holds the lease, before throwing `Conflict`. Default: forever. */
   wait?: number;
-  /** Ends that wait. */
+  /** Aborts the attempt to acquire the lease. */
   signal?: AbortSignal;
 }
 
-/** It renews itself until it is released. */
+/** A lease on a key, from `Keyspace.lease`. It is renewed in the background until you release or dispose of it. */
 export class Lease implements AsyncDisposable {
   readonly #cluster: Cluster;
   readonly #call: Call;
@@ -33,12 +34,15 @@ export class Lease implements AsyncDisposable {
   #token = 0n;
 
   private constructor(cluster: Cluster, call: Call, ttl: number) {
-    [this.#cluster, this.#call, this.#ttl] = [cluster, call, ttl];
+    this.#cluster = cluster;
+    this.#call = call;
+    this.#ttl = ttl;
   }
 
   static async take(cluster: Cluster, path: string, key: Key, { ttl = 10_000, holder = "", wait = Infinity, signal, ...rest }: LeaseOptions): Promise<Lease> {
     checkOptions(rest);
-    const [lease, deadline] = [new Lease(cluster, { path, query: { key }, body: valueBytes(holder) }, ttl), now() + wait];
+    const lease = new Lease(cluster, { path, query: { key }, body: valueBytes(holder) }, ttl);
+    const deadline = now() + wait;
     while (!lease.#stamp) {
       try {
         await lease.#write({ "if-none-match": "*" }, signal);
@@ -54,21 +58,22 @@ export class Lease implements AsyncDisposable {
     return lease;
   }
 
+  /** Whether this process still holds the lease. */
   get held(): boolean {
     return this.#until(TRUSTED) > 0 && !this.signal.aborted && !this.#released.signal.aborted;
   }
 
-  /** A fencing token: that of each later holder is greater. */
+  /** A fencing token: every later holder of the lease gets a greater one. */
   get token(): bigint {
     return this.#token;
   }
 
-  /** Is aborted with `LeaseLost` when the lease is lost. */
+  /** A signal that is aborted, with `LeaseLost` as its reason, when the lease is lost. */
   get signal(): AbortSignal {
     return this.#lost.signal;
   }
 
-  /** Gives it up. Throws `LeaseLost` if it was lost before. */
+  /** Releases the lease. Throws `LeaseLost` if it had already been lost. */
   async release(): Promise<void> {
     if (this.#released.signal.aborted) return;
     const wasHeld = this.held;
@@ -76,7 +81,7 @@ export class Lease implements AsyncDisposable {
     if (!wasHeld) throw new LeaseLost("the lease was lost before its work ended: somebody else may have done that too");
     await this.#renewing;
     const headers = { "if-match": tag(this.#stamp) };
-    // Otherwise it expires.
+    // If the delete fails, the lease simply expires.
     await this.#cluster.requestNow({ ...this.#call, method: "DELETE", body: undefined, headers, requestId: named() }).catch(() => {});
   }
 
@@ -90,9 +95,11 @@ export class Lease implements AsyncDisposable {
   }
 
   async #write(condition: Call["headers"], signal?: AbortSignal, timeout?: number): Promise<void> {
-    const [sentAt, headers] = [now(), { ...condition, "starling-ttl": ttlText(this.#ttl) }];
+    const sentAt = now();
+    const headers = { ...condition, "starling-ttl": ttlText(this.#ttl) };
     const { text } = await this.#cluster.requestNow({ ...this.#call, method: "PUT", headers, requestId: named(), signal, timeout });
-    [this.#stamp, this.#sentAt] = [JSON.parse(text).stamp, sentAt];
+    this.#stamp = JSON.parse(text).stamp;
+    this.#sentAt = sentAt;
   }
 
   async #renew(): Promise<void> {

@@ -13,10 +13,12 @@ function normalize(address: string): string {
   return new URL(address).href.replace(/\/+$/, "");
 }
 
-/** The addresses in an answer that mean the same to this client, and whether each node is alive. */
+/** Returns the addresses in an answer that this client can use, each with whether its node is alive. */
 function reachable(asked: string, answer: NodeList): Map<string, boolean> {
-  const [used, own, found] = [new URL(asked), answer.url && new URL(answer.url), new Map<string, boolean>()];
-  // Otherwise a proxy or a tunnel is in between.
+  const used = new URL(asked);
+  const own = answer.url && new URL(answer.url);
+  const found = new Map<string, boolean>();
+  // If the node's own URL differs, a proxy or a tunnel is in between, and the listed addresses are of no use.
   if (!own || used.protocol !== own.protocol || used.port !== own.port || used.pathname !== own.pathname) return found;
   for (const node of answer.nodes) {
     const url = node.url === answer.url ? used : node.url && new URL(node.url);
@@ -27,7 +29,7 @@ function reachable(asked: string, answer: NodeList): Map<string, boolean> {
   return found;
 }
 
-/** A client stays at the first node until that fails, so a node that is away costs it one delay. */
+/** The known addresses. A client uses the first until it fails, so a node that is down delays it only once. */
 export class Nodes {
   order: string[];
   readonly #seeds: string[];
@@ -44,10 +46,10 @@ export class Nodes {
 
   learn(asked: string, answer: NodeList): void {
     const alive = reachable(asked, answer);
-    // While the address of a member is not told, it may be one of those that are known.
+    // If some member's address is missing from the answer, keep all known addresses: it may be one of them.
     const known = this.order.filter((it) => alive.has(it) || this.#seeds.includes(it) || alive.size < answer.nodes.length);
     known.splice(1, 0, ...[...alive.keys()].filter((it) => !known.includes(it)));
-    // Clients spread over the nodes, even if all were given the same one.
+    // Spread clients over the nodes, even if all were given the same address.
     this.#sort(known, (it) => Number(!(alive.get(it) ?? it === asked)) + (this.#hasChosen ? 0 : Math.random()));
   }
 

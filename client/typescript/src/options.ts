@@ -1,68 +1,94 @@
-// The options of requests about a keyspace.
+// The options of requests to a keyspace.
 
 import type { OnGap } from "./changes.js";
 import type { RequestOptions } from "./cluster.js";
 import type { Key, Level, Ttl, When } from "./encoding.js";
 import type { EventOptions, Part } from "./events.js";
 
+/** A value of an indexed field. */
 export type Scalar = string | number | bigint | boolean;
-/** By field. A string keeps all digits of a number. */
+/** Numbers by field name. Pass a number as a string to keep all of its digits. */
 export type Amounts = Record<string, number | bigint | string>;
 
 export interface WriteOptions extends RequestOptions {
-  /** Writes with the same id and key happen once within an hour. Default: a new one. */
+  /**
+   * Writes with the same id and key are applied only once within an hour, so you can safely repeat a write with the
+   * `requestId` of its `OutcomeUnknown` error. Default: a new id.
+   */
   requestId?: string;
 }
 
 export interface GetOptions extends RequestOptions {
+  /** Reads the value that the key had at this point. */
   at?: When;
+  /** How many replicas must answer. Default: the keyspace's read level. */
   level?: Level;
 }
 
 export interface BatchOptions extends WriteOptions {
+  /** How many replicas must answer. Default: the keyspace's level. */
   level?: Level;
+  /**
+   * Whether a replica confirms a write once it is on disk ("sync"), or shortly before ("interval"). Default: the
+   * keyspace's durability.
+   */
   durability?: "sync" | "interval";
 }
 
 export interface DeleteOptions extends BatchOptions {
+  /** Requires that the key's newest event has this stamp. */
   ifVersion?: string;
 }
 
 export interface PutOptions extends DeleteOptions, EventOptions {
+  /** Requires that the key has no value. */
   ifAbsent?: boolean;
 }
 
 export interface AppendOptions extends WriteOptions, Omit<Part, "key" | "events"> {
-  /** Writes or checks further keys of the same partition key. */
+  /** Other keys with the same partition key to write or check in the same append. */
   also?: readonly Part[];
 }
 
 export interface UpdateOptions extends WriteOptions {
+  /** A JSON merge patch: sets the fields that it has, and removes the fields that it sets to null. */
   merge?: object;
+  /** Numbers to add to fields. A missing field counts as 0. */
   add?: Amounts;
+  /** Rejects the update if a field would end up less than its number. */
   min?: Amounts;
+  /** Rejects the update if a field would end up greater than its number. */
   max?: Amounts;
+  /** How long until the value expires. Default: the value keeps its expiry time. */
   ttl?: Ttl;
+  /** Requires that the key has a value. Otherwise a key without one starts from `{}`. */
   ifExists?: boolean;
+  /** Requires that the key's newest event has this stamp. */
   ifVersion?: string;
 }
 
-/** The timeout is for each page. */
+/** The options of reads that fetch their rows page by page. The timeout applies to each page. */
 export interface PageOptions extends RequestOptions {
   descending?: boolean;
   pageSize?: number;
 }
 
 export interface HistoryOptions extends PageOptions {
+  /** Starts after the event with this stamp. */
   after?: string;
+  /** Only events from this point on. */
   since?: When;
+  /** Only events up to and including this point. */
   until?: When;
+  /** Only events from this revision on. Only conditional-only keyspaces count revisions. */
   fromRevision?: number;
   level?: Level;
 }
 
 export interface ScanOptions extends PageOptions {
+  /** Only this key and greater keys. */
   gte?: Key;
+  /** Only keys that are less than this one. */
   lt?: Key;
   level?: Level;
 }
@@ -72,21 +98,23 @@ export interface QueryOptions extends PageOptions {
   gt?: Scalar;
   lte?: Scalar;
   lt?: Scalar;
-  /** Whether the result must have all earlier writes. Default: yes. */
+  /** Whether to wait until the index has all earlier writes. Otherwise recent rows may be missing. Default: true. */
   wait?: boolean;
 }
 
 export interface ChangesOptions {
-  /** "earliest", which is the default, "latest", "snapshot", a time, or the `cursor` of a change. */
+  /** Where to start: "earliest" (the default), "latest", "snapshot", a time, or the `cursor` of a change. */
   start?: When;
-  /** Whether to wait for new events at the end. Default: yes. */
+  /** Whether to wait for new events at the end of the logs. Default: true. */
   follow?: boolean;
   prefix?: Key;
   partitions?: readonly number[];
   only?: "put" | "delete";
+  /** Whether to include events that arrived after a newer event of their key. */
   hidden?: boolean;
+  /** Called once, when the stream first reaches the end of the logs. */
   onCaughtUp?: () => unknown;
-  /** Without it, the loop throws `Gap` where events are no longer kept. */
+  /** Called if some events are no longer kept, after which the loop continues. Without it, the loop throws `Gap`. */
   onGap?: OnGap;
   signal?: AbortSignal;
 }

@@ -25,11 +25,12 @@ export interface ChangeFields extends Fields {
 
 /** One event of a key. */
 export class Row {
-  /** Bytes that are not UTF-8 become lone surrogates, which every method takes for those bytes. */
+  /** The key. Bytes that are not UTF-8 appear as lone surrogates, which every method converts back to those bytes. */
   readonly key: string;
+  /** Identifies the event. Pass it as `ifVersion` to write only if the key has not changed since. */
   readonly stamp: string;
   readonly action: "put" | "delete";
-  /** Its number among the events of its key, from 0. Only conditional-only keyspaces count them. */
+  /** The number of the event among its key's events, from 0. Only conditional-only keyspaces count revisions. */
   readonly revision?: number;
   readonly #fields: Fields;
 
@@ -41,42 +42,47 @@ export class Row {
     this.revision = fields.revision;
   }
 
+  /** The value, as bytes. */
   get value(): Uint8Array {
     return fromJson(this.#fields.payload);
   }
 
+  /** The value, decoded as UTF-8. */
   get text(): string {
     return typeof this.#fields.payload === "string" ? this.#fields.payload : text(this.value);
   }
 
+  /** Parses the value as JSON. */
   json<T = unknown>(): T {
     return JSON.parse(this.text);
   }
 
+  /** The exact bytes of the key. */
   get keyBytes(): Uint8Array {
     return keyBytes(this.key);
   }
 
+  /** The names and values of the headers, in order. A name may occur more than once. */
   get headers(): [string, Uint8Array | null][] {
     return this.#fields.headers.map(([name, value]) => [name, value === null ? null : fromJson(value)]);
   }
 
-  /** Reads tell this, changes do not. */
+  /** When the value expires, or undefined if it does not. Always undefined in a stream of changes. */
   get expires(): Date | undefined {
     return this.#fields.expires ? new Date(this.#fields.expires) : undefined;
   }
 
-  /** It is the delete of a value that has expired. */
+  /** Whether this is the delete of a value that expired. */
   get expired(): boolean {
     return this.#fields.expired ?? false;
   }
 
-  /** It is the delete of an erasure, or stands in the place of an erased event. */
+  /** Whether this is the delete that an erasure wrote, or a placeholder for an erased event. */
   get erased(): boolean {
     return this.#fields.erased ?? false;
   }
 
-  /** In a history or among changes: the next event of its partition belongs to the same append. */
+  /** Whether the next event of the partition belongs to the same append. Set in histories and changes. */
   get continued(): boolean {
     return this.#fields.continued ?? false;
   }
@@ -84,12 +90,13 @@ export class Row {
 
 /** An event in the log of its partition, or a value of a snapshot. */
 export class Change extends Row {
-  /** Where to start after it. */
+  /** The position after this change. Pass it to `changes` as `start` to continue from there. */
   readonly cursor: string;
-  /** Undefined in a snapshot, as is the offset. */
+  /** The partition whose log has the event, or undefined for a value of a snapshot. */
   readonly partition?: number;
+  /** The position of the event in its partition's log, or undefined for a value of a snapshot. */
   readonly offset?: number;
-  /** The log has an earlier event of the same plain write, which was repeated. */
+  /** Whether the log has an earlier event of the same write, because a plain put or delete was retried. */
   readonly again: boolean;
 
   constructor(fields: ChangeFields) {
@@ -101,14 +108,20 @@ export class Change extends Row {
   }
 }
 
-/** `acks` replicas have confirmed it. If it is `superseded`, the key already has a newer event. */
+/**
+ * The result of a put or a delete. `stamp` identifies the new event, and `acks` is the number of replicas that
+ * confirmed it. `superseded` means that the key already has a newer event.
+ */
 export interface Written {
   stamp: string;
   acks: number;
   superseded: boolean;
 }
 
-/** `stamp` and `revision` are those of the last event. A late repetition may no longer learn the `offsets`. */
+/**
+ * The result of an append. `stamp` and `revision` belong to the last event. `offsets` are the positions of the events
+ * in the log of `partition`. They are missing if the append was repeated after retention had dropped it from the log.
+ */
 export interface Appended {
   stamp: string;
   revision?: number;
@@ -116,15 +129,23 @@ export interface Appended {
   offsets?: number[];
 }
 
-/** It lacks its value only if the update was repeated after that had left the history. */
+/**
+ * The result of an update: the stamp of its event, and the new value as `text`. The value is missing only if the update
+ * was repeated after the key's history had dropped that value.
+ */
 export class Updated {
   constructor(readonly stamp: string, readonly text?: string) {}
 
+  /** Parses the new value as JSON. */
   json<T = unknown>(): T | undefined {
     return this.text === undefined ? undefined : JSON.parse(this.text);
   }
 }
 
+/**
+ * A secondary index and its progress. `building` counts the partitions that are still being built, `indexed` the keys
+ * in the index, `skipped` the keys whose values lack the field, and `lag` the events that the index has yet to process.
+ */
 export interface Index {
   name: string;
   field: string;

@@ -1,7 +1,7 @@
-// Pauses and turns that a signal can end.
+// Pauses and a semaphore, whose waits can be aborted with a signal.
 
 const PAUSE_MS = 200;
-/** A longer timer would fire at once. */
+/** The longest delay that `setTimeout` supports. A longer timer would fire at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1;
 
 export const now = (): number => performance.now();
@@ -10,7 +10,7 @@ export const later = (action: () => void, ms: number): ReturnType<typeof setTime
 /** Requests that share a signal share a listener, because Node.js warns of more than ten. */
 const listeners = new WeakMap<AbortSignal, { actions: Set<() => void>; handleEvent(): void }>();
 
-/** Calls `action` once the signal is aborted. Returns a function that takes this back. */
+/** Calls `action` once the signal is aborted. Returns a function that cancels the registration. */
 export function onAbort(signal: AbortSignal | undefined, action: () => void): () => void {
   if (signal?.aborted) queueMicrotask(action);
   if (!signal || signal.aborted) return () => {};
@@ -20,7 +20,7 @@ export function onAbort(signal: AbortSignal | undefined, action: () => void): ()
   return () => listener.actions.delete(action) && !listener.actions.size && signal.removeEventListener("abort", listener);
 }
 
-/** Whether the signal is aborted within this time. */
+/** Waits for up to `ms`, and returns whether the signal was aborted in that time. */
 export function within(ms: number, signal?: AbortSignal): Promise<boolean> {
   return new Promise((resolve) => {
     const end = (): void => {
@@ -28,11 +28,12 @@ export function within(ms: number, signal?: AbortSignal): Promise<boolean> {
       forget();
       resolve(signal?.aborted ?? false);
     };
-    const [timer, forget] = [later(end, ms), onAbort(signal, end)];
+    const timer = later(end, ms);
+    const forget = onAbort(signal, end);
   });
 }
 
-/** The milliseconds between two attempts. */
+/** Returns a randomized pause between two attempts, in milliseconds. */
 export const backoff = (): number => (PAUSE_MS * (1 + Math.random())) / 2;
 
 export async function pause(signal?: AbortSignal, ms = backoff()): Promise<void> {
