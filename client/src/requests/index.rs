@@ -5,7 +5,8 @@ use starling_wire::{ErrorCode, IndexRequest, IndexResponse, IndexState, Request,
 use super::{Handle, Options, Query};
 use crate::error::ClientError;
 
-/// A secondary index, which finds the keys of a keyspace by a field of their JSON values (G24 in `GUARANTEES.md`).
+/// A secondary index, which finds the keys of a keyspace by a field of their JSON values (G24 in
+/// `GUARANTEES.md`).
 #[derive(Clone, Debug)]
 pub struct Index {
     keyspace: Handle,
@@ -24,7 +25,8 @@ pub struct IndexInfo {
     pub building: u32,
     /// The number of keys in the index.
     pub indexed: u64,
-    /// The number of keys whose values are not JSON, or have no string, number or boolean in the field.
+    /// The number of keys whose values are not JSON, or have no string, number or boolean in the
+    /// field.
     pub skipped: u64,
     /// The number of events that the index has yet to process.
     pub lag: u64,

@@ -75,8 +75,8 @@ impl Scan {
         self
     }
 
-    /// Reads only this key and greater keys, and returns the rows in key order. Needs data format
-    /// 3.
+    /// Reads only this key and greater keys, and returns the rows in key order. This option needs
+    /// data format 3.
     ///
     /// If the prefix contains a whole [partition
     /// key](crate::KeyspaceDefinition::with_key_separator), each page is read from one partition.

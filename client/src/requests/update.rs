@@ -84,7 +84,8 @@ impl Update {
         self.step(Operator::Merge, "", patch)
     }
 
-    /// Adds a number to a field, which counts as 0 if it is missing. The sum is exact, with up to 38 digits.
+    /// Adds a number to a field, which counts as 0 if it is missing. The sum is exact, with up to
+    /// 38 digits.
     pub fn add(self, field: &str, amount: impl Display) -> Self {
         self.step(Operator::Add, field, amount.to_string())
     }

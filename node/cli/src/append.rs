@@ -38,8 +38,8 @@ pub struct AppendArgs {
     /// it.
     #[arg(long, group = "condition", value_name = "STAMP")]
     if_version: Option<Stamp>,
-    /// Append only if the newest event of the key has this revision. Only conditional-only keyspaces
-    /// count revisions.
+    /// Append only if the newest event of the key has this revision. Only conditional-only
+    /// keyspaces count revisions.
     #[arg(long, group = "condition", value_name = "NUMBER")]
     if_revision: Option<u64>,
     /// Append only if another key with the same partition key is in this state: `absent`, a stamp,

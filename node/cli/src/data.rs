@@ -258,7 +258,8 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
             if left == 0 {
                 return Ok(());
             }
-            (left, found) = (left - 1, true);
+            left -= 1;
+            found = true;
             let mut json = json::version(&version);
             json.shift_insert(0, "key".to_owned(), args.key.as_str().into());
             json.extend(json::info(info));
