@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
         DumpKind::Changes,
         DumpKind::Hints,
     ] {
-        let _ = dump::<_, Error>(&*disk, kind, &DumpFilter::default(), |_| Ok(()));
+        let _ = dump::<Error>(&*disk, kind, &DumpFilter::default(), |_| Ok(()));
     }
     if mode & 2 != 0 {
         let identity = Some(template::identity());
@@ -41,10 +41,10 @@ fuzz_target!(|data: &[u8]| {
             disk: DiskId(2),
             log_salt: 9,
         };
-        let _ = repair(&disk, &options, |_, _| {});
+        let _ = repair(disk.clone(), &options, |_, _| {});
     }
     if let Ok(mut storage) =
-        Storage::open(Arc::clone(&disk), template::config(), template::identity())
+        Storage::open(disk.clone(), template::config(), template::identity())
     {
         template::read_all(&storage);
         for _ in 0..20 {

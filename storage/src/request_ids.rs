@@ -272,11 +272,12 @@ mod tests {
         };
         let origin = Origin { end: 30, sealed_ms: 1 };
         for damaged in 0..30 {
-            let disk = Arc::new(SimDisk::new(1));
+            let disk = SimDisk::new(1);
+            let shared: Arc<dyn Disk> = Arc::new(disk.clone());
             let all = || Ok((0..30).map(applied).collect());
-            RequestIds::open(&disk).unwrap().store(origin, all).unwrap();
+            RequestIds::open(&shared).unwrap().store(origin, all).unwrap();
             disk.flip_bit(&origin.path(), damaged * 65, 1);
-            let (ids, mut found) = (RequestIds::open(&disk).unwrap(), 0);
+            let (ids, mut found) = (RequestIds::open(&shared).unwrap(), 0);
             for wanted in (0..30).map(applied) {
                 let requests = wanted.request..=wanted.request;
                 ids.visit(&requests, |it| found += u32::from(it == wanted)).unwrap();

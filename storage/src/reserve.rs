@@ -139,9 +139,10 @@ mod tests {
 
     #[test]
     fn what_is_lent_is_free_and_comes_back_when_there_is_room() {
-        let disk = Arc::new(SimDisk::new(1));
+        let disk = SimDisk::new(1);
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         disk.set_capacity(Some(1000));
-        let mut reserve = Reserve::open(&disk, 600).expect("there is room");
+        let mut reserve = Reserve::open(&shared, 600).expect("there is room");
         assert!(reserve.is_whole() && disk.used() == 600);
         assert!(reserve.lend(100).expect("no faults") && !reserve.is_whole());
         assert_eq!(disk.used(), 500);
@@ -154,7 +155,7 @@ mod tests {
         assert!(!reserve.lend(1).expect("no faults"), "there is nothing left to lend");
         drop(reserve);
         disk.set_capacity(Some(10));
-        let again = Reserve::open(&disk, 600).expect("a full disk is no failure");
+        let again = Reserve::open(&shared, 600).expect("a full disk is no failure");
         assert!(!again.is_whole());
     }
 }

@@ -110,7 +110,7 @@ pub(crate) fn repair(data_dir: &DataDir) -> Result<(), NodeError> {
         log_salt: u32::try_from(draw_seed()? >> 32).expect("half of it"),
         ..RepairOptions::default()
     };
-    let reason = match offline::repair(&disk, &options, |_, _| {}) {
+    let reason = match offline::repair(disk, &options, |_, _| {}) {
         Ok(repair) if repair.written => {
             for loss in repair.losses {
                 tracing::warn!(

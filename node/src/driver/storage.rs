@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, LogId, OsDisk, Progress, Scrub};
+use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, LogId, Progress, Scrub};
 use tokio::sync::Notify;
 
 use super::mailbox::{Mailbox, Taken};

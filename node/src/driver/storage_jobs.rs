@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use starling_storage::{Job, OsDisk, Progress};
+use starling_storage::{Job, Progress};
 
 use super::mailbox::{Mailbox, Taken};
 use super::storage::Ticketed;

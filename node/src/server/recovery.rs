@@ -99,7 +99,7 @@ fn open_storage(
             Err(error) => return Err(error.into()),
         }
     }
-    let storage = Storage::open(Arc::clone(disk), config, identity)?;
+    let storage = Storage::open(disk.clone(), config, identity)?;
     if let Err(error) = witness::leave(disk.root()) {
         tracing::warn!(%error, "a backup that is restored over this data directory may go unnoticed");
     }

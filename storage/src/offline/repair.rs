@@ -44,15 +44,15 @@ pub use types::{KeyPlace, Loss, Repair, RepairOptions, Step};
 /// [`Error::NewerFormat`]; with `write` also a failed write, after which another repair can
 /// continue.
 pub fn repair(
-    disk: &Arc<dyn Disk>,
+    disk: Arc<dyn Disk>,
     options: &RepairOptions,
     mut progress: impl FnMut(&str, u64),
 ) -> Result<Repair, Error> {
-    let (mut report, mut facts) = examine(&**disk, &mut progress)?;
+    let (mut report, mut facts) = examine(&*disk, &mut progress)?;
     if report.is_clean() {
         return Ok(Repair::default());
     }
-    let linked = Linked { disk: Arc::clone(disk), links: names::find(&**disk, &report, &facts) };
+    let linked = Linked { links: names::find(&*disk, &report, &facts), disk };
     if !linked.links.is_empty() {
         (report, facts) = examine(&linked, &mut progress)?;
     }

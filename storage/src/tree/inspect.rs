@@ -258,7 +258,7 @@ mod fuzzing {
     use super::internal_key;
     use crate::tree::manifest;
     use crate::tree::stored::StoredRef;
-    use crate::{Disk, DiskFile, KeyspaceId, SimDisk};
+    use crate::{Disk, KeyspaceId, SimDisk};
     use starling_clock::Stamp;
 
     /// Decodes an internal key, and checks that it re-encodes to the same bytes.

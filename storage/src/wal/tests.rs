@@ -7,7 +7,8 @@ const DIR: &str = "wal";
 
 fn open(disk: &SimDisk, create: bool) -> (Wal, Vec<(u64, String)>) {
     let mut found = Vec::new();
-    let wal = Wal::open(&Arc::new(disk.clone()), DIR, 5, create, |lsn, _, record| {
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    let wal = Wal::open(&disk, DIR, 5, create, |lsn, _, record| {
         if let WalRecordRef::Meta { name, .. } = *record {
             found.push((lsn.0, name.to_owned()));
         }

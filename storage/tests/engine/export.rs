@@ -1,6 +1,7 @@
 //! The merge of stopped replicas: it shows the histories that their cluster would show.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::support::*;
 use starling_clock::{NodeId, Stamp};

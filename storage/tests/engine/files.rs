@@ -200,7 +200,7 @@ fn a_manifest_that_lost_a_flush_is_refused_and_its_table_is_saved() {
         );
     }
     let options = RepairOptions { write: true, ..RepairOptions::default() };
-    let done = repair(&Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
+    let done = repair(Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
     assert!(done.written && done.losses.is_empty(), "{done:?}");
     let storage = open_with(&disk, roomy()).unwrap();
     let page = storage.view().partition_events(1, None, usize::MAX, usize::MAX).unwrap();

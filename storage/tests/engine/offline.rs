@@ -74,7 +74,7 @@ fn look(disk: &SimDisk) -> Report {
 }
 
 fn mend(disk: &SimDisk, options: &RepairOptions) -> Repair {
-    repair(&Arc::new(disk.clone()), options, |_, _| {}).unwrap()
+    repair(Arc::new(disk.clone()), options, |_, _| {}).unwrap()
 }
 
 /// Options that allow everything.
@@ -91,7 +91,7 @@ fn anything() -> RepairOptions {
 
 fn dumped(disk: &dyn Disk, kind: DumpKind, filter: &DumpFilter) -> Vec<DumpRecord> {
     let mut records = Vec::new();
-    dump::<_, Error>(disk, kind, filter, |record| {
+    dump::<Error>(disk, kind, filter, |record| {
         records.push(record);
         Ok(())
     })
@@ -246,7 +246,7 @@ fn looking_needs_no_leave_to_write() {
         }
         // A dry run of a repair works too.
         let dry = RepairOptions { write: false, ..anything() };
-        assert_eq!(repair(&Arc::new(read_only), &dry, |_, _| {}).unwrap(), mend(&disk, &dry));
+        assert_eq!(repair(Arc::new(read_only), &dry, |_, _| {}).unwrap(), mend(&disk, &dry));
     }
 }
 
@@ -537,7 +537,7 @@ fn a_repair_that_is_cut_short_is_begun_anew() {
         for call in (0..calls).rev().take(60) {
             let copy = damaged.fork();
             copy.inject(copy.calls() + call, Fault::Crash);
-            let _ = repair(&Arc::new(copy.clone()), &anything(), |_, _| {});
+            let _ = repair(Arc::new(copy.clone()), &anything(), |_, _| {});
             copy.restart(CrashMode::LoseUnsynced);
             let context = format!("{file}, crash at {call} of {calls}");
             let again = mend(&copy, &anything());
@@ -564,7 +564,7 @@ fn hostile_bytes_in_any_file_are_no_panic() {
                 (0..length).map(|_| u8::try_from(numbers.below(256)).unwrap()).collect();
             copy.replace(&file, &bytes);
             let _ = verify(&copy, |_, _| {});
-            let _ = repair(&Arc::new(copy.clone()), &anything(), |_, _| {});
+            let _ = repair(Arc::new(copy.clone()), &anything(), |_, _| {});
             let _ = Storage::open(Arc::new(copy), config(), identity());
         }
     }

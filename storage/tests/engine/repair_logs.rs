@@ -5,8 +5,8 @@ use std::sync::Arc;
 use starling_clock::DiskId;
 use starling_storage::offline::{Repair, RepairOptions, repair, verify};
 use starling_storage::{
-    CrashMode, Cut, Disk, DiskFile, Error, Event, Fault, LogRequest, LogRetention, Marks, Scrub,
-    SimDisk, Storage, Sync,
+    CrashMode, Cut, Disk, Error, Event, Fault, LogRequest, LogRetention, Marks, Scrub, SimDisk,
+    Storage, Sync,
 };
 
 use crate::support::large::*;
@@ -21,8 +21,9 @@ fn options() -> RepairOptions {
 /// Repairs as a dry run has said, and leaves nothing for verify or a scrub to find.
 fn mend(disk: &SimDisk) -> Repair {
     let shared = Arc::new(disk.clone());
-    let dry = repair(&shared, &RepairOptions { write: false, ..options() }, |_, _| {}).unwrap();
-    let done = repair(&shared, &options(), |_, _| {}).unwrap();
+    let dry =
+        repair(shared.clone(), &RepairOptions { write: false, ..options() }, |_, _| {}).unwrap();
+    let done = repair(shared.clone(), &options(), |_, _| {}).unwrap();
     assert_eq!((&dry.steps, &dry.losses), (&done.steps, &done.losses));
     disk.restart(CrashMode::LoseUnsynced);
     assert_eq!(verify(disk, |_, _| {}).unwrap().damage, [], "{done:?}");
@@ -189,13 +190,13 @@ fn a_crash_in_a_repair_loses_nothing_more() {
     disk.sync_dir("tables").unwrap();
     let calls = |write| {
         let copy = Arc::new(disk.fork());
-        repair(&copy, &RepairOptions { write, ..options() }, |_, _| {}).unwrap();
+        repair(copy.clone(), &RepairOptions { write, ..options() }, |_, _| {}).unwrap();
         copy.calls()
     };
     for call in calls(false)..calls(true) {
         let disk = disk.fork();
         disk.inject(call, Fault::Crash);
-        let _ = repair(&Arc::new(disk.clone()), &options(), |_, _| {});
+        let _ = repair(Arc::new(disk.clone()), &options(), |_, _| {});
         disk.restart(if call % 2 == 0 { CrashMode::Torn } else { CrashMode::LoseUnsynced });
         mend(&disk);
         assert_eq!(lacking(&disk, &events), (2, 2), "call {call}");

@@ -61,9 +61,9 @@ fn table(disk: &SimDisk) -> String {
 
 fn mend(disk: &SimDisk) -> Repair {
     let options = RepairOptions { log_salt: 9, ..RepairOptions::default() };
-    let told = repair(&Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
+    let told = repair(Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
     let options = RepairOptions { write: true, ..options };
-    let done = repair(&Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
+    let done = repair(Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
     assert_eq!(
         (&told.steps, &told.losses),
         (&done.steps, &done.losses),
@@ -267,20 +267,20 @@ fn a_repair_that_is_cut_short_loses_nothing_more() {
     disk.flip_bit(&table, 100, 1);
     let whole = disk.fork();
     let options = RepairOptions { write: true, log_salt: 9, ..RepairOptions::default() };
-    repair(&Arc::new(whole.clone()), &options, |_, _| {}).unwrap();
+    repair(Arc::new(whole.clone()), &options, |_, _| {}).unwrap();
     let expected = left(&whole, &was).0;
     let calls = whole.calls() - disk.calls();
     // Before its first write a repair only reads, like a dry run.
     let looks = disk.fork();
     let dry = RepairOptions { write: false, ..options.clone() };
-    repair(&Arc::new(looks.clone()), &dry, |_, _| {}).unwrap();
+    repair(Arc::new(looks.clone()), &dry, |_, _| {}).unwrap();
     for call in looks.calls() - disk.calls()..calls {
         for mode in [CrashMode::LoseUnsynced, CrashMode::KeepAll] {
             let copy = disk.fork();
             copy.inject(copy.calls() + call, Fault::Crash);
-            let _ = repair(&Arc::new(copy.clone()), &options, |_, _| {});
+            let _ = repair(Arc::new(copy.clone()), &options, |_, _| {});
             copy.restart(mode);
-            repair(&Arc::new(copy.clone()), &options, |_, _| {}).unwrap();
+            repair(Arc::new(copy.clone()), &options, |_, _| {}).unwrap();
             assert!(verify(&copy, |_, _| {}).unwrap().is_clean());
             assert_eq!(left(&copy, &was).0, expected, "crash at {call} of {calls}");
         }

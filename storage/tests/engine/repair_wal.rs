@@ -23,7 +23,7 @@ fn intact_and_repaired(events: &[Event]) -> [Storage; 2] {
     let damaged = disk.fork();
     damaged.flip_bit(&format!("wal/{}", damaged.list("wal").unwrap()[0]), 200, 1);
     let options = RepairOptions { write: true, cut_log: true, ..RepairOptions::default() };
-    let done = repair(&Arc::new(damaged.clone()), &options, |_, _| {}).unwrap();
+    let done = repair(Arc::new(damaged.clone()), &options, |_, _| {}).unwrap();
     assert!(done.steps.contains(&Step::SalvageLog { events: events.len() as u64 }), "{done:?}");
     [open(&disk), open(&damaged)]
 }

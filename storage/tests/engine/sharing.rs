@@ -154,7 +154,7 @@ fn a_damaged_value_is_never_served_and_a_repair_loses_only_that() {
 
     assert!(verify(&disk, |_, _| {}).unwrap().damage.iter().any(|it| it.file == damaged));
     let options = RepairOptions { write: true, disk: DiskId(8), ..RepairOptions::default() };
-    assert!(repair(&Arc::new(disk.clone()), &options, |_, _| {}).unwrap().written);
+    assert!(repair(Arc::new(disk.clone()), &options, |_, _| {}).unwrap().written);
     let storage = open_sharing(&disk, 96 << 10);
     for event in &events {
         assert_eq!(get(&storage, event).unwrap().as_ref(), (event != lost[0]).then_some(event));

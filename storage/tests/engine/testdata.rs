@@ -26,7 +26,7 @@ fn copy(from: &Path, to: &Path) {
 
 fn open(disk: &Arc<OsDisk>) -> Storage {
     let identity = Identity { cluster: "testdata".to_owned(), node: NodeId(42), disk: DiskId(0) };
-    Storage::open(Arc::clone(disk), Config::default(), identity).unwrap()
+    Storage::open(disk.clone(), Config::default(), identity).unwrap()
 }
 
 fn check(version: &str) {
@@ -54,7 +54,7 @@ fn check(version: &str) {
         DumpKind::Hints,
     ] {
         let before = dumped;
-        dump::<_, Error>(&*disk, kind, &DumpFilter::default(), |_| {
+        dump::<Error>(&*disk, kind, &DumpFilter::default(), |_| {
             dumped += 1;
             Ok(())
         })

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::{NodeId, Stamp};
 use starling_core::Core;
-use starling_storage::{Change, Disk, Error, Event, LogId, LogSlice, Storage, View};
+use starling_storage::{Change, Error, Event, LogId, LogSlice, Storage, View};
 use starling_wire::KeyspaceSettings;
 
 /// The final state of a replica.

@@ -62,7 +62,7 @@ impl Script {
         let damaged = damage(self.disk(id));
         let disk = DiskId(self.world.random.next_u64());
         let options = RepairOptions { write: true, disk, ..RepairOptions::default() };
-        let repair = offline::repair(&Arc::new(self.disk(id).clone()), &options, |_, _| {});
+        let repair = offline::repair(Arc::new(self.disk(id).clone()), &options, |_, _| {});
         assert!(repair.as_ref().is_ok_and(|it| it.written), "{repair:?}");
         self.start(id);
         self.run_ms(MET_MS);

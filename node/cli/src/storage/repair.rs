@@ -47,7 +47,7 @@ pub(super) fn run(args: &RepairArgs, out: Out) -> Result<(), Failure> {
         log_salt: u32::try_from(draw()? >> 32).expect("half of it"),
     };
     let bar = out.spinner();
-    let repair = offline::repair(&directory.disk, &options, |file, bytes| {
+    let repair = offline::repair(directory.disk.clone(), &options, |file, bytes| {
         bar.set_message(format!("{} read, {file}", size(bytes)));
         bar.tick();
     })?;

@@ -10,7 +10,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use super::partitions::PartitionSummary;
 use super::*;
 use crate::TreeConfig;
-use crate::disk::SimDisk;
+use crate::disk::{Disk, SimDisk};
 use crate::error::Error;
 use crate::tree::internal_key;
 use crate::tree::stored::Stored;

@@ -100,7 +100,7 @@ fn calls_of_a_run(retentions: &Retentions, hands: Hands) -> u64 {
 /// Opens and runs until the fault; returns the tree's flushed position, up to which a log may be
 /// gone.
 fn run_to_fault(disk: &Arc<SimDisk>, retentions: &Retentions, hands: Hands) -> Lsn {
-    let Ok(mut tree) = Tree::open(Arc::clone(disk), "tables", small()) else { return Lsn(0) };
+    let Ok(mut tree) = Tree::open(disk.clone(), "tables", small()) else { return Lsn(0) };
     run(&mut tree, retentions, hands).expect_err("the fault is met");
     tree.flushed()
 }
@@ -209,7 +209,7 @@ fn an_error_at_any_call_loses_nothing() {
             for call in 0..calls {
                 let disk = Arc::new(SimDisk::new(call));
                 disk.inject(call, fault);
-                let Ok(mut tree) = Tree::open(Arc::clone(&disk), "tables", small()) else {
+                let Ok(mut tree) = Tree::open(disk.clone(), "tables", small()) else {
                     disk.restart(CrashMode::LoseUnsynced);
                     run(&mut open(&disk), &retentions, hands).expect("the fault has passed");
                     continue;
@@ -251,7 +251,7 @@ fn a_failed_sync_stops_the_tree() {
         for call in 0..calls_of_a_run(&retentions, hands) {
             let disk = Arc::new(SimDisk::new(call));
             disk.inject(call, Fault::Io);
-            let Ok(mut tree) = Tree::open(Arc::clone(&disk), "tables", small()) else { continue };
+            let Ok(mut tree) = Tree::open(disk.clone(), "tables", small()) else { continue };
             let error = run(&mut tree, &retentions, hands).expect_err("the fault is met");
             if let Error::WriteFailed { .. } = error {
                 stopped += 1;

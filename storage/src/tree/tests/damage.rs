@@ -25,7 +25,7 @@ fn built() -> (Arc<SimDisk>, Vec<String>) {
 
 /// Opens the tree and reads everything.
 fn read(disk: &Arc<SimDisk>) -> Result<Vec<Event>, Error> {
-    let tree = Tree::open(Arc::clone(disk), "tables", small())?;
+    let tree = Tree::open(disk.clone(), "tables", small())?;
     let mut all = Vec::new();
     for key in ["a", "b"] {
         for ms in 0..4 {

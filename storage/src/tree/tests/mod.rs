@@ -33,7 +33,7 @@ pub(super) fn small() -> TreeConfig {
 }
 
 pub(super) fn open(disk: &Arc<SimDisk>) -> Tree {
-    Tree::open(Arc::clone(disk), "tables", small()).expect("a sound tree opens")
+    Tree::open(disk.clone(), "tables", small()).expect("a sound tree opens")
 }
 
 /// Works until there is nothing left to do.

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Disk, Error, Event, Order, Storage};
+use starling_storage::{Error, Event, Order, Storage};
 
 /// Targets whose hints are read.
 pub(crate) const TARGETS: [NodeId; 2] = [NodeId(7), NodeId(9)];

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use starling_storage::{Disk, LogRequest, Lsn, Mode, Storage};
+use starling_storage::{LogRequest, Lsn, Mode, Storage};
 
 use crate::base::types::Ticket;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::batch::{self, KEYLESS_MARKER, RecordKeys};
 use starling_storage::{
-    Disk, Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanBudget, ScanPage, View,
+    Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanBudget, ScanPage, View,
 };
 
 use crate::base::limits::{

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{
-    Disk, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor, Scan,
+    Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor, Scan,
     ScanBudget, View,
 };
 

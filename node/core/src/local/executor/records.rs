@@ -1,6 +1,6 @@
 //! Unpacks producers' batches for consumers, on the threads that read them.
 
-use starling_storage::{Change, Disk, Error, LogId, LogSlice, Logged, SHORT_SPAN_MAX, View, batch};
+use starling_storage::{Change, Error, LogId, LogSlice, Logged, SHORT_SPAN_MAX, View, batch};
 
 use crate::base::limits::{CHANGE_BATCH_BYTES_MAX, CHANGE_BATCH_MAX};
 use crate::local::storage::StorageAnswer;

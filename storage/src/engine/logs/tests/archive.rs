@@ -3,7 +3,7 @@
 use super::*;
 use crate::offline::{self, RepairOptions};
 use crate::{
-    CrashMode, Fault, HistoryRetention, LogRetention, Progress, TombstoneFloor, TreeConfig,
+    CrashMode, Disk, Fault, HistoryRetention, LogRetention, Progress, TombstoneFloor, TreeConfig,
 };
 
 /// A neighbour whose events get no cuts.
@@ -288,7 +288,7 @@ fn damage_hides_no_other_event() {
     let report = offline::verify(&disk, |_, _| {}).unwrap();
     assert!(report.damage[0].file.starts_with(&dir), "{report:?}");
     let options = RepairOptions { write: true, disk: DiskId(10), ..RepairOptions::default() };
-    let repair = offline::repair(&Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
+    let repair = offline::repair(Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
     assert_eq!(repair.losses.len(), 1, "{repair:?}");
     assert!(offline::verify(&disk, |_, _| {}).unwrap().is_clean());
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(10) };

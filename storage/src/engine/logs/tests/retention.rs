@@ -6,7 +6,7 @@ use super::archive::{HOUR_MS, OTHER, archived, fill, open_small, small, stamps, 
 use super::batches::{batch, produce};
 use super::*;
 use crate::offline::{self, RepairOptions};
-use crate::{CrashMode, Lack, LogPolicy, LogRetention, LogsConfig, Progress, RetentionRule};
+use crate::{CrashMode, Disk, Lack, LogPolicy, LogRetention, LogsConfig, Progress, RetentionRule};
 
 fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
@@ -328,7 +328,7 @@ fn a_repair_finds_a_segment_whose_end_is_zeroed_or_cut_off() {
         bytes[32..].fill(0);
         disk.replace(&path, if is_zeroed { &bytes[..] } else { &bytes[..32] });
         let options = RepairOptions { write: true, disk: DiskId(9), ..RepairOptions::default() };
-        let repair = offline::repair(&Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
+        let repair = offline::repair(Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
         assert_eq!(repair.losses.len(), 1, "{repair:?}");
         assert!(offline::verify(&disk, |_, _| {}).unwrap().is_clean());
         let mut storage = open_small(&disk, &[]);
