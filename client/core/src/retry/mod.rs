@@ -21,8 +21,8 @@
 //! - A write that certainly did not happen is not retried if less time is left than an answer
 //!   takes. Such a retry would only turn a clear failure into an unknown outcome.
 
+mod policy;
 mod round;
-mod terms;
 mod types;
 
 use std::time::Duration;
@@ -32,9 +32,9 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, WireError};
 
 use crate::standing::Standing;
+use policy::RetryPolicy;
+pub use policy::{connect_timeout, timeout_ms};
 use round::{Next, Outcome, Round};
-use terms::Terms;
-pub use terms::{connect_timeout, timeout_ms};
 pub use types::{
     Action, Cause, Context, Event, Failure, Nodes, Options, Progress, Role, Scope, Step,
 };
@@ -57,7 +57,7 @@ const DOUBT_MAX: Duration = Duration::from_millis(20);
 /// The state of one request across its retries. See the module documentation.
 #[derive(Debug)]
 pub struct Retry {
-    terms: Terms,
+    policy: RetryPolicy,
     state: State,
     /// The number of attempts that may have taken effect.
     unknown: u8,
@@ -96,7 +96,7 @@ impl Retry {
     /// Prepares a request. Pass [`Event::Resume`] to start it.
     pub fn new(request: &Request, options: Options) -> Self {
         Self {
-            terms: Terms::new(request, options),
+            policy: RetryPolicy::new(request, options),
             state: State::Paused,
             unknown: u8::from(options.is_repeated),
             until: 0,
@@ -119,7 +119,7 @@ impl Retry {
 
     /// A node that is more likely to answer than `node`.
     pub fn alternative(&self, nodes: &dyn Nodes, node: NodeId) -> Option<NodeId> {
-        self.terms.alternative(nodes, node, &self.tried)
+        self.policy.alternative(nodes, node, &self.tried)
     }
 
     /// Advances the request by one event, and returns what the driver must do next.
@@ -158,7 +158,7 @@ impl Retry {
     fn choose(&mut self, nodes: &dyn Nodes) -> Option<NodeId> {
         // A request for one specific node needs no member list. That is how the first node is
         // reached before the members are known.
-        if let Scope::Node(node) = self.terms.options.scope {
+        if let Scope::Node(node) = self.policy.options.scope {
             return Some(node);
         }
         let turn = nodes.next_turn();
@@ -184,12 +184,12 @@ impl Retry {
         progress: Progress,
     ) -> Action {
         let Context { now, session, nodes } = context;
-        let terms = &self.terms;
-        let silence = self.terms.silence();
-        let mut delay = terms.hedge_delay(usual_time, self.refused, self.slowest);
+        let policy = &self.policy;
+        let silence = self.policy.silence();
+        let mut delay = policy.hedge_delay(usual_time, self.refused, self.slowest);
         let observed = session.observed().max(self.until);
         let mut until = 0;
-        if terms.options.is_write {
+        if policy.options.is_write {
             // No other node may be asked while this attempt can still create an event, so the hedge
             // waits until the stamp limit.
             until = session.time_after(now, observed, delay);
@@ -197,27 +197,27 @@ impl Retry {
         }
         let delay = delay.min(silence);
         let header = Header {
-            request: terms.options.id,
+            request: policy.options.id,
             attempt: if mutation::is(Mutation::RepeatAsNew) { 0 } else { self.unknown },
-            timeout_ms: terms.remaining_ms(now),
+            timeout_ms: policy.remaining_ms(now),
             epoch: if self.misrouted < MISROUTED_MAX { nodes.epoch() } else { 0 },
             observed,
             until,
         };
         self.rounds += 1;
         self.state = State::Asking(Round::new(now, node, header, delay, progress));
-        Action::Send { header, wake_at: terms.after(now, delay) }
+        Action::Send { header, wake_at: policy.after(now, delay) }
     }
 
     fn continue_round(&mut self, context: Context<'_>, mut round: Round, event: Event) -> Action {
-        let terms = &self.terms;
+        let policy = &self.policy;
         let node = round.node;
         let next = match event {
-            Event::Answered(role, response) => round.handle_answer(context, terms, role, response),
-            Event::Lost { role, sent } => round.handle_lost(context, terms, role, sent),
+            Event::Answered(role, response) => round.handle_answer(context, policy, role, response),
+            Event::Lost { role, sent } => round.handle_lost(context, policy, role, sent),
             Event::Timeout { sent, progress } => {
                 let alternative = || self.alternative(context.nodes, node);
-                round.handle_timeout(context, terms, sent, progress, alternative)
+                round.handle_timeout(context, policy, sent, progress, alternative)
             }
             Event::Aborted(problem) => {
                 if round.open_hedge().is_some() {
@@ -306,7 +306,7 @@ impl Retry {
     /// Returns the answer if no open attempt can supersede its event. Otherwise waits for their
     /// limits to pass.
     fn settle(&mut self, context: Context<'_>, role: Role, answer: Response) -> Action {
-        if !self.terms.may_be_replaced(&answer, self.until) {
+        if !self.policy.may_be_replaced(&answer, self.until) {
             return self.succeed(context, role, answer);
         }
         let Context { now, session, .. } = context;
@@ -316,13 +316,13 @@ impl Retry {
         let likely = session.time_until(now, self.until) + DOUBT_MAX;
         self.refresh |= likely < open;
         self.state = State::Settling(role, answer);
-        Action::Pause(self.terms.after(now, open.min(likely)))
+        Action::Pause(self.policy.after(now, open.min(likely)))
     }
 
     fn settle_on(&mut self, context: Context<'_>, role: Role, answer: Response) -> Action {
         if context.session.time_until_past(context.now, self.until).is_zero() {
             self.succeed(context, role, answer)
-        } else if self.terms.remaining(context.now).is_zero() {
+        } else if self.policy.remaining(context.now).is_zero() {
             self.count_unknown();
             self.give_up()
         } else {
@@ -334,7 +334,7 @@ impl Retry {
         // Observing the limit makes the session's later writes newer than all attempts of this one.
         // A successful conditional write skips that: its other attempts can no longer create an
         // event, and their limits may be too far ahead for nodes to accept.
-        if self.terms.is_plain_write
+        if self.policy.is_plain_write
             || !matches!(
                 answer,
                 Response::Written { .. } | Response::Appended { .. } | Response::Updated { .. }
@@ -389,14 +389,14 @@ impl Retry {
         }
         // The retry is stamped after `until`, and nodes refuse stamps too far ahead of their time.
         let ahead = session.time_until(now, self.until).saturating_sub(AHEAD_MAX);
-        let pause = jittered(self.pause, self.terms.options.id, self.rounds).max(ahead);
+        let pause = jittered(self.pause, self.policy.options.id, self.rounds).max(ahead);
         // Leave time for twice the slowest answer so far. The first retry of an ordered write needs
         // less: its refusal may have come only after waiting for a cut, and the retry needs no more
         // than one further such wait.
-        let times = if self.rounds == 1 && !self.terms.is_plain_write { 1 } else { 2 };
-        let would_be_unknown = self.terms.options.is_write && self.unknown == 0;
+        let times = if self.rounds == 1 && !self.policy.is_plain_write { 1 } else { 2 };
+        let would_be_unknown = self.policy.options.is_write && self.unknown == 0;
         let needed = if would_be_unknown { times * self.slowest } else { Duration::ZERO };
-        if self.terms.remaining(now) <= pause + needed {
+        if self.policy.remaining(now) <= pause + needed {
             return self.give_up();
         }
         self.pause = (self.pause * 2).min(PAUSE_MAX);
@@ -405,7 +405,7 @@ impl Retry {
     }
 
     fn count_unknown(&mut self) {
-        if self.terms.options.is_write {
+        if self.policy.options.is_write {
             self.unknown = self.unknown.saturating_add(1);
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use starling_clock::NodeId;
 use starling_wire::{ErrorKind, Header, Response};
 
-use super::terms::Terms;
+use super::policy::RetryPolicy;
 use super::types::{Action, Context, Progress, Role};
 use crate::time::Instant;
 
@@ -102,14 +102,14 @@ impl Round {
     pub(super) fn handle_answer(
         &mut self,
         context: Context<'_>,
-        terms: &Terms,
+        policy: &RetryPolicy,
         role: Role,
         response: Response,
     ) -> Next {
         match (role, response) {
-            (Role::First, response) => self.first_answered(context, terms, response),
+            (Role::First, response) => self.first_answered(context, policy, response),
             (Role::Hedge, Response::Error(error)) => {
-                self.hedge_failed(context, terms, error.kind() == ErrorKind::Unknown)
+                self.hedge_failed(context, policy, error.kind() == ErrorKind::Unknown)
             }
             (Role::Hedge, response) => Next::End {
                 outcome: Outcome::Answer(Role::Hedge, response),
@@ -121,13 +121,13 @@ impl Round {
     pub(super) fn handle_lost(
         &mut self,
         context: Context<'_>,
-        terms: &Terms,
+        policy: &RetryPolicy,
         role: Role,
         sent: bool,
     ) -> Next {
         match role {
             Role::First => self.end(unanswered(sent)),
-            Role::Hedge => self.hedge_failed(context, terms, sent),
+            Role::Hedge => self.hedge_failed(context, policy, sent),
         }
     }
 
@@ -135,7 +135,7 @@ impl Round {
     pub(super) fn handle_timeout(
         &mut self,
         context: Context<'_>,
-        terms: &Terms,
+        policy: &RetryPolicy,
         sent: bool,
         progress: Progress,
         alternative: impl FnOnce() -> Option<NodeId>,
@@ -143,23 +143,23 @@ impl Round {
         if let Some(first) = self.held.take() {
             return self.end_with(first);
         }
-        if terms.remaining(context.now).is_zero() {
+        if policy.remaining(context.now).is_zero() {
             return self.end(Outcome::TimeUp { sent });
         }
         let has_moved = std::mem::replace(&mut self.progress, progress) != progress;
         let other = if has_moved { None } else { alternative() };
-        let Some(other) = other else { return self.wait(context, terms) };
+        let Some(other) = other else { return self.wait(context, policy) };
         self.is_silent = true;
-        if self.hedge != Hedge::Unsent || terms.silence() <= self.hedge_delay {
+        if self.hedge != Hedge::Unsent || policy.silence() <= self.hedge_delay {
             return self.end(unanswered(sent));
         }
-        self.send_hedge(context, terms, other)
+        self.send_hedge(context, policy, other)
     }
 
-    fn send_hedge(&mut self, context: Context<'_>, terms: &Terms, node: NodeId) -> Next {
+    fn send_hedge(&mut self, context: Context<'_>, policy: &RetryPolicy, node: NodeId) -> Next {
         let Context { now, session, .. } = context;
-        let mut header = Header { timeout_ms: terms.remaining_ms(now), ..self.header };
-        if terms.options.is_write {
+        let mut header = Header { timeout_ms: policy.remaining_ms(now), ..self.header };
+        if policy.options.is_write {
             header.attempt = header.attempt.saturating_add(1);
             header.observed = header.observed.max(header.until);
         }
@@ -167,37 +167,47 @@ impl Round {
             header.until = session.time_after(now, 0, self.hedge_delay);
         }
         self.hedge = Hedge::Waiting { until: header.until };
-        Next::Continue(Action::Hedge { node, header, wake_at: terms.after(now, terms.silence()) })
+        Next::Continue(Action::Hedge { node, header, wake_at: policy.after(now, policy.silence()) })
     }
 
-    fn first_answered(&mut self, context: Context<'_>, terms: &Terms, first: Response) -> Next {
+    fn first_answered(
+        &mut self,
+        context: Context<'_>,
+        policy: &RetryPolicy,
+        first: Response,
+    ) -> Next {
         let Hedge::Waiting { until } = self.hedge else { return self.end_with(first) };
         let wait = if matches!(first, Response::Conflict { .. } | Response::Rejected(_)) {
             // The hedge is judged later, when the condition may hold.
-            terms.silence()
-        } else if terms.may_be_replaced(&first, until) {
+            policy.silence()
+        } else if policy.may_be_replaced(&first, until) {
             context.session.time_until_past(context.now, until)
         } else {
             return self.end_with(first);
         };
         self.held = Some(first);
-        Next::Continue(Action::Wait(terms.after(context.now, wait)))
+        Next::Continue(Action::Wait(policy.after(context.now, wait)))
     }
 
-    fn hedge_failed(&mut self, context: Context<'_>, terms: &Terms, is_unknown: bool) -> Next {
+    fn hedge_failed(
+        &mut self,
+        context: Context<'_>,
+        policy: &RetryPolicy,
+        is_unknown: bool,
+    ) -> Next {
         self.hedge = match self.open_hedge() {
             Some(until) if is_unknown => Hedge::Unknown { until },
             _ => Hedge::Refused,
         };
         match self.held.take() {
             Some(first) => self.end_with(first),
-            None => self.wait(context, terms),
+            None => self.wait(context, policy),
         }
     }
 
-    fn wait(&self, context: Context<'_>, terms: &Terms) -> Next {
-        let wait = if self.hedge == Hedge::Unsent { self.hedge_delay } else { terms.silence() };
-        Next::Continue(Action::Wait(terms.after(context.now, wait)))
+    fn wait(&self, context: Context<'_>, policy: &RetryPolicy) -> Next {
+        let wait = if self.hedge == Hedge::Unsent { self.hedge_delay } else { policy.silence() };
+        Next::Continue(Action::Wait(policy.after(context.now, wait)))
     }
 
     /// Ends with the answer to the first attempt, unless it is a conflict that may not last.

@@ -20,7 +20,7 @@ use starling_storage::Partitioning;
 use starling_wire::{Blob, Cursor, Header, Level, PAGE_ROWS_MAX, Request, Response, WireError};
 
 use self::answer::ReadValue;
-use self::route::{Ranged, Terms};
+use self::route::{Ranged, ReadParams};
 use self::rows::Wanted;
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
@@ -63,8 +63,11 @@ impl Reads {
         let (keyspace, level, subject) = check(kernel, request)?;
         let deadline = kernel.deadline(header);
         keyspace.check_key_index()?;
-        let mut receiver =
-            ClientRead { client, terms: Terms { keyspace: keyspace.id, level, deadline }, subject };
+        let mut receiver = ClientRead {
+            client,
+            params: ReadParams { keyspace: keyspace.id, level, deadline },
+            subject,
+        };
         let reader = receiver.plan(kernel, &keyspace, &self.late)?;
         receiver.client = kernel.admit(client)?;
         kernel.counters.reads += 1;

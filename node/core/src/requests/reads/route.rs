@@ -36,19 +36,19 @@ const TURN: u64 = 0x9E37_79B9_7F4A_7C15;
 #[derive(Debug)]
 pub(crate) struct ClientRead {
     pub(super) client: Client,
-    pub(super) terms: Terms,
+    pub(super) params: ReadParams,
     pub(super) subject: Subject,
 }
 
-/// What all parts of a read share.
+/// The parameters that all parts of one read share.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct ReadParams {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) level: Level,
     pub(crate) deadline: Instant,
 }
 
-impl Terms {
+impl ReadParams {
     /// Begins to read a key at the replicas of a log.
     pub(super) fn key(self, kernel: &Kernel, log: LogId, key: Bytes, question: Question) -> Reader {
         let (quorum, candidates) = self.route(kernel, log);
@@ -110,13 +110,13 @@ pub(super) struct Ranged {
 }
 
 impl Ranged {
-    fn begin(&self, kernel: &Kernel, keyspace: &Keyspace, terms: Terms) -> Reader {
+    fn begin(&self, kernel: &Kernel, keyspace: &Keyspace, params: ReadParams) -> Reader {
         let (wanted, partitioning) = (self.wanted.clone(), kernel.cluster.partitioning(keyspace));
         let Some(only) = self.only else {
-            return Spread::of_range(kernel, keyspace, terms, wanted).into();
+            return Spread::of_range(kernel, keyspace, params, wanted).into();
         };
         let source = Source::Keys(partitioning.ring_partition(only));
-        terms.range(kernel, source, partitioning, wanted, false)
+        params.range(kernel, source, partitioning, wanted, false)
     }
 }
 
@@ -141,16 +141,16 @@ impl ClientRead {
         let (now, partitioning) = (kernel.now.mono, kernel.cluster.partitioning(keyspace));
         let homes = |partition| kernel.cluster.homes(keyspace, partition);
         let hedge_ms = kernel.limits.hedge_after_ms;
-        let in_time = |nodes| Candidates { nodes, deadline: self.terms.deadline, hedge_ms };
+        let in_time = |nodes| Candidates { nodes, deadline: self.params.deadline, hedge_ms };
         match &self.subject {
             Subject::Key(key, question)
                 if keyspace.is_topic() && !mutation::is(Mutation::ReadHomeOnly) =>
             {
-                Ok(Spread::of_key(kernel, keyspace, self.terms, key, question.clone()).into())
+                Ok(Spread::of_key(kernel, keyspace, self.params, key, question.clone()).into())
             }
-            Subject::Range(range) => Ok(range.begin(kernel, keyspace, self.terms)),
+            Subject::Range(range) => Ok(range.begin(kernel, keyspace, self.params)),
             Subject::Key(key, question) => {
-                let quorum = self.terms.quorum(homes(partitioning.ring_partition_of(key)));
+                let quorum = self.params.quorum(homes(partitioning.ring_partition_of(key)));
                 let nodes = candidates(kernel, late, quorum.homes());
                 let Count { nodes: reachable, needed } = quorum.count(|node| nodes.contains(&node));
                 if reachable < needed {
@@ -167,7 +167,7 @@ impl ClientRead {
                 let Page { prefix, first, after, limit, deletes } = Page::clone(page);
                 let range = range_homes(first, partitioning, homes);
                 let mut quorums: Vec<_> =
-                    range.into_iter().map(|homes| self.terms.quorum(homes)).collect();
+                    range.into_iter().map(|homes| self.params.quorum(homes)).collect();
                 // A partition that is unavailable fails only the page that begins with it.
                 let can_answer =
                     |node| kernel.membership.is_reachable(node) && answers(kernel, node);
@@ -195,7 +195,7 @@ impl ClientRead {
 
 impl Receiver for ClientRead {
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
-        self.plan(kernel, kernel.keyspaces.get_id(self.terms.keyspace)?, &BTreeMap::new()).ok()
+        self.plan(kernel, kernel.keyspaces.get_id(self.params.keyspace)?, &BTreeMap::new()).ok()
     }
 }
 

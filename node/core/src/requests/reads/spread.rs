@@ -21,7 +21,7 @@ use super::answer::{ReadFailure, ReadValue};
 use super::key::Question;
 use super::range::Source;
 use super::reader::Reader;
-use super::route::Terms;
+use super::route::ReadParams;
 use super::rows::{Rows, Wanted};
 use crate::base::asks::AskId;
 use crate::base::limits::{QUERY_PARTITIONS_MAX, READ_PARTITIONS_MAX};
@@ -41,7 +41,7 @@ const ROWS_MIN: u32 = 64;
 /// A read of many partitions, and its merged result so far.
 #[derive(Debug)]
 pub(crate) struct Spread {
-    terms: Terms,
+    params: ReadParams,
     partitioning: Partitioning,
     is_topic: bool,
     /// The parts to read: ring partitions in ascending order.
@@ -91,13 +91,13 @@ impl Spread {
     pub(crate) fn of_key(
         kernel: &Kernel,
         keyspace: &Keyspace,
-        terms: Terms,
+        params: ReadParams,
         key: &Bytes,
         question: Question,
     ) -> Self {
         let is_joint = question == Question::Newest { at: Stamp::MAX };
         let merged = Merged::Key { key: key.clone(), question, versions: Versions::default() };
-        let mut spread = Self::new(kernel, keyspace, terms, merged);
+        let mut spread = Self::new(kernel, keyspace, params, merged);
         let partitions = ring_partitions(spread.partitioning);
         if RecordKeys::is_of_keyspace(key, keyspace.id) {
             let keys = |partition| RecordKeys::of_log(LogId { keyspace: keyspace.id, partition });
@@ -114,13 +114,13 @@ impl Spread {
     pub(super) fn of_range(
         kernel: &Kernel,
         keyspace: &Keyspace,
-        terms: Terms,
+        params: ReadParams,
         wanted: Wanted,
     ) -> Self {
         let (descending, is_even) =
             (wanted.keys.descending, keyspace.settings.kind.separator().is_none());
         let merged = Merged::Range { wanted, is_even, rows: Rows::default() };
-        let mut spread = Self::new(kernel, keyspace, terms, merged);
+        let mut spread = Self::new(kernel, keyspace, params, merged);
         let mut partitions = ring_partitions(spread.partitioning);
         spread.waiting = parts(kernel, keyspace, &partitions, true);
         if spread.is_topic {
@@ -132,10 +132,10 @@ impl Spread {
         spread
     }
 
-    fn new(kernel: &Kernel, keyspace: &Keyspace, terms: Terms, merged: Merged) -> Self {
+    fn new(kernel: &Kernel, keyspace: &Keyspace, params: ReadParams, merged: Merged) -> Self {
         let (partitioning, is_topic) = (kernel.cluster.partitioning(keyspace), keyspace.is_topic());
         let (waiting, keyless, readers) = (VecDeque::new(), VecDeque::new(), Vec::with_capacity(1));
-        Self { terms, partitioning, is_topic, waiting, keyless, readers, next: 0, merged }
+        Self { params, partitioning, is_topic, waiting, keyless, readers, next: 0, merged }
     }
 
     /// The reader that asked a question, and its own number of that.
@@ -198,7 +198,7 @@ impl Spread {
             let source = Source::Keyless(partition);
             self.add(
                 Vec::new(),
-                self.terms.range(kernel, source, self.partitioning, wanted, false),
+                self.params.range(kernel, source, self.partitioning, wanted, false),
             );
         }
     }
@@ -211,8 +211,8 @@ impl Spread {
     fn read_keys(&self, kernel: &Kernel, partitions: &[u32]) -> Reader {
         let (wanted, is_even) = match &self.merged {
             Merged::Key { key, question, .. } => {
-                let log = LogId { keyspace: self.terms.keyspace, partition: partitions[0] };
-                return self.terms.key(kernel, log, key.clone(), question.clone());
+                let log = LogId { keyspace: self.params.keyspace, partition: partitions[0] };
+                return self.params.key(kernel, log, key.clone(), question.clone());
             }
             Merged::Range { wanted, is_even, .. } => (wanted, *is_even),
         };
@@ -229,7 +229,7 @@ impl Spread {
             Source::Keys(partitions[0])
         };
         let wanted = Wanted { limit, ..wanted.clone() };
-        self.terms.range(kernel, source, self.partitioning, wanted, self.is_topic)
+        self.params.range(kernel, source, self.partitioning, wanted, self.is_topic)
     }
 
     /// What is wanted of a partition's records without keys, if the read reaches them.
@@ -239,7 +239,7 @@ impl Spread {
                 Some(Wanted { keys: KeyRange::after(key.clone(), None), limit: 1, deletes: true })
             }
             Merged::Range { wanted, rows, .. } => {
-                let keys = RecordKeys::of_log(LogId { keyspace: self.terms.keyspace, partition });
+                let keys = RecordKeys::of_log(LogId { keyspace: self.params.keyspace, partition });
                 let is_reached = |bound: &Bytes| {
                     bound.starts_with(keys.prefix()) || wanted.keys.precedes(keys.prefix(), bound)
                 };

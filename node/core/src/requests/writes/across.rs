@@ -16,7 +16,7 @@ use crate::base::types::Client;
 use crate::requests::reads::answer::ReadValue;
 use crate::requests::reads::newest_at;
 use crate::requests::reads::reader::{Reader, Reading, Receiver};
-use crate::requests::reads::route::Terms;
+use crate::requests::reads::route::ReadParams;
 use crate::requests::reads::spread::Spread;
 use crate::runtime::kernel::Kernel;
 
@@ -26,14 +26,14 @@ pub(crate) struct Waiting {
     client: Client,
     write: OrderedWrite,
     bounds: Bounds,
-    terms: Terms,
+    params: ReadParams,
 }
 
 impl Receiver for Waiting {
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
         let (keyspace, key) =
-            (kernel.keyspaces.get_id(self.terms.keyspace)?, &self.write.events()[0].key);
-        Some(Spread::of_key(kernel, keyspace, self.terms, key, newest_at(None)).into())
+            (kernel.keyspaces.get_id(self.params.keyspace)?, &self.write.events()[0].key);
+        Some(Spread::of_key(kernel, keyspace, self.params, key, newest_at(None)).into())
     }
 }
 
@@ -46,8 +46,8 @@ pub(super) fn begin(
     bounds: Bounds,
 ) {
     let deadline = kernel.now.mono.plus_ms(bounds.timeout_ms);
-    let terms = Terms { keyspace: write.log().keyspace, level: Level::Quorum, deadline };
-    let mut receiver = Waiting { client, write, bounds, terms };
+    let params = ReadParams { keyspace: write.log().keyspace, level: Level::Quorum, deadline };
+    let mut receiver = Waiting { client, write, bounds, params };
     let Some(reader) = receiver.read_again(kernel) else {
         return kernel.refuse(client, Refusal::KeyspaceDropped);
     };
@@ -58,7 +58,7 @@ pub(super) fn begin(
 /// Drives the reads that are ready.
 pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
     while let Some((waiting, found)) = Reading::next_ended(&mut writes.across, kernel) {
-        let Waiting { client, mut write, mut bounds, terms } = waiting;
+        let Waiting { client, mut write, mut bounds, params } = waiting;
         writes.bytes -= write.size();
         let newest = match found {
             Ok(ReadValue::Newest(newest)) => newest,
@@ -74,7 +74,7 @@ pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
             *expected = at_home(*expected, newest.as_ref());
         }
         bounds.seen = bounds.seen.max(stamp.unwrap_or_default().time);
-        bounds.timeout_ms = terms.deadline.since_ms(kernel.now.mono);
+        bounds.timeout_ms = params.deadline.since_ms(kernel.now.mono);
         ordered::resume(writes, kernel, client, write, bounds, stamp);
     }
 }

@@ -1,5 +1,5 @@
-//! [`Terms`]: what stays the same through all attempts of a request, and the timeouts that follow
-//! from it.
+//! [`RetryPolicy`]: the settings that apply to every attempt of one request, and the timeouts
+//! derived from them.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub fn timeout_ms(remaining: Duration) -> u32 {
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Terms {
+pub(super) struct RetryPolicy {
     pub(super) options: Options,
     /// How long it takes to send the request over a slow network.
     upload_time: Duration,
@@ -43,7 +43,7 @@ pub(super) struct Terms {
     pub(super) is_plain_write: bool,
 }
 
-impl Terms {
+impl RetryPolicy {
     pub(super) fn new(request: &Request, options: Options) -> Self {
         let size = u32::try_from(request.payload_size()).unwrap_or(u32::MAX);
         Self {
