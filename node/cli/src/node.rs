@@ -18,12 +18,26 @@ use starling_node::NodeError;
 use starling_node::config::{Address, Config, ConfigError, LogConfig, LogFormat};
 use starling_node::server::run;
 
-/// Lets the process open as many files as it may: each segment of a log takes one.
+/// Lower limits of open files to try, highest first, if the system refuses the hard limit. macOS
+/// reports that limit as unlimited, but refuses more than `kern.maxfilesperproc`, which depends on
+/// the machine. Its older versions refuse more than `OPEN_MAX`, which is 10,240.
+const FILE_LIMIT_FALLBACKS: [u64; 7] = [1 << 20, 245_760, 122_880, 61_440, 24_576, 10_240, 4096];
+
+/// Raises the limit of open files as far as the system allows: each log segment needs a descriptor.
 pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    let set = |current: Option<u64>| setrlimit(Resource::Nofile, Rlimit { current, ..limit });
+    let Err(error) = set(limit.maximum) else { return };
+    if !fallback_file_limits(limit).into_iter().any(|files| set(Some(files)).is_ok()) {
         tracing::warn!(%error, "the limit of open files stays as it is");
     }
+}
+
+/// The fallbacks that lie between the soft and the hard limit. A limit of `None` is unlimited.
+fn fallback_file_limits(limit: Rlimit) -> Vec<u64> {
+    let soft = limit.current.unwrap_or(u64::MAX);
+    let hard = limit.maximum.unwrap_or(u64::MAX);
+    FILE_LIMIT_FALLBACKS.into_iter().filter(|&files| soft < files && files < hard).collect()
 }
 
 /// Keeps SIGHUP from ending a node that is still starting. Tokio's handler outlives this runtime,
@@ -227,5 +241,20 @@ async fn either(terminate: &mut Unix, interrupt: &mut Unix) {
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+    }
+}
+
+#[cfg(test)]
+mod file_limit_tests {
+    use super::{FILE_LIMIT_FALLBACKS, Rlimit, fallback_file_limits};
+
+    #[test]
+    fn fallbacks_neither_lower_the_soft_limit_nor_reach_the_hard_limit() {
+        let fallbacks = |current, maximum| fallback_file_limits(Rlimit { current, maximum });
+        // The defaults of macOS.
+        assert_eq!(fallbacks(Some(256), None), FILE_LIMIT_FALLBACKS);
+        assert_eq!(fallbacks(Some(4096), Some(61_440)), [24_576, 10_240]);
+        assert!(fallbacks(Some(1024), Some(1024)).is_empty());
+        assert!(fallbacks(None, None).is_empty());
     }
 }

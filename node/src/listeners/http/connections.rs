@@ -165,6 +165,7 @@ async fn converse(
     let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE);
     // Without these it is only slower, takes more memory, or stays open for longer.
     let _ = stream.set_nodelay(true);
+    #[cfg(target_os = "linux")]
     let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keep_alive);
     let closing = Arc::new(Notify::new());
