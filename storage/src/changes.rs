@@ -1,22 +1,23 @@
-//! The change log: everything this replica applied, in order, for consumers. See FORMAT.md, "Change
-//! log".
+//! The change log: every event that this replica applied, in order, for consumers. See FORMAT.md,
+//! "Change log".
 //!
 //! Invariants:
 //!
 //! - A change is written here only after its record in the write-ahead log is durable: after a
 //!   crash the write-ahead log has whatever is missing here, never the reverse.
-//! - While the write-ahead log's segment is shared, the changes stay there and are not written again
-//!   (`changes/sharing.rs`).
-//! - Sequences grow by one and are never reused; the newest segment is never removed, so they
-//!   continue after a restart.
-//! - A repair may leave holes between segments. Reading one is an [`Error::Gap`], as after retention.
+//! - While the change log shares the write-ahead log's segment, changes stay in that file and are
+//!   not written a second time (`changes/sharing.rs`).
+//! - Sequence numbers grow by one and are never reused. The newest segment is never removed, so the
+//!   numbers continue after a restart.
+//! - A repair may leave holes between segments. Reading a hole gives an [`Error::Gap`], just like
+//!   reading changes that retention has removed.
 //! - Each sealed segment has an index: its marks, the bounds of its stamps and its event ids. A
 //!   missing or damaged index is rebuilt from its segment.
-//! - A recent index that is searched often gets a Bloom filter, so that searching for what is not
-//!   there rarely reads it. Filters take 2.5 bytes a change, 40 MiB at most.
+//! - A recent index that is searched often gets a Bloom filter, so that a search for an absent
+//!   event rarely reads the index. Filters take 2.5 bytes per change, and at most 40 MiB in total.
 //!
-//! The change log has its own retention, which removes whole segments. It first hands their events
-//! over to the logs of the partitions (`engine/space.rs`).
+//! The change log has its own retention, which removes whole segments. Before a segment is removed,
+//! its events are copied to the archives of their partitions' logs (`engine/space.rs`).
 
 mod last_writes;
 mod reader;
@@ -44,31 +45,35 @@ pub(crate) use reader::ChangeReader;
 use starling_event::{Annotation, EventRef, Role};
 use starling_event::{DecodeError, EventId, KeyspaceId};
 
-/// A segment is sealed at this many changes, however small: their ids are in memory, 16 bytes each.
+/// A segment is sealed at this many changes, however small they are, because its ids are held in
+/// memory at 16 bytes each.
 const SEGMENT_CHANGES_MAX: usize = 1 << 18;
 /// A buffer of `log_buffer_bytes_max` is written in about this many writes.
 pub(crate) const WRITES_PER_BUFFER: usize = 8;
 
-/// A job that writes also syncs once this many buffers are unsynced. This bounds how long a commit
-/// waits when it has to sync before the write-ahead log is truncated.
+/// A write job also syncs once this many buffers are unsynced. This bounds how long a commit waits
+/// when the change log must be synced before the write-ahead log is truncated.
 const BUFFERS_PER_SYNC: u64 = 4;
 
-/// A request's events are searched for in segments whose stamps are within this many milliseconds.
+/// A search for a request's events covers the segments with stamps within this many milliseconds of
+/// the request's.
 const ATTEMPTS_WITHIN_MS: u64 = 60 * 60 * 1000;
-/// Segments searched for a request's events, newest first.
+/// Maximum number of segments to search for a request's events, newest first.
 const SEGMENTS_SEARCHED_MAX: usize = 64;
-/// Searches after which an index gets a filter: they cost about as much as building one.
+/// An index gets a Bloom filter after this many searches, which together cost about as much as
+/// building the filter.
 const SEARCHES_UNFILTERED_MAX: u64 = 512;
-/// Changes read for a request's events, latest first.
+/// Maximum number of changes to read in a search for a request's events, latest first.
 const ATTEMPTS_READ_MAX: usize = 16;
 
 /// A sealed segment whose index is not written yet.
 #[derive(Debug)]
 struct Unindexed {
     head: IndexHead,
-    /// Sorted.
+    /// The ids of the segment's changes, sorted.
     ids: Ids,
-    /// It has ended when the time was not known: the next work gives it its age.
+    /// Whether the segment was sealed while the time was unknown. The next background step then
+    /// sets its time of sealing.
     is_undated: bool,
 }
 
@@ -98,18 +103,20 @@ impl Sealed {
 pub(crate) struct ChangeLog {
     disk: Arc<dyn Disk>,
     log: RecordLog,
-    /// By first sequence.
+    /// The indexed segments, by their first sequence number.
     sealed: BTreeMap<u64, Sealed>,
-    /// Of segments that were dropped early.
+    /// The request ids of segments that were dropped early, kept so that retries are still
+    /// recognized.
     pub(crate) request_ids: RequestIds,
     last_writes: LastWrites,
-    /// Oldest first.
+    /// The sealed segments that still need an index, oldest first.
     unindexed: VecDeque<Unindexed>,
-    /// Sealed segments whose indexes could not be read: they are rebuilt.
+    /// The sealed segments whose indexes could not be read, and must be rebuilt.
     damaged: Mutex<BTreeSet<u64>>,
-    /// Ids of changes after the sealed segments. A lookup sorts them, hence the lock.
+    /// The ids of the changes after the last sealed segment. They need a lock because a lookup
+    /// sorts them.
     open: Mutex<Ids>,
-    /// Changes that are not visible yet, and how many of them are set aside.
+    /// The changes that readers cannot see yet. The running sync covers the first `aside` of them.
     staged: VecDeque<Attempt>,
     aside: usize,
     /// When the newest segment was first seen with a change in it.
@@ -117,7 +124,7 @@ pub(crate) struct ChangeLog {
     /// The greatest stamp of each sealed segment, for readers that seek by stamp.
     stamps: Arc<RwLock<BTreeMap<u64, Stamp>>>,
     cache: Arc<FrameCache>,
-    /// Fewer bytes wait for more, so that they compress together.
+    /// Changes are buffered until there are this many bytes, so that they compress well.
     write_bytes_min: usize,
     /// A job also syncs once this many bytes are unsynced.
     sync_bytes: u64,
@@ -197,7 +204,8 @@ impl ChangeLog {
         IndexHead { first, next, bytes, sealed_ms, bounds: ids.bounds }
     }
 
-    /// Removes indexes whose segments are gone, and the notes of holes that retention has passed.
+    /// Removes the indexes of segments that are gone, and the marker files of holes that are older
+    /// than the first retained change.
     fn remove_orphans(&mut self) -> Result<(), Error> {
         let (first, _) = self.log.reader().range();
         let has_segment =
@@ -213,7 +221,7 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// The sequence of the next change.
+    /// The sequence number of the next change.
     pub(crate) fn next(&self) -> u64 {
         self.log.next()
     }
@@ -244,10 +252,11 @@ impl ChangeLog {
         self.log.pending_bytes()
     }
 
-    /// Adds the next change, as encoded for the write-ahead log, of the event with this address,
-    /// request and stamp. Readers do not see it yet.
+    /// Adds the next change, which readers do not see until it is published. `change` is the
+    /// encoding of `event` as in the write-ahead log.
     pub(crate) fn stage(&mut self, address: Address<'_>, event: &EventRef<'_>, change: &[u8]) {
-        let (request, stamp) = (event.request, event.stamp);
+        let request = event.request;
+        let stamp = event.stamp;
         let hashes = hashes(event, || address.id_hash);
         unlocked(&mut self.open).take((hashes, stamp), self.log.next());
         let attempt = Attempt { request, key_hash: address.key_hash(), stamp };
@@ -293,8 +302,8 @@ impl ChangeLog {
         self.log.is_writing()
     }
 
-    /// Starts a background write if enough is buffered and none is running; it also syncs if much
-    /// is unsynced.
+    /// Starts a background write if enough is buffered and no write is running. The write also
+    /// syncs if many bytes are unsynced.
     ///
     /// # Errors
     /// As [`Self::write_out`].
@@ -330,7 +339,8 @@ impl ChangeLog {
 
     /// A reader for any thread.
     pub(crate) fn reader(&self) -> ChangeReader {
-        let (stamps, cache) = (Arc::clone(&self.stamps), Arc::clone(&self.cache));
+        let stamps = Arc::clone(&self.stamps);
+        let cache = Arc::clone(&self.cache);
         ChangeReader { log: self.log.reader(), stamps, cache }
     }
 
@@ -354,7 +364,8 @@ impl ChangeLog {
         )
     }
 
-    /// The event with the greatest stamp among the last few of these changes, from `first` on.
+    /// Reads the last few of `changes`, ignoring those before `first`, and returns the wanted event
+    /// with the greatest stamp.
     ///
     /// # Errors
     /// As [`Self::find`].
@@ -388,10 +399,10 @@ impl ChangeLog {
         }
         let reader = self.reader();
         let (_, end) = reader.range();
-        // The latest wins: an event may be applied again after its log was dropped.
+        // Try the latest change first: an event may be applied again after its log was dropped.
         candidates.sort_unstable();
         for sequence in candidates.into_iter().rev() {
-            // An unpublished change cannot be read; equal hashes have to do.
+            // An unpublished change cannot be read, so a matching hash counts as a match.
             if sequence >= end || reader.read(sequence, 1, 1)?.iter().any(|c| c.event.id() == id) {
                 return Ok(Some(sequence));
             }
@@ -414,7 +425,8 @@ impl ChangeLog {
         })
     }
 
-    /// Builds the filter of one often searched index; returns whether there was one.
+    /// Builds the Bloom filter of one frequently searched index; returns whether any index needed
+    /// one.
     fn build_filter(&mut self) -> bool {
         let mut recent = self.sealed.values_mut().rev().take(SEGMENTS_SEARCHED_MAX);
         let Some(sealed) = recent.find(|it| {
@@ -430,7 +442,7 @@ impl ChangeLog {
         true
     }
 
-    /// Collects the ids of a sealed segment anew.
+    /// Reads the ids of a sealed segment again, and queues the segment for a new index.
     fn rebuild_index(&mut self, first: u64) -> Result<(), Error> {
         let Some(Sealed { head, .. }) = self.sealed.get(&first) else { return Ok(()) };
         let mut ids = Ids::new(first);
@@ -443,15 +455,16 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// Whether an event is one of the last writes, from change `first` on, and its change is dropped.
+    /// Whether `event` is among the most recent writes, from change `first` on, but its segment has
+    /// already been dropped.
     pub(crate) fn has_just_dropped(&self, event: &Event, key_hash: u64, first: u64) -> bool {
         self.last_writes.dropped(event.request, key_hash, first).contains(&event.stamp)
     }
 
-    /// The stamps of the events `request` wrote to a key, among those applied here as change
-    /// `first` or later and still remembered. If there are many: the latest to arrive, and
-    /// the greatest. `near` is a stamp close to theirs. Costs a few small reads for each segment
-    /// that may contain them.
+    /// The stamps of the events that `request` wrote to a key, as far as they are still remembered,
+    /// from change `first` on. If there are many, returns the latest to arrive and the greatest.
+    /// `near` is a stamp close to the wanted ones. Costs a few small reads for each segment that
+    /// may contain the events.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -483,7 +496,8 @@ impl ChangeLog {
         for sequence in readable.take(ATTEMPTS_READ_MAX) {
             for Change { event, again, .. } in reader.read(sequence, 1, 1)? {
                 if event.request == request && event.keyspace == keyspace && event.key == key {
-                    // Each change names the greatest stamp before it, which may not be read here.
+                    // Each change also stores the greatest stamp of the earlier attempts, which
+                    // this loop may not reach.
                     stamps.extend(again.into_iter().chain([event.stamp]));
                 }
             }
@@ -493,7 +507,7 @@ impl ChangeLog {
         Ok(stamps)
     }
 
-    /// The stamp of an event that `request` made in a keyspace, whatever its key.
+    /// The stamp of an event that `request` wrote to any key of the keyspace.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -521,7 +535,8 @@ impl ChangeLog {
         Ok(made)
     }
 
-    /// The changes that may have this hash in the index. `near` is a stamp close to theirs.
+    /// The sequence numbers of the changes that may have this hash in the index. If `near` is
+    /// given, sealed segments with distant stamps are skipped.
     ///
     /// # Errors
     /// As [`Self::find`].
@@ -564,14 +579,16 @@ fn bad_record(file: &str, offset: u64) -> Error {
     Error::corrupt(file, offset, "record of the change log")
 }
 
-/// The hashes by which the index finds a change. A batch is the only event of its request, so its
-/// producer takes the place of its identity.
+/// The two hashes under which the index lists a change: that of its event id, and that of its
+/// request. The request alone identifies a batch, so a batch is listed under its producer instead
+/// of its event id.
 pub(crate) fn hashes(event: &EventRef<'_>, id_hash: impl FnOnce() -> u64) -> [u64; 2] {
     let is_batch = matches!(Annotation::of(event.attributes).role, Role::Batch { .. });
     [if is_batch { producer_hash(event.request.client) } else { id_hash() }, event.request.hash()]
 }
 
-/// The hash of all batches of a producer: no record has this number.
+/// The hash under which the index lists all batches of a producer. It uses a sequence number that
+/// no record has.
 pub(crate) fn producer_hash(client: u64) -> u64 {
     RequestId { client, sequence: u64::MAX }.hash()
 }

@@ -1,10 +1,10 @@
-//! [`Erasures`]: tells, on any thread, which events were erased.
+//! [`Erasures`] tells any thread which events were erased.
 //!
 //! Invariants:
 //!
-//! - Whatever storage returns or takes in passes [`Erasures::redact`]. So an erasure holds at once, and no file that is
-//!   written afterwards has its values.
-//! - A node without erasures pays one atomic load for each.
+//! - Every event that storage returns or accepts passes through [`Erasures::redact`]. So an erasure
+//!   takes effect at once, and no file written afterwards contains the erased values.
+//! - On a node without erasures, the check costs one atomic load per event.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,19 +14,19 @@ use starling_clock::Stamp;
 
 use crate::{Erasure, Event, KeyspaceId, LogId, Scope, batch};
 
-/// By the hash of a key or a prefix.
+/// The stamp before which events are erased, by the hash of a key or a prefix.
 type Stamps = BTreeMap<u128, Stamp>;
 
 /// The stamps before which the events of one keyspace are erased.
 #[derive(Debug, Default)]
 struct Known {
     keys: Stamps,
-    /// By their length.
+    /// The erased prefixes, grouped by length.
     prefixes: BTreeMap<u16, Stamps>,
     obsolete: Stamp,
-    /// The greatest of keys and prefixes.
+    /// The greatest stamp in `keys` and `prefixes`.
     latest: Stamp,
-    /// The same among those whose values may still be on the disk.
+    /// The greatest stamp among the erasures whose values may still be on the disk.
     unpurged: Stamp,
 }
 
@@ -72,7 +72,7 @@ impl Erasures {
         }
     }
 
-    /// The values of all other erasures have left the disk.
+    /// Records that only the values of these `erasures` may still be on the disk.
     pub(crate) fn set_unpurged(&self, erasures: &[Erasure]) {
         let mut all = self.0.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
         for known in all.values_mut() {
@@ -98,7 +98,7 @@ impl Erasures {
             .unwrap_or_default()
     }
 
-    /// The events of the key with smaller stamps are erased.
+    /// The stamp before which the key's events are erased.
     pub(crate) fn before(&self, keyspace: KeyspaceId, key: &[u8]) -> Stamp {
         self.look(keyspace, |known| known.before(key))
     }
@@ -118,7 +118,7 @@ impl Erasures {
         self.look(keyspace, |known| known.obsolete)
     }
 
-    /// Takes erased values out of an event; returns whether it had any.
+    /// Removes erased values from an event; returns whether it had any.
     #[inline]
     pub(crate) fn redact(&self, event: &mut Event) -> bool {
         self.look(event.keyspace, |known| {
@@ -132,7 +132,7 @@ impl Erasures {
         })
     }
 
-    /// [`Self::redact`] for each.
+    /// Applies [`Self::redact`] to each event.
     pub(crate) fn redact_all<'a>(&self, events: impl IntoIterator<Item = &'a mut Event>) {
         for event in events {
             self.redact(event);
@@ -146,11 +146,11 @@ impl Erasures {
     }
 }
 
-/// Where the values of some erasures can be.
+/// The logs and the ranges of stamps that a set of erasures affects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extent {
     stamps: BTreeMap<(KeyspaceId, Option<u32>), Stamp>,
-    /// Those of [`Scope::Obsolete`].
+    /// For each keyspace, the stamp of its latest erasure of [`Scope::Obsolete`].
     pub(crate) obsolete: BTreeMap<KeyspaceId, Stamp>,
 }
 
@@ -169,7 +169,7 @@ impl Extent {
         extent
     }
 
-    /// Events of the log with smaller stamps may have to be redacted.
+    /// The stamp before which the log's events may have to be redacted.
     pub(crate) fn before(&self, log: LogId) -> Stamp {
         let of =
             |partition| self.stamps.get(&(log.keyspace, partition)).copied().unwrap_or_default();

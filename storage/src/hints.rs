@@ -1,14 +1,17 @@
-//! Hints: events held for nodes that did not answer. See FORMAT.md, "Hints".
+//! Hints: events that this node holds for other nodes (*targets*) that did not answer a write. See
+//! FORMAT.md, "Hints".
 //!
 //! Invariants:
 //!
-//! - An acknowledged hint is here or in the write-ahead log until its target has it.
-//! - Numbers grow by one per target, and no number up to a consumed one is reused.
+//! - An acknowledged hint is in a hint log or in the write-ahead log until its target has it.
+//! - Each target's hints are numbered consecutively. No number up to that of a delivered hint is
+//!   reused.
 //! - Bytes held for a target are bounded; a write that would exceed the bound is refused before
 //!   anything is written.
 //! - Damaged hints are recorded and skipped, and block nothing: anti-entropy repairs their target.
 //!
-//! Hints are idempotent, so a crash may bring back consumed ones.
+//! A crash may bring back hints that were already delivered. That is harmless, because delivery is
+//! idempotent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,8 +25,8 @@ use crate::{
     log::write_failed, packed,
 };
 
-/// The target of hints that wait for one. They were taken for other targets, so there is no limit
-/// for them. No node has this id.
+/// The placeholder target of hints that are waiting for a new target. No node has this id. The size
+/// limit does not apply to it, because its hints were already accepted for other targets.
 pub const HINTS_PARKED: NodeId = NodeId(0);
 
 const DIR: &str = "hints";
@@ -41,7 +44,7 @@ pub(crate) struct Hints {
     targets: BTreeMap<NodeId, Target>,
     salt: u32,
     segment_bytes_max: u64,
-    /// Fewer bytes for one target wait for more, so that they compress together.
+    /// A target's hints are buffered until there are this many bytes, so that they compress well.
     write_bytes_min: usize,
     bytes_max: u64,
     damage: DamageLog,
@@ -87,7 +90,7 @@ impl Hints {
 
     fn open_target(&self, target: NodeId, mark: HintMark) -> Result<Target, Error> {
         let dir = target_dir(target);
-        // The directory may have been lost with its contents, if they were never acknowledged.
+        // A crash may have lost the directory, if none of its hints was acknowledged.
         self.disk.create_dir(&dir).map_err(Error::io("create", &dir))?;
         self.disk.sync_dir(DIR).map_err(write_failed("sync", DIR))?;
         let start = mark.next.max(mark.done + 1);
@@ -113,7 +116,7 @@ impl Hints {
     /// Creates the log for `target` if it has none.
     ///
     /// # Errors
-    /// Failed IO; nothing happened.
+    /// Failed IO; nothing changed.
     pub(crate) fn prepare(&mut self, target: NodeId) -> Result<(), Error> {
         if !self.targets.contains_key(&target) {
             let opened = self.open_target(target, HintMark::default())?;
@@ -238,14 +241,15 @@ impl Hints {
         self.targets.values_mut().try_for_each(|target| target.log.sync())
     }
 
-    /// Seals or removes one segment; returns whether there was any. Consumed marks must be durable
-    /// first.
+    /// Seals or removes one segment; returns whether there was one to seal or remove. The records
+    /// of which hints were delivered must be durable first.
     ///
     /// # Errors
     /// As [`Self::write_out`].
     pub(crate) fn work(&mut self) -> Result<bool, Error> {
         for target in self.targets.values_mut() {
-            let (log, done) = (&mut target.log, target.done);
+            let log = &mut target.log;
+            let done = target.done;
             if log.is_segment_full() || (log.has_open_segment() && log.next() == done + 1) {
                 log.seal()?;
                 return Ok(true);
@@ -285,7 +289,7 @@ impl Hints {
         Ok(HintPage { hints, up_to: next - 1, lost: lost + (from - wanted), held })
     }
 
-    /// Nodes with pending hints: how many, and their bytes.
+    /// Each node that has undelivered hints, with the number and the total bytes of its hints.
     pub(crate) fn targets(&self) -> Vec<(NodeId, u64, u64)> {
         let held = self.targets.iter().filter(|(_, target)| target.count() > 0);
         held.map(|(node, target)| (*node, target.count(), target.bytes())).collect()
@@ -298,7 +302,7 @@ impl Hints {
         })
     }
 
-    /// What the state file has to keep.
+    /// Each target's last delivered hint and next hint number, for the state file.
     pub(crate) fn marks(&self) -> BTreeMap<NodeId, HintMark> {
         let mark = |target: &Target| HintMark { done: target.done, next: target.log.next() };
         self.targets.iter().map(|(node, target)| (*node, mark(target))).collect()

@@ -1,4 +1,5 @@
-//! Background work of the change log: it seals segments, indexes them, and removes those past retention.
+//! Background work of the change log: sealing segments, indexing them, and removing those that are
+//! past retention.
 
 use super::{
     ATTEMPTS_WITHIN_MS, ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed,
@@ -19,7 +20,9 @@ impl ChangeLog {
         if let Some(first) = unlocked(&mut self.damaged).pop_first() {
             return self.rebuild_index(first).map(|()| true);
         }
-        // No later segment may ever give its age to one whose index was lost.
+        // A segment whose index was lost has no time of sealing, and normally borrows that of a
+        // later segment. There may never be a later one, so the last sealed segment gets the
+        // current time.
         if let Some((&first, _)) =
             self.sealed.last_key_value().filter(|(_, it)| it.head.sealed_ms == 0 && 0 < now_ms)
             && self.unindexed.is_empty()
@@ -32,7 +35,8 @@ impl ChangeLog {
             return Ok(true);
         }
         for unindexed in self.unindexed.iter_mut().filter(|it| it.is_undated) {
-            (unindexed.head.sealed_ms, unindexed.is_undated) = (now_ms, false);
+            unindexed.head.sealed_ms = now_ms;
+            unindexed.is_undated = false;
         }
         match self.log.name_shared() {
             Ok(false) | Err(Error::Full { .. }) => {}
@@ -49,7 +53,8 @@ impl ChangeLog {
         Ok(self.build_filter())
     }
 
-    /// Begins an empty segment, so that all earlier ones can go. The log must be neither sharing nor being written.
+    /// Begins an empty segment, so that all earlier segments can be removed. The change log must
+    /// not be sharing a segment, and no write may be in progress.
     ///
     /// # Errors
     /// As [`Self::work`].
@@ -64,7 +69,7 @@ impl ChangeLog {
     /// Whether it is time to seal the newest segment.
     fn is_segment_over(&mut self, now_ms: u64) -> bool {
         if !self.log.has_open_segment() {
-            // A few changes wait in memory for more, which may never come.
+            // A few buffered changes are waiting for more, which may never come, so they age too.
             return 0 < self.log.pending_bytes() && self.is_aged(now_ms);
         }
         let many = unlocked(&mut self.open).len() >= SEGMENT_CHANGES_MAX;
@@ -77,7 +82,8 @@ impl ChangeLog {
         self.opened_ms.get_or_insert(now_ms).saturating_add(self.age_ms_max / 8) < now_ms
     }
 
-    /// The segment that begins with change `first`, if any, has been sealed.
+    /// Queues a newly sealed segment for indexing. `first` is its first change, or `None` if no
+    /// segment was sealed.
     pub(super) fn note_sealed(&mut self, first: Option<u64>, now_ms: Option<u64>) {
         let Some(first) = first else { return };
         let next = self.log.with_segment(first, |entry| entry.next).expect("just sealed");
@@ -115,23 +121,26 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// The segment that can go next: one past its last change, and when it was sealed.
+    /// The oldest segment, if it can be removed: the sequence number after its last change, and
+    /// when it was sealed.
     pub(crate) fn oldest(&self) -> Option<(u64, u64)> {
-        // The newest segment stays: it holds the sequence to continue from.
+        // The newest segment always stays, because it holds the sequence number to continue from.
         let (first, next) = self.log.oldest_sealed().filter(|_| 1 < self.log.segments())?;
-        // A rebuilt index lacks its segment's age; the segment is older than the next.
+        // A rebuilt index has no time of sealing. Use that of a later segment, which is an upper
+        // bound.
         let sealed_ms = self.sealed.values().map(|sealed| sealed.head.sealed_ms).find(|&ms| 0 < ms);
         self.sealed.contains_key(&first).then_some((next, sealed_ms.unwrap_or(u64::MAX)))
     }
 
-    /// Whether that segment is past retention.
+    /// Whether the oldest segment is past retention, by age or by size.
     pub(crate) fn is_due(&self, now_ms: u64) -> bool {
         self.oldest().is_some_and(|(_, sealed_ms)| {
             sealed_ms.saturating_add(self.age_ms_max) < now_ms || self.bytes_max < self.bytes()
         })
     }
 
-    /// Stores the request ids of that segment, if it goes before its time and would still be searched for them.
+    /// Stores the request ids of the oldest segment, if that segment is about to be removed early
+    /// while retries may still search it.
     ///
     /// # Errors
     /// [`Error::Full`] or failed IO: the next attempt continues.
@@ -144,7 +153,8 @@ impl ChangeLog {
         }
         let reader = self.reader();
         self.request_ids.store(Origin { end, sealed_ms }, || {
-            let (mut found, mut addresses) = (Vec::new(), Addresses::default());
+            let mut found = Vec::new();
+            let mut addresses = Addresses::default();
             let read = reader.visit(reader.range().0..end, |change| {
                 if change.event.request.is_named() && !live.is_dropped(change.event.keyspace) {
                     found.push(Applied::of(change, &mut addresses));

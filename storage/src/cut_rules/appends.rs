@@ -1,4 +1,4 @@
-//! Evaluates appends: each is taken whole or not at all, and only once.
+//! Evaluates appends. A cut accepts all events of an append or none, and accepts them only once.
 
 use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
@@ -22,16 +22,19 @@ impl CutBuilder<'_> {
         now_ms: u64,
         taken: &Taken,
     ) -> Result<Evaluation, Error> {
-        // The first event of the append whose `event` was made before, with this stamp.
+        // If an earlier attempt wrote `event` with `stamp`, gives the stamp of that attempt's first
+        // event.
         let first_of = |event: &Event, stamp| sibling(stamp, -i64::from(part(event).before));
-        // If the change log has dropped an earlier try, its last event is found for longest.
+        // Search for the last event first: once the change log has dropped an earlier attempt, that
+        // event can be found for the longest time.
         if let [_, .., last] = events
             && last.repeated
             && let Some(stamp) = self.made_before(last, taken)?
         {
             return Ok(repetition(first_of(last, stamp)));
         }
-        let (mut new, mut conflicting) = (Vec::new(), None);
+        let mut new = Vec::new();
+        let mut conflicting = None;
         for (event, &expected) in events.iter().zip(expected) {
             if 0 < part(event).key_before {
                 new.push((event.clone(), None));
@@ -49,7 +52,9 @@ impl CutBuilder<'_> {
         Ok((conflicting.map_or(ConditionOutcome::Taken, ConditionOutcome::Conflict), new))
     }
 
-    /// The stored events that the checks of an append have seen, or the newest event of a key that is not as expected.
+    /// Evaluates the checks of an append, which are conditions on keys. If all hold, returns the
+    /// stamps of the stored events that they saw. Otherwise the inner error has the newest stamp of
+    /// the first key whose check fails.
     pub(super) fn evaluate_checks(
         &self,
         first: &Event,
@@ -59,7 +64,7 @@ impl CutBuilder<'_> {
     ) -> Result<Result<Vec<Stamp>, Option<Stamp>>, Error> {
         let mut seen = Vec::new();
         for (key, expected) in checks {
-            // It holds if a write of that key could happen now, by a request that has made nothing.
+            // A check holds if a new request could write the key now under the same condition.
             let request = RequestId { client: 0, sequence: u64::MAX };
             let write = Event { key: key.clone(), request, ..first.clone() };
             match self.evaluate_event(&write, *expected, now_ms, taken)? {
@@ -71,8 +76,9 @@ impl CutBuilder<'_> {
         Ok(Ok(seen))
     }
 
-    /// Whether the append that begins at `first` is known to have other keys, or other numbers of
-    /// events. Clients count on from the first stamp, so they would name events that do not exist.
+    /// Whether the earlier append that begins at stamp `first` is known to have other keys than
+    /// `events`, or another number of events. Such a request must not count as a retry: clients
+    /// derive all stamps from the first one, and would refer to events that do not exist.
     pub(super) fn differs_from(
         &mut self,
         events: &[Event],

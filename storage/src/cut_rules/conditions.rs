@@ -1,8 +1,8 @@
-//! Compares events with what they expect of their keys.
+//! Checks the conditions of writes against the current state of their keys.
 //!
 //! Invariants:
 //!
-//! - An event that its request has made before is not made again.
+//! - If a request has already written an event, a retry does not write that event again.
 
 use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
@@ -11,9 +11,9 @@ use super::writes::{Evaluation, Taken, conflict, repetition};
 use super::{CutBuilder, VERSIONS_STEP};
 use crate::{Action, Annotation, ConditionOutcome, Error, Event, Expected, PartitionCursor};
 
-/// What becomes of one event of a write.
+/// The result of checking one event of a write.
 pub(super) enum Verdict {
-    /// It may happen, after this event of the replica.
+    /// The event may be written. The stamp, if any, is that of the stored event that it follows.
     New(Option<Stamp>),
     Repeated(Stamp),
     Conflict(Option<Stamp>),
@@ -34,7 +34,7 @@ impl CutBuilder<'_> {
         })
     }
 
-    /// Takes the records that the log does not have, unless any has a conflict.
+    /// Accepts the records that the log does not have yet. If any record conflicts, accepts none.
     pub(super) fn evaluate_records(
         &self,
         events: &[Event],
@@ -42,7 +42,9 @@ impl CutBuilder<'_> {
         now_ms: u64,
         taken: &Taken,
     ) -> Result<Evaluation, Error> {
-        let (mut new, mut repeated, mut conflicting) = (Vec::new(), None, None);
+        let mut new = Vec::new();
+        let mut repeated = None;
+        let mut conflicting = None;
         for (event, &expected) in events.iter().zip(expected) {
             match self.evaluate_event(event, expected, now_ms, taken)? {
                 Verdict::New(followed) => new.push((event.clone(), followed)),
@@ -64,15 +66,17 @@ impl CutBuilder<'_> {
         now_ms: u64,
         taken: &Taken,
     ) -> Result<Verdict, Error> {
-        let (log, key) = (event.log(), &event.key[..]);
+        let log = event.log();
+        let key = &event.key[..];
         let in_cut = taken.newest.get(key).filter(|_| !mutation::is(Mutation::IgnoreSameCut));
         let in_cut =
             in_cut.map(|(newest, _)| newest.tombstone().unwrap_or_else(|| Event::clone(newest)));
         let stored = self.replica.newest_stamp(log, key)?;
-        // An append without a condition may be older than a plain write.
+        // The event in this cut is not always the newest: an append without a condition may be
+        // older than a stored plain write.
         let in_cut = in_cut.filter(|it| stored < Some(it.stamp));
         let newest = in_cut.as_ref().map(|it| it.stamp).or(stored);
-        // A value whose time is over counts as deleted, although the log may not say so yet.
+        // An expired value counts as deleted, even if its expiry is not in the log yet.
         let shown = match (expected, &in_cut) {
             (Expected::Absent | Expected::Version(_) | Expected::Revision(_), None) => {
                 self.replica.version_at(log, key, Stamp::MAX)?
@@ -92,13 +96,15 @@ impl CutBuilder<'_> {
             Expected::Revision(expected) => {
                 let revision = self.revision(event, taken)?;
                 let is_past = Some(expected) < revision && mutation::is(Mutation::AnyLaterRevision);
-                // An expiry repeats the revision of its value, but is a change.
+                // An expiry has the same revision as the value that it deletes, but it still
+                // changes the key.
                 let has_expired = shown.is_some_and(|it| it.role().is_expiry());
                 is_older && !has_expired && (revision == Some(expected) || is_past)
             }
             Expected::Absent => is_older && shown.is_none_or(|it| it.action == Action::Delete),
         };
-        // A key that is as it was when it had that version has no later event.
+        // If the key has no event, or still has the expected version, no earlier attempt of this
+        // request can have changed it. That usually saves the search for one.
         let is_first = newest.is_none() || (is_met && matches!(expected, Expected::Version(_)));
         if (!is_first || event.repeated)
             && let Some(before) = self.made_before(event, taken)?
@@ -109,7 +115,7 @@ impl CutBuilder<'_> {
         Ok(if is_met { Verdict::New(followed) } else { Verdict::Conflict(version) })
     }
 
-    /// The revision of the newest event of the key that `event` is for, if it has one.
+    /// The revision of the newest event of `event`'s key, if that newest event has a revision.
     pub(super) fn revision(&self, event: &Event, taken: &Taken) -> Result<Option<u64>, Error> {
         let in_cut = taken.newest.get(&event.key[..]);
         if let Some((_, revision)) = in_cut.filter(|_| !mutation::is(Mutation::RevisionOfTree)) {
@@ -119,7 +125,8 @@ impl CutBuilder<'_> {
         Ok(newest.and_then(|newest| Annotation::of(&newest.attributes).revision))
     }
 
-    /// The stamp of the event that the same request has made, in this cut or an earlier one.
+    /// The stamp of the event that `event`'s request has already written to the key, in this cut or
+    /// an earlier one.
     pub(super) fn made_before(&self, event: &Event, taken: &Taken) -> Result<Option<Stamp>, Error> {
         let is_forgotten =
             mutation::is(Mutation::AppendAgain) && Annotation::is_in(&event.attributes);
@@ -130,14 +137,16 @@ impl CutBuilder<'_> {
         Ok(made.max(self.earlier_try(event)?))
     }
 
-    /// The stamp of the newest event that the same request has made.
+    /// The stamp of the newest stored event that `event`'s request has written to the key.
     fn earlier_try(&self, event: &Event) -> Result<Option<Stamp>, Error> {
         if !event.request.is_named() {
             return Ok(None);
         }
         let tries = self.replica.attempts(event)?;
-        // The change log may not keep it any more.
-        let (keyspace, key) = (event.keyspace, event.key.clone());
+        // The change log may have dropped the earlier attempt, so also search the key's newest
+        // versions.
+        let keyspace = event.keyspace;
+        let key = event.key.clone();
         let after = PartitionCursor { keyspace, key, stamp: Stamp::MAX };
         let newest = self.replica.identities(event.partition, &after, VERSIONS_STEP)?;
         let is_same = |it: &&Event| {

@@ -1,9 +1,11 @@
-//! Decides which expiries enter a cut.
+//! Decides which expiries enter a cut. An expiry is the delete of a value whose deadline has
+//! passed.
 //!
 //! Invariants:
 //!
-//! - An expiry enters a cut only if its value is the newest version at a replica that has all events
-//!   of the log. So the log has it once, and never after a newer write of the key.
+//! - An expiry enters a cut only if the expired value is the newest version of its key at a replica
+//!   that has all events of the log. So the log contains the expiry once, and never after a newer
+//!   write of the key.
 
 use starling_mutation::{self as mutation, Mutation};
 
@@ -12,8 +14,9 @@ use super::writes::{Evaluation, conflict};
 use crate::{Annotation, ConditionOutcome, Error, Event, Role};
 
 impl CutBuilder<'_> {
-    /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
-    /// tells the keys that the cut has other conditional events of.
+    /// Selects the expiries that may enter the cut, each with the stamp of the value that it
+    /// deletes. `is_changed` says whether a key may have changed, for example by an earlier write
+    /// in this cut.
     pub(super) fn evaluate_expiries(
         &self,
         events: &[Event],

@@ -1,4 +1,6 @@
-//! [`CutBuilder`]: the rules for what enters a cut, and with which marks.
+//! [`CutBuilder`]: the rules that decide which events enter a cut, and which marks they get.
+//!
+//! A *cut* is the next group of events that a partition's replicas agree to append to its log.
 //!
 //! ```text
 //! writes       the ordered writes of a cut, each by the rule of its kind:
@@ -35,9 +37,10 @@ use crate::{ConditionOutcome, Cut, Error, LogId, StampedWrite};
 pub(crate) use replica_view::{EarlierBatch, LastRecord, ReplicaView};
 use writes::Evaluated;
 
-/// Late events in a cut: each costs a few reads. The others wait for the next one.
+/// Maximum number of late events in one cut, because each costs a few reads. An event is late if
+/// the log has already passed its stamp. Further late events wait for the next cut.
 const LATE_EVENTS_MAX: usize = 512;
-/// Versions of a key read at once.
+/// Number of versions of a key to read at once.
 const VERSIONS_STEP: usize = 16;
 
 /// What a new cut is made of: see [`LogRequest::Propose`](crate::LogRequest::Propose).
@@ -49,7 +52,7 @@ pub(crate) struct Proposal<'a> {
     pub(crate) compared: bool,
 }
 
-/// Makes or checks the next cut of one log, at a replica that has all earlier cuts.
+/// Builds or checks the next cut of one log. The replica must have all earlier cuts.
 pub(crate) struct CutBuilder<'a> {
     replica: &'a mut dyn ReplicaView,
     log: LogId,
@@ -60,13 +63,14 @@ impl<'a> CutBuilder<'a> {
         Self { replica, log }
     }
 
-    /// The cut for a proposal whose events are all pending, and the outcome of each of its writes.
+    /// Builds the cut for a proposal whose events are all pending. Also returns the outcome of each
+    /// write in the proposal.
     ///
     /// # Errors
-    /// Those of the [`ReplicaView`].
+    /// Any error of the [`ReplicaView`].
     ///
     /// # Panics
-    /// If the events are too many.
+    /// If there are too many events for one cut.
     pub(crate) fn build(
         &mut self,
         proposal: Proposal<'_>,
@@ -81,7 +85,8 @@ impl<'a> CutBuilder<'a> {
         let before = self.replica.logged_up_to(self.log);
         let late = events.partition_point(|stamp| *stamp <= before);
         let cut = if LATE_EVENTS_MAX < late && writes.is_empty() {
-            // Events on time wait too: they would hide the late ones that do not fit.
+            // Events that are on time must wait too, or they would hide the late events that do not
+            // fit into this cut.
             self.make_cut(before, &events[..late], taken)?
         } else {
             self.make_cut(up_to, events, taken)?

@@ -1,4 +1,4 @@
-//! Decides whether a batch is its producer's next one, a repetition, or out of sequence.
+//! Decides whether a producer's batch is the next in sequence, a duplicate, or out of sequence.
 
 use starling_mutation::{self as mutation, Mutation};
 
@@ -7,7 +7,8 @@ use super::{CutBuilder, EarlierBatch};
 use crate::batch::{Head, SEQUENCES, first_sequence};
 use crate::{ConditionOutcome, Error, Event, sibling};
 
-/// A producer without a batch for this long may begin at any number, in milliseconds.
+/// A producer that has written no batch for this many milliseconds is treated like a new one, and
+/// may be allowed to start at any sequence number.
 const RECENT_MS: u64 = 600_000;
 
 fn is_numbered(batch: &Event) -> bool {
@@ -15,7 +16,7 @@ fn is_numbered(batch: &Event) -> bool {
 }
 
 impl CutBuilder<'_> {
-    /// Whether the batches of a write may enter a cut that has the events `taken` so far.
+    /// Decides whether the batches of one write may enter the cut, which already holds `taken`.
     pub(super) fn evaluate_batches(
         &mut self,
         batches: &[Event],
@@ -25,7 +26,8 @@ impl CutBuilder<'_> {
         for (at, batch) in batches.iter().enumerate() {
             let is_own = |it: &&Event| it.request.client == batch.request.client && it.is_batch();
             let mut in_cut = taken.iter().chain(&batches[..at]).filter(is_own);
-            let (first, is_numbered) = (first_sequence(batch), is_numbered(batch));
+            let first = first_sequence(batch);
+            let is_numbered = is_numbered(batch);
             let last = match in_cut.clone().next_back() {
                 Some(last) => Some((last.stamp, last.request.sequence)),
                 None if is_numbered => self.replica.last_record(batch)?,
@@ -43,7 +45,8 @@ impl CutBuilder<'_> {
                 let is_same = batches.len() == 1 && before.span == batch.span();
                 return Ok(if is_same { repetition(stamp) } else { conflict(None) });
             }
-            // Later batches may have been in a gap.
+            // If this replica's log has a gap after the producer's last known batch, it may have
+            // missed later batches.
             let gap_end = self.replica.gap_end(batch.log());
             let since_ms = batch.stamp.time.physical_ms().saturating_sub(RECENT_MS);
             let is_known = last

@@ -1,4 +1,4 @@
-//! Evaluates updates: each becomes a put of the value that its patch gives.
+//! Evaluates updates. Each update becomes a put of the value that results from its JSON patch.
 
 use starling_event::{Rejected, RejectionReason};
 
@@ -11,7 +11,8 @@ use crate::{
     TTL_HEADER,
 };
 
-/// A cut takes no further update once its updates have read this many bytes. That bounds its size, and its time.
+/// A cut accepts no more updates once its updates have read this many bytes. This bounds the size
+/// of the cut and the time to build it.
 const UPDATED_BYTES_MAX: usize = 1 << 20;
 
 impl CutBuilder<'_> {
@@ -43,15 +44,17 @@ impl CutBuilder<'_> {
     }
 }
 
-/// A new value gets the headers and the deadline of the update. An old one keeps its own, but for a new time to live.
+/// Applies the patch in `update` to the `old` value. A new key gets the update's headers and
+/// deadline. An existing value keeps its own, except that the update may set a new time to live.
 fn apply(update: &Event, old: Option<&Event>) -> Result<Event, Rejected> {
-    // Its coordinator has checked it.
+    // The coordinator has already validated the patch.
     let patch = Patch::decode(&update.payload).map_err(|_| RejectionReason::NotJson)?;
     let payload = patch.apply(old.map(|old| &old.payload[..]))?.into();
     let Some(old) = old else { return Ok(Event { payload, ..update.clone() }) };
     let headers_of =
         |event: &Event| Attributes::decode(&event.attributes).unwrap_or_default().headers;
-    let (mut headers, mut timed) = (headers_of(old), old);
+    let mut headers = headers_of(old);
+    let mut timed = old;
     if let Some(ttl) = headers_of(update).into_iter().find(|(name, _)| name == TTL_HEADER) {
         headers.retain(|(name, _)| name != TTL_HEADER);
         headers.push(ttl);

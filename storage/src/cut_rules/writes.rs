@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - Each write sees what those before it have changed.
-//! - No other event of the cut is between those of a contiguous write.
+//! - Each write sees the changes of the writes before it.
+//! - The events of a contiguous write get consecutive offsets: no other event comes between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,28 +14,30 @@ use starling_mutation::{self as mutation, Mutation};
 use super::CutBuilder;
 use crate::{Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, StampedWrite};
 
-/// What becomes of the ordered writes of a cut.
+/// The result of evaluating the ordered writes of a cut.
 #[derive(Debug, Default)]
 pub(crate) struct Evaluated {
-    /// One per write.
+    /// The outcome of each write, in order.
     pub(crate) outcomes: Vec<ConditionOutcome>,
     /// The events that enter the cut.
     pub(crate) taken: Vec<Event>,
-    /// The events that those follow: the log must have them first.
+    /// The stamps of the stored events that the `taken` events follow. These must enter the log
+    /// first.
     pub(crate) followed: BTreeSet<Stamp>,
 }
 
-/// The events that are in the cut so far.
+/// The events that the cut has accepted so far.
 #[derive(Default)]
 pub(super) struct Taken {
-    /// The newest one of each key, and its revision.
+    /// The newest event of each key, and its revision.
     pub(super) newest: BTreeMap<Bytes, (Event, Option<u64>)>,
     pub(super) made: BTreeMap<(RequestId, Bytes), Stamp>,
-    /// The size of the values that updates have read.
+    /// Total bytes of the values that updates have read.
     pub(super) updated_bytes: usize,
 }
 
-/// The outcome of a write, and the events that it makes, each with the stored event that it follows.
+/// The outcome of a write and the events that it creates, each with the stamp of the stored event
+/// that it follows.
 pub(super) type Evaluation = (ConditionOutcome, Vec<(Event, Option<Stamp>)>);
 
 pub(super) fn repetition(stamp: Stamp) -> Evaluation {
@@ -46,7 +48,7 @@ pub(super) fn conflict(newest: Option<Stamp>) -> Evaluation {
     (ConditionOutcome::Conflict(newest), Vec::new())
 }
 
-/// Whether one of the `others` would get an offset between two events of an append.
+/// Whether an event in `others` would get an offset between two events of a contiguous write.
 fn is_interleaved(write: &OrderedWrite, others: &BTreeSet<Stamp>) -> bool {
     write.is_contiguous()
         && others.range(write.first()..).next().is_some_and(|other| *other < write.last())
@@ -54,8 +56,9 @@ fn is_interleaved(write: &OrderedWrite, others: &BTreeSet<Stamp>) -> bool {
 }
 
 impl CutBuilder<'_> {
-    /// Evaluates the writes of a cut that has these `events`, and adds the pending ones that they
-    /// follow: an event may have come since this replica told what it has.
+    /// Evaluates the writes of a cut that also contains `events`. If a write follows a pending
+    /// event, adds that event to `events`: it may have arrived after this replica reported its
+    /// pending events.
     pub(super) fn evaluate_among(
         &mut self,
         writes: &[StampedWrite],
@@ -82,18 +85,23 @@ impl CutBuilder<'_> {
         }
     }
 
-    /// Decides which ordered writes may happen, in order. This replica must have all earlier
-    /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
-    /// Unless the replica `has_all` events of those cuts, it takes no expiries.
+    /// Decides, in order, which writes the cut accepts. `others` are the stamps of the cut's other
+    /// events.
+    ///
+    /// This replica must have all earlier cuts, and every event of the written keys that a majority
+    /// of the replicas has. `has_all` says whether it also has all events of the earlier cuts. If
+    /// not, no expiries are accepted.
     pub(crate) fn evaluate_writes(
         &mut self,
         writes: &[StampedWrite],
         others: &BTreeSet<Stamp>,
         has_all: bool,
     ) -> Result<Evaluated, Error> {
-        let (mut evaluated, mut taken) = (Evaluated::default(), Taken::default());
+        let mut evaluated = Evaluated::default();
+        let mut taken = Taken::default();
         for stamped in writes {
-            let (write, now_ms) = (&stamped.write, stamped.now_ms);
+            let write = &stamped.write;
+            let now_ms = stamped.now_ms;
             let (outcome, new) = match write {
                 OrderedWrite::Conditional(event, expected) => {
                     self.evaluate_conditional(event, *expected, now_ms, &taken)?
@@ -128,10 +136,12 @@ impl CutBuilder<'_> {
             }
             evaluated.outcomes.push(outcome);
             for (event, followed) in new {
-                let (mut made, mut revision) = (event.clone(), None);
+                let mut made = event.clone();
+                let mut revision = None;
                 if stamped.has_revisions {
                     let before = self.revision(&event, &taken)?;
-                    // An expiry takes no number: a write may come before the log has it.
+                    // An expiry does not increment the revision, because the next write may come
+                    // before the expiry is in the log.
                     let next = if matches!(write, OrderedWrite::Expiries(..)) {
                         before
                     } else {
@@ -139,9 +149,11 @@ impl CutBuilder<'_> {
                     };
                     let annotation =
                         Annotation { revision: next, ..Annotation::of(&event.attributes) };
-                    // The headers of a put may leave no room. Then it has no revision.
+                    // If the headers of a put leave no room for the annotation, the put gets no
+                    // revision.
                     if let Some(attributes) = annotation.attach(&event.attributes) {
-                        (made.attributes, revision) = (attributes, next);
+                        made.attributes = attributes;
+                        revision = next;
                     }
                 }
                 taken.made.insert((event.request, event.key.clone()), event.stamp);
@@ -153,8 +165,8 @@ impl CutBuilder<'_> {
         Ok(evaluated)
     }
 
-    /// Finds out where the appends are that earlier cuts have taken, so that their repetitions get
-    /// the same answer. `taken`: the conditional events of this cut.
+    /// Looks up the offset and the revision of each repeated append, so that a retry gets the same
+    /// answer as the first attempt. `taken` holds the events that this cut's writes create.
     pub(super) fn locate_repeated(
         &mut self,
         writes: &[StampedWrite],
@@ -170,7 +182,8 @@ impl CutBuilder<'_> {
                 *outcome = ConditionOutcome::Reused;
             }
             let ConditionOutcome::Repeated { stamp, offset, revision } = outcome else { continue };
-            let (log, key) = (write.log(), &write.events()[0].key);
+            let log = write.log();
+            let key = &write.events()[0].key;
             let logged = self.replica.logged_from(log, *stamp)?;
             let first = match logged.filter(|logged| logged.change.event.first_stamp() == *stamp) {
                 Some(logged) => {

@@ -3,10 +3,10 @@
 //! Invariants:
 //!
 //! - Work that frees space is tried even if work that needs space has failed.
-//! - The reserve is lent only to work that frees space in the end, and refilled once none of that
-//!   is left.
-//! - The result of a job is neither visible nor counted before [`Storage::finish_job`], unless it works on
-//!   archives.
+//! - The reserve of disk space is lent only to work that frees space in the end. It is refilled
+//!   once no such work is left.
+//! - The result of a job takes effect only in [`Storage::finish_job`]. Jobs on archives are the
+//!   exception: each of their steps takes effect at once.
 
 use super::Storage;
 use super::commit::FROZEN_MAX;
@@ -14,17 +14,18 @@ use super::job::Task;
 use crate::state::State;
 use crate::{Error, Job, Lsn, Progress};
 
-/// With this many runs of tables reads begin to suffer, and writers are slowed down.
+/// Above this many sorted runs of tables, reads get slower, so writers are slowed down.
 const RUNS_EASY_MAX: usize = 24;
-/// With this many runs writers are slowed down the most.
+/// The number of runs at which writers are slowed down the most.
 const RUNS_HARD_MAX: usize = 64;
 
-/// A memtable that holds many events of dropped keyspaces, or many old tombstones.
+/// Tracks the early flush of a memtable that holds many events of dropped keyspaces, or many old
+/// tombstones.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MemtableDrop {
-    /// Whether to freeze it, so that it is flushed without them.
+    /// Whether the active memtable should be frozen, so that its flush discards those events.
     pub(super) is_due: bool,
-    /// The last record of the memtable frozen for that reason.
+    /// The last write-ahead log record of the latest memtable that was frozen for this reason.
     up_to: Lsn,
 }
 
@@ -70,7 +71,8 @@ impl Storage {
             |storage, now_ms| Ok(storage.give_way(now_ms)),
             Self::work_archive,
             Self::purge,
-            // Every commit gives it something to do, so it comes last.
+            // This unit comes last, because every commit gives it more to do and it would starve
+            // the others.
             |storage, _| storage.write_logs(),
         ];
         self.run_units(&units, now_ms)
@@ -88,13 +90,13 @@ impl Storage {
         if let Some(job) = self.tree.begin_job(now_ms, &self.retentions) {
             return Some(Job { task: Task::Tree(Box::new(job)) });
         }
-        // If it cannot start, a sync has failed and poisoned storage.
+        // An archive job fails to start only if a sync has failed and poisoned storage.
         if let Some(job) = self.begin_archive_job(now_ms).ok()? {
             return Some(Job { task: Task::Archive(Box::new(job)) });
         }
         let staged = self.changes.staged_bytes() + self.hints.staged_bytes();
-        // Few syncs, as each holds up commits, and flushes that free memory. The threshold is far
-        // enough below the one that makes a commit sync that commits rarely have to.
+        // Sync rarely, because each sync delays commits and the flushes that free memory. But start
+        // at half the limit at which a commit must sync by itself, so that commits rarely have to.
         if self.buffers_max() / 2 <= staged
             && let Some(sync) = self.begin_sync()
         {
@@ -109,7 +111,8 @@ impl Storage {
         Some(Job { task: Task::Changes(write) })
     }
 
-    /// [`Self::sync`] as a job, beside which commits go on; `None` if there is nothing to sync, or such a job is in progress.
+    /// Begins a [`Self::sync`] as a job, so that commits can continue meanwhile. Returns `None` if
+    /// there is nothing to sync, or a sync job is already running.
     pub fn begin_sync(&mut self) -> Option<Job> {
         if self.wal.is_poisoned() {
             return None;
@@ -120,7 +123,8 @@ impl Storage {
         Some(Job { task: Task::Sync(sync) })
     }
 
-    /// Completes a job: if it ran to its end, one small write and sync make its result count.
+    /// Completes a job. If the job ran to its end, one small write and sync put its result into
+    /// effect.
     ///
     /// # Errors
     /// As [`Self::work`]; a later job starts the failed work again.
@@ -165,7 +169,8 @@ impl Storage {
         let memtables = memtables * 100 / (FROZEN_MAX * 100 - 50);
         let runs = self.tree.runs().saturating_sub(RUNS_EASY_MAX);
         let runs = (runs * 90 / (RUNS_HARD_MAX - RUNS_EASY_MAX)).min(90);
-        let (waiting, easy) = (self.changes.pending_bytes(), self.buffers_max());
+        let waiting = self.changes.pending_bytes();
+        let easy = self.buffers_max();
         let logs = waiting.saturating_sub(easy) * 100 / (self.backlog_max() - easy);
         let most = self.handover_pressure().max(memtables.max(runs).max(logs) as u64);
         u8::try_from(most.min(100)).expect("at most 100")
@@ -191,7 +196,8 @@ impl Storage {
                 Ok(true) => return Ok(Progress::Did),
                 Ok(false) => {}
                 Err(error @ (Error::WriteFailed { .. } | Error::Poisoned)) => return Err(error),
-                // Space is worth more than the spare log file.
+                // The disk is full: give up the write-ahead log's spare file, or else lend the
+                // reserve.
                 Err(Error::Full { .. })
                     if self.wal.remove_spare()? || self.lend_to_make_room()? =>
                 {
@@ -212,7 +218,8 @@ impl Storage {
             || self.wal.oldest_sealed().is_some_and(|last| last <= flushed)
     }
 
-    /// Lends the whole reserve to work that frees space; returns whether there was any.
+    /// Lends the whole reserve if there is work that frees space; returns whether anything was
+    /// lent.
     fn lend_to_make_room(&mut self) -> Result<bool, Error> {
         if self.makes_room() { self.reserve.lend(u64::MAX) } else { Ok(false) }
     }
@@ -231,8 +238,8 @@ impl Storage {
         Ok(true)
     }
 
-    /// Writes changes and hints if enough are buffered. Leaves changes to jobs, unless none keeps
-    /// up with them.
+    /// Writes out changes and hints if enough are buffered. With background jobs, changes are
+    /// written here only if the jobs fall behind.
     pub(super) fn write_logs(&mut self) -> Result<bool, Error> {
         if !self.reserve.is_whole() {
             self.stuck = true;
@@ -245,7 +252,8 @@ impl Storage {
         } else {
             Ok(false)
         };
-        let (hints, logs) = (self.hints.write_out(), self.logs.write_out());
+        let hints = self.hints.write_out();
+        let logs = self.logs.write_out();
         let no_room = |result: &Result<bool, Error>| matches!(result, Err(Error::Full { .. }));
         self.stuck = no_room(&changes) || no_room(&hints);
         Ok(changes? | hints? | logs?)
@@ -256,7 +264,7 @@ impl Storage {
     }
 
     fn work_hints(&mut self) -> Result<bool, Error> {
-        // The consumed marks must be on disk before the hints are removed.
+        // The record that hints were delivered must be durable before those hints are removed.
         if self.wal.unsynced() > 0 { Ok(false) } else { self.hints.work() }
     }
 

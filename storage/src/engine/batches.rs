@@ -1,13 +1,14 @@
-//! Producers' batches: whether one is new here, what it adds to the key index, and how far its
-//! producer has come.
+//! Tracks producers' batches: whether a batch is new at this replica, which entries it adds to the
+//! key index, and the last sequence number of its producer.
 //!
-//! A batch exists only once a cut has decided it, and is in no memtable or table: the change log
-//! alone knows it. Its records are in the tree alone, and never wait for a cut.
+//! A batch exists only once a cut has decided it. The batch itself is stored in the change log,
+//! never in a memtable or table. Its records are indexed only in the tree, and never wait for a
+//! cut.
 //!
 //! Invariants:
 //!
-//! - How far a producer has come follows from the change log, which has the batches of a log in order:
-//!   no hint brings one. Memory only spares the search.
+//! - A producer's last sequence number follows from the change log. That has the batches of each
+//!   log in order, because hints never carry batches. The cache in memory only saves the search.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -21,19 +22,19 @@ use crate::cut_rules::{EarlierBatch, LastRecord};
 use crate::tree::TreeView;
 use crate::{Error, Outcome};
 
-/// Producers whose last batches are remembered.
+/// Maximum number of producers whose last batch is cached.
 const PRODUCERS_MAX: usize = if cfg!(test) { 2 } else { 16 << 10 };
 
-/// What storage remembers of batches.
+/// What storage keeps in memory about batches.
 pub(super) struct Batches {
-    /// By log and client.
+    /// The last record of each producer, by log and client id.
     last: BTreeMap<(LogId, u64), LastRecord>,
-    /// No record with a greater stamp has come before its batch, as a copy.
+    /// An upper bound on the stamps of records that were copied here ahead of their batch.
     copied: Stamp,
 }
 
 impl Batches {
-    /// No event here is stamped after `greatest`.
+    /// `greatest` is an upper bound on the stamps of all stored events.
     pub(super) fn new(greatest: Stamp) -> Self {
         Self { last: BTreeMap::new(), copied: greatest }
     }
@@ -42,32 +43,35 @@ impl Batches {
         self.copied = self.copied.max(record);
     }
 
-    /// Whether the tree may have records of a batch that is new here.
+    /// Whether the tree may already hold records of a batch that is new at this replica.
     pub(super) fn may_have_records(&self, batch: &Event) -> bool {
         batch.first_stamp() <= self.copied
     }
 
     pub(super) fn note_applied(&mut self, batch: &Event) {
-        // Only a search adds a producer: this batch may be an old one, from another replica's log.
+        // Only update producers that are cached: this may be an old batch from another replica's
+        // log, so only a search can tell that it is the last.
         if let Some(known) = self.last.get_mut(&(batch.log(), batch.request.client)) {
             *known = (batch.stamp, batch.request.sequence).max(*known);
         }
     }
 }
 
-/// The entries of a batch or an expiry in the key index, without those that the tree has if it `may_have` any.
+/// The entries that a batch or an expiry adds to the key index. If `may_have` is set, leaves out
+/// the entries that the tree already has.
 pub(super) fn new_entries(view: &TreeView, batch: &Event, may_have: bool) -> Vec<Event> {
     let mut entries = batch::index_entries(batch);
     if may_have {
-        // If a table is damaged, twice is better than never.
+        // If a damaged table prevents the lookup, keep the entry: a duplicate is better than a
+        // loss.
         entries.retain(|entry| !view.contains(entry.partition, entry.id()).unwrap_or(false));
     }
     entries
 }
 
 impl Storage {
-    /// The outcome of a batch or an expiry that no earlier write of its commit has, and that would be change
-    /// `sequence`.
+    /// Decides the outcome of a batch or an expiry that is not already in the same commit. If
+    /// applied, it becomes change number `sequence`.
     pub(super) fn evaluate_log_only(
         &self,
         batch: &Event,
@@ -83,12 +87,14 @@ impl Storage {
         })
     }
 
-    /// Whether the log here has gone beyond a batch, and so has it or has dropped it. A hole counts.
+    /// Whether this replica's log has passed the batch, and so either has it or has dropped it.
+    /// Always true for a hole, which stands for records that were removed.
     pub(super) fn is_passed(&self, batch: &Event) -> bool {
         batch.is_hole() || batch.stamp <= self.logs.position(batch.log()).up_to
     }
 
-    /// The last record that the producer of a batch has in the log. This replica has all earlier cuts.
+    /// The last record that the batch's producer has in the log. This replica must have all earlier
+    /// cuts.
     pub(super) fn last_batch(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
         let id = (batch.log(), batch.request.client);
         if let Some(last) = self.batches.last.get(&id) {
@@ -105,19 +111,20 @@ impl Storage {
         Ok(last)
     }
 
-    /// The newest batch of these requests in the log of `like`. The change log finds them by `hash`.
+    /// Finds the newest batch that one of `requests` wrote to the same log as `like`. `hash` is the
+    /// key under which the change log's index lists those batches.
     pub(super) fn find_batch(
         &mut self,
         like: &Event,
         hash: u64,
         requests: &RangeInclusive<RequestId>,
     ) -> Result<Option<EarlierBatch>, Error> {
-        let (first, is_wanted) = (self.first_change(like.log()), |it: &Event| {
-            it.log() == like.log() && it.is_batch() && requests.contains(&it.request)
-        });
+        let first = self.first_change(like.log());
+        let is_wanted =
+            |it: &Event| it.log() == like.log() && it.is_batch() && requests.contains(&it.request);
         let candidates = self.changes.candidates_of(hash, Some(like.stamp))?;
         if candidates.iter().any(|sequence| self.change_range().1 <= *sequence) {
-            // Changes are readable once they are on disk.
+            // A change becomes readable only after a sync.
             self.sync()?;
         }
         if let Some(found) = self.changes.newest_among(candidates, first, is_wanted)? {

@@ -4,11 +4,11 @@
 //!
 //! - Nothing is written before every write of the commit has been validated and decided.
 //! - A later write of a commit sees the earlier ones as applied.
-//! - An event that is not here is refused at or below its partition's tombstone floor: a tombstone
-//!   that hid it may be gone. See `floors`.
-//! - If one request made several events of a key, all but the greatest are marked as replaced when
-//!   the second one arrives, in either order. First attempts, which are nearly all writes, skip the
-//!   lookup.
+//! - A new event is refused if its stamp is at or below its partition's tombstone floor, because
+//!   the tombstone that would hide the event may have been dropped. See `floors`.
+//! - If retries of one request wrote several events to a key, all but the event with the greatest
+//!   stamp are marked as replaced, in whichever order they arrive. First attempts, which are nearly
+//!   all writes, skip the search for other attempts.
 //! - A commit never waits for a flush on another thread: it is refused as a whole instead.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,33 +36,35 @@ use starling_event::{Annotation, Role};
 pub(super) const FROZEN_MAX: usize = 3;
 /// Changes and hints that cannot be written may grow to this multiple of `log_buffer_bytes_max`.
 const BACKLOG_FACTOR: usize = 16;
-/// If jobs write them, changes and hints may grow to this multiple before a commit writes them
-/// itself.
+/// With background jobs, buffered changes and hints may grow to this multiple of
+/// `log_buffer_bytes_max` before a commit writes them itself.
 const WORKERS_FACTOR: usize = 4;
 /// Maximum size of all named values and their names, in bytes: the state file is written as a
 /// whole.
 const META_BYTES_MAX: usize = 64 << 20;
-/// Payloads of this many bytes or more are taken although the replica has closed their time.
+/// A write with a payload of at least this many bytes is accepted even if the replica has already
+/// closed its stamp.
 const LATE_PAYLOAD_MIN: usize = 64 << 10;
 
-/// The greatest stamp of each request for a key, among the events that a commit applies.
+/// For each request and key, the greatest stamp among the events that a commit applies.
 type Attempts<'a> = BTreeMap<(RequestId, KeyspaceId, &'a [u8]), Stamp>;
 
-/// The events of a commit that were decided so far.
+/// Tracks the events of a commit whose outcomes have been decided so far.
 struct Planned<'a> {
-    /// The address and the sequence of the next one.
+    /// The index of the next event's address. `sequence` is the next sequence number.
     address: usize,
     sequence: u64,
     keeps_ids: bool,
-    /// Those that are applied.
+    /// The ids of the events that will be applied, if `keeps_ids` is set.
     ids: BTreeSet<EventId<'a>>,
-    /// Only a commit with repeated or copied events has to look for other attempts in itself.
+    /// Whether to fill `attempts`. Only a commit with retried or copied events can contain several
+    /// attempts of one request.
     keeps_attempts: bool,
     attempts: Attempts<'a>,
 }
 
 impl<'a> Planned<'a> {
-    /// The commit applies this event.
+    /// Records that the commit will apply this event.
     fn add(&mut self, event: &'a Event) {
         self.sequence += 1;
         if self.keeps_ids {
@@ -128,9 +130,9 @@ impl Storage {
         check_size("total of named values", new + kept.iter().sum::<usize>(), META_BYTES_MAX)
     }
 
-    /// Freezes the memtable and seals the log's segment if either is full. Writes changes and hints
-    /// if many are buffered, and refuses the commit if there are too many and they cannot be
-    /// written now.
+    /// Makes room for a commit. Freezes the memtable and seals the write-ahead log's segment if
+    /// either is full. Writes out changes and hints if many are buffered, and refuses the commit if
+    /// too many are buffered and cannot be written now.
     pub(super) fn make_room(&mut self, now_ms: u64) -> Result<(), Error> {
         let waiting = self.changes.pending_bytes() + self.hints.pending_bytes();
         if self.stuck && self.has_background_workers {
@@ -164,8 +166,9 @@ impl Storage {
         self.roll()
     }
 
-    /// Limit on the bytes of changes and hints that wait for a sync, and separately on those that
-    /// wait to be written. Beyond it a commit does that work itself. Higher if jobs do it.
+    /// The most bytes of changes and hints that may wait for a sync, and also the most that may
+    /// wait to be written. Beyond this limit a commit does that work itself. The limit is higher
+    /// with background jobs.
     pub(super) fn buffers_max(&self) -> usize {
         let factor = if self.has_background_workers { WORKERS_FACTOR } else { 1 };
         factor * self.config.log_buffer_bytes_max
@@ -186,7 +189,7 @@ impl Storage {
                 return Err(Error::Busy { waiting: self.tree.frozen() });
             }
             match self.work_tree(now_ms) {
-                // The tree sets aside tables it cannot read and continues with the others.
+                // The tree sets aside tables that it cannot read, and continues with the others.
                 Ok(_) | Err(Error::Corrupt { .. } | Error::Missing { .. }) => {}
                 result => {
                     self.poison_on(result)?;
@@ -203,7 +206,7 @@ impl Storage {
         self.rotate_tree()
     }
 
-    /// Freezes the memtable, and seals the log's segment if it has records.
+    /// Freezes the memtable, and seals the write-ahead log's segment if that has records.
     pub(super) fn rotate_tree(&mut self) -> Result<(), Error> {
         self.sync()?;
         let rolled = if self.wal.active_has_records() { self.roll_wal() } else { Ok(None) };
@@ -214,8 +217,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Computes the address of each event to apply, and prefetches what deciding its outcome reads,
-    /// so that the commit waits for memory once and not once per event.
+    /// Computes the memtable address of each event, and prefetches the memory that deciding its
+    /// outcome will read. The cache misses of a commit then overlap.
     pub(super) fn address(&mut self, writes: &[Write]) {
         let view = self.tree.view();
         self.addresses.clear();
@@ -227,8 +230,8 @@ impl Storage {
         }
     }
 
-    /// Decides the outcome of each write, whose [addresses](Self::address) must be known, and adds
-    /// records to the log's buffer.
+    /// Decides the outcome of each write, and adds its records to the write-ahead log's buffer.
+    /// [`Self::address`] must have been called for these writes.
     pub(super) fn plan(&mut self, writes: &[Write]) -> Result<Vec<Outcome>, Error> {
         let view = self.tree.view();
         let first =
@@ -236,7 +239,7 @@ impl Storage {
         let mut planned = Planned {
             address: 0,
             sequence: self.changes.next(),
-            // A single write has no earlier ones to see.
+            // The ids are only needed so that later writes of the commit see earlier ones.
             keeps_ids: 1 < writes.len(),
             ids: BTreeSet::new(),
             keeps_attempts: 1 < writes.len() && !writes.iter().all(first),
@@ -306,7 +309,8 @@ impl Storage {
             if role == Role::Record {
                 self.batches.note_copied(event.stamp);
             }
-            // For a batch or an expiry, `previous` tells a recovery to look which of its entries are here already.
+            // For a batch or an expiry, a `previous` stamp tells recovery to check which of the
+            // index entries are in the tree already.
             let previous = match role {
                 Role::Batch { .. } => {
                     Some(event.first_stamp()).filter(|_| self.batches.may_have_records(event))
@@ -330,7 +334,7 @@ impl Storage {
         } else if outcome == Outcome::Duplicate
             && provenance == Provenance::Log
             && !event.is_hole()
-            // What came just before is pending.
+            // An event that this same commit applies will be pending anyway.
             && !planned.ids.contains(&event.id())
         {
             self.name(event)?;
@@ -339,9 +343,9 @@ impl Storage {
         Ok(if is_late && is_here { Outcome::Late } else { outcome })
     }
 
-    /// The outcome of an event, which is [`Outcome::Closed`] if this replica takes no direct write
-    /// with its stamp any more. A newer event of the key is the better answer: its coordinator has
-    /// to pass that one anyway.
+    /// Replaces `outcome` with [`Outcome::Closed`] if this replica no longer accepts direct writes
+    /// with the event's stamp. [`Outcome::Superseded`] is kept, because it is more useful: the
+    /// coordinator must choose a stamp above the key's newer event anyway.
     fn unless_closed(&self, outcome: Outcome, event: &Event, mode: Mode) -> Outcome {
         let closed = self.logs.closed(event.log());
         let is_taken = mode == Mode::Copy
@@ -355,10 +359,11 @@ impl Storage {
         }
     }
 
-    /// A cut names `event`, which is here. If it is not pending, and may not be in the log, records
-    /// that it may be voted on.
+    /// Handles a cut that refers to `event`, which this replica already stores. Unless the event is
+    /// pending or certainly in the log, records that this replica may vote on it.
     fn name(&mut self, event: &Event) -> Result<(), Error> {
-        let (log, stamp) = (event.log(), event.stamp);
+        let log = event.log();
+        let stamp = event.stamp;
         if self.logs.find(log, &[stamp]) == [None] && !self.logs.note_named(log, stamp) {
             let sequence = self.published(event)?.unwrap_or(0);
             let event = Waiting { stamp, sequence };
@@ -398,8 +403,8 @@ impl Storage {
             if !below {
                 return Ok(Outcome::Applied { sequence, newest: true, previous });
             }
-            // A scan of deletes offers all that only this replica has dropped so far. Searching
-            // the change log for each would leave no time for writes.
+            // A scan of deletes offers every tombstone that only this replica has dropped so far.
+            // Searching the change log for each one would leave no time for writes.
             if (mode, provenance) == (Mode::Copy, Provenance::ReadRepair) {
                 return Ok(Outcome::BelowFloor { floor });
             }
@@ -409,14 +414,14 @@ impl Storage {
                 (None, Mode::Copy) => Outcome::BelowFloor { floor },
             });
         };
-        // Even if the event is here, as it may have arrived as a copy: its coordinator must learn
-        // of the newer one.
+        // The coordinator must learn of the newer event, even if this replica already has the
+        // write, which may have arrived as a copy.
         if mode != Mode::Copy && newest > event.stamp && restamp {
             return Ok(Outcome::Superseded { newest });
         }
         let known =
             newest == event.stamp || batch.contains(&id) || view.contains(event.partition, id)?;
-        // Retention may have dropped it from the tree; it must not be published again.
+        // Retention may have dropped the event from the tree, and it must not be published again.
         if known
             || mode == Mode::Copy && self.counts_as_dropped(view, event, provenance)?
             || self.published(event)?.is_some()
@@ -436,7 +441,8 @@ impl Storage {
         Ok(Outcome::Applied { sequence, newest: !restamp, previous })
     }
 
-    /// Whether an earlier attempt of the event's request may have gone with all of its key.
+    /// Whether an earlier attempt of the event's request may have been dropped from the tree,
+    /// together with all other versions of the key.
     fn may_follow_dropped(&self, event: &Event) -> bool {
         event.repeated
             && Stamp::ZERO < self.retentions.tombstone_floor(event.partition)
@@ -444,14 +450,16 @@ impl Storage {
                 || self.retentions.history(event.keyspace) != HistoryRetention::default())
     }
 
-    /// The greatest stamp of any other event here that the request of `event` made of the same key.
+    /// The greatest stamp among the other events that `event`'s request has written to the same key
+    /// at this replica.
     fn other_attempt(
         &self,
         (address, event): (usize, &Event),
         mode: Mode,
         attempts: &Attempts<'_>,
     ) -> Result<Option<Stamp>, Error> {
-        // Its own retry, or a copy of the retry, may have overtaken a first attempt.
+        // Even a first attempt needs the search if its retry, or a copy of the retry, arrived
+        // earlier.
         let is_first = mode == Mode::Direct
             && !self.repeated.contains(event.request)
             && !self.copied.contains(event.request);
@@ -459,14 +467,15 @@ impl Storage {
             return Ok(None);
         }
         let key = (event.keyspace, &event.key[..], self.addresses.get(address).key_hash());
-        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
+        let near = Some(event.stamp);
+        let first = self.first_change(event.log());
         let before = self.changes.attempts(key, event.request, near, first)?;
         let beside = attempts.get(&(event.request, event.keyspace, &event.key[..])).copied();
         Ok(before.into_iter().filter(|stamp| *stamp != event.stamp).chain(beside).max())
     }
 
-    /// Applies a commit that is in the write-ahead log: makes it readable, and passes it to the
-    /// change log and the hints.
+    /// Applies a commit that is in the write-ahead log: makes its events readable, and passes them
+    /// to the change log and the hints.
     pub(super) fn apply(&mut self, writes: Vec<Write>) {
         for logged in &self.logged {
             match logged {
@@ -518,7 +527,7 @@ impl Storage {
                 }
             }
         }
-        // Entries keep the buffers of their batches alive.
+        // Drop the index entries now, because they keep the buffers of their batches alive.
         self.logged.clear();
         for write in writes {
             match write {
@@ -532,7 +541,7 @@ impl Storage {
     }
 }
 
-/// Whether an event that is applied has yet to enter its log.
+/// Whether a newly applied event is pending, that is, must wait for a cut to enter its log.
 pub(super) fn awaits_cut(attributes: &[u8], provenance: Provenance) -> bool {
     provenance != Provenance::Forgotten
         && (!Annotation::of(attributes).role.is_derived() || mutation::is(Mutation::RecordsAgain))

@@ -1,11 +1,12 @@
-//! Serves the requests by which home replicas agree on each partition's log.
+//! Serves the requests by which home replicas agree on each partition's log. The log grows by
+//! *cuts*: groups of events on which the replicas vote, as in Paxos.
 //!
 //! Invariants:
 //!
-//! - A promise or vote is in the write-ahead log before it takes effect. The caller syncs before it
-//!   answers: [`Storage::owes_sync`].
-//! - A cut enters the log only once this replica's vote, and with it the events, are on disk.
-//! - Each request is evaluated by what the ones before it have changed.
+//! - A promise or vote is in the write-ahead log before it takes effect. The caller must sync
+//!   before it sends the answer: see [`Storage::owes_sync`].
+//! - A cut enters the log only once this replica's vote is on disk, and with it the cut's events.
+//! - Each request sees the changes of the requests before it.
 //! - A request that cannot be served because of damage does not fail the others.
 
 use std::collections::BTreeSet;
@@ -19,16 +20,17 @@ use crate::cut_rules::{CutBuilder, Proposal, ReplicaView};
 use crate::partition_log::{LogRecord, Verdict, Waiting};
 use crate::{Ballot, Cut, Error, FoundBy, LogAnswer, LogId, LogRequest, Lsn};
 
-/// Pending events in all reports of a call, and in each one however many there are.
+/// The reports of one call share a budget of this many pending events. However many reports there
+/// are, each may list `REPORTED_MIN` events.
 const REPORTED_MAX: usize = 1 << 16;
 const REPORTED_MIN: usize = 64;
 
-/// An answer, once the records of its request are written.
+/// The answer to a request, to be completed once the request's records are written.
 pub(super) enum Reply {
     Ready(LogAnswer),
-    /// A report of this log.
+    /// Answer with a report of this log.
     Report(LogId),
-    /// Where this log ends.
+    /// Answer with the position at which this log ends.
     At(LogId),
     Survey,
 }
@@ -52,7 +54,7 @@ impl Storage {
     }
 
     /// Serves requests about logs, in order; [`LogRequest`] describes them. If [`Self::owes_sync`]
-    /// is then set, the answers count only after a [`Self::sync`].
+    /// is true afterwards, the answers may be sent only after a [`Self::sync`].
     ///
     /// # Errors
     /// [`Error::Full`], [`Error::Poisoned`], [`Error::WriteFailed`]: some of the requests may have
@@ -63,7 +65,8 @@ impl Storage {
     pub fn serve_logs(&mut self, requests: &[LogRequest]) -> Result<Vec<LogAnswer>, Error> {
         self.check_poison()?;
         let events_max = (REPORTED_MAX / requests.len().max(1)).clamp(REPORTED_MIN, CUT_EVENTS_MAX);
-        let (mut answers, mut rest) = (Vec::with_capacity(requests.len()), requests);
+        let mut answers = Vec::with_capacity(requests.len());
+        let mut rest = requests;
         while let Some(first) = rest.first() {
             if let LogRequest::Floor(request) = first {
                 let answer = self.serve_floors(request);
@@ -71,7 +74,7 @@ impl Storage {
                 rest = &rest[1..];
                 continue;
             }
-            // Requests about different logs share a write.
+            // Consecutive requests about different logs share one write to the write-ahead log.
             let mut seen = BTreeSet::new();
             let is_new = |it: &&LogRequest| {
                 !matches!(it, LogRequest::Floor(_)) && it.log().is_none_or(|log| seen.insert(log))
@@ -91,7 +94,7 @@ impl Storage {
         !self.wal.is_durable(self.voted)
     }
 
-    /// The record of the last promise or vote.
+    /// The write-ahead log record of the latest promise or vote.
     pub fn last_vote(&self) -> Lsn {
         self.voted
     }
@@ -99,7 +102,7 @@ impl Storage {
     /// Whether a record is on disk.
     ///
     /// # Errors
-    /// [`Error::Poisoned`]: it may never be.
+    /// [`Error::Poisoned`]: the record may never become durable.
     pub fn is_durable(&self, record: Lsn) -> Result<bool, Error> {
         if self.wal.is_durable(record) { Ok(true) } else { self.check_poison().map(|()| false) }
     }
@@ -116,13 +119,15 @@ impl Storage {
         }
     }
 
-    /// Decides requests about different logs, and applies what they change once it is written.
+    /// Decides requests that are about different logs, writes their records, and then applies those
+    /// records.
     fn record_logs(&mut self, requests: &[LogRequest]) -> Result<Vec<Reply>, Error> {
         loop {
-            let (mut records, mut replies) = (Vec::new(), Vec::with_capacity(requests.len()));
+            let mut records = Vec::new();
+            let mut replies = Vec::with_capacity(requests.len());
             for request in requests {
                 replies.push(match self.decide(request, &mut records) {
-                    // Another replica can do it.
+                    // Answer with the log's position only: another replica can serve the request.
                     Err(error) if is_damage(&error) => {
                         self.damage.note_error(FoundBy::Request, &error);
                         request.log().map_or(Reply::Survey, Reply::At)
@@ -145,7 +150,8 @@ impl Storage {
                 self.wal.push_log(record);
             }
             match self.wal.write() {
-                // Votes are few, and only about events that are on the disk already.
+                // Votes may use the reserve: they are few, and concern events that are already on
+                // disk.
                 Err(Error::Full { .. }) if self.reserve.lend_spare()? => continue,
                 result => result?,
             }
@@ -170,7 +176,8 @@ impl Storage {
         }
     }
 
-    /// Readers see a cut as soon as it is in the log, so it must not overtake the vote for it.
+    /// Syncs if `records` decide a cut whose vote is not durable yet. Readers see a cut as soon as
+    /// it is in the log, so the vote must be on disk first.
     fn sync_before_deciding(&mut self, records: &[LogRecord]) -> Result<(), Error> {
         self.voted_in.retain(|_, vote| !self.wal.is_durable(*vote));
         let is_early = |record: &LogRecord| matches!(record, LogRecord::Decided { log, .. } if self.voted_in.contains_key(log));
@@ -180,7 +187,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Decides a request, and adds what it changes to `records`.
+    /// Decides a request, and adds the records of its changes to `records`.
     fn decide(
         &mut self,
         request: &LogRequest,
@@ -297,7 +304,8 @@ impl Storage {
     ) -> Result<Reply, Error> {
         let Slot { log, ballot, number } = slot;
         let Proposal { events, writes, .. } = proposal;
-        // Another replica may still name a tombstone that is gone here.
+        // Skip events at or below the floor: another replica may still report a tombstone that this
+        // replica has dropped.
         let floor = self.logs.floor(log, self.retentions.tombstone_floors());
         let is_new = |stamp: &&Stamp| floor < **stamp && !self.logs.is_logged(log, **stamp);
         let is_wanted_empty = events.is_empty();
@@ -308,9 +316,10 @@ impl Storage {
         if let Some(reply) = self.refuse_vote(slot, events) {
             return Ok(reply);
         }
-        // One ballot names one cut.
+        // One ballot never names two cuts, so a repeated proposal gets the same cut.
         if let Some(voted) = self.logs.cut_of(log, ballot) {
-            let (cut, outcomes) = (voted.clone(), Vec::new());
+            let cut = voted.clone();
+            let outcomes = Vec::new();
             return Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }));
         }
         let (cut, outcomes) = CutBuilder::new(self, log).build(Proposal { events, ..proposal })?;
@@ -338,7 +347,7 @@ impl Storage {
         Reply::Ready(LogAnswer::Accepted)
     }
 
-    /// Why this replica does not vote on a cut of these events, if it does not.
+    /// The refusal to send if this replica cannot vote on a cut of these events; `None` if it can.
     fn refuse_vote(&mut self, slot: Slot, events: &[Stamp]) -> Option<Reply> {
         let Slot { log, ballot, number } = slot;
         match self.logs.evaluate(log, ballot, number) {
@@ -359,12 +368,12 @@ impl Storage {
     }
 }
 
-/// Lets a replica vote on an event that it does not have.
+/// A record that lets this replica vote on an event that it does not have.
 fn without_change(log: LogId, stamp: Stamp) -> LogRecord {
     LogRecord::Named { log, event: Waiting { stamp, sequence: 0 } }
 }
 
-/// Whether the disk could not be read, which says nothing about writes.
+/// Whether the error is a failed read, after which writes may still succeed.
 fn is_damage(error: &Error) -> bool {
     matches!(
         error,

@@ -1,18 +1,20 @@
-//! [`Storage`]: the logs and the tree combined.
+//! [`Storage`]: the storage engine of one node. It combines the write-ahead log, the tree
+//! (memtables and tables), the change log, the hints and the logs of partitions.
 //!
 //! Invariants:
 //!
 //! - An event is in the write-ahead log before it is readable, and durable there before it is in
 //!   the change log.
-//! - Each applied event has one sequence and is in the change log exactly once, even after a crash
-//!   at any instant: its record contains the sequence, and recovery appends only what the change
-//!   log lacks.
-//! - A segment of the write-ahead log is removed only once its events are in tables, its changes
-//!   and hints are synced in their own logs (or it is a segment of the change log too), and its named values are in the state file.
+//! - Each applied event has one sequence number and is in the change log exactly once, even after a
+//!   crash at any instant: its record in the write-ahead log contains that number, and recovery
+//!   appends only what the change log lacks.
+//! - A segment of the write-ahead log is removed only once its events are in tables, its named
+//!   values are in the state file, and its changes and hints are synced in their own logs. The
+//!   changes of a segment that the change log shares need no copy.
 //! - After a failed sync no commit succeeds until storage is reopened.
 //! - A commit is validated as a whole before any of it is written.
 //!
-//! It decides nothing about replication, and reads no clock.
+//! Storage decides nothing about replication, and reads no clock.
 
 mod background;
 mod batches;
@@ -74,14 +76,14 @@ enum Logged {
         payload: Range<usize>,
         again: Option<Stamp>,
         provenance: crate::Provenance,
-        /// What it adds to the key index, if it is a batch or an expiry.
+        /// The entries that a batch or an expiry adds to the key index.
         entries: Vec<Event>,
     },
     Hint {
         index: usize,
         payload: Range<usize>,
     },
-    /// A cut names an event that is here and not pending.
+    /// A cut refers to an event that this replica stores, but does not list as pending.
     Named {
         log: LogId,
         event: Waiting,
@@ -98,34 +100,34 @@ pub struct Storage {
     changes: ChangeLog,
     hints: Hints,
     logs: PartitionLogs,
-    /// The last record of a promise or vote.
+    /// The write-ahead log record of the latest promise or vote.
     voted: Lsn,
-    /// The logs of the votes that may not be on disk yet, each with the record of its last one.
+    /// For each log whose latest vote may not be durable yet, the record of that vote.
     voted_in: BTreeMap<LogId, Lsn>,
     metas: BTreeMap<String, Bytes>,
     retentions: Retentions,
     recovered: Stamp,
     logged: Vec<Logged>,
-    /// Recent requests with `Mode::Again`.
+    /// Recent requests that arrived with `Mode::Again`.
     repeated: Writes,
-    /// Requests of the newest events with `Mode::Copy`, and of those with `Mode::Again` that an
-    /// earlier process has taken.
+    /// The requests of the newest events that arrived with `Mode::Copy`, and of events that arrived
+    /// with `Mode::Again` before the last restart.
     copied: Copies,
     addresses: Addresses,
     batches: batches::Batches,
     sharer: sharing::Sharer,
-    /// The log whose schedule was swept last.
+    /// The log whose schedule of expiries was swept last.
     swept_last: LogId,
-    /// Whether other threads run jobs: a commit that finds no room then does not do the work
-    /// itself.
+    /// Whether other threads run jobs. If so, a commit that finds no room is refused instead of
+    /// doing the background work itself.
     has_background_workers: bool,
     /// Whether the last write of changes or hints failed for lack of space.
     stuck: bool,
-    /// Whether the last job on the tables did.
+    /// Whether the last flush or merge job ran out of space.
     tables_stuck: bool,
     reserve: Reserve,
     space: space::Space,
-    /// The job that [`Self::upkeep`] is doing itself.
+    /// The archive job that [`Self::upkeep`] is running on the calling thread.
     archive_job: Option<ArchiveJob>,
     drop: MemtableDrop,
     /// Settled stamps by partition.
@@ -133,7 +135,7 @@ pub struct Storage {
     tombstones: floors::Tombstones,
     purges: purge::Purges,
     damage: DamageLog,
-    /// Released when this value is dropped or the process ends.
+    /// The lock on the data directory, released when storage is dropped or the process ends.
     _lock: DiskLock,
 }
 
@@ -144,7 +146,7 @@ fn lock(disk: &dyn Disk) -> Result<DiskLock, Error> {
     })
 }
 
-/// The id of the directory. A new or copied one gets that of `identity`.
+/// Returns the id of the data directory. A new or copied directory is given the id in `identity`.
 fn claim(disk: &dyn Disk, owner: &Owner, identity: &Identity) -> Result<DiskId, Error> {
     match owner {
         Owner::Known(known) => Ok(*known),
@@ -184,7 +186,8 @@ impl Storage {
         }
         let disk_id = claim(&*disk, &owner, &identity)?;
         let Recovery { tree, mut changes, mut hints, mut logs, state, greatest, .. } = recovery;
-        // A new or copied disk has not voted. A record says so before its first vote.
+        // A new or copied disk has not voted, so forget any recovered votes. The record that says
+        // so is written before the disk's first vote.
         drop(logs.begin_votes(disk_id));
         changes.publish();
         hints.publish();
@@ -198,7 +201,7 @@ impl Storage {
         logs.drop_below(retentions.tombstone_floors());
         logs.archive.open(logs.reader(changes.reader()), &state.metas)?;
         let memtable_events = tree.memtable_events();
-        // Last, so that recovery has all the space it needs.
+        // Open the reserve last, so that recovery can use all free space.
         let reserve = Reserve::open(&disk, config.reserve_bytes)?;
         let gone = tree.floors().values().max().copied().unwrap_or(Stamp::ZERO);
         let recovered = greatest.max(tree.tables_greatest()).max(gone);
@@ -270,7 +273,7 @@ impl Storage {
         }
         self.address(&writes);
         match self.make_room(now_ms) {
-            // Small writes add nothing to the backlog.
+            // Let small writes through: they add nothing to the backlog.
             Err(Error::Full { .. } | Error::Busy { .. }) if is_small => {}
             result => result?,
         }
@@ -339,18 +342,20 @@ impl Storage {
         View::new(tree, changes.clone(), self.logs.reader(changes))
     }
 
-    /// Whether a new view would show nothing that `view` does not, so that callers need not take
-    /// one for each commit. A view stops being current when a memtable is frozen, a floor rises or
-    /// a job [is finished](Self::finish_job).
+    /// Whether `view` shows everything that a new view would. This saves callers from taking a view
+    /// after each commit. A view stops being current when a memtable is frozen, a tombstone floor
+    /// rises or a job [is finished](Self::finish_job).
     pub fn is_current(&self, view: &View) -> bool {
         let is_same = |floors| Arc::ptr_eq(floors, self.retentions.tombstone_floors());
         self.tree.is_current(view.tree()) && view.tree().floors.as_ref().is_some_and(is_same)
     }
 
-    /// Sets the existing keyspaces and the history each keeps, from the next merge on; must be
-    /// called after each start. Events of other keyspaces must no longer be read or written.
-    /// Background work removes them: at once where there are many, even on a full disk, and
-    /// otherwise with the next merges.
+    /// Sets which keyspaces exist, and how much history each keeps from the next merge on. Must be
+    /// called after each start.
+    ///
+    /// Events of all other keyspaces must no longer be read or written. Background work removes
+    /// those events: at once where there are many, even on a full disk, and otherwise with the next
+    /// merges.
     pub fn set_keyspaces(&mut self, keyspaces: BTreeMap<KeyspaceId, HistoryRetention>) {
         let is_first = !self.retentions.knows_keyspaces();
         let dropped = self.retentions.set_keyspaces(keyspaces);
@@ -363,18 +368,21 @@ impl Storage {
         }
     }
 
-    /// Sets how much keyspaces keep of their logs; those that are left out have the default. Must be called after
-    /// each start: until then, neither they nor the change log drop anything.
+    /// Sets the retention of each keyspace's logs. Keyspaces that are left out get the default.
+    /// Must be called after each start: until then, neither these logs nor the change log drop
+    /// anything.
     pub fn set_log_retentions(&mut self, policies: BTreeMap<KeyspaceId, LogPolicy>) {
         self.logs.archive.set_policies(policies);
     }
 
-    /// What to fetch from other replicas, for [`crate::LogRequest::Fill`].
+    /// The offsets that the caller should fetch from other replicas and pass to
+    /// [`crate::LogRequest::Fill`].
     pub fn take_lacks(&mut self, now_ms: u64) -> Vec<Lack> {
         self.logs.archive.take_lacks(now_ms)
     }
 
-    /// How many segments of archives each keyspace has given up since the start, because the disk was full.
+    /// For each keyspace, the number of archive segments that were removed since the start because
+    /// the disk was full.
     pub fn given_way(&self) -> &BTreeMap<KeyspaceId, u64> {
         &self.space.given_way
     }
@@ -384,8 +392,8 @@ impl Storage {
         self.logs.archive.lacking_logs()
     }
 
-    /// Sets which logs lose records for other reasons than age and size; must be called after each
-    /// start.
+    /// Sets which logs are trimmed other than by age and size, that is, by compaction or by
+    /// deleting records. Must be called after each start.
     pub fn set_log_trims(&mut self, trims: BTreeMap<LogId, crate::LogTrim>) {
         self.logs.archive.set_trims(trims);
     }
@@ -409,27 +417,27 @@ impl Storage {
         self.metas.get(name).cloned()
     }
 
-    /// All named values whose names start with `prefix`, by name.
+    /// All named values whose names start with `prefix`, sorted by name.
     pub fn metas(&self, prefix: &str) -> Vec<(String, Bytes)> {
         let from = self.metas.range(prefix.to_owned()..);
         let found = from.take_while(|(name, _)| name.starts_with(prefix));
         found.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
-    /// The greatest stamp of any event found when storage was opened, for a clock to continue
-    /// above; [`Stamp::ZERO`] if there were none.
+    /// The greatest stamp of any event found when storage was opened, or [`Stamp::ZERO`] if there
+    /// was none. The node's clock must continue above this stamp.
     pub fn recovered_stamp(&self) -> Stamp {
         self.recovered
     }
 
-    /// Nodes with pending hints: how many, and their bytes.
+    /// Each node that has undelivered hints, with the number and the total bytes of its hints.
     pub fn hint_targets(&self) -> Vec<(NodeId, u64, u64)> {
         self.hints.targets()
     }
 
-    /// Hints for `target` after number `after`, oldest first: none after they hold `bytes_max`
-    /// bytes, but at least one if there is any. Damaged hints are recorded in [`Self::damage_log`]
-    /// and skipped.
+    /// Reads the hints for `target` after number `after`, oldest first. Stops once the page holds
+    /// `bytes_max` bytes, but returns at least one hint if there is any. Damaged hints are recorded
+    /// in [`Self::damage_log`] and skipped.
     ///
     /// # Errors
     /// A failed read.
@@ -439,7 +447,8 @@ impl Storage {
         Ok(page)
     }
 
-    /// The first change kept, and one past the last readable one.
+    /// The sequence number of the oldest retained change, and one past that of the last readable
+    /// change.
     pub fn change_range(&self) -> (u64, u64) {
         self.changes.reader().range()
     }

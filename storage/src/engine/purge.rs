@@ -1,11 +1,14 @@
-//! Takes erasures, and gets their values off the disk. See "Erasing" in `docs/internals/architecture.md`.
+//! Accepts erasures, and removes the erased values from the disk, which is called a *purge*. See
+//! "Erasing" in `docs/internals/architecture.md`.
 //!
-//! A *pass* ends the newest segments of the write-ahead log and the change log, and rewrites or removes every older file
-//! that may have such a value. Only the change log is left to drop its segments when they are due, unless that is hurried.
+//! A purge works in *passes*. A pass seals the newest segments of the write-ahead log and the
+//! change log, and then rewrites or removes every older file that may hold an erased value. The
+//! change log is the exception: it drops its segments by its normal retention, unless the purge is
+//! hurried.
 //!
 //! Invariants:
 //!
-//! - Erasures are purged in the order of their arrival, so a count says how far that is.
+//! - Erasures are purged in the order of their arrival, so one count describes the progress.
 //! - A restart loses only the pass that is under way.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,17 +25,19 @@ use crate::erasures::{Erasures, Extent};
 use crate::state::HintMark;
 use crate::{Erasure, ErasureReport, Error, Event, LogId, Lsn, PurgeStage, Scope, Sync, Write};
 
-/// Name of the value that says how far erasures are purged.
+/// The name of the named value that stores the progress of purges.
 const META_PURGED: &str = "purged-erasures";
-/// A pass rewrites much, so it waits this long for more erasures, in milliseconds.
+/// A pass rewrites many files, so it waits this many milliseconds for further erasures to share the
+/// cost.
 const PASS_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// A pass that has ended.
+/// What a pass covers.
 #[derive(Clone, Copy, Debug)]
 struct Passed {
-    /// It was for so many erasures.
+    /// The number of erasures that the pass covers, counted from the first.
     count: usize,
-    /// Their values are only in segments of the change log that end at or before this change.
+    /// After the pass, the erased values remain only in change log segments that end at or before
+    /// this sequence number.
     changes: u64,
 }
 
@@ -41,9 +46,11 @@ struct Passed {
 struct Pass {
     goal: Passed,
     extent: Extent,
-    /// Whether the old entries of indexes could go when it began. If not, another pass follows.
+    /// Whether, when the pass began, the tombstone floors allowed dropping the obsolete entries of
+    /// secondary indexes. If not, another pass follows.
     has_floors: bool,
-    /// The last record of the write-ahead log before it, and the next hints.
+    /// The last write-ahead log record before the pass began. `hints` has each target's position at
+    /// that time.
     wal: Lsn,
     hints: BTreeMap<NodeId, HintMark>,
     has_flushed: bool,
@@ -54,18 +61,18 @@ struct Pass {
 #[derive(Debug)]
 pub(super) struct Purges {
     file: ErasureFile,
-    /// The values of so many erasures have left the disk.
+    /// The number of erasures whose values have left the disk.
     purged: usize,
     passed: VecDeque<Passed>,
-    /// Those two have changed since they were stored.
+    /// Whether `purged` or `passed` has changed since it was last stored.
     is_unsaved: bool,
     pass: Option<Pass>,
-    /// So many erasures are to be purged at once.
+    /// The first this many erasures must be purged without delay.
     hurried: usize,
 }
 
 impl Purges {
-    /// Goes on where the named values say, and fills `erasures`.
+    /// Restores the progress from the named values, and adds the stored erasures to `erasures`.
     pub(super) fn restore(
         file: ErasureFile,
         metas: &BTreeMap<String, Bytes>,
@@ -73,8 +80,9 @@ impl Purges {
     ) -> Self {
         let mut from = Reader(metas.get(META_PURGED).map_or(&[][..], |value| value));
         let next = || {
-            let (count, digest) = (usize::try_from(from.u64().ok()?).ok()?, from.u64().ok()?);
-            // Damage may have changed the list.
+            let count = usize::try_from(from.u64().ok()?).ok()?;
+            let digest = from.u64().ok()?;
+            // The count is valid only if the list is unchanged, and damage may have changed it.
             (Erasure::digest(file.list().get(..count)?) == digest)
                 .then_some(Passed { count, changes: from.u64().ok()? })
         };
@@ -86,7 +94,9 @@ impl Purges {
     }
 
     fn encode(&self) -> Bytes {
-        let (mut value, mut digest, mut before) = (Vec::new(), 0, 0);
+        let mut value = Vec::new();
+        let mut digest = 0;
+        let mut before = 0;
         for &Passed { count, changes } in
             [Passed { count: self.purged, changes: 0 }].iter().chain(&self.passed)
         {
@@ -97,30 +107,33 @@ impl Purges {
         value.into()
     }
 
-    /// How many erasures need no further pass.
+    /// The number of erasures that need no further pass.
     fn swept(&self) -> usize {
         self.passed.back().map_or(self.purged, |it| it.count)
     }
 
-    /// Whether it is time for a pass for the erasures after so many.
+    /// Whether a pass is due for the erasures that follow the first `count`.
     fn is_due(&self, count: usize, now_ms: u64) -> bool {
         let is_old = |it: &Erasure| it.before.time.physical_ms() + PASS_AFTER_MS <= now_ms;
         count < self.hurried || self.file.list().get(count).is_some_and(is_old)
     }
 
-    /// Whether the segment of the change log that ends at this change must go now.
+    /// Whether a hurried purge needs the change log to drop the segment that ends at change `end`
+    /// now.
     pub(super) fn hurries(&self, end: u64) -> bool {
         let mut goals = self.passed.iter().chain(self.pass.as_ref().map(|it| &it.goal));
         self.purged < self.hurried && goals.any(|it| end <= it.changes)
     }
 
-    /// Whether a file of the write-ahead log may be used again. Old contents stay beyond the end of a segment.
+    /// Whether a file of the write-ahead log may be reused. A reused file keeps its old contents
+    /// beyond the end of the new segment, and those may include erased values.
     pub(super) fn may_recycle(&self) -> bool {
         self.pass.as_ref().is_none_or(|it| it.stage != PurgeStage::Rewriting)
             || mutation::is(Mutation::PurgeKeepsSpare)
     }
 
-    /// A copy has brought an old entry of an index, whose key cannot be redacted.
+    /// Repeats the purge if `entry` is an obsolete entry of a secondary index that a copy has
+    /// brought back. The erased value is part of the entry's key, and keys cannot be redacted.
     pub(super) fn reopen(&mut self, entry: &Event) {
         let begun = self.pass.as_ref().map_or(self.swept(), |it| it.goal.count);
         let covers = |it: &Erasure| {
@@ -128,16 +141,19 @@ impl Purges {
         };
         if let Some(count) = self.file.list()[..begun].iter().position(covers) {
             self.passed.retain(|it| it.count <= count);
-            (self.purged, self.is_unsaved) = (self.purged.min(count), true);
+            self.purged = self.purged.min(count);
+            self.is_unsaved = true;
             self.pass = None;
         }
     }
 }
 
 impl Storage {
-    /// Erases values: no later read returns them, and background work removes them from the disk. With `hurry`, that
-    /// begins at once for all erasures so far, and the change log drops its older segments. If the erasures cannot be
-    /// stored they hold all the same, and [`Self::upkeep`] tries again.
+    /// Erases values: no later read returns them, and background work removes them from the disk.
+    ///
+    /// With `hurry`, the removal begins at once for all erasures so far, and the change log drops
+    /// its older segments. If the erasures cannot be stored they still take effect, and
+    /// [`Self::upkeep`] tries again to store them.
     pub fn erase(&mut self, erasures: &[Erasure], hurry: bool) -> ErasureReport {
         let new = self.purges.file.add(erasures);
         if !new.is_empty() {
@@ -161,12 +177,13 @@ impl Storage {
         self.erasure_report()
     }
 
-    /// All erasures that this node knows. Each keeps its place until storage is reopened.
+    /// All erasures that this node knows. Each keeps its index in the list until storage is
+    /// reopened.
     pub fn erasures(&self) -> &[Erasure] {
         self.purges.file.list()
     }
 
-    /// How far this node is with them.
+    /// Reports how far this node has stored and purged its erasures.
     pub fn erasure_report(&self) -> ErasureReport {
         let Purges { file, purged, passed, pass, hurried, .. } = &self.purges;
         let stage = match (pass, passed.front()) {
@@ -195,7 +212,7 @@ impl Storage {
         }
     }
 
-    /// Takes erased values out of what is about to be written: copies may come at any time.
+    /// Redacts erased values in `writes`, because a copy of an erased event may arrive at any time.
     pub(super) fn redact_writes(&self, writes: &mut [Write]) {
         for write in writes.iter_mut().filter(|_| !mutation::is(Mutation::ErasedCopyKept)) {
             if let Write::Apply { event, .. } | Write::Hint { event, .. } = write {
@@ -204,7 +221,7 @@ impl Storage {
         }
     }
 
-    /// Takes the next step, if there is one.
+    /// Does the next step of the purge; returns whether there was one.
     pub(super) fn purge(&mut self, now_ms: u64) -> Result<bool, Error> {
         if self.store_erasures()? || self.end_passed()? {
             return Ok(true);
@@ -216,7 +233,8 @@ impl Storage {
             return Ok(self.purges.is_due(self.purges.swept(), now_ms) && self.begin_pass(now_ms)?);
         };
         let stepped = self.step_pass(&mut pass);
-        // A node that is down must not hold up later erasures.
+        // A pass can wait long for a node that is down. Start over when later erasures are due, so
+        // that they are not held up.
         let starts_over = match pass.stage {
             PurgeStage::Indexes if self.has_floors(&pass.extent) => true,
             PurgeStage::Indexes | PurgeStage::Hints => self.purges.is_due(pass.goal.count, now_ms),
@@ -238,7 +256,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Whether all replicas have the deletes of the old entries of indexes, so that those can go.
+    /// Whether all replicas have the deletes of the obsolete index entries, so that merges may drop
+    /// those entries.
     fn has_floors(&self, extent: &Extent) -> bool {
         let floor = |log: LogId| self.retentions.tombstone_floors().of(log.partition, log.keyspace);
         self.logs
@@ -251,7 +270,7 @@ impl Storage {
         if is_busy || !self.retentions.knows_keyspaces() || !self.reserve.is_whole() {
             return Ok(false);
         }
-        // Only a segment with a record can end.
+        // Write a record first, because an empty segment cannot be sealed.
         self.save_purges(now_ms)?;
         self.wal.remove_spare()?;
         self.sharer.pause();
@@ -297,10 +316,12 @@ impl Storage {
         Ok(std::mem::replace(&mut pass.stage, stage) != stage)
     }
 
-    /// Ends the purge of the erasures whose changes are gone; returns whether it took a step.
+    /// Completes the oldest finished pass once the change log has dropped its segments; returns
+    /// whether it made progress.
     fn end_passed(&mut self) -> Result<bool, Error> {
         let Some(&Passed { count, changes }) = self.purges.passed.front() else { return Ok(false) };
-        // A damaged file may have the last copy of what is lacking.
+        // Damaged files must be removed too, but they may hold the last copy of events that a log
+        // lacks.
         let must_wait = self.change_range().0 < changes
             || 0 < self.space.damaged(&*self.disk).bytes() && !self.lacking_logs().is_empty();
         if !must_wait && !self.space.remove_damaged(&*self.disk)? {
@@ -311,7 +332,8 @@ impl Storage {
 
     fn note_purged(&mut self, count: usize) {
         self.purges.passed.retain(|it| count < it.count);
-        (self.purges.purged, self.purges.is_unsaved) = (count, true);
+        self.purges.purged = count;
+        self.purges.is_unsaved = true;
         self.retentions.erasures.set_unpurged(&self.erasures()[count..]);
     }
 }

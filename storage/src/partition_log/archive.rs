@@ -1,16 +1,18 @@
-//! [`Archive`]: the copy that each log has of its own events, and the rules by which it loses them. See FORMAT.md,
-//! "Archive".
+//! [`Archive`]: each log's own copy of its events, and the rules for removing events from that
+//! copy. See FORMAT.md, "Archive".
 //!
-//! New events are in the change log, which all keyspaces share. Before that drops a segment, it hands the events
-//! over to their logs.
+//! New events are only in the change log, which all keyspaces share. Before the change log drops a
+//! segment, a *handover* copies its events to the archives of their logs.
 //!
 //! Invariants:
 //!
-//! - Only a log's own keyspace removes its events: by retention, compaction, a deletion of records, or a drop. On a
-//!   full disk, logs without a retention of their own give way.
-//! - Only decided events are copied, so no record ever changes, unless compaction removes it or it is erased.
-//! - Whatever else is missing is reported as lacking, until it is fetched or known to be at no replica.
-//! - Until the policies are known after a start, nothing goes.
+//! - A log loses events only by the rules of its own keyspace: retention, compaction, deleting
+//!   records, or a drop. The exception is a full disk, on which logs without a retention of their
+//!   own lose their oldest segments.
+//! - Only decided events are copied, so a record changes only when it is compacted away or erased.
+//! - Any other missing offset is reported as *lacking*, until it is fetched or no replica turns out
+//!   to have it.
+//! - After a start, nothing is removed until the retention policies are known.
 
 mod compaction;
 mod expiry;
@@ -48,25 +50,27 @@ pub(super) use store::Store;
 
 /// The directory of all archives.
 pub(crate) const DIR: &str = crate::dirs::ARCHIVE_DIR;
-/// The name of a segment while it is rewritten.
+/// The temporary file name of a segment that is being rewritten.
 const COPY: &str = "copy";
 
-/// See the module documentation. This is the part that belongs to the writer.
+/// See the module documentation. This is the state that only the writing thread uses; [`Store`] has
+/// the shared state.
 pub(crate) struct Archive {
     pub(super) store: Arc<Store>,
     /// `None` during a recovery.
     reader: Option<LogsReader>,
-    /// `None` until they are known. A keyspace without one has the default.
+    /// The retention policies; `None` until they are set after a start. A keyspace that is not
+    /// listed has the default.
     policies: Option<BTreeMap<KeyspaceId, LogPolicy>>,
     trims: BTreeMap<LogId, LogTrim>,
     schedule: Schedule,
-    /// The logs that may lack something.
+    /// The logs that may lack events.
     suspects: BTreeSet<LogId>,
-    /// When the other replicas were last asked for what is lost, in milliseconds.
+    /// When the other replicas were last asked for lost offsets, in milliseconds.
     compared_ms: Option<u64>,
     /// The logs that may have files to remove.
     untidy: BTreeSet<LogId>,
-    /// The stored starts may be out of date.
+    /// Whether the stored start offsets of the logs may be out of date.
     has_new_starts: bool,
     /// The logs that may have erased values in their files.
     purges: BTreeMap<LogId, purge::Progress>,
@@ -84,7 +88,8 @@ fn remove_if_there(disk: &dyn Disk, path: &str) -> Result<(), Error> {
 }
 
 impl Archive {
-    /// `drops` has the last record of the write-ahead log before the latest drop of each log.
+    /// For each log that was ever dropped, `drops` has the last write-ahead log record before its
+    /// latest drop.
     pub(super) fn new(
         disk: &Arc<dyn Disk>,
         config: &Config,
@@ -122,7 +127,8 @@ impl Archive {
             recovery::find_recent(&reader, log)?;
         }
         starts::restore(&mut self.store.holdings_mut(), metas);
-        (self.reader, self.suspects) = (Some(reader), ends.into_keys().collect());
+        self.reader = Some(reader);
+        self.suspects = ends.into_keys().collect();
         self.untidy.extend(&self.store.files().drops.gone);
         self.note_starts();
         Ok(())
@@ -151,7 +157,8 @@ impl Archive {
         self.policies.as_ref().and_then(|all| all.get(&keyspace)).copied().unwrap_or_default()
     }
 
-    /// A log goes on at offset `first` with these events, and its index now begins at `indexed`.
+    /// Notes that a log has new events at `places`, from offset `first` on. `indexed` is the first
+    /// offset that the log's index now has.
     pub(super) fn extend(&mut self, log: LogId, first: u64, places: &[Place], indexed: u64) {
         let Some(reader) = &self.reader else { return };
         let kept = reader.changes.kept();
@@ -164,7 +171,8 @@ impl Archive {
         self.suspects.extend((!is_whole).then_some(log));
     }
 
-    /// Archives and syncs events of another replica, which are in offset order.
+    /// Archives and syncs events that were fetched from another replica. They must be in offset
+    /// order.
     ///
     /// # Errors
     /// [`Error::Full`], [`Error::Io`]: a retry may succeed. [`Error::WriteFailed`]: a sync failed.
@@ -173,7 +181,7 @@ impl Archive {
         self.store.files().add(log, events)
     }
 
-    /// Whether no log needs the changes before this one any more.
+    /// Whether all logs have archived what they need of the changes before `change`.
     pub(crate) fn has_all_before(&self, change: u64) -> bool {
         self.policies.is_some()
             && self.store.holdings().values().flat_map(|it| &it.chunks).all(|it| change <= it.least)
@@ -193,7 +201,8 @@ impl Archive {
         self.store.files().drops.latest.extend(logs.iter().map(|log| (*log, up_to)));
     }
 
-    /// Logs may begin later than they did.
+    /// Call this when the start of any log may have advanced. Schedules removing dead segments and
+    /// storing the new starts.
     fn note_starts(&mut self) {
         let holdings = self.store.holdings();
         let untidy = holdings.iter().filter(|(_, holding)| holding.dead_segment().is_some());
@@ -201,14 +210,14 @@ impl Archive {
         self.has_new_starts = true;
     }
 
-    /// The named values to write, so that a restart knows where the logs begin. If that fails, they are written
-    /// with the next ones.
+    /// Returns the named values to write so that a restart knows where each log begins. If the
+    /// write fails, the same values are returned again after the next change of a start.
     pub(crate) fn take_starts(&mut self, metas: &BTreeMap<String, Bytes>) -> Vec<(String, Bytes)> {
         let is_due = std::mem::take(&mut self.has_new_starts);
         if is_due { starts::changed(&self.store.holdings(), metas) } else { Vec::new() }
     }
 
-    /// Removes a file that no log needs; returns whether there may be any.
+    /// Removes one file that no log needs; returns whether there may be more to do.
     ///
     /// # Errors
     /// Failed IO: the next attempt continues.

@@ -1,17 +1,20 @@
-//! The logs of partitions at this replica: what it has promised, accepted and followed of each, the
-//! events that are in none yet, and where the others are in the change log.
+//! This replica's state of each partition's log: its promises and votes, how far it has followed
+//! the log, the *pending* events that are not in the log yet, and the places of the logged events
+//! in the change log.
 //!
-//! The home replicas of a partition agree on its log a cut at a time; `starling-core` has the
-//! protocol. This is the state of one replica, and deterministic: it changes by [`LogRecord`]s
-//! alone, which are in the write-ahead log first. A recovery applies them again.
+//! The home replicas of a partition agree on its log one *cut* (a group of events) at a time;
+//! `starling-core` has the protocol. The state here is deterministic: it changes only by
+//! [`LogRecord`]s, which are written to the write-ahead log first. Recovery applies them again.
 //!
 //! Invariants:
 //!
-//! - Each event applied here is pending in its log until a cut with it enters that log, or the
-//!   tombstone floor passes it. So may a cut, once the change log has dropped it.
-//! - Once a stamp is closed, no direct write at or below it is taken. So a report is complete.
-//! - Memory is bounded: about [`LogsConfig::held_max`] pending events, and one entry a run of
-//!   places.
+//! - Each event applied here is pending until a cut that contains it enters the log, or until the
+//!   tombstone floor passes it. A cut may also pass an event that the change log has dropped.
+//! - Once a stamp is *closed*, no direct write at or below it is accepted. So a report of the
+//!   pending events up to that stamp is complete.
+//! - Memory is bounded: it holds about [`LogsConfig::held_max`] pending events. Further pending
+//!   events, and the places of older events, go to disk in records called *runs*. Memory keeps one
+//!   entry for each run.
 
 pub(crate) mod archive;
 pub(crate) mod archive_index;
@@ -61,11 +64,11 @@ pub use types::{
 };
 pub(crate) use votes::{Verdict, Votes};
 
-/// Events in the reports of one survey. At ten surveys a second, that is more than a node can
-/// write.
+/// Maximum number of events in the reports of one survey. At ten surveys a second, that is more
+/// than a node can write.
 const SURVEYED_MAX: usize = 4 * CUT_EVENTS_MAX;
 
-/// By log: what readers need.
+/// The index of each log, shared with readers.
 type Indexes = Arc<RwLock<BTreeMap<LogId, Index>>>;
 
 /// See the module documentation.
@@ -75,38 +78,40 @@ pub(crate) struct PartitionLogs {
     indexes: Indexes,
     runs: Runs,
     pub(crate) archive: Archive,
-    /// New events that are not with their logs yet.
+    /// New events that [`Self::settle`] has not yet assigned to their logs.
     arrived: Vec<(LogId, Waiting)>,
-    /// Pairs of events that one request made.
+    /// The stamps of pairs of events that two attempts of one request wrote.
     again: Vec<(LogId, [Stamp; 2])>,
     /// Logs with pending events.
     open: BTreeSet<LogId>,
-    /// Pending events in memory.
+    /// The number of pending events in memory.
     held: usize,
-    /// Where the next survey begins.
+    /// The log at which the next survey begins.
     survey_from: LogId,
     closed: Stamp,
-    /// The logs that a cut has closed further than that.
+    /// The logs that a cut has closed beyond `closed`, each with its own closed stamp.
     closed_further: BTreeMap<LogId, Stamp>,
-    /// The disk that the recorded votes are of.
+    /// The disk that cast the recorded votes.
     disk: DiskId,
-    /// Recorded votes of an earlier disk were followed by those of another.
+    /// Whether the records show a change from one disk to another.
     had_other_disk: bool,
-    /// This disk is a copy, was repaired, or has given up events: what it has up to this stamp may be in no
-    /// log, though it is not pending here.
+    /// Up to this stamp, a stored event may be neither pending nor in a log. That happens if this
+    /// disk was copied or repaired, or has given up pending events.
     unsure: Stamp,
-    /// If it is a copy or was repaired: where each log ended at the start.
+    /// If this disk was copied or repaired: the stamp at which each log ended when storage was
+    /// opened.
     inherited: BTreeMap<LogId, Stamp>,
-    /// The last survey has given up events. Until the next one, the node may not have heard of that.
+    /// Whether the last survey gave up pending events. The node may not know of that until the next
+    /// survey.
     has_given_up: bool,
-    /// The first run that the state file will name.
+    /// The first run that the latest saved state refers to. Earlier runs can be removed.
     first_run: u64,
     damage: DamageLog,
 }
 
 impl PartitionLogs {
-    /// Opens the logs as saved. Their directory must exist. `drops` has the last record of the
-    /// write-ahead log before the latest drop of each log that was ever dropped.
+    /// Opens the logs from their saved state. Their directory must exist. For each log that was
+    /// ever dropped, `drops` has the last write-ahead log record before its latest drop.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::NewerFormat`] or failed IO.
@@ -154,7 +159,8 @@ impl PartitionLogs {
 
     /// A reader for any thread.
     pub(crate) fn reader(&self, changes: ChangeReader) -> LogsReader {
-        let (indexes, runs) = (Arc::clone(&self.indexes), self.runs.reader().clone());
+        let indexes = Arc::clone(&self.indexes);
+        let runs = self.runs.reader().clone();
         LogsReader::new(indexes, runs, Arc::clone(&self.archive.store), changes)
     }
 
@@ -163,13 +169,13 @@ impl PartitionLogs {
         self.runs.bytes() + self.archive.bytes()
     }
 
-    /// The logs with any state, some more than once.
+    /// All logs that have any state here. A log may be listed more than once.
     pub(crate) fn known(&self) -> impl Iterator<Item = LogId> {
         let known = self.replicas.keys().chain(self.arrived.iter().map(|(log, _)| log));
         known.copied().chain(self.archive.logs())
     }
 
-    /// Whether the event of one of these changes waits for a cut, in a log that `counts`.
+    /// Whether any of these changes is a pending event of a log for which `counts` returns true.
     pub(crate) fn awaits(
         &mut self,
         changes: Range<u64>,
@@ -182,7 +188,8 @@ impl PartitionLogs {
         })
     }
 
-    /// The state file has the accepted cuts, which may stay for long in an idle log.
+    /// Redacts erased values in accepted cuts. Those cuts are saved in the state file, and an idle
+    /// log may keep its cut for a long time.
     pub(crate) fn redact_votes(&mut self, erasures: &Erasures) {
         self.replicas.values_mut().for_each(|replica| replica.votes.redact(erasures));
     }
@@ -207,14 +214,15 @@ impl PartitionLogs {
         }
     }
 
-    /// Raises that of one log.
+    /// Raises the closed stamp of one log.
     pub(crate) fn close_log(&mut self, log: LogId, stamp: Stamp) {
         if self.closed(log) < stamp {
             self.closed_further.insert(log, stamp);
         }
     }
 
-    /// The pending events of a log up to a stamp, closed or not; `None` if they are more than `limit`.
+    /// The stamps of a log's pending events up to `up_to`, whether or not that stamp is closed;
+    /// `None` if there are more than `limit`.
     pub(crate) fn pending_up_to(
         &mut self,
         log: LogId,
@@ -232,7 +240,8 @@ impl PartitionLogs {
         })
     }
 
-    /// The recovery has ended: storage has events up to `greatest`, and is on the disk `own`.
+    /// Ends recovery. `own` is the id of this disk, and `greatest` the greatest stamp of any stored
+    /// event.
     pub(crate) fn end_recovery(&mut self, own: DiskId, greatest: Stamp) {
         if self.had_other_disk || self.disk != own {
             self.inherited =
@@ -246,13 +255,14 @@ impl PartitionLogs {
         }
     }
 
-    /// Whether the log had passed this stamp before a repair, which may have lost its event.
+    /// Whether the log had already passed this stamp when the disk was repaired or copied, so that
+    /// the event with the stamp may have been lost.
     pub(crate) fn may_have_lost(&self, log: LogId, stamp: Stamp) -> bool {
         self.inherited.get(&log).is_some_and(|up_to| stamp <= *up_to)
     }
 
-    /// Forgets the votes of another disk. If there may be any on disk, the next record must be the
-    /// returned one.
+    /// Forgets the votes if they were cast by another disk than `own`. In that case, returns the
+    /// record that must be written before any new vote.
     pub(crate) fn begin_votes(&mut self, own: DiskId) -> Option<LogRecord> {
         if self.disk == own {
             return None;
@@ -261,8 +271,8 @@ impl PartitionLogs {
         Some(LogRecord::Disk(own))
     }
 
-    /// Adds an event that was applied here as change `sequence`. `again` is the stamp of another
-    /// event of its request.
+    /// Adds a newly applied event as pending. `again` is the stamp of another event that the same
+    /// request wrote.
     #[inline]
     pub(crate) fn take(&mut self, log: LogId, event: Waiting, again: Option<Stamp>) {
         self.arrived.push((log, event));
@@ -294,15 +304,17 @@ impl PartitionLogs {
         }
     }
 
-    /// Calls `act` with the state of a log, which it may change.
+    /// Calls `act` with the mutable state of a log, and then updates `held` and `open`.
     fn with<T>(&mut self, log: LogId, act: impl FnOnce(&mut Replica, Load<'_>) -> T) -> T {
-        let (reader, damage) = (self.runs.reader(), &self.damage);
+        let reader = self.runs.reader();
+        let damage = &self.damage;
         let load = |run: &WaitingRun| {
             let events = reader.waiting(run.record);
             events.inspect_err(|error| _ = damage.note_error(FoundBy::Request, error))
         };
         let replica = self.replicas.entry(log).or_default();
-        let (held, was_open) = (replica.pending.held(), !replica.pending.is_empty());
+        let held = replica.pending.held();
+        let was_open = !replica.pending.is_empty();
         let result = act(replica, &load);
         self.held = self.held + replica.pending.held() - held;
         match (was_open, !replica.pending.is_empty()) {
@@ -313,7 +325,7 @@ impl PartitionLogs {
         result
     }
 
-    /// Moves pending events to runs, so that memory has at most about `held_max`.
+    /// Moves pending events to runs on disk, until at most about `held_max` remain in memory.
     fn store_pending(&mut self, held_max: usize) {
         let LogsConfig { saved_min, run_events_max, .. } = self.config;
         let share = (held_max / self.open.len().max(1)).clamp(saved_min, CUT_EVENTS_MAX);
@@ -327,7 +339,7 @@ impl PartitionLogs {
         }
     }
 
-    /// Where a log ends here.
+    /// The position at which a log ends at this replica.
     pub(crate) fn position(&self, log: LogId) -> LogPosition {
         self.replicas.get(&log).map(|replica| replica.position).unwrap_or_default()
     }
@@ -345,22 +357,23 @@ impl PartitionLogs {
         replica.votes.evaluate(ballot, number, replica.next_cut().unwrap_or(0))
     }
 
-    /// The highest ballot that this replica takes part in.
+    /// The highest ballot that this replica has promised.
     pub(crate) fn promised(&self, log: LogId) -> Ballot {
         self.replicas.get(&log).map(|replica| replica.votes.promised).unwrap_or_default()
     }
 
-    /// The first cut that this disk may vote on.
+    /// The number of the first cut that this disk may vote on.
     pub(crate) fn votes_from(&self, log: LogId) -> u64 {
         self.replicas.get(&log).map_or(0, |replica| replica.votes.from)
     }
 
-    /// Whether the log here ends within another replica's.
+    /// Whether this replica is partway through copying the log from another replica.
     pub(crate) fn is_following(&self, log: LogId) -> bool {
         self.replicas.get(&log).is_some_and(|replica| replica.following.is_some())
     }
 
-    /// Whether the log here ends within another replica's, which no longer had some events.
+    /// Whether this replica is partway through copying the log, and has skipped events that the
+    /// other replica no longer had.
     pub(crate) fn is_after_gap(&self, log: LogId) -> bool {
         self.replicas.get(&log).is_some_and(|replica| replica.following == Some(Following::Gap))
     }
@@ -370,7 +383,7 @@ impl PartitionLogs {
         self.replicas.get(&log)?.votes.cut_of(ballot)
     }
 
-    /// Whether the accepted cut is this one, and all its events are here.
+    /// Whether this replica has accepted cut `number` in `ballot`, and has all events of that cut.
     pub(crate) fn has_accepted(&mut self, log: LogId, (number, ballot): (u64, Ballot)) -> bool {
         let Some(replica) = self.replicas.get(&log) else { return false };
         let cut = replica.votes.cut_of(ballot).filter(|_| replica.has_accepted(number));
@@ -379,7 +392,8 @@ impl PartitionLogs {
         conditional.is_empty() || !self.find(log, &conditional).contains(&None)
     }
 
-    /// The changes of events that a cut may name; `None` for those that are not pending.
+    /// The sequence number in the change log of each of these events; `None` for an event that is
+    /// not pending.
     pub(crate) fn find(&mut self, log: LogId, stamps: &[Stamp]) -> Vec<Option<u64>> {
         self.settle();
         if !self.replicas.contains_key(&log) {
@@ -391,13 +405,13 @@ impl PartitionLogs {
         })
     }
 
-    /// Whether an event that was applied here with this stamp is, for certain, pending or in the log.
+    /// Whether a stored event with this stamp is certain to be either pending or in the log.
     pub(crate) fn accounts_for(&self, log: LogId, stamp: Stamp) -> bool {
         self.gap_end(log).max(self.unsure) < stamp
     }
 
-    /// Another replica names an event that is here and not pending. Returns whether it is in the
-    /// log for certain: only after a gap may it be pending elsewhere.
+    /// Notes that another replica refers to an event that is stored here but is not pending.
+    /// Returns whether the event is certainly in the log: see [`Self::accounts_for`].
     pub(crate) fn note_named(&mut self, log: LogId, stamp: Stamp) -> bool {
         let is_logged = self.accounts_for(log, stamp);
         self.with(log, |replica, _| {
@@ -408,17 +422,18 @@ impl PartitionLogs {
         })
     }
 
-    /// Whether an event is known to be in the log, though others report it as pending.
+    /// Whether an event is known to be in the log, although other replicas report it as pending.
     pub(crate) fn is_logged(&self, log: LogId, stamp: Stamp) -> bool {
         self.replicas.get(&log).is_some_and(|replica| replica.pending.logged.contains(&stamp))
     }
 
-    /// Whether the request of a pending event has made another one.
+    /// Whether the request that wrote this pending event has also written another event, by a
+    /// retry.
     pub(crate) fn is_again(&self, log: LogId, stamp: Stamp) -> bool {
         self.replicas.get(&log).is_some_and(|replica| replica.pending.again.contains(&stamp))
     }
 
-    /// What this replica has for the next cut: at most `events_max` pending events.
+    /// Reports this replica's state for the next cut, with at most `events_max` pending events.
     pub(crate) fn report(&mut self, log: LogId, events_max: usize) -> LogReport {
         self.settle();
         let closed = self.closed(log);
@@ -442,7 +457,7 @@ impl PartitionLogs {
         })
     }
 
-    /// Gives up the late events whose changes are gone.
+    /// Gives up the late pending events that the change log no longer has.
     pub(crate) fn give_up_lost(&mut self, kept: &Kept) {
         self.has_given_up = false;
         if kept.whole_from() <= 1 {
@@ -450,7 +465,8 @@ impl PartitionLogs {
         }
         for log in self.open.clone() {
             if let Some(last) = self.with(log, |replica, _| replica.give_up(kept)) {
-                (self.unsure, self.has_given_up) = (self.unsure.max(last), true);
+                self.unsure = self.unsure.max(last);
+                self.has_given_up = true;
             }
         }
     }
@@ -464,14 +480,17 @@ impl PartitionLogs {
         });
     }
 
-    /// Reports of the logs with pending events that are closed, in turn, as many as one answer
-    /// holds. Those in `learning` are left out.
+    /// Reports the logs that have pending events with closed stamps, except the logs in `learning`.
+    /// If the reports do not all fit into one answer, the next survey continues where this one
+    /// stopped.
     pub(crate) fn survey(&mut self, learning: &BTreeSet<LogId>) -> LogAnswer {
         self.settle();
         let from = self.survey_from;
         let logs = self.open.range(from..).chain(self.open.range(..from));
         let logs: Vec<LogId> = logs.filter(|log| !learning.contains(log)).copied().collect();
-        let (mut reports, mut more, mut left) = (Vec::new(), false, SURVEYED_MAX);
+        let mut reports = Vec::new();
+        let mut more = false;
+        let mut left = SURVEYED_MAX;
         let mut skipped = BTreeSet::new();
         for (index, &log) in logs.iter().enumerate() {
             let (least, count) = self.with(log, |replica, _| {
@@ -483,7 +502,8 @@ impl PartitionLogs {
                 continue;
             }
             if left < usize::try_from(count).unwrap_or(usize::MAX).min(CUT_EVENTS_MAX) {
-                (self.survey_from, more) = (log, true);
+                self.survey_from = log;
+                more = true;
                 skipped.extend(&logs[index..]);
                 break;
             }
@@ -498,7 +518,8 @@ impl PartitionLogs {
         LogAnswer::Open { reports, skipped, more: more || has_given_up, has_given_up }
     }
 
-    /// The pending events at or below the end of a log, unless there are more than a cut holds.
+    /// The *late* events of a log: those that are pending although the log has passed their stamps.
+    /// `None` if there are more than a cut can hold.
     pub(crate) fn late(&mut self, log: LogId) -> Option<Vec<Stamp>> {
         self.settle();
         let up_to = self.position(log).up_to;
@@ -511,17 +532,21 @@ impl PartitionLogs {
         })
     }
 
-    /// Up to where a log has all events, going by the floors. If all its copies are lost, it begins
-    /// anew with what the tree has. So while that is possible, a floor holds only as far as the log goes.
+    /// The stamp up to which a log has all events, according to the tombstone floors.
+    ///
+    /// If all copies of a log are lost, the log starts again from the events in the tree. While
+    /// that may be the case, the floor counts only up to the end of the log.
     pub(crate) fn floor(&self, log: LogId, floors: &Floors) -> Stamp {
-        let (floor, position) = (floors.of(log.partition, log.keyspace), self.position(log));
+        let floor = floors.of(log.partition, log.keyspace);
+        let position = self.position(log);
         let may_be_anew = position.cuts == 0 || self.votes_from(log) == 1;
         if may_be_anew { floor.min(position.up_to) } else { floor }
     }
 
-    /// Drops what is pending up to the tombstone floors of the partitions: it is in their logs, and
-    /// the other replicas would refuse a cut with it. Only a learner has any, and a disk that was
-    /// copied or repaired: it may get back tombstones that it had dropped.
+    /// Drops the pending events at or below the tombstone floors. Those events are already in their
+    /// logs, and the other replicas would refuse a cut that contains them. Only two kinds of
+    /// replica have such events: a learner, and one whose disk was copied or repaired, which may
+    /// get back tombstones that it had dropped.
     pub(crate) fn drop_below(&mut self, floors: &Floors) {
         self.settle();
         let open: Vec<LogId> = self.open.iter().copied().collect();
@@ -530,7 +555,7 @@ impl PartitionLogs {
         }
     }
 
-    /// The same for one log.
+    /// [`Self::drop_below`] for one log.
     pub(crate) fn drop_below_in(&mut self, log: LogId, floors: &Floors) {
         let floor = self.floor(log, floors);
         if floor == Stamp::ZERO {
@@ -544,9 +569,12 @@ impl PartitionLogs {
         });
     }
 
-    /// Which of these partitions have events up to a stamp that are in no cut, or that may get into
-    /// one; and where all their logs end. Unless that stamp is closed, all do. After a gap in a
-    /// log, events may be missing here until this replica was `compared` with others.
+    /// Returns the `partitions` whose logs may still get events stamped at or below `up_to`, and
+    /// the end of each log of `partitions`.
+    ///
+    /// If `up_to` is not closed yet, that is true of every partition, and no ends are returned. It
+    /// is also true of a log that has had a gap, until this replica has been `compared` with the
+    /// others.
     pub(crate) fn settle_up_to(
         &mut self,
         up_to: Stamp,
@@ -559,7 +587,8 @@ impl PartitionLogs {
         }
         let ends = self.replicas.iter().filter(|(log, _)| partitions.contains(&log.partition));
         let ends: Vec<_> = ends.map(|(log, replica)| (*log, replica.position)).collect();
-        let (mut open, compared) = (BTreeSet::new(), compared && !self.has_given_up);
+        let mut open = BTreeSet::new();
+        let compared = compared && !self.has_given_up;
         for (log, _) in &ends {
             let may_lack = |replica: &Replica| !compared && Stamp::ZERO < replica.settled;
             if self.with(*log, |replica, _| may_lack(replica) || replica.may_get(up_to)) {
@@ -569,8 +598,9 @@ impl PartitionLogs {
         (open, ends)
     }
 
-    /// Applies a record that is in the write-ahead log. One that does not fit is ignored: if a
-    /// repair has given up the state file, the log may go on from what that had.
+    /// Applies a record that is in the write-ahead log. A record that does not fit the current
+    /// state is ignored: if a repair has discarded the state file, the write-ahead log may continue
+    /// from state that is lost.
     pub(crate) fn apply(&mut self, record: LogRecord) {
         self.settle();
         if let Some((log, stamp)) = record.closes() {
@@ -613,7 +643,8 @@ impl PartitionLogs {
     fn enter(&mut self, log: LogId, entered: Option<Entered>) {
         let Some(Entered { first, places }) = entered else { return };
         let end = self.position(log);
-        // Whoever reads past a new gap must find that it is lacking.
+        // Hold the lock until the archive is updated too: a reader that passes a new gap must find
+        // that those offsets are lacking.
         let mut indexes = write(&self.indexes);
         let index = indexes.entry(log).or_default();
         index.extend(first, &places, end);
@@ -632,8 +663,8 @@ impl PartitionLogs {
         self.archive.drop_logs(is_gone);
     }
 
-    /// Forgets logs that were dropped after the record `up_to` of the write-ahead log, and may come
-    /// back.
+    /// Forgets logs that were dropped after record `up_to` of the write-ahead log. This replica may
+    /// get the same logs again later.
     pub(crate) fn handle_dropped(&mut self, logs: &BTreeSet<LogId>, up_to: Lsn) {
         self.drop_logs(|log| logs.contains(&log));
         self.archive.note_drops(logs, up_to);
@@ -648,8 +679,9 @@ impl PartitionLogs {
         self.runs.write_out()
     }
 
-    /// The state for the state file, of the disk `own`. Puts what is too long for it into runs, and
-    /// syncs them. `first_change` is the first that the change log still has.
+    /// Returns the state to store in the state file of the disk `own`. Lists that are too long for
+    /// that file are moved to runs, which are synced. `first_change` is the oldest change that the
+    /// change log still has.
     ///
     /// # Errors
     /// As [`Self::write_out`].
@@ -678,15 +710,16 @@ impl PartitionLogs {
             (*log, SavedLog { replica: replica.clone(), index })
         });
         let closed = self.closed_further.values().copied().fold(self.closed, Stamp::max);
-        // Until it has voted, a disk that is being filled must find at each start that it was repaired.
+        // Keep the old disk id until this disk has voted, so that a disk that is still being
+        // refilled sees at each start that it was repaired.
         let disk = if self.disk == DiskId::default() { own } else { self.disk };
         let saved = SavedLogs { closed, disk, logs: logs.collect() };
         self.first_run = saved.first_run().unwrap_or(u64::MAX);
         Ok(saved)
     }
 
-    /// If pending events alone keep the oldest segment of runs, reads them, so that they are
-    /// written again in a later one.
+    /// If only pending events keep the oldest segment of runs alive, loads those events. They are
+    /// then written to a later segment, and the oldest one can be removed.
     fn free_oldest(&mut self, indexes: &BTreeMap<LogId, Index>) {
         let Some(end) = self.runs.oldest_end() else { return };
         let mut oldest = indexes.values().filter_map(|index| index.runs.front());
@@ -698,7 +731,7 @@ impl PartitionLogs {
         }
     }
 
-    /// Removes the runs that the last saved state does not name, now that it is on disk.
+    /// Removes the runs that the last saved state does not refer to. That state must be on disk.
     ///
     /// # Errors
     /// Failed IO: the next attempt continues.

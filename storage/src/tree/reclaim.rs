@@ -1,9 +1,13 @@
-//! Frees the space of dead large values, without further writes and with little room.
+//! Frees the space of large values that are dead, that is, replaced or deleted and past retention.
+//! This works even if no more writes arrive to trigger merges, and needs little free space.
 //!
-//! A [`Survey`] finds the tables that have many. Each is rewritten alone, without them, which removes
-//! the segments that had nothing else. Then sparse segments are emptied, as many at once as fit.
+//! A [`Survey`] finds the tables with many dead values. Each such table is rewritten on its own
+//! without those values, which frees the segments that held nothing else. Then the live values of
+//! *sparse* (mostly dead) segments are moved into tables, for as many segments at once as the free
+//! space allows.
 //!
-//! Invariant: a rewrite that does not fit is given up, because it keeps the reserve from being refilled.
+//! Invariant: a rewrite that does not fit on the disk is abandoned, because it would keep the
+//! reserve from being refilled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,26 +19,29 @@ use super::survey::{Finding, Survey, is_worth};
 use super::table::Table;
 use crate::Retentions;
 
-/// Least time between two surveys, in milliseconds.
+/// Minimum time between two surveys, in milliseconds.
 const INTERVAL_MS: u64 = 3000;
-/// Surveys read about this many bytes a millisecond, over time.
+/// Limits the average rate at which surveys read, in bytes per millisecond.
 const BYTES_PER_MS: u64 = 1 << 10;
-/// Tries of a rewrite. After the first ones storage gives up its spare file and its reserve.
+/// How often a rewrite is tried. After the first failures, storage frees its spare file and its
+/// reserve, so a later try may fit.
 const TRIES: u8 = 3;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
-    /// Of the last survey, by table.
+    /// The results of the last survey, by table number.
     findings: BTreeMap<u64, Finding>,
     is_surveying: bool,
     due_ms: u64,
-    /// What it went by: the next table, the events in the memtable, the revision of the retentions.
+    /// The state when the last survey began, to detect changes: the next table number, the number
+    /// of events in the memtable, and the revision of the retentions.
     seen: Option<(u64, u64, u64)>,
     wants_flush: bool,
-    /// Tables to rewrite, with the tries that are left.
+    /// The tables to rewrite, each with the number of tries left.
     pending: BTreeMap<u64, u8>,
-    /// The next table when a full disk last asked for a sparse segment.
+    /// The next table number when a full disk last caused a sparse segment to be emptied. That
+    /// happens only once until a new table is written.
     pressed: Option<u64>,
 }
 
@@ -49,18 +56,19 @@ impl Reclaim {
     }
 }
 
-/// Whether to rewrite a table for so many dead bytes.
+/// Whether freeing `dead` bytes is worth rewriting the table.
 fn pays(table: &Table, dead: u64) -> bool {
     (table.size() / 2).max(table.weight() / 8) <= dead
 }
 
 impl Tree {
-    /// Whether flushing the active memtable would free much more than that holds. Says so once.
+    /// Whether flushing the active memtable would free much more space than the memtable holds.
+    /// Resets the flag.
     pub(crate) fn take_wish_to_flush(&mut self) -> bool {
         std::mem::take(&mut self.reclaim.wants_flush)
     }
 
-    /// A survey, if one is due and may find something new.
+    /// Begins a survey, if one is due and may find something new.
     pub(super) fn begin_survey(&mut self, now_ms: u64, retentions: &Retentions) -> Option<Survey> {
         let reclaim = &mut self.reclaim;
         if now_ms < reclaim.due_ms || reclaim.is_surveying {
@@ -89,7 +97,8 @@ impl Tree {
     pub(super) fn end_survey(&mut self, survey: Survey, is_complete: bool) {
         let reclaim = &mut self.reclaim;
         reclaim.due_ms = reclaim.due_ms.saturating_add(survey.cost() / BYTES_PER_MS);
-        (reclaim.is_surveying, reclaim.findings) = (false, survey.findings);
+        reclaim.is_surveying = false;
+        reclaim.findings = survey.findings;
         reclaim.seen.take_if(|_| !is_complete);
         let mut freed = 0;
         for table in self.snapshot.version.tables() {
@@ -104,12 +113,13 @@ impl Tree {
                 freed += found.dying;
             }
         }
-        // Values that replace others fill their memtable by themselves, but deletes do not.
+        // New values soon fill the memtable and cause a flush. Deletes are too small for that, so
+        // ask for one.
         reclaim.wants_flush =
             self.frozen.is_empty() && 2 * (self.snapshot.active.bytes() as u64) < freed;
     }
 
-    /// The next table to rewrite: the one that needs the least room.
+    /// Picks the next table to rewrite: the smallest, because it needs the least free space.
     pub(super) fn pick_reclaim(&self) -> Option<Pick> {
         let tables = self.snapshot.version.tables().iter().filter(|table| {
             self.reclaim.pending.contains_key(&table.number())
@@ -119,10 +129,11 @@ impl Tree {
         Some(Pick { runs: vec![table.run()], table: Some(table.number()), ..Pick::default() })
     }
 
-    /// A merge has failed. If that was for lack of room, the sparsest segment is emptied before the
-    /// merge is tried again.
+    /// Handles a failed merge. If the disk was full, schedules the sparsest segment to be emptied
+    /// before the merge is tried again.
     pub(super) fn reclaim_after_failure(&mut self, pick: &Pick, is_full: bool) {
-        let (reclaim, next) = (&mut self.reclaim, self.manifest.state().next_table);
+        let reclaim = &mut self.reclaim;
+        let next = self.manifest.state().next_table;
         let version = &self.snapshot.version;
         if let Some(tries) = pick.table.and_then(|table| reclaim.pending.get_mut(&table)) {
             *tries -= 1;
@@ -140,8 +151,9 @@ impl Tree {
         }
     }
 
-    /// The segments whose payloads go into the tables that are written now. That takes room before it
-    /// frees any, so it waits for the work that only frees.
+    /// The sparse segments whose live payloads the next merge should move into its tables. Moving
+    /// them takes space before it frees any, so none are returned while other work can free space
+    /// directly.
     pub(super) fn sparse(&self) -> BTreeSet<u64> {
         let Reclaim { pending, findings, .. } = &self.reclaim;
         let has_dead = |table: &Arc<Table>| {

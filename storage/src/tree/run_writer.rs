@@ -1,4 +1,4 @@
-//! [`RunWriter`]: writes a sorted run: one or more tables with disjoint key ranges.
+//! [`RunWriter`] writes a sorted run: one or more tables with disjoint key ranges.
 //!
 //! Invariants:
 //!
@@ -58,7 +58,8 @@ pub(crate) struct TableSpace {
 pub(crate) struct Written {
     pub(crate) entries: Vec<TableEntry>,
     pub(crate) tables: Vec<Arc<Table>>,
-    /// Tombstones below these were dropped, by partition: no event at or below may be accepted.
+    /// For each partition, the floor below which tombstones were dropped. No event at or below the
+    /// floor may be accepted any more.
     pub(crate) floors: BTreeMap<u32, Stamp>,
 }
 
@@ -82,7 +83,8 @@ pub(crate) struct RunWriter {
 
 impl RunWriter {
     pub(crate) fn new(space: Arc<TableSpace>) -> Self {
-        let (finished, placer) = (Vec::new(), Placer::default());
+        let finished = Vec::new();
+        let placer = Placer::default();
         Self { space, builder: None, finished, run: None, partition: None, unsynced: 0, placer }
     }
 
@@ -91,7 +93,8 @@ impl RunWriter {
         Self { placer, ..self }
     }
 
-    /// Writes tables into an existing run, which must have no others in their range.
+    /// Makes the new tables part of an existing run, which must have no other tables in their key
+    /// range.
     pub(crate) fn of_run(self, run: u64) -> Self {
         Self { run: Some(run), ..self }
     }

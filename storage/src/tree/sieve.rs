@@ -1,13 +1,15 @@
-//! [`Sieve`]: filters a sorted stream of events into a run, omitting what may be dropped.
+//! [`Sieve`] writes a sorted stream of events to a run of tables, and leaves out the events that
+//! may be dropped. Flushes and merges use it.
 //!
 //! Invariants:
 //!
 //! - Internal keys arrive in ascending order, and are written in that order.
-//! - [`Terms`] fix what may be dropped when the stream begins.
-//! - No event of a dropped keyspace is kept, and no erased value.
+//! - The [`Terms`] are fixed when the stream begins.
+//! - The output has no event of a dropped keyspace, and no erased value.
 //! - Every dropped tombstone was below the floor reported for its partition.
-//! - A key with a kept event has a horizon if any version was dropped, by this stream or an earlier
-//!   one. So has a key whose kept events are all outside the stream.
+//! - A key that keeps an event has a *horizon*, a mark of its newest dropped version, if this
+//!   stream or an earlier one dropped any version. That also holds if the kept events are all
+//!   outside this stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use crate::expiry::logged_at;
 use crate::{HistoryRetention, Retentions};
 use starling_event::Action;
 
-/// The conditions for dropping events.
+/// A snapshot of the retention settings and the time, which together decide what may be dropped.
 #[derive(Clone)]
 pub(crate) struct Terms {
     pub(crate) retentions: Arc<Retentions>,
@@ -48,21 +50,22 @@ impl Terms {
 pub(crate) struct Sieve {
     terms: Terms,
     history: History,
-    /// The current key's prefix and partition, and what its keyspace keeps.
+    /// The current key's prefix. The next fields describe the same key.
     prefix: Vec<u8>,
     partition: u32,
     retention: HistoryRetention,
-    /// The tombstone floor that holds for the key.
+    /// The tombstone floor that applies to the key.
     floor: Stamp,
     /// Whether the keyspace was dropped.
     is_dropped: bool,
-    /// The events of the key with smaller stamps are erased.
+    /// The key's events with stamps below this one are erased.
     erased_before: Stamp,
     /// A tombstone that is dropped unless an older version of its key is kept.
     held: Option<(Vec<u8>, Stored)>,
-    /// The newest dropped version of the key, now or earlier.
+    /// The stamp of the key's newest dropped version, whether this stream or an earlier one dropped
+    /// it.
     gone: Option<Stamp>,
-    /// For partitions with dropped tombstones.
+    /// The tombstone floor of each partition in which a tombstone was dropped.
     floors: BTreeMap<u32, Stamp>,
 }
 
@@ -134,7 +137,8 @@ impl Sieve {
         Ok(())
     }
 
-    /// Makes [`Self::pass`] drop the next event, which has this internal key, and its older versions.
+    /// Makes [`Self::pass`] drop the next event, which has this internal key, and all older
+    /// versions of its key.
     pub(crate) fn condemn(&mut self, internal: &[u8], writer: &mut RunWriter) -> Result<(), Error> {
         let prefix = internal_key::prefix_of(internal);
         if self.prefix != prefix {
@@ -144,7 +148,8 @@ impl Sieve {
         Ok(())
     }
 
-    /// Marks follow the versions of their key, whose fate is already decided.
+    /// Keeps or drops a mark. Marks sort after the versions of their key, so it is already known
+    /// which versions are kept.
     fn pass_mark(
         &mut self,
         internal: &[u8],
@@ -216,13 +221,15 @@ fn redact(internal: &[u8], stored: StoredRef<'_>) -> Result<Stored, Error> {
     let attributes = &stored.body[..stored.body.len() - stored.split().1.len()];
     let event =
         StoredRef::new(stored.kind, stored.request, attributes).to_stored().into_event(internal);
-    let (mut event, mut body) = (event.ok_or_else(no_internal_key)?, Vec::new());
+    let mut event = event.ok_or_else(no_internal_key)?;
+    let mut body = Vec::new();
     event.redact();
     event.borrow().put_body(&mut body);
     Ok(Stored { kind: event.borrow().kind(), request: stored.request, body: body.into() })
 }
 
-/// With a valid checksum only a faulty writer can cause this; it is refused all the same.
+/// The error for a malformed internal key. The checksum was valid, so only a bug in the writer can
+/// cause it.
 fn no_internal_key() -> Error {
     Error::corrupt("a table in a merge", 0, "malformed internal key")
 }

@@ -1,12 +1,13 @@
-//! Large payloads that stay in the segment of the write-ahead log that they came in. Tables name their
-//! places, and merges move only those. See FORMAT.md, "Large values".
+//! Large payloads stay in the write-ahead log segment to which they were first written. Tables
+//! store only their locations (*places*), so merges do not copy the payloads. See FORMAT.md, "Large
+//! values".
 //!
 //! Invariants:
 //!
-//! - The tree has a name of its own for such a segment (a hard link), from before the manifest names a
-//!   table that uses it until no table does.
-//! - A segment whose payloads are mostly gone is *sparse*. Its tables are rewritten with the rest in them,
-//!   which bounds the space that is wasted.
+//! - The tree has its own hard link to such a segment. The link is created before the manifest
+//!   lists a table that uses the segment, and stays until no table uses it.
+//! - A segment is *sparse* if most of its payloads are no longer in use. The tables that point to
+//!   it are then rewritten with the remaining payloads inline, which bounds the wasted space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,12 +24,12 @@ use starling_event::{array, put_array};
 
 const SUFFIX: &str = ".values";
 
-/// The tree's name for the segment that begins with record `segment`.
+/// The path of the tree's link to the segment that begins with record `segment`.
 pub(crate) fn path(dir: &str, segment: u64) -> String {
     format!("{dir}/{segment:020}{SUFFIX}")
 }
 
-/// The segment in a file name; `None` if it is another file.
+/// Parses the segment number from the file name of a link; `None` for any other file.
 pub(crate) fn number(name: &str) -> Option<u64> {
     let segment = name.strip_suffix(SUFFIX)?.parse().ok()?;
     (format!("{segment:020}{SUFFIX}") == name).then_some(segment)
@@ -37,7 +38,7 @@ pub(crate) fn number(name: &str) -> Option<u64> {
 /// Where a payload is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// The first record of its segment.
+    /// The number of the segment's first record.
     pub(crate) segment: u64,
     pub(crate) payload: Stretch,
 }
@@ -64,19 +65,19 @@ impl Place {
     }
 }
 
-/// What a table has in one segment.
+/// How much of one segment a table uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Share {
     /// Bytes of the payloads.
     pub(crate) bytes: u64,
-    /// The segment is sparse once all tables together have fewer.
+    /// The segment is sparse once all tables together use fewer bytes of it than this.
     pub(crate) least: u64,
 }
 
 /// Bytes of an entry in a table's list of segments.
 const SHARE_SIZE: usize = 24;
 
-/// The contents of a table's block of values.
+/// Encodes a table's block of values, which lists the segments that the table uses.
 pub(crate) fn encode_shares(shares: &BTreeMap<u64, Share>) -> Vec<u8> {
     let fields = shares.iter().flat_map(|(segment, share)| [*segment, share.bytes, share.least]);
     fields.flat_map(u64::to_le_bytes).collect()
@@ -92,7 +93,7 @@ pub(crate) fn decode_shares(bytes: &[u8]) -> Option<BTreeMap<u64, Share>> {
     Some(entries.iter().map(decode).collect())
 }
 
-/// The open segments, so that tables share the descriptors.
+/// The open segments, so that all tables share one file descriptor for each.
 pub(crate) struct ValueFiles(Mutex<BTreeMap<u64, Weak<Segment>>>);
 
 impl Default for ValueFiles {
@@ -125,7 +126,7 @@ impl ValueFiles {
     }
 }
 
-/// Some segments, open, with what their owner has in each.
+/// The open segments that one or more tables use, each with the share in use.
 pub(crate) struct Values(pub(crate) BTreeMap<u64, (Share, Arc<Segment>)>);
 
 impl Default for Values {
@@ -135,7 +136,7 @@ impl Default for Values {
 }
 
 impl Values {
-    /// What these tables have.
+    /// Adds up the shares of these tables.
     pub(crate) fn of(tables: &[Arc<Table>]) -> Self {
         let mut all = Self::default();
         for (segment, (share, file)) in tables.iter().flat_map(|table| &table.values().0) {
@@ -156,8 +157,8 @@ impl Values {
         self.0.values().map(|(_, file)| file.len).sum()
     }
 
-    /// The sparse segments, if these are the values of all tables: the one with the fewest bytes left,
-    /// and the next ones while all those bytes fit into `room`.
+    /// Selects sparse segments to empty: the one with the fewest live bytes, and then further ones
+    /// as long as all their live bytes fit into `room`. `self` must cover all tables.
     pub(crate) fn sparse(&self, room: impl FnOnce() -> u64) -> BTreeSet<u64> {
         let sparse = self.0.iter().filter(|(_, (share, _))| share.bytes < share.least);
         let mut sparse: Vec<_> =
@@ -171,7 +172,8 @@ impl Values {
         fitting.collect()
     }
 
-    /// An event of the table at `table`, with the payload that is at `place`.
+    /// Reads the payload at `place`, and returns `stored` with that payload. `table` names the
+    /// table in errors.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -187,14 +189,15 @@ impl Values {
     }
 }
 
-/// The large payloads of a memtable, in a segment that has ended.
+/// The locations of a memtable's large payloads in a sealed segment.
 #[derive(Debug)]
 pub(crate) struct Placeable {
     segment: u64,
-    /// Its name in the write-ahead log, which keeps it until the memtable is flushed.
+    /// The segment's path in the write-ahead log, which keeps the file until the memtable is
+    /// flushed.
     path: String,
     least: u64,
-    /// By internal key.
+    /// The location of each payload, by internal key.
     payloads: BTreeMap<Vec<u8>, Stretch>,
 }
 
@@ -211,22 +214,25 @@ impl Placeable {
     }
 }
 
-/// Decides for a flush or a merge where the payloads of its events go.
+/// Decides, for a flush or a merge, whether each payload goes into the table or stays in its
+/// segment.
 pub(crate) struct Placer {
-    /// Of a flush.
+    /// In a flush: the payloads that may stay in their segment.
     fresh: Option<Arc<Placeable>>,
-    /// Whether the tree has a name for that segment.
+    /// Whether the tree has linked the segment of `fresh`.
     is_linked: bool,
-    /// Of a merge: those of its inputs, and the ones among them to leave.
+    /// In a merge: the segments that the input tables use. Payloads are moved out of those in
+    /// `sparse`.
     sources: Values,
     sparse: BTreeSet<u64>,
-    /// The body of the last event, if that was changed.
+    /// A buffer for the body of the last event, if that body had to be changed.
     body: Bytes,
 }
 
 impl Default for Placer {
     fn default() -> Self {
-        let (sources, sparse) = (Values::default(), BTreeSet::new());
+        let sources = Values::default();
+        let sparse = BTreeSet::new();
         Self { fresh: None, is_linked: false, sources, sparse, body: Bytes::new() }
     }
 }
@@ -240,7 +246,8 @@ impl Placer {
         Self { sources, sparse, ..Self::default() }
     }
 
-    /// The event as the new table gets it, and the [`Share::least`] of its segment if it has a place.
+    /// Returns the event as the new table should store it. If its payload stays in a segment, also
+    /// returns that segment's [`Share::least`], and otherwise 0.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -268,9 +275,10 @@ impl Placer {
             let path = path(&space.dir, fresh.segment);
             match space.disk.link(&fresh.path, &path) {
                 Ok(()) => {}
-                // An earlier try has left it.
+                // An earlier attempt has created the link.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                // The file system may have no links, or the directories may be on different ones.
+                // Store the payloads in the table instead. The file system may not support hard
+                // links, or the two directories may be on different file systems.
                 Err(_) => {
                     self.fresh = None;
                     return Ok((stored, 0));
@@ -283,7 +291,7 @@ impl Placer {
         Ok((StoredRef { body: &self.body, is_placed: true, ..stored }, fresh.least))
     }
 
-    /// The segment that it has given a name.
+    /// The segment that this placer has linked, if any.
     pub(crate) fn linked(&self) -> Option<u64> {
         self.fresh.as_ref().filter(|_| self.is_linked).map(|fresh| fresh.segment)
     }

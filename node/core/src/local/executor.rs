@@ -1,13 +1,14 @@
-//! Executes storage requests on the real engine: [`Writer`] in one group commit per batch,
-//! [`Reader`] from any thread.
+//! Executes storage requests on the storage engine. [`Writer`] turns each batch of requests into
+//! one group commit, and [`Reader`] serves reads on any thread.
 //!
 //! Invariants:
 //!
-//! - They decide nothing: a request becomes calls of `starling-storage`, and their result the
-//!   answer.
-//! - Every request of a batch gets one answer, in order but for those that pass a sync (`held.rs`). A request that the engine refuses does not
-//!   fail the others.
-//! - A reader sees all events that were answered before it was asked.
+//! - Neither makes decisions: a request becomes calls to `starling-storage`, and their result
+//!   becomes the answer.
+//! - Every request of a batch gets one answer. Answers are in order, except that some may overtake
+//!   answers that wait for a sync (`held.rs`). A request that the engine refuses does not fail the
+//!   others.
+//! - A read sees every write that was answered before the read began.
 //! - Votes about logs are on disk before they are answered. They share the sync of the batch's
 //!   writes.
 //! - Damage found by a request is in the engine's damage log before the request is answered.
@@ -42,7 +43,7 @@ pub struct Writer {
     storage: Storage,
     view: Arc<Mutex<View>>,
     age_ms: u64,
-    /// How many files that logs have given up were warned of.
+    /// The number of archive segments removed because of a full disk, as of the last warning.
     given_way: u64,
     held: Held,
 }
@@ -59,11 +60,11 @@ impl Clone for Reader {
     }
 }
 
-/// One request of a batch, until it is answered.
+/// A request of a batch, and its answer once that is known.
 struct Pending {
     ticket: Ticket,
     request: StorageRequest,
-    /// The number of writes in it.
+    /// The number of writes in the request.
     writes: usize,
     answer: Option<StorageAnswer>,
 }
@@ -74,7 +75,7 @@ impl Writer {
         let view = Arc::new(Mutex::new(storage.view()));
         let kept = storage.meta(META_CLOCK).and_then(|value| KeptClock::from_bytes(&value));
         let kept = kept.unwrap_or_default();
-        // An earlier run may have closed every stamp up to here.
+        // Before the restart, the node may have closed any stamp up to the clock's stored bound.
         storage.close(Stamp::new(kept.bound, NodeId(u64::MAX)));
         let age_ms = kept.ages.now_ms();
         Self { storage, view, age_ms, given_way: 0, held: Held::default() }
@@ -90,8 +91,8 @@ impl Writer {
         &self.storage
     }
 
-    /// The time for background work that drops data by age: the last one that the core sent
-    /// ([`StorageRequest::AgeTime`]), or that of an earlier run.
+    /// The time that background work uses to drop data by age: the last time that the core sent
+    /// ([`StorageRequest::AgeTime`]), or else the time stored before the restart.
     pub fn age_ms(&self) -> u64 {
         self.age_ms
     }
@@ -101,7 +102,8 @@ impl Writer {
         &mut self.storage
     }
 
-    /// [`Self::submit`] for a caller without a thread for syncs: returns all answers, in order.
+    /// Like [`Self::submit`], for a caller that has no thread for syncs. Returns all answers, in
+    /// order.
     pub fn execute(
         &mut self,
         batch: Vec<(Ticket, StorageRequest)>,
@@ -110,29 +112,31 @@ impl Writer {
         self.take_answers()
     }
 
-    /// Executes the requests as one group commit; see [`StorageRequest::is_write_lane`]. While storage
-    /// [owes a sync](Storage::owes_sync), the caller must [run one](Storage::begin_sync) to get all answers.
+    /// Executes the requests as one group commit; see [`StorageRequest::is_write_lane`]. If storage
+    /// then [owes a sync](Storage::owes_sync), the caller must [run one](Storage::begin_sync) to
+    /// get all answers.
     pub fn submit(&mut self, batch: Vec<(Ticket, StorageRequest)>) {
         let may_wait = batch.iter().all(|(_, request)| held::may_be_synced_later(request));
         self.run(batch, if may_wait { Sync::Later } else { Sync::Now });
     }
 
-    /// The answers that wait for no sync any more.
+    /// Takes the answers that are no longer waiting for a sync.
     pub fn take_answers(&mut self) -> Vec<(Ticket, StorageAnswer)> {
         self.held.release(&self.storage)
     }
 
-    /// `votes` says when promises and votes are synced.
+    /// Executes a batch. `votes` says whether promises and votes are synced now or later.
     fn run(&mut self, batch: Vec<(Ticket, StorageRequest)>, votes: Sync) {
         let pending = |(ticket, request)| {
             let writes = count_writes(&request);
             Pending { ticket, request, writes, answer: None }
         };
         let mut batch: Vec<Pending> = batch.into_iter().map(pending).collect();
-        // Unless requests about logs need the writes, the sync of those covers the votes.
+        // If possible, serve the requests about logs first, so that the commit's sync also covers
+        // their votes.
         if batch.iter().any(Pending::needs_writes_first) {
             self.commit(&mut batch);
-            // Whoever sees a cut in a log must see its events.
+            // A reader that sees a cut in a log must also see the cut's events.
             self.publish_view();
             self.serve_logs(&mut batch);
         } else {
@@ -150,7 +154,8 @@ impl Writer {
         }
     }
 
-    /// Gives readers a current view. An old one keeps the files that a job has replaced.
+    /// Gives readers a current view. An outdated view would keep the files that a job has replaced
+    /// on disk.
     pub fn publish_view(&self) {
         let mut view = lock(&self.view);
         if !self.storage.is_current(&view) {
@@ -158,7 +163,7 @@ impl Writer {
         }
     }
 
-    /// Serves the requests about logs. The answers count once the votes are synced.
+    /// Serves the requests about logs. Their answers may be sent only once the votes are synced.
     fn serve_logs(&mut self, batch: &mut [Pending]) {
         for pending in batch {
             let StorageRequest::Logs { close, requests } = &pending.request else { continue };
@@ -168,7 +173,7 @@ impl Writer {
         }
     }
 
-    /// Makes votes durable, unless a write of the batch has.
+    /// Makes the votes durable, unless the batch's commit has already synced them.
     fn sync_votes(&mut self, batch: &mut [Pending]) {
         if !self.storage.owes_sync() {
             return;
@@ -183,8 +188,8 @@ impl Writer {
         }
     }
 
-    /// Commits all writes of the batch together. Requests that prevent that are answered and left
-    /// out.
+    /// Commits all writes of the batch together. A request that makes the commit fail gets an
+    /// error, and the commit is retried without it.
     fn commit(&mut self, batch: &mut [Pending]) {
         loop {
             let together: Vec<&mut Pending> = batch.iter_mut().filter(|it| it.is_open()).collect();
@@ -200,8 +205,8 @@ impl Writer {
                     }
                     return;
                 }
-                // A full queue stays full for a while: the others must not pay for it with a sync
-                // each.
+                // Refuse only the hints for this target. Its queue will stay full for a while, and
+                // committing the other requests one by one would cost a sync each.
                 Err(Error::HintsFull { target, .. }) => {
                     let mut refused = 0;
                     for pending in together {
@@ -216,7 +221,8 @@ impl Writer {
                 }
                 Err(error) if is_for_all(&error) => {
                     let failure = self.failure(&error);
-                    // Small requests may still fit on their own: dropping a keyspace needs no more.
+                    // Retry the small requests on their own. They may still fit, and they suffice
+                    // to drop a keyspace, which frees space.
                     let lacks_room = matches!(error, Error::Full { .. } | Error::Busy { .. });
                     let spares_small = lacks_room && together.iter().any(|it| it.grows());
                     for pending in together {
@@ -379,7 +385,8 @@ impl Writer {
         result.map_or_else(|error| StorageAnswer::Failed(self.failure(&error)), of)
     }
 
-    /// The newest event of a key, then the one that a request made, if that exists and is another.
+    /// Returns the key's newest event, followed by the event that `request` wrote, if there is one.
+    /// If both are the same event, it is returned once.
     fn attempt(
         &self,
         (partition, keyspace, key): (u32, KeyspaceId, &[u8]),
@@ -427,7 +434,7 @@ impl Writer {
         }
     }
 
-    /// The answer to a request that met this error.
+    /// Records any damage, and converts the error to the failure that the core sees.
     fn failure(&self, error: &Error) -> StorageFailure {
         failure(&self.storage.damage_log(), error)
     }
@@ -458,8 +465,9 @@ impl Pending {
         self.answer.is_none() && 0 < self.writes
     }
 
-    /// Whether answers about logs depend on it (copies of other replicas' events, and hints), or it is
-    /// about writes that have come just before it.
+    /// Whether this request needs the batch's writes to be committed before the requests about logs
+    /// are served. Answers about logs depend on copied events and on hints, and drafts and offers
+    /// concern the writes that arrived just before them.
     fn needs_writes_first(&self) -> bool {
         match &self.request {
             StorageRequest::Apply { mode, .. } => *mode == Mode::Copy,
@@ -471,7 +479,7 @@ impl Pending {
         }
     }
 
-    /// Whether it takes space for as long as the data exists.
+    /// Whether the request adds data, which takes disk space for as long as it is kept.
     fn grows(&self) -> bool {
         matches!(self.request, StorageRequest::Apply { .. } | StorageRequest::Hint { .. })
     }
@@ -486,13 +494,13 @@ impl Pending {
 }
 
 impl Reader {
-    /// Executes a request if that waits neither for the disk nor for another thread.
+    /// Executes a request if that is possible without waiting for the disk or for another thread.
     pub fn try_execute(&self, request: &StorageRequest) -> Option<StorageAnswer> {
-        // No clone of the view: the last one closes files, which may take long.
+        // Do not clone the view: dropping its last clone closes files, which may block.
         read_cached(&*self.view.try_lock().ok()?, request)
     }
 
-    /// Where each of these logs begins and ends here. It does not wait for the disk.
+    /// The range of offsets that each of these logs has at this replica. Never waits for the disk.
     pub fn log_offsets(&self, logs: &[LogId]) -> Vec<std::ops::Range<u64>> {
         let view = lock(&self.view);
         logs.iter().map(|log| view.log_offsets(*log)).collect()
@@ -511,7 +519,7 @@ impl Reader {
     }
 }
 
-/// A thread that panicked leaves the view unchanged.
+/// Ignores poisoning, because a thread that panics leaves the view unchanged.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -530,7 +538,8 @@ fn count_writes(request: &StorageRequest) -> usize {
 fn put_writes(request: &StorageRequest, writes: &mut Vec<Write>) {
     match request {
         StorageRequest::Apply { events, provenance, mode, .. } => {
-            let (provenance, mode) = (*provenance, *mode);
+            let provenance = *provenance;
+            let mode = *mode;
             let apply = |event: &Event| Write::Apply { event: event.clone(), provenance, mode };
             writes.extend(events.iter().map(apply));
         }
@@ -557,8 +566,8 @@ fn is_for_all(error: &Error) -> bool {
     is_known || error.is_out_of_files()
 }
 
-/// What the core is told about an error. The file and the system's message are only logged; damage
-/// is logged as an error once, however many requests meet it.
+/// Converts an error to the failure that the core sees. The file name and the system's message are
+/// only logged. Damage is logged as an error once, however many requests run into it.
 fn failure(damage: &DamageLog, error: &Error) -> StorageFailure {
     if error.is_out_of_files() {
         return StorageFailure::OutOfFiles;

@@ -1,15 +1,17 @@
-//! [`Compaction`]: removes the records from an archive that a later one of their key has replaced.
+//! [`Compaction`] removes each record from an archive that a later record with the same key has
+//! replaced.
 //!
-//! As in Apache Kafka, a pass first finds the last offset of each key in the part that is new, and
-//! then rewrites the segments up to there, one by one. It goes by the log alone: the tree may have
-//! lost a key, or never had it.
+//! As in Apache Kafka, a pass first finds the last offset of each key in the part of the log that
+//! is not compacted yet. It then rewrites the segments up to there, one by one. It uses only the
+//! log, because the tree may have dropped a key or never had it.
 //!
 //! Invariants:
 //!
-//! - The last record of a key stays, even a delete: replicas and consumers that are far behind need
-//!   it. Every other record keeps its offset, or leaves it empty.
-//! - A rewritten segment takes the place of the old one by a rename. A crash loses only the pass.
-//! - A pass has at most [`KEYS_MAX`] keys in memory. The next one goes on where it has ended.
+//! - The last record of a key stays even if it is a delete, because replicas and consumers that are
+//!   far behind need it. Offsets never change: a removed record leaves its offset empty.
+//! - A rewritten segment replaces the old one by a rename, so a crash loses only the progress of
+//!   the pass.
+//! - A pass holds at most [`KEYS_MAX`] keys in memory. The next pass continues where it stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,15 +30,16 @@ use crate::partition_log::reader::LogsReader;
 use crate::partition_log::types::Logged;
 
 const KEYS_MAX: usize = if cfg!(test) { 8 } else { 1 << 19 };
-/// Events that a step reads.
+/// Maximum number of events that one step reads.
 const STEP_EVENTS: usize = 1 << 13;
 
-/// Which records replace earlier ones, by the milliseconds of their stamps.
+/// Decides which records are old enough to replace earlier records. Times are the milliseconds of
+/// the records' stamps.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ripe {
-    /// Only those before this time do.
+    /// Only records from before this time replace earlier ones.
     pub(super) before_ms: u64,
-    /// Those from this time on do so only once the change log has dropped them.
+    /// Records from this time on replace earlier ones only once the change log has dropped them.
     pub(super) spared_ms: u64,
 }
 
@@ -46,24 +49,26 @@ pub(super) struct Compaction {
     ripe: Ripe,
     /// By the hash of a key, the offset of its last record.
     last: BTreeMap<u128, u64>,
-    /// Those are known from the first of these offsets to the second, and are wanted up to the third.
+    /// `last` covers the offsets from `from` to `mapped`, and should grow to cover those up to
+    /// `until`.
     from: u64,
     mapped: u64,
     until: u64,
-    /// The segments before this offset are rewritten.
+    /// The segments before this offset have been rewritten.
     done: u64,
     rewrite: Option<Rewrite>,
 }
 
-/// The copy of a segment.
+/// A segment that is being rewritten, and its new copy.
 struct Rewrite {
     old: Arc<Stored>,
     copy: SegmentWriter,
     is_smaller: bool,
 }
 
-/// Whether so much of a log is new that each byte is rewritten about twice, however long the log gets. Rewriting
-/// up to `cheap` bytes is always worth it.
+/// Whether a pass is worth its cost. It is when the uncompacted part of the log is at least as
+/// large as the compacted part, so that each byte is rewritten about twice however long the log
+/// gets. It also is when the compacted part has at most `cheap` bytes.
 pub(super) fn is_worthwhile(holding: &Holding, ripe: Ripe, cheap: u64) -> bool {
     let dirty = holding.segments_from(holding.compacted).iter();
     let clean = holding.archived_bytes() - dirty.clone().map(|it| it.bytes).sum::<u64>();
@@ -73,22 +78,23 @@ pub(super) fn is_worthwhile(holding: &Holding, ripe: Ripe, cheap: u64) -> bool {
 
 impl Compaction {
     pub(super) fn new(log: LogId, holding: &Holding, ripe: Ripe) -> Self {
-        let (from, last) = (holding.compacted, BTreeMap::new());
+        let from = holding.compacted;
+        let last = BTreeMap::new();
         let until = holding.segments.last().map_or(0, |it| it.offsets.end);
         Self { log, ripe, last, from, mapped: from, until, done: 0, rewrite: None }
     }
 
-    /// Whether it is in the middle of a segment, which must not grow meanwhile.
+    /// Whether the pass is in the middle of a segment. That segment must not grow meanwhile.
     pub(super) fn is_rewriting(&self) -> bool {
         self.rewrite.is_some()
     }
 
-    /// Whether it had no room for all keys.
+    /// Whether the pass stopped short of its goal because it reached [`KEYS_MAX`].
     pub(super) fn is_partial(&self) -> bool {
         self.mapped < self.until
     }
 
-    /// Returns whether there is more to do.
+    /// Does one step of the pass; returns whether there is more to do.
     pub(super) fn step(&mut self, reader: &LogsReader) -> Result<bool, Error> {
         let stepped = self.try_step(reader);
         if stepped.is_err() {
@@ -139,7 +145,8 @@ impl Compaction {
                 break;
             }
             self.mapped = logged.next();
-            // Those who keep the last value of each key skip hidden events.
+            // A hidden event replaces nothing, because consumers that keep the last value of each
+            // key skip it.
             if !logged.marks.has(Marks::HIDDEN) {
                 self.note_keys(&logged);
             }
@@ -169,13 +176,15 @@ impl Compaction {
         let old = store.look(self.log, |holding| holding.segments_from(self.done).first().cloned());
         let Some(old) = old.filter(|it| it.offsets.start < self.mapped && !self.last.is_empty())
         else {
-            // Unless earlier records have been fetched meanwhile.
+            // Record the progress, unless earlier records were fetched from another replica during
+            // the pass.
             if store.look(self.log, |holding| holding.compacted == self.from) {
                 store.change(self.log, |holding| holding.compacted = self.mapped);
             }
             return Ok(false);
         };
-        let (salt, first) = (store.config.log_salt, old.offsets.start);
+        let salt = store.config.log_salt;
+        let first = old.offsets.start;
         let copy = SegmentWriter::create(&*store.disk, self.copy_path(), salt, first)?;
         self.rewrite = Some(Rewrite { old, copy, is_smaller: false });
         Ok(true)
@@ -186,7 +195,7 @@ impl Compaction {
         last.is_some_and(|last| offset < *last || mutation::is(Mutation::CompactLast))
     }
 
-    /// Takes the replaced records out of an event; returns whether there were any.
+    /// Removes the replaced records from an event; returns whether there were any.
     fn compact(&self, logged: &mut Logged) -> bool {
         let event = &logged.change.event;
         let left = match event.is_batch() {
@@ -202,12 +211,14 @@ impl Compaction {
         true
     }
 
-    /// The records of a batch that stay, if that is not all of them.
+    /// Rebuilds a batch without its replaced records. Returns `None` if the batch stays as it is,
+    /// and `Some(None)` if no record is left.
     #[expect(clippy::option_option, reason = "none of them may stay")]
     fn thin(&self, logged: &Logged) -> Option<Option<Writer>> {
         let batch = Batch::open(&logged.change.event.payload, SIZE_LIMIT).ok()?;
         let reserved = RecordKeys::of_keyspace(self.log.keyspace);
-        let (mut left, mut is_whole) = (None, true);
+        let mut left = None;
+        let mut is_whole = true;
         for record in batch.records() {
             let record = record.ok()?;
             let place = u64::try_from(record.place).ok()?;
@@ -225,7 +236,8 @@ impl Compaction {
         (!is_whole).then_some(left)
     }
 
-    /// Puts the copy in the place of its segment. If that has changed meanwhile, it is copied again.
+    /// Replaces the segment with its copy. If the segment has changed meanwhile, the copy is
+    /// discarded and the next step starts it again.
     fn finish(&mut self, store: &Store, rewrite: Rewrite) -> Result<(), Error> {
         let Rewrite { old, copy, is_smaller } = rewrite;
         let mut files = store.files();

@@ -1,8 +1,10 @@
-//! [`Expiry`]: moves the start of each log past the events that its keyspace no longer keeps.
+//! [`Expiry`] applies retention: it moves the start of each log past the events that its keyspace
+//! no longer keeps.
 //!
 //! Invariants:
 //!
-//! - Ages go by stamps, and sizes by the keyspace's own archives. What else the node stores does not matter.
+//! - An event's age follows from its stamp, and size limits count only the keyspace's own archives.
+//!   Other data on the node has no effect.
 //! - A log whose first event is known to be young enough costs no read.
 
 use std::cmp::Reverse;
@@ -18,19 +20,20 @@ use super::sample::offset_bytes;
 use crate::partition_log::reader::LogsReader;
 use crate::{Error, LogBounds};
 
-/// Events, and bytes of them, that a search reads at once.
+/// The most events, and the most bytes, that a search reads at once.
 const PAGE: (usize, usize) = (16, 16 << 10);
-/// Logs that a step looks at.
+/// Maximum number of logs that one step examines.
 const STEP_LOGS: usize = 64;
 
-/// What one set of [`LogBounds`] releases of a log.
+/// The part of a log that one set of [`LogBounds`] allows to be removed.
 #[derive(Clone, Copy, Debug)]
 struct Released {
-    /// By size: the offsets before this one.
+    /// The size limits allow removing the offsets before this one.
     before: u64,
-    /// And those before this position, whose offset takes a read.
+    /// They also allow removing everything before this position. Finding its offset takes a read.
     unresolved: Option<Position>,
-    /// By age: the events from the start on that are stamped before this.
+    /// The age limit allows removing events from the start of the log while their stamps are below
+    /// this one.
     cutoff: Stamp,
 }
 
@@ -45,14 +48,15 @@ pub(super) fn logs_of(keyspace: KeyspaceId) -> RangeInclusive<LogId> {
     LogId { keyspace, partition: 0 }..=LogId { keyspace, partition: u32::MAX }
 }
 
-/// The starts that leave a keyspace's archives the newest `bytes` bytes.
+/// The new start offsets that shrink a keyspace's archives to about their newest `bytes` bytes.
 fn surplus(
     holdings: &BTreeMap<LogId, Holding>,
     keyspace: KeyspaceId,
     bytes: u64,
 ) -> BTreeMap<LogId, u64> {
     let logs = holdings.range(logs_of(keyspace));
-    // The first segment of a log may have events that are older than those that go, so it does not count.
+    // Do not count the first segment of a log: it may hold events that are older than the ones
+    // being removed.
     let behind_first =
         |(_, it): (_, &Holding)| it.segments.iter().skip(1).map(|it| it.bytes).sum::<u64>();
     let mut newer: u64 = logs.clone().map(behind_first).sum();
@@ -61,7 +65,8 @@ fn surplus(
     }
     let firsts =
         logs.filter_map(|(log, it)| Some(Reverse((it.segments.first()?.greatest, *log, 0))));
-    let (mut firsts, mut starts) = (firsts.collect::<BinaryHeap<_>>(), BTreeMap::new());
+    let mut firsts = firsts.collect::<BinaryHeap<_>>();
+    let mut starts = BTreeMap::new();
     while bytes <= newer
         && let Some(Reverse((_, log, at))) = firsts.pop()
     {
@@ -76,13 +81,14 @@ fn surplus(
 }
 
 impl Expiry {
-    /// `None` if there is nothing to do.
+    /// Plans a pass; `None` if there is nothing to do.
     pub(super) fn plan(
         holdings: &BTreeMap<LogId, Holding>,
         bounds_of: impl Fn(KeyspaceId) -> Vec<LogBounds>,
         now_ms: u64,
     ) -> Option<Self> {
-        let (mut logs, mut keyspaces) = (Vec::new(), BTreeMap::new());
+        let mut logs = Vec::new();
+        let mut keyspaces = BTreeMap::new();
         for (&log, holding) in holdings.iter().filter(|(_, it)| it.start() < it.next) {
             let all: &Vec<_> = keyspaces.entry(log.keyspace).or_insert_with(|| {
                 let starts = |bytes| surplus(holdings, log.keyspace, bytes);
@@ -114,7 +120,7 @@ impl Expiry {
         (!logs.is_empty()).then_some(Self { logs })
     }
 
-    /// Returns whether there is more to do.
+    /// Does one step of the pass; returns whether there is more to do.
     pub(super) fn step(&mut self, reader: &LogsReader) -> bool {
         let store = &reader.archive;
         for (log, released) in self.logs.drain(self.logs.len().saturating_sub(STEP_LOGS)..) {
@@ -122,7 +128,8 @@ impl Expiry {
             let firsts = released.into_iter().map(|Released { mut before, unresolved, cutoff }| {
                 if let Some(position) = unresolved {
                     let offset = store.offset_at(log, position);
-                    (before, looked_up) = (before.max(offset), Some((position, offset)));
+                    before = before.max(offset);
+                    looked_up = Some((position, offset));
                 }
                 first_kept(reader, log, before, cutoff)
             });
@@ -130,7 +137,8 @@ impl Expiry {
             if let Some(((start, oldest), _files)) = first.zip(store.files_for_job(log)) {
                 store.change(log, |holding| {
                     holding.expire(start.min(holding.next));
-                    (holding.oldest, holding.looked_up) = (oldest, looked_up.or(holding.looked_up));
+                    holding.oldest = oldest;
+                    holding.looked_up = looked_up.or(holding.looked_up);
                 });
             }
             offset_bytes(reader, log);
@@ -139,16 +147,17 @@ impl Expiry {
     }
 }
 
-/// The offset of the first event that is not released, and its stamp if that is known.
+/// The offset of the first event that must be kept, and its stamp if that is known.
 fn first_kept(reader: &LogsReader, log: LogId, before: u64, cutoff: Stamp) -> (u64, Option<Stamp>) {
-    // This needs no read, so damaged segments expire too.
+    // Skip whole segments by their greatest stamps. This needs no read, so damaged segments expire
+    // too.
     let from = reader.archive.look(log, |holding| {
         let start = holding.start().max(before);
         holding.segments_from(start).iter().fold(start, |from, it| {
             if it.offsets.start <= from && it.greatest < cutoff { it.offsets.end } else { from }
         })
     });
-    // What cannot be read stays. Readers and the scrub report it.
+    // Keep events that cannot be read. Readers and the scrub report the damage.
     first_since(reader, log, from, cutoff).unwrap_or((from, None))
 }
 
@@ -158,10 +167,12 @@ fn first_since(
     mut start: u64,
     cutoff: Stamp,
 ) -> Result<(u64, Option<Stamp>), Error> {
-    let (mut from, mut is_sought) = (start, false);
+    let mut from = start;
+    let mut is_sought = false;
     loop {
         let slice = reader.read(log, from, PAGE.0, PAGE.1)?;
-        // What is lacking may be young, unless the search finds an old event that must be newer.
+        // Lacking events may be young, so they stop the expiry, unless the search finds an expired
+        // event after them.
         let is_lacking = reader.archive.lacks(log, from..slice.first);
         for logged in slice.events.iter().filter(|_| !is_lacking) {
             let event = &logged.change.event;

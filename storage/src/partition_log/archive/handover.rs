@@ -1,11 +1,13 @@
-//! [`Handover`]: copies recent events from the change log to the archives of their logs.
+//! [`Handover`] copies *recent* events, which are only in the change log, to the archives of their
+//! logs.
 //!
 //! Invariants:
 //!
 //! - An event stops being recent only once its copy is synced, or it has proved unreadable.
-//! - Busy logs are read together, so that a frame of the change log is read about once, and not once for each.
-//! - A quiet log also gets its later events, so that it costs a sync for each turn of the change log, and not for
-//!   each segment.
+//! - Busy logs are read together, so that each frame of the change log is read about once instead
+//!   of once per log.
+//! - A quiet log's later events are copied early. The log then costs one sync each time the whole
+//!   change log is replaced, instead of one per segment.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -19,14 +21,14 @@ use crate::partition_log::reader::{LogsReader, place_all};
 use crate::partition_log::types::Logged;
 use crate::{Error, FoundBy};
 
-/// A step reads up to this part of a segment of the change log.
+/// One step reads at most a change log segment's size divided by this.
 const STEP_PART: u64 = 4;
-/// A log gets later events up to this part of a step.
+/// The later events that one log copies early take at most a step's budget divided by this.
 const AHEAD_PART: u64 = 16;
-/// Chunks that a step reads.
+/// Maximum number of chunks that one step reads.
 const STEP_CHUNKS_MAX: usize = 256;
 
-/// A chunk, of which the events must be copied up to the last one whose change is before `before`.
+/// A chunk to copy, at least up to its last event with a sequence number below `before`.
 #[derive(Debug)]
 struct Wanted {
     log: LogId,
@@ -37,28 +39,33 @@ struct Wanted {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
-    /// Oldest changes first, and those of one log in offset order.
+    /// The chunks to copy, oldest changes first. The chunks of one log are in offset order.
     wanted: VecDeque<Wanted>,
-    /// The events that were read, and what is left of their chunks.
+    /// For each log, the events that are read but not yet archived, and the uncopied rest of their
+    /// chunks.
     read: BTreeMap<LogId, (Vec<Logged>, Vec<Chunk>)>,
     /// The logs with events that could not be read.
     pub(super) damaged: Vec<LogId>,
 }
 
 impl Handover {
-    /// Plans to copy the events of each log whose changes are before `before` of it; `None` if there are none.
+    /// Plans to copy each log's events with sequence numbers below `before(log)`; `None` if there
+    /// are none.
     pub(super) fn plan(
         holdings: &mut BTreeMap<LogId, Holding>,
         before: impl Fn(LogId) -> u64,
     ) -> Option<Self> {
         let mut all = Vec::new();
         for (&log, holding) in holdings {
-            let (mut before, mut least) = (before(log), u64::MAX);
+            let mut before = before(log);
+            let mut least = u64::MAX;
             for chunk in holding.chunks.iter_mut().rev() {
                 if chunk.least < before {
-                    (least, chunk.room) = (least.min(chunk.least), 0);
+                    least = least.min(chunk.least);
+                    chunk.room = 0;
                     all.push((least, Wanted { log, offsets: chunk.offsets.clone(), before }));
-                    // An archive without holes needs fewer files.
+                    // Copy all earlier chunks of the log completely, because an archive without
+                    // holes needs fewer files.
                     before = u64::MAX;
                 }
             }
@@ -68,7 +75,7 @@ impl Handover {
         (!wanted.is_empty()).then(|| Self { wanted, ..Self::default() })
     }
 
-    /// Returns whether there is more to do.
+    /// Does one step of the handover; returns whether there is more to do.
     pub(super) fn step(&mut self, reader: &LogsReader) -> Result<bool, Error> {
         let store = &reader.archive;
         match self.read.pop_first() {
@@ -91,20 +98,24 @@ impl Handover {
         let config = &reader.archive.config;
         let budget =
             (config.change_segment_bytes_max / STEP_PART).max(config.tree.work_bytes as u64);
-        let (mut chosen, mut sequences, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut chosen = Vec::new();
+        let mut sequences = Vec::new();
+        let mut bytes = 0;
         while bytes < budget
             && chosen.len() < STEP_CHUNKS_MAX
             && let Some(mut wanted) = self.wanted.pop_front()
         {
             let places = self.locate(reader, &mut wanted)?;
             let last = places.iter().rposition(|place| place.sequence() < wanted.before);
-            let (size, ahead) = (offset_bytes(reader, wanted.log), bytes + budget / AHEAD_PART);
+            let size = offset_bytes(reader, wanted.log);
+            let ahead = bytes + budget / AHEAD_PART;
             let mut count = 0;
             while let Some((place, last)) = places.get(count).zip(last)
                 && bytes < if count <= last { budget } else { ahead }
             {
                 sequences.push(place.sequence());
-                (bytes, count) = (bytes + size * u64::from(place.span()), count + 1);
+                bytes += size * u64::from(place.span());
+                count += 1;
             }
             chosen.push((wanted, places, count));
         }
@@ -127,7 +138,8 @@ impl Handover {
         Ok(())
     }
 
-    /// The places of a chunk, which then begins with the first of them: what is removed is not copied.
+    /// Looks up where a chunk's events are in the change log. Moves the start of the chunk past any
+    /// removed offsets, so that those are not copied.
     fn locate(
         &mut self,
         reader: &LogsReader,
@@ -147,7 +159,8 @@ impl Handover {
     }
 }
 
-/// The first of these changes, and at least one; `None` for each that cannot be read.
+/// Reads changes from the front of `sequences`, up to about `bytes_max` bytes but at least one
+/// change. A change that cannot be read is `None`.
 fn pick_past_damage(
     reader: &LogsReader,
     sequences: &[u64],

@@ -1,7 +1,8 @@
-//! [`Holding`]: where each offset of one log is at this replica. No IO.
+//! [`Holding`] tracks where this replica keeps each offset of one log. It does no IO.
 //!
-//! An offset is *removed* by its keyspace's rules, *archived*, *recent* (in the change log alone), or *missing*.
-//! A missing offset is *lost* if no other replica had it either, and *lacking* until that is known.
+//! An offset is *removed* (by its keyspace's rules), *archived*, *recent* (only in the change log),
+//! or *missing*. A missing offset is *lacking* while another replica may have it, and *lost* once
+//! no other replica had it either.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,16 +13,17 @@ use starling_clock::Stamp;
 use super::segment::Stored;
 use crate::partition_log::index::Place;
 
-/// Events in a [`Chunk`].
+/// Maximum number of events in a [`Chunk`].
 const CHUNK_EVENTS: usize = if cfg!(test) { 8 } else { 1024 };
 
 /// Consecutive recent events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Chunk {
     pub(super) offsets: Range<u64>,
-    /// The first of their changes. Late events put changes out of order.
+    /// The lowest sequence number among the events. Because of late events, that is not always the
+    /// first event's.
     pub(super) least: u64,
-    /// How many more events it takes.
+    /// How many more events may be added to the chunk.
     pub(super) room: usize,
 }
 
@@ -29,14 +31,14 @@ pub(super) struct Chunk {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
     pub(super) offset_bytes: u64,
-    /// It is taken again once the log has reached this offset.
+    /// The size is sampled again once the log has reached this offset.
     pub(super) until: u64,
 }
 
-/// A byte of an archive.
+/// The position of a byte in an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
-    /// The first offset of its file.
+    /// The first offset of the segment that contains the byte.
     pub(super) segment: u64,
     pub(super) byte: u64,
 }
@@ -44,24 +46,25 @@ pub(super) struct Position {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Holding {
-    /// Where the log ends.
+    /// The offset that the log's next event will get.
     pub(super) next: u64,
-    /// In offset order, without overlaps.
+    /// The archive's segments, in offset order and without overlaps.
     pub(super) segments: Vec<Arc<Stored>>,
-    /// The same.
+    /// The recent events, in offset order and without overlaps.
     pub(super) chunks: VecDeque<Chunk>,
     /// Retention has removed the offsets before this one.
     pub(super) expired: u64,
-    /// A client has. This may be within a batch.
+    /// A client's `DeleteRecords` request has removed the offsets before this one, which may be in
+    /// the middle of a batch.
     pub(super) deleted: u64,
-    /// In offset order, without overlaps.
+    /// The lost offsets, in order and without overlaps.
     pub(super) lost: Vec<Range<u64>>,
     /// The stamp of the first event, if that is known.
     pub(super) oldest: Option<Stamp>,
     pub(super) sample: Sample,
     /// See [`Self::known_offset_at`].
     pub(super) looked_up: Option<(Position, u64)>,
-    /// Up to this offset, each key has one record.
+    /// The log is compacted up to this offset: before it, each key has one record.
     pub(super) compacted: u64,
 }
 
@@ -94,7 +97,8 @@ impl Holding {
         self.oldest = None;
     }
 
-    /// The log goes on at `first` with these events. Returns whether none of its new offsets is missing.
+    /// Adds the events at `places`, from offset `first` on. Returns whether none of the log's new
+    /// offsets is missing.
     pub(super) fn extend(
         &mut self,
         first: u64,
@@ -117,7 +121,8 @@ impl Holding {
             match self.chunks.back_mut() {
                 _ if is_gone(least) => is_whole = false,
                 Some(last) if 0 < last.room && last.offsets.end == offsets.start => {
-                    (last.offsets.end, last.least) = (offsets.end, last.least.min(least));
+                    last.offsets.end = offsets.end;
+                    last.least = last.least.min(least);
                     last.room -= 1;
                 }
                 _ => self.chunks.push_back(Chunk { offsets, least, room: CHUNK_EVENTS - 1 }),
@@ -126,7 +131,7 @@ impl Holding {
         is_whole
     }
 
-    /// Replaces the chunk that ends where `rest` does.
+    /// Replaces a chunk with its uncopied `rest`, which ends at the same offset.
     pub(super) fn shorten(&mut self, rest: Chunk) {
         match self.chunks.binary_search_by_key(&rest.offsets.end, |chunk| chunk.offsets.end) {
             Ok(at) if rest.offsets.is_empty() => _ = self.chunks.remove(at),
@@ -140,7 +145,7 @@ impl Holding {
         &self.segments[self.segments.partition_point(|it| it.offsets.end <= offset)..]
     }
 
-    /// The first offsets from `from` on that are in no segment.
+    /// The first range of offsets at or after `from` that no segment covers.
     pub(super) fn unarchived(&self, mut from: u64) -> Range<u64> {
         for segment in self.segments_from(from) {
             if from < segment.offsets.start {
@@ -151,7 +156,7 @@ impl Holding {
         from..u64::MAX
     }
 
-    /// Adds a segment, or replaces the one that begins where it does.
+    /// Adds a segment, or replaces the segment that begins at the same offset.
     pub(super) fn put(&mut self, segment: Stored) {
         match self.segments.binary_search_by_key(&segment.offsets.start, |it| it.offsets.start) {
             Ok(at) => self.segments[at] = Arc::new(segment),
@@ -159,7 +164,7 @@ impl Holding {
         }
     }
 
-    /// Where a segment begins whose offsets are all removed.
+    /// The first offset of the oldest segment, if all offsets of that segment are removed.
     pub(super) fn dead_segment(&self) -> Option<u64> {
         self.segments.first().filter(|it| it.offsets.end <= self.start()).map(|it| it.offsets.start)
     }
@@ -168,7 +173,7 @@ impl Holding {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// The offsets of the chunks that are not removed.
+    /// The ranges of recent offsets, without those that are removed.
     pub(super) fn recent(&self) -> impl Iterator<Item = Range<u64>> {
         self.chunks.iter().map(|chunk| chunk.offsets.start.max(self.start())..chunk.offsets.end)
     }
@@ -177,7 +182,7 @@ impl Holding {
         self.recent().map(|it| it.end - it.start).sum()
     }
 
-    /// An estimate, before compression.
+    /// The estimated size of the recent events, before compression.
     pub(super) fn recent_bytes(&self) -> u64 {
         self.recent_offsets() * self.sample.offset_bytes
     }
@@ -196,7 +201,7 @@ impl Holding {
         None
     }
 
-    /// The offset at a position, if that has been looked up last.
+    /// The offset at `position`, if that is the position that was looked up last.
     pub(super) fn known_offset_at(&self, position: Position) -> Option<u64> {
         self.looked_up.filter(|(known, _)| *known == position).map(|(_, offset)| offset)
     }
@@ -214,14 +219,14 @@ impl Holding {
         uncovered(self.start()..self.next, archived.chain(self.recent()).chain(others.to_vec()))
     }
 
-    /// No replica has these offsets.
+    /// Marks these offsets as lost: no replica has them.
     pub(super) fn lose(&mut self, offsets: Range<u64>) {
         let all = self.start()..self.next;
         let others = uncovered(all.clone(), self.lost.drain(..).chain([offsets]));
         self.lost = uncovered(all, others.into_iter());
     }
 
-    /// Offsets that are here again are no longer lost. Returns whether that has changed anything.
+    /// Unmarks lost offsets that this replica has again. Returns whether `lost` changed.
     pub(super) fn forget_found(&mut self) -> bool {
         let before = std::mem::take(&mut self.lost);
         self.lost = self.missing_beside(&self.missing_beside(&before));

@@ -1,10 +1,11 @@
-//! The background work on archives, and whose turn it is.
+//! Schedules the background work on archives: retention, handovers from the change log, compaction
+//! and purges.
 //!
 //! Invariants:
 //!
-//! - There is one job at a time. Each of its steps counts as soon as it is done.
-//! - Retention comes first, so that nothing is copied that it would remove. A compaction pauses after each segment,
-//!   and takes turns with the handovers that the change log waits for.
+//! - Only one job runs at a time. Each of its steps takes effect as soon as it is done.
+//! - Retention runs first, so that no event is copied only to be removed. A compaction can pause
+//!   between segments, and takes turns with the handovers that the change log is waiting for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use super::sightings::Sightings;
 use crate::partition_log::reader::LogsReader;
 use crate::{Error, LogTrim, Progress, RetentionRule};
 
-/// Logs without a deadline are considered for compaction at every so many reviews.
+/// Logs without a compaction deadline are considered for compaction once in this many reviews.
 const REVIEWS_PER_COMPACTION: u64 = 6;
 /// A compaction pauses after this many steps, once it is between two segments.
 const COMPACTION_STEPS: usize = 32;
@@ -37,12 +38,13 @@ pub(crate) struct ArchiveJob {
     reader: LogsReader,
     work: Work,
     steps: usize,
-    /// Whether there is more to do.
+    /// The result of the last step: whether there is more to do, or an error.
     outcome: Result<bool, Error>,
 }
 
 impl ArchiveJob {
-    /// Whether it copies events, whose cuts must be on disk before its first step.
+    /// Whether the job is a handover. If so, the cuts of the events that it copies must be on disk
+    /// before its first step.
     pub(crate) fn is_handover(&self) -> bool {
         matches!(self.work, Work::Handover(_))
     }
@@ -63,7 +65,7 @@ impl ArchiveJob {
     }
 }
 
-/// What is due. Times are in milliseconds.
+/// Tracks which work is due. Times are in milliseconds.
 pub(super) struct Schedule {
     is_running: bool,
     was_handover: bool,
@@ -71,14 +73,15 @@ pub(super) struct Schedule {
     compact_at: u64,
     is_expiry_due: bool,
     sightings: Sightings,
-    /// The logs to archive up to their ends, because a size or a deadline holds for their recent events too.
+    /// The logs to archive completely, because a size limit or a compaction deadline also applies
+    /// to their events in the change log.
     urgent: BTreeSet<LogId>,
     /// When each log with a deadline was last found due for compaction.
     compacted_at: BTreeMap<LogId, u64>,
     to_compact: BTreeSet<LogId>,
-    /// The log that was compacted last: they take turns.
+    /// The log that was compacted last, so that logs can take turns.
     compacted: LogId,
-    /// The log whose pass may go on, and that pass while it pauses.
+    /// The log whose compaction may continue. `paused` holds that compaction between jobs.
     compacting: Option<LogId>,
     paused: Option<Box<Compaction>>,
 }
@@ -103,12 +106,14 @@ impl Default for Schedule {
 }
 
 impl Schedule {
-    /// Settings have changed.
+    /// Makes the next review due at once, because settings have changed.
     pub(super) fn hurry(&mut self) {
-        (self.review_at, self.compact_at) = (0, 0);
+        self.review_at = 0;
+        self.compact_at = 0;
     }
 
-    /// Ends the compaction of these logs, and forgets their times.
+    /// Cancels the compaction of the logs for which `is_over` is true, and forgets their recorded
+    /// times.
     pub(super) fn cancel(&mut self, is_over: impl Fn(LogId) -> bool) {
         self.compacting.take_if(|log| is_over(*log));
         self.paused.take_if(|pass| is_over(pass.log));
@@ -123,8 +128,8 @@ impl Archive {
         self.schedule.is_running
     }
 
-    /// The next job. The change log wants to drop the changes before `leaving`, and other work that takes space is
-    /// done only if there `is_room`.
+    /// Begins the next job. `leaving` is set if the change log wants to drop the changes before
+    /// that sequence number. Any other work that takes space is done only if `is_room` is true.
     pub(crate) fn begin_job(
         &mut self,
         now_ms: u64,
@@ -150,15 +155,16 @@ impl Archive {
     }
 
     /// # Errors
-    /// That of the job. A later one does what is left.
+    /// The job's error. A later job does the remaining work.
     pub(crate) fn finish_job(&mut self, job: ArchiveJob) -> Result<(), Error> {
         let schedule = &mut self.schedule;
         schedule.is_running = false;
         match job.work {
             Work::Expiry(_) => self.note_starts(),
             Work::Handover(handover) => {
-                // Archives have grown, perhaps beyond their sizes.
-                (schedule.was_handover, schedule.is_expiry_due) = (true, job.outcome.is_ok());
+                // The archives have grown, perhaps beyond their size limits, so retention is due.
+                schedule.was_handover = true;
+                schedule.is_expiry_due = job.outcome.is_ok();
                 self.suspects.extend(handover.damaged);
             }
             Work::Purge(purge) => {
@@ -178,7 +184,7 @@ impl Archive {
         job.outcome.map(drop)
     }
 
-    /// Looks at the logs with bounds of their own.
+    /// Checks the logs whose keyspaces have size or age limits of their own.
     fn review_bounds(&mut self, now_ms: u64) {
         let interval_ms = self.store.config.logs.expire_interval_ms;
         self.schedule.sightings.pass(now_ms, 2 * interval_ms);
@@ -189,14 +195,16 @@ impl Archive {
             else {
                 continue;
             };
-            // An estimate can miss a few large events, so this goes by the most that the recent ones can take.
+            // The sampled estimate can miss a few large events, so assume the largest size that the
+            // recent events can have.
             let most = holding.recent_offsets().saturating_mul(EVENT_SIZE_LIMIT as u64);
             let recent = most.min(self.store.config.change_bytes_max).max(holding.recent_bytes());
             if own.bytes.is_some_and(|it| it < holding.archived_bytes().saturating_add(recent)) {
                 self.schedule.urgent.insert(log);
             }
             if let Some(age_ms) = own.age_ms.filter(|_| !mutation::is(Mutation::AgeIgnored)) {
-                // The time that storage is told may be that much out of date.
+                // Add a margin, because the time that storage is given may be out of date by this
+                // much.
                 let age_ms = age_ms.saturating_add(2 * interval_ms);
                 has_expired |=
                     holding.expire(self.schedule.sightings.note(log, holding.next, age_ms));
@@ -227,7 +235,8 @@ impl Archive {
                 continue;
             };
             let LogTrim { compaction_lag_ms, compaction_lag_ms_max, .. } = self.trims[&log];
-            // The other half of the time is for the pass itself.
+            // Start a pass after half of the allowed time, which leaves the other half for the pass
+            // itself.
             let period_ms = compaction_lag_ms_max
                 .zip(compaction_lag_ms)
                 .map(|(max, min)| max.saturating_sub(min) / 2);
@@ -243,10 +252,11 @@ impl Archive {
         }
     }
 
-    /// `None` if the log is not compacted.
+    /// Which of the log's records are old enough for compaction; `None` if the log is not a
+    /// compacted one.
     fn ripe(&self, log: LogId, now_ms: u64) -> Option<Ripe> {
         let trim = self.trims.get(&log)?;
-        // Without a lag, it does not matter how far stamps are ahead of this time.
+        // A lag of 0 admits every record, even one whose stamp is ahead of `now_ms`.
         let before = |ms| if ms == 0 { u64::MAX } else { now_ms.saturating_sub(ms) };
         let spared_for_ms =
             trim.compaction_lag_ms_max.map_or(self.store.config.change_age_ms_max, |_| 0);
@@ -269,7 +279,7 @@ impl Archive {
 
     fn rewrite(&mut self, now_ms: u64) -> Option<Work> {
         let Some(purge) = self.next_purge() else { return self.compaction(now_ms) };
-        // Both write the same file.
+        // Abandon a paused rewrite of the same log, because the purge uses the same temporary file.
         self.schedule.paused.take_if(|pass| pass.log == purge.log && pass.is_rewriting());
         Some(Work::Purge(Box::new(purge)))
     }
@@ -282,7 +292,8 @@ impl Archive {
             to_compact.remove(&log);
             let begin = |ripe| Box::new(self.store.look(log, |it| Compaction::new(log, it, ripe)));
             self.schedule.paused = self.ripe(log, now_ms).map(begin);
-            (self.schedule.compacted, self.schedule.compacting) = (log, Some(log));
+            self.schedule.compacted = log;
+            self.schedule.compacting = Some(log);
         }
         self.schedule.paused.take().map(Work::Compaction)
     }

@@ -1,4 +1,5 @@
-//! What the logs lack at this replica, and what comes of asking the others for it.
+//! Lists the offsets that this replica's logs lack, and stores what other replicas send for those
+//! offsets.
 
 use std::ops::Range;
 
@@ -10,17 +11,18 @@ use super::holding::Holding;
 use crate::Error;
 use crate::partition_log::types::Logged;
 
-/// Lost offsets are asked for again after this many `expire_interval_ms`: a replica may have got them since.
+/// Lost offsets are requested again after this many times `expire_interval_ms`, because another
+/// replica may have received them since.
 const INTERVALS_PER_COMPARISON: u64 = 360;
-/// Ranges of one log that are listed at a time.
+/// Maximum number of ranges in one [`Lack`].
 const RANGES_MAX: usize = 1024;
 
-/// Offsets that a log should have here, and has not.
+/// Offsets of a log that this replica should have but does not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lack {
     /// The log.
     pub log: LogId,
-    /// What to ask other replicas for, in order.
+    /// The ranges of offsets to request from other replicas, in order.
     pub offsets: Vec<Range<u64>>,
 }
 
@@ -33,7 +35,8 @@ impl Archive {
         self.suspects.iter().copied().filter(|log| self.is_lacking(*log)).collect()
     }
 
-    /// What is lacking, and now and then what is lost.
+    /// The offsets to request from other replicas: the lacking ones, and occasionally also the lost
+    /// ones.
     pub(crate) fn take_lacks(&mut self, now_ms: u64) -> Vec<Lack> {
         if self.policies.is_none() || mutation::is(Mutation::NoBackfill) {
             return Vec::new();
@@ -41,7 +44,8 @@ impl Archive {
         self.suspects = self.lacking_logs().into_iter().collect();
         let lack = |log, holding: &Holding, mut offsets: Vec<Range<u64>>| {
             offsets.truncate(RANGES_MAX);
-            // A replica gives a batch only to those who ask for its first offset.
+            // The log may begin in the middle of a batch, and a replica sends a batch only if asked
+            // for its first offset. So ask from further back.
             if offsets.first()?.start == holding.deleted {
                 offsets[0].start = holding.deleted.saturating_sub(SPAN_MAX.into());
             }
@@ -57,7 +61,8 @@ impl Archive {
         suspects.filter_map(|(log, it)| lack(*log, it, it.lacking())).collect()
     }
 
-    /// Archives those of another replica's events that are missing here. No replica has the offsets `nowhere`.
+    /// Archives those of another replica's `events` that are missing here. Marks the missing
+    /// offsets in `nowhere` as lost, because no replica has them.
     ///
     /// # Errors
     /// As [`Self::add`].

@@ -1,4 +1,5 @@
-//! [`Purge`]: rewrites one segment of an archive if it has erased values. Segments that are written later have none.
+//! [`Purge`] rewrites one segment of an archive if it contains erased values. Segments written
+//! after an erasure never contain its values.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::erasures::{Erasures, Extent};
 use crate::log::spare_path;
 use crate::partition_log::types::Logged;
 
-/// Events that a step reads.
+/// Maximum number of events that one step reads.
 const STEP_EVENTS: usize = 1 << 13;
 
 /// How far the archive of a log is purged.
@@ -22,26 +23,27 @@ const STEP_EVENTS: usize = 1 << 13;
 pub(super) struct Progress {
     /// The segments before this offset are done.
     done: u64,
-    /// The events before this offset go with their keys.
+    /// The events before this offset are removed entirely, including their keys.
     obsolete: u64,
-    /// A job works on it.
+    /// Whether a job is working on this log.
     is_taken: bool,
-    /// It waits for the next review.
+    /// Whether the last job failed. If so, the log waits for the next review.
     pub(super) has_failed: bool,
 }
 
-/// See the module documentation. It reads until it meets such a value, and then begins again with a copy.
+/// See the module documentation. A purge only reads until it finds an erased value. It then starts
+/// again at the beginning of the segment, and writes a redacted copy.
 pub(super) struct Purge {
     pub(super) log: LogId,
     progress: Progress,
-    /// `None` after the last segment.
+    /// The segment to purge; `None` after the last segment.
     old: Option<Arc<Stored>>,
     next: u64,
     copy: Option<SegmentWriter>,
 }
 
 impl Purge {
-    /// Returns whether there is more to do.
+    /// Does one step of the purge; returns whether there is more to do.
     pub(super) fn step(&mut self, store: &Store) -> Result<bool, Error> {
         let path = format!("{}/{COPY}", dir_of(self.log));
         let stepped = self.try_step(store, &path);
@@ -53,7 +55,7 @@ impl Purge {
 
     fn try_step(&mut self, store: &Store, path: &str) -> Result<bool, Error> {
         let Some(old) = &self.old else {
-            // A failed write may have left it.
+            // A failed write may have left a temporary file with erased values.
             let _files = store.files();
             return remove_if_there(&*store.disk, &spare_path(&dir_of(self.log))).map(|()| false);
         };
@@ -62,12 +64,12 @@ impl Purge {
         } else {
             Vec::new()
         };
-        // Nothing reads the end of a ragged file.
+        // Always rewrite a ragged file: its tail is never read, and may hold erased values.
         let mut has_erased = old.is_ragged;
         for logged in &mut events {
             if logged.next() <= self.progress.obsolete && !logged.change.event.is_hole() {
-                (*logged, has_erased) =
-                    (Logged::hole(self.log, logged.offset, logged.change.event.span()), true);
+                *logged = Logged::hole(self.log, logged.offset, logged.change.event.span());
+                has_erased = true;
             }
             has_erased |= store.erasures.redact(&mut logged.change.event);
             self.next = logged.next();
@@ -75,7 +77,7 @@ impl Purge {
         match &mut self.copy {
             _ if events.is_empty() => {
                 let mut files = store.files();
-                // If it has grown meanwhile, the next job reads it again.
+                // If the segment has grown meanwhile, the next job reads it again.
                 if store.look(self.log, |it| it.segments.iter().any(|it| Arc::ptr_eq(it, old))) {
                     self.copy
                         .take()
@@ -102,12 +104,12 @@ impl Purge {
 }
 
 impl Archive {
-    /// The erasures that it applies to whatever it writes.
+    /// The erasures that are applied to everything written to archives.
     pub(crate) fn erasures(&self) -> &Erasures {
         &self.store.erasures
     }
 
-    /// Lets jobs rewrite the archives within `extent`.
+    /// Schedules a purge of the archives that `extent` affects.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -146,7 +148,7 @@ impl Archive {
         Some(Purge { log, progress: *progress, old, next, copy: None })
     }
 
-    /// `outcome` is that of its last step.
+    /// Records the progress of a purge job. `outcome` is the result of its last step.
     pub(super) fn end_purge(&mut self, purge: &Purge, outcome: &Result<bool, Error>) {
         // Another pass may have begun meanwhile.
         let Some(progress) = self.purges.get_mut(&purge.log).filter(|it| it.is_taken) else {

@@ -1,4 +1,5 @@
-//! The record of an event in an archive. See FORMAT.md, "Archive".
+//! Encodes and decodes the records of an archive, which has one record per offset. See FORMAT.md,
+//! "Archive".
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -9,11 +10,11 @@ use crate::partition_log::index::Place;
 use crate::partition_log::types::Logged;
 use crate::{Change, changes, varint};
 
-/// The record of an event that is not here.
+/// The record for an event that this replica does not have.
 pub(super) const MISSING: [u8; 1] = [0];
-/// That of each offset of a batch but the last one, which has the event.
+/// The record for each offset of a batch except the last. The last offset's record holds the event.
 pub(super) const PART: [u8; 1] = [1];
-/// That of an offset whose event was compacted away.
+/// The record for an offset whose event was compacted away.
 pub(super) const REMOVED: [u8; 1] = [2];
 
 /// Appends the record of an event: its place, and its change as in the change log.
@@ -24,7 +25,7 @@ pub(crate) fn encode(logged: &Logged, out: &mut Vec<u8>) {
     packed::put_change(arrival, event, out);
 }
 
-/// Decodes the record of the event that ends at this offset; `None` if the record has none.
+/// Decodes the record of the event that ends at this offset; `None` if the record holds no event.
 pub(crate) fn decode(offset: u64, record: &Bytes) -> Result<Option<Logged>, DecodeError> {
     if [MISSING, PART, REMOVED].iter().any(|it| record[..] == *it) {
         return Ok(None);

@@ -1,6 +1,6 @@
-//! Finds out after a start where each offset of each log is.
+//! Recovers the archives after a start: finds out where each offset of each log is stored.
 //!
-//! Damage is recorded and passed over: it never keeps the node from starting.
+//! Damage is recorded and skipped: it never keeps the node from starting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn parse_dir(name: &str) -> Option<LogId> {
 }
 
 impl Files<'_> {
-    /// Opens the archives of logs that end at these offsets.
+    /// Opens all archives. `ends` has the offset at which each log ends.
     pub(super) fn open_all(&mut self, ends: &BTreeMap<LogId, u64>) -> Result<(), Error> {
         let disk = &*self.store.disk;
         if !disk.exists(DIR).map_err(Error::io("look for", DIR))? {
@@ -41,7 +41,8 @@ impl Files<'_> {
     }
 
     fn open(&mut self, log: LogId, end: u64) -> Result<(), Error> {
-        let (store, dir) = (self.store, dir_of(log));
+        let store = self.store;
+        let dir = dir_of(log);
         store.change(log, |_| {});
         let mut reached = 0;
         for name in store.disk.list(&dir).map_err(Error::io("list", &dir))? {
@@ -55,7 +56,7 @@ impl Files<'_> {
                     _ = store.damage.note_error(FoundBy::Start, &error);
                 }
                 Err(error) => return Err(error),
-                // A repair may find more in it.
+                // Keep a file that is damaged from its start: a repair may still find events in it.
                 Ok(it) if it.offsets.is_empty() && it.is_ragged && first <= end => {}
                 Ok(it) if it.offsets.end.min(end) <= reached.max(first - 1) => {
                     self.remove(log, first - 1)?;
@@ -63,7 +64,8 @@ impl Files<'_> {
                 Ok(stored) => store.change(log, |holding| {
                     if let Some(last) = holding.segments.last_mut().filter(|_| first <= reached) {
                         let last = Arc::make_mut(last);
-                        (last.offsets.end, last.is_ragged) = (first - 1, true);
+                        last.offsets.end = first - 1;
+                        last.is_ragged = true;
                     }
                     reached = stored.offsets.end;
                     holding.put(stored);
@@ -73,11 +75,14 @@ impl Files<'_> {
         if end < reached { self.cut(log, end) } else { Ok(()) }
     }
 
-    /// Ends the last segment where its log ends. After a repair, the log may give later offsets to other events.
+    /// Truncates the last segment to the end of its log. After a repair, the log may assign the
+    /// later offsets to other events.
     fn cut(&mut self, log: LogId, end: u64) -> Result<(), Error> {
-        let (store, dir) = (self.store, dir_of(log));
+        let store = self.store;
+        let dir = dir_of(log);
         let Some(last) = store.look(log, |it| it.segments.last().cloned()) else { return Ok(()) };
-        let (first, mark) = (last.offsets.start, last.mark_before(end));
+        let first = last.offsets.start;
+        let mark = last.mark_before(end);
         let file = Segment::open(&*store.disk, &dir, LogKind::Archive, first + 1)?;
         let mut frames = file.frames(mark.offset, mark.number);
         let (length, from) = loop {
@@ -88,7 +93,8 @@ impl Files<'_> {
                 Err(error) => return Err(error),
             }
         };
-        // The events that share a frame with later ones are written again.
+        // Truncation removes whole frames, so the events before `end` in the last frame are written
+        // again.
         let count = usize::try_from(end - from).unwrap_or(usize::MAX);
         let mut events = store.read(log, from, count, 1 << 20).unwrap_or_default();
         events.retain(|logged| logged.next() <= end);
@@ -104,9 +110,10 @@ impl Files<'_> {
     }
 }
 
-/// Reads from the index of a log which of its events are in the change log alone.
+/// Reads a log's index to find the events that are only in the change log.
 pub(super) fn find_recent(reader: &LogsReader, log: LogId) -> Result<(), Error> {
-    let (store, end) = (&reader.archive, reader.end(log).next);
+    let store = &reader.archive;
+    let end = reader.end(log).next;
     let kept = reader.changes.kept();
     let is_gone = |change| kept.is_gone(change);
     for from in reader.run_starts(log) {

@@ -1,4 +1,5 @@
-//! Estimates the size of a log's recent events, which its index does not have. Nothing is removed by an estimate.
+//! Estimates the size of a log's recent events (those only in the change log), because the log's
+//! index stores no sizes. No event is ever removed on the basis of an estimate.
 
 use std::ops::Range;
 
@@ -7,13 +8,13 @@ use starling_event::LogId;
 use super::holding::Sample;
 use crate::partition_log::reader::LogsReader;
 
-/// Events that are read for an estimate.
+/// The number of events to read for an estimate.
 const SAMPLES: u64 = 8;
-/// What a stored event takes beside its key, attributes and payload, in bytes.
+/// The bytes that a stored event takes in addition to its key, attributes and payload.
 const EVENT_OVERHEAD: u64 = 40;
 
-/// The average bytes of a recent offset, before compression. Reads some events if the log has grown by a quarter
-/// since the last time.
+/// The average size of a recent offset in bytes, before compression. Reads a new sample if the
+/// recent part of the log has grown by a quarter since the last one.
 pub(super) fn offset_bytes(reader: &LogsReader, log: LogId) -> u64 {
     let (sample, next) = reader.archive.look(log, |holding| (holding.sample, holding.next));
     if next < sample.until {

@@ -1,9 +1,10 @@
-//! One file of an archive: how it is opened after a start, read and written. See FORMAT.md, "Archive".
+//! Opens, reads and writes one segment file of an archive. See FORMAT.md, "Archive".
 //!
 //! Invariants:
 //!
-//! - A file gets its name only once it is on disk. What is appended later counts once it is synced.
-//! - An index is written after that, so a file that matches its index needs no recovery.
+//! - A new file gets its final name only once it is synced. Data that is appended later becomes
+//!   visible only once it is synced.
+//! - The index is written after the sync, so a file that matches its index needs no recovery.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,27 +22,31 @@ use crate::partition_log::archive_index::{self, SegmentIndex};
 use crate::partition_log::types::Logged;
 use crate::{DamageLog, Disk, Error, FoundBy, varint};
 
-/// The greatest distance of marks in bytes, unless an event is larger. They are closer in small files.
+/// The greatest distance in bytes between two marks (the points to which a read can seek), unless
+/// one event is larger. Marks are closer together in small files.
 const MARK_DISTANCE_MAX: u64 = 256 << 10;
 /// Smaller frames gain next to nothing by compression.
 const COMPRESS_FROM: usize = 512;
-/// Frames are written once they have this many bytes, so that one small buffer serves for all.
+/// Buffered frames are written out at this many bytes, so that one small buffer is enough.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// What memory has of a file. The event with offset n is its record n + 1.
+/// The description of a segment file that is kept in memory. The event at offset n is record n + 1
+/// of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stored {
     pub(super) offsets: Range<u64>,
     pub(super) bytes: u64,
     pub(super) greatest: Stamp,
     pub(super) marks: Vec<Mark>,
-    /// The file does not end with those offsets, so it takes no more and gets no index.
+    /// Whether the file has more bytes after `offsets`, for example damaged ones. Such a file is
+    /// never appended to, and gets no index.
     pub(super) is_ragged: bool,
 }
 
 impl Stored {
-    /// Describes the segment that begins with record `first`, and makes it durable if a crash has interrupted a
-    /// write. Of a damaged one without an index, it describes the part before the damage.
+    /// Describes the segment that begins with record `first`, and makes it durable if a crash
+    /// interrupted a write. If the segment is damaged and has no index, describes the part before
+    /// the damage.
     pub(super) fn open(
         disk: &dyn Disk,
         dir: &str,
@@ -69,7 +74,8 @@ impl Stored {
         (stored.bytes, stored.is_ragged) = match recovered {
             Ok(it) => (it.segment.len, it.next - 1 != stored.offsets.end),
             Err(error @ Error::Corrupt { .. }) => {
-                // Once the next segment begins where the damage does, there is nothing to repair.
+                // Report the damage, unless the next segment begins where the damage does: then no
+                // event is missing.
                 let next = segment_path(dir, stored.offsets.end + 1);
                 if stored.offsets.is_empty()
                     || !disk.exists(&next).map_err(Error::io("look for", &next))?
@@ -104,7 +110,8 @@ impl Stored {
         self.marks[self.marks.partition_point(|mark| mark.number <= offset + 1) - 1]
     }
 
-    /// The first offset of the frame that has this byte; an earlier one if the file is unreadable.
+    /// The first offset of the frame that contains this byte, or an earlier offset if the file is
+    /// unreadable.
     pub(super) fn offset_at(&self, byte: u64, file: Option<&Segment>) -> u64 {
         let marks = self.marks.iter().take_while(|mark| mark.offset <= byte);
         let Some(&Mark { mut number, offset }) = marks.last() else { return self.offsets.start };
@@ -120,13 +127,14 @@ impl Stored {
         if !self.is_ragged && !self.offsets.is_empty() {
             let next = self.offsets.end + 1;
             let contents = archive_index::encode(self.bytes, next, self.greatest, &self.marks);
-            // Without it, the next start reads the segment.
+            // A failure is harmless: without an index, the next start reads the segment.
             let _ = archive_index::write(disk, path, &contents);
         }
     }
 
-    /// Consecutive events from offset `from` on: at most `limit`, and none after they hold `bytes_max` bytes.
-    /// Records that stand for missing events are passed over at the beginning, and end the page elsewhere.
+    /// Reads at most `limit` consecutive events from offset `from` on, and stops once they hold
+    /// `bytes_max` bytes. Records that stand for missing events are skipped at the beginning of the
+    /// page, and end the page anywhere else.
     pub(super) fn read(
         &self,
         file: &Segment,
@@ -136,7 +144,8 @@ impl Stored {
         let mark = self.mark_before(from);
         let chunk = bytes_max.saturating_add(2 * FRAME_RECORDS_TARGET);
         let mut frames = file.frames(mark.offset, mark.number).chunked(chunk);
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         // The offsets after `events` that compaction has emptied.
         let mut empty = from..from;
         'frames: loop {
@@ -189,9 +198,9 @@ fn holes(log: LogId, offsets: Range<u64>) -> impl Iterator<Item = Logged> {
 pub(super) struct SegmentWriter {
     file: Segment,
     stored: Stored,
-    /// Records before this one were on disk when it began.
+    /// The records before this number were already on disk when the writer was created.
     durable: u64,
-    /// The records of the next frame, and their number.
+    /// The encoded records of the next frame. `count` says how many there are.
     records: Vec<u8>,
     count: u64,
     frames: Vec<u8>,
@@ -224,14 +233,15 @@ impl SegmentWriter {
         self.stored.offsets.end
     }
 
-    /// Writes events, of which each ends after the one before.
+    /// Writes events, each of which must end at a later offset than the one before.
     pub(super) fn write(&mut self, events: &[Logged]) -> Result<(), Error> {
-        let (mut record, before) = (Vec::new(), self.stored.bytes);
+        let mut record = Vec::new();
+        let before = self.stored.bytes;
         for logged in events {
             if WRITE_BYTES <= self.frames.len() {
                 self.write_frames(before)?;
             }
-            // Only a segment of an earlier release, which compaction is copying, has such a gap.
+            // A gap occurs only when compaction copies a segment that an earlier release wrote.
             self.fill(logged.offset, &super::record::MISSING);
             if logged.change.event.is_hole() {
                 self.fill(logged.next(), &REMOVED);
@@ -247,11 +257,11 @@ impl SegmentWriter {
         self.write_frames(before)
     }
 
-    /// If that fails, the file is cut back to `before` bytes.
+    /// Writes the buffered frames. If that fails, truncates the file to `before` bytes.
     fn write_frames(&mut self, before: u64) -> Result<(), Error> {
         let Segment { file, path, .. } = &self.file;
         if let Err(error) = file.write_at(&self.frames, self.stored.bytes) {
-            // On a full disk, the part that did fit is better spent elsewhere.
+            // The disk may be full, so free the space that the partial write took.
             let _ = file.truncate(before);
             return Err(Error::io("write", path)(error));
         }
@@ -265,7 +275,8 @@ impl SegmentWriter {
     }
 
     fn push(&mut self, record: &[u8]) {
-        // Whoever reads the small records need not read a large one.
+        // Start a new frame, so that reading the small records does not mean reading a large one
+        // too.
         if FRAME_RECORDS_TARGET < self.records.len() + record.len() {
             self.end_frame();
         }
@@ -287,7 +298,7 @@ impl SegmentWriter {
         }
     }
 
-    /// Syncs the file. Returns its present name, and what it holds.
+    /// Syncs the file. Returns its current path and its description.
     pub(super) fn finish(self) -> Result<(String, Stored), Error> {
         let Segment { file, path, file_len, .. } = self.file;
         if self.stored.bytes < file_len {

@@ -1,7 +1,8 @@
-//! The named values that say which offsets retention has removed, and which no replica has. See FORMAT.md, "Starts
-//! of logs".
+//! Encodes the named values that store, for each log, which offsets retention has removed and which
+//! no replica has. See FORMAT.md, "Starts of logs".
 //!
-//! They are written soon after they change. If a crash comes first, retention removes the same events again.
+//! The values are written soon after they change. If a crash comes first, retention removes the
+//! same events again.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +15,16 @@ use crate::types::META_VALUE_SIZE_MAX;
 use crate::varint;
 
 const PREFIX: &str = "log-starts-";
-/// The logs are spread over this many values, of which only those are written that have changed.
+/// The logs are spread over this many named values, so that only the values that changed need to be
+/// written.
 const VALUES: u64 = 64;
-/// Lost ranges that are stored for a log. The other replicas are asked about the rest again after a start.
+/// Maximum number of lost ranges stored per log. After a start, the other replicas are asked again
+/// for any further ranges.
 const LOST_MAX: usize = 16;
-/// The most that one log takes.
+/// The maximum encoded size of one log's entry, in bytes.
 const ENTRY_SIZE_MAX: usize = 32 + 20 * LOST_MAX;
 
-/// The values that differ from those in `metas`.
+/// Encodes the values, and returns those that differ from the stored ones in `metas`.
 pub(super) fn changed(
     holdings: &BTreeMap<LogId, Holding>,
     metas: &BTreeMap<String, Bytes>,
@@ -42,7 +45,8 @@ pub(super) fn changed(
     named.filter(|(name, value)| *value != metas.get(name).cloned().unwrap_or_default()).collect()
 }
 
-/// Applies the stored values to logs whose ends are known. A repair may have shortened those.
+/// Applies the stored values to the logs. The end of each log must already be known, because a
+/// repair may have shortened the log.
 pub(super) fn restore(holdings: &mut BTreeMap<LogId, Holding>, metas: &BTreeMap<String, Bytes>) {
     for (_, value) in metas.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
         let from = &mut Reader(value);

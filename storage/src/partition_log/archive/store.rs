@@ -1,11 +1,14 @@
-//! [`Store`]: the files of all archives and what they hold, shared by readers, the writer and its job.
+//! [`Store`]: the files of all archives and the record of what they hold. Readers, the writing
+//! thread and the archive job share it.
 //!
 //! Invariants:
 //!
-//! - A log holds no descriptor and no buffer: each read and each write opens its file.
-//! - Files change only through a [`Files`], of which there is one at a time. Readers never wait for a sync.
-//! - The files of a dropped log go one by one. An archive that is begun after a drop names it, so that a start
-//!   can tell it from what is left of the one before.
+//! - A log keeps no open file and no buffer: each read and each write opens its file.
+//! - Files change only through a [`Files`] guard, and only one guard exists at a time. Readers
+//!   never wait for a sync.
+//! - The files of a dropped log are removed one by one. If the log gets a new archive, a marker
+//!   file names the drop, so that recovery can tell the new archive from the remains of the old
+//!   one.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,11 +26,12 @@ use crate::partition_log::archive_index;
 use crate::partition_log::types::Logged;
 use crate::{Config, DamageLog, Disk, Error, Lsn};
 
-/// The name of the empty file that says after which drop an archive was begun starts with this.
+/// The prefix of the empty marker file whose name says after which drop an archive was created.
 const SINCE: &str = "since-";
-/// A segment grows to this part of its archive, since only whole segments are freed.
+/// A segment grows to the size of its archive divided by this. Only whole segments can be freed, so
+/// an archive needs several.
 const SEGMENTS_MIN: u64 = 8;
-/// It may always grow to this part of the greatest size.
+/// However small the archive, a segment may grow to the maximum segment size divided by this.
 const SMALL_PART: u64 = 64;
 
 /// See the module documentation.
@@ -37,7 +41,8 @@ pub(crate) struct Store {
     pub(super) damage: DamageLog,
     pub(crate) erasures: Erasures,
     holdings: RwLock<BTreeMap<LogId, Holding>>,
-    /// Held while a name is opened, and exclusively while it is given to another file.
+    /// Held for reading while a segment is opened by name, and for writing while a segment is
+    /// replaced or removed.
     names: RwLock<()>,
     drops: Mutex<Drops>,
 }
@@ -47,13 +52,13 @@ pub(crate) struct Store {
 pub(super) struct Drops {
     /// By log: the last record of the write-ahead log before its latest drop.
     pub(super) latest: BTreeMap<LogId, Lsn>,
-    /// Those that may still have files.
+    /// The dropped logs that may still have files.
     pub(super) gone: BTreeSet<LogId>,
-    /// Those that were dropped since the current job began, which must leave them alone.
+    /// The logs that were dropped since the current job began. The job must not touch them.
     pub(super) during_job: BTreeSet<LogId>,
 }
 
-/// The right to change files.
+/// A guard that gives the exclusive right to change archive files.
 pub(super) struct Files<'a> {
     pub(super) store: &'a Store,
     pub(super) drops: MutexGuard<'a, Drops>,
@@ -61,8 +66,15 @@ pub(super) struct Files<'a> {
 
 impl Store {
     pub(super) fn new(disk: Arc<dyn Disk>, config: Config, damage: DamageLog) -> Self {
-        let (erasures, holdings, names, drops) = Default::default();
-        Self { disk, config, damage, erasures, holdings, names, drops }
+        Self {
+            disk,
+            config,
+            damage,
+            erasures: Erasures::default(),
+            holdings: RwLock::default(),
+            names: RwLock::default(),
+            drops: Mutex::default(),
+        }
     }
 
     pub(super) fn holdings(&self) -> RwLockReadGuard<'_, BTreeMap<LogId, Holding>> {
@@ -85,12 +97,12 @@ impl Store {
         Files { store: self, drops: self.drops.lock().unwrap_or_else(PoisonError::into_inner) }
     }
 
-    /// The same without waiting for a job's write.
+    /// Like [`Self::files`], but returns `None` instead of waiting for a job's write.
     pub(super) fn try_files(&self) -> Option<Files<'_>> {
         Some(Files { store: self, drops: self.drops.try_lock().ok()? })
     }
 
-    /// The same for a job; `None` if the log was dropped since that began.
+    /// Like [`Self::files`], for a job. Returns `None` if the log was dropped since the job began.
     pub(super) fn files_for_job(&self, log: LogId) -> Option<Files<'_>> {
         Some(self.files()).filter(|files| !files.drops.during_job.contains(&log))
     }
@@ -106,13 +118,14 @@ impl Store {
         self.look(log, |holding| holding.lost.iter().fold(holding.start(), after))
     }
 
-    /// Whether another replica may have some of these offsets, which this one should have and has not.
+    /// Whether any of these offsets is lacking: missing at this replica, but perhaps available at
+    /// another.
     pub(crate) fn lacks(&self, log: LogId, offsets: Range<u64>) -> bool {
         let meets = |it: &Range<u64>| it.start < offsets.end && offsets.start < it.end;
         !offsets.is_empty() && self.look(log, Holding::lacking).iter().any(meets)
     }
 
-    /// The offsets from `from` on of the first segment that has any.
+    /// The first range of offsets at or after `from` that one segment holds.
     pub(crate) fn archived(&self, log: LogId, from: u64) -> Option<Range<u64>> {
         self.look(log, |holding| {
             let Range { start, end } = holding.segments_from(from).first()?.offsets;
@@ -120,7 +133,8 @@ impl Store {
         })
     }
 
-    /// Events of the segment that has offset `from`, as in [`Stored::read`]; none if there is no such segment.
+    /// Reads events from the segment that contains offset `from`, as [`Stored::read`] does. Returns
+    /// no events if there is no such segment.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -142,7 +156,8 @@ impl Store {
         stored.read(&Segment { len: stored.bytes, ..file }, (log, from), (limit.max(1), bytes_max))
     }
 
-    /// As [`Stored::offset_at`]; 0 if the segment is gone. For jobs, which no compaction runs beside.
+    /// As [`Stored::offset_at`]; 0 if the segment is gone. Only for jobs, because no compaction can
+    /// replace the file while another job runs.
     pub(super) fn offset_at(&self, log: LogId, Position { segment, byte }: Position) -> u64 {
         let stored = self.look(log, |holding| holding.segments_from(segment).first().cloned());
         stored.filter(|it| it.offsets.start == segment).map_or(0, |stored| {
@@ -157,7 +172,8 @@ impl Store {
 }
 
 impl Files<'_> {
-    /// Archives those of the events, which are in offset order, that are neither removed nor archived yet.
+    /// Archives the events that are neither removed nor archived yet. `events` must be in offset
+    /// order.
     pub(super) fn add(&mut self, log: LogId, mut events: &[Logged]) -> Result<(), Error> {
         while let Some(first) = events.first() {
             let (free, start) =
@@ -174,23 +190,27 @@ impl Files<'_> {
         Ok(())
     }
 
-    /// Writes consecutive events at the beginning of the offsets `free`.
+    /// Writes consecutive events at the beginning of `free`, a range of offsets that no segment
+    /// covers.
     fn write(&mut self, log: LogId, free: Range<u64>, events: &[Logged]) -> Result<(), Error> {
         let Store { disk, config, erasures, .. } = self.store;
-        let (mut events, latest) = (Cow::Borrowed(events), erasures.latest(log.keyspace));
+        let mut events = Cow::Borrowed(events);
+        let latest = erasures.latest(log.keyspace);
         if events.iter().any(|it| it.change.event.first_stamp() < latest) {
             erasures.redact_all(events.to_mut().iter_mut().map(|it| &mut it.change.event));
         }
-        let (dir, most) = (dir_of(log), config.change_segment_bytes_max);
+        let dir = dir_of(log);
+        let most = config.change_segment_bytes_max;
         let before = self.store.look(log, |holding| {
             let before = holding.segments_from(free.start.checked_sub(1)?).first()?;
             let full = (holding.archived_bytes() / SEGMENTS_MIN).clamp(most / SMALL_PART, most);
-            // New events would keep the removed ones on the disk.
+            // Do not append to a segment with removed events: new events would keep those on the
+            // disk for longer.
             let is_open = holding.start() <= before.offsets.start && !before.is_ragged;
             (before.offsets.end == free.start && is_open && before.bytes < full)
                 .then(|| Stored::clone(before))
         });
-        // A file that has been damaged must not stop the log.
+        // If the previous segment is damaged, start a new one, so that the log can still grow.
         let resumed = before.and_then(|before| {
             let file = Segment::open(&**disk, &dir, LogKind::Archive, before.offsets.start + 1);
             Some(SegmentWriter::resume(file.ok().filter(|it| before.bytes <= it.len)?, before))
@@ -207,14 +227,16 @@ impl Files<'_> {
         Ok(())
     }
 
-    /// Makes a file durable under its name, and lets readers have its offsets before `until`.
+    /// Syncs a segment, gives it its final name, and makes its offsets before `until` visible to
+    /// readers.
     pub(super) fn install(
         &mut self,
         log: LogId,
         writer: SegmentWriter,
         until: u64,
     ) -> Result<(), Error> {
-        let (disk, dir) = (&*self.store.disk, dir_of(log));
+        let disk = &*self.store.disk;
+        let dir = dir_of(log);
         let (written, mut stored) = writer.finish()?;
         let path = segment_path(&dir, stored.offsets.start + 1);
         stored.is_ragged = until < stored.offsets.end;
@@ -223,7 +245,7 @@ impl Files<'_> {
         if written == path {
             put();
         } else {
-            // While it is open, the rename does not wait for its blocks to be freed.
+            // Keep the old file open, so that the rename does not wait for its blocks to be freed.
             let _replaced = disk.open_read(&path);
             if disk.exists(&path).map_err(Error::io("look for", &path))? {
                 remove_durably(disk, &dir, &archive_index::path(&path))?;
@@ -239,12 +261,14 @@ impl Files<'_> {
     }
 
     fn create_dir(&mut self, log: LogId) -> Result<(), Error> {
-        let (disk, dir) = (&*self.store.disk, dir_of(log));
+        let disk = &*self.store.disk;
+        let dir = dir_of(log);
         while self.drops.gone.contains(&log) {
             self.remove_dropped(log)?;
         }
         let is_first = self.store.look(log, |holding| holding.segments.is_empty());
-        // This also opens them, so that no sync fails for lack of a descriptor.
+        // `create_dir` also opens each directory, so that a later sync cannot fail for lack of a
+        // file descriptor.
         for (dir, parent) in [(DIR, ""), (&dir, DIR)] {
             disk.create_dir(dir).map_err(Error::io("create", dir))?;
             if is_first {
@@ -260,13 +284,13 @@ impl Files<'_> {
         Ok(())
     }
 
-    /// The file that a log's archive has if it is younger than the log's latest drop; `None` if the log was never
-    /// dropped.
+    /// The path of the marker file that shows that a log's archive was created after the log's
+    /// latest drop; `None` if the log was never dropped.
     pub(super) fn since_path(&self, log: LogId) -> Option<String> {
         self.drops.latest.get(&log).map(|up_to| format!("{}/{SINCE}{:020}", dir_of(log), up_to.0))
     }
 
-    /// Forgets the logs that are gone. Their files go later.
+    /// Forgets the logs that are gone. Their files are removed later.
     pub(super) fn drop_logs(&mut self, is_gone: impl Fn(LogId) -> bool) {
         let _names = self.store.lock_names();
         self.store.holdings_mut().retain(|&log, holding| {
@@ -280,12 +304,14 @@ impl Files<'_> {
         });
     }
 
-    /// Removes a file of a log that is gone.
+    /// Removes one file of a dropped log, or its directory once that is empty.
     pub(super) fn remove_dropped(&mut self, log: LogId) -> Result<(), Error> {
-        let (disk, dir) = (&*self.store.disk, dir_of(log));
+        let disk = &*self.store.disk;
+        let dir = dir_of(log);
         if disk.exists(&dir).map_err(Error::io("look for", &dir))? {
             let names = disk.list(&dir).map_err(Error::io("list", &dir))?;
-            // What vouches for the segments goes first.
+            // Remove the marker file first, so that after a crash the remaining segments do not
+            // look valid.
             if let Some(name) = names.iter().find(|name| name.starts_with(SINCE)).or(names.first())
             {
                 return remove_durably(disk, &dir, &format!("{dir}/{name}"));
@@ -298,7 +324,8 @@ impl Files<'_> {
 
     /// Removes the segment that begins at offset `first`.
     pub(super) fn remove(&mut self, log: LogId, first: u64) -> Result<(), Error> {
-        let (disk, dir) = (&*self.store.disk, dir_of(log));
+        let disk = &*self.store.disk;
+        let dir = dir_of(log);
         let path = segment_path(&dir, first + 1);
         remove_if_there(disk, &archive_index::path(&path))?;
         let _open = disk.open_read(&path);

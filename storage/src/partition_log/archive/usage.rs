@@ -1,4 +1,5 @@
-//! How much space the logs take, and which of them gives way when there is none left.
+//! Measures the space that the logs take, and chooses which log loses a segment when the disk is
+//! full.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,8 @@ impl Archive {
         used.map(|(log, _)| *log).collect()
     }
 
-    /// The size of a log's archive, and an estimate of its recent events. Reads a few of those if it has grown much.
+    /// The size of a log's archive, and the estimated size of its events that are only in the
+    /// change log. Reads a few of those events if the log has grown much.
     pub(crate) fn bytes_of(&self, log: LogId) -> (u64, u64) {
         if let Some(reader) = &self.reader {
             offset_bytes(reader, log);
@@ -38,7 +40,8 @@ impl Archive {
         self.store.look(log, |holding| (holding.archived_bytes(), holding.recent_bytes()))
     }
 
-    /// The stamp of a log's first event. Reads it, unless retention has.
+    /// The stamp of a log's first event. Reads that event, unless retention has already found the
+    /// stamp.
     pub(crate) fn oldest(&self, log: LogId) -> Option<Stamp> {
         self.store.look(log, |holding| holding.oldest).or_else(|| {
             let events = self.reader.as_ref()?.read(log, self.store.start(log), 2, 0).ok()?.events;
@@ -46,8 +49,9 @@ impl Archive {
         })
     }
 
-    /// Removes the oldest segment of the largest keyspace that is no topic and has no retention of its own, unless
-    /// there is other space to free first. Returns that keyspace.
+    /// Removes the oldest segment of the largest keyspace that is not a topic and has no retention
+    /// of its own, and returns that keyspace. Does nothing while there is other space to free
+    /// first.
     pub(crate) fn give_way(&mut self) -> Option<KeyspaceId> {
         if !self.untidy.is_empty() || self.policies.as_ref()?.values().any(|it| it.is_dropped) {
             return None;
