@@ -19,7 +19,7 @@ type Stamps = BTreeMap<u128, Stamp>;
 
 /// The stamps before which the events of one keyspace are erased.
 #[derive(Debug, Default)]
-struct Known {
+struct KeyspaceErasures {
     keys: Stamps,
     /// The erased prefixes, grouped by length.
     prefixes: BTreeMap<u16, Stamps>,
@@ -30,7 +30,7 @@ struct Known {
     unpurged: Stamp,
 }
 
-impl Known {
+impl KeyspaceErasures {
     fn before(&self, key: &[u8]) -> Stamp {
         let of_prefix = |(length, stamps): (&u16, &Stamps)| {
             stamps.get(&Scope::hash(key.get(..usize::from(*length))?)).copied()
@@ -43,7 +43,7 @@ impl Known {
 #[derive(Debug, Default)]
 struct Shared {
     has_any: AtomicBool,
-    keyspaces: RwLock<BTreeMap<KeyspaceId, Known>>,
+    keyspaces: RwLock<BTreeMap<KeyspaceId, KeyspaceErasures>>,
 }
 
 /// See the module documentation. Clones share the erasures.
@@ -85,7 +85,11 @@ impl Erasures {
     }
 
     #[inline]
-    fn look<T: Default>(&self, keyspace: KeyspaceId, look: impl FnOnce(&Known) -> T) -> T {
+    fn look<T: Default>(
+        &self,
+        keyspace: KeyspaceId,
+        look: impl FnOnce(&KeyspaceErasures) -> T,
+    ) -> T {
         if !self.0.has_any.load(Ordering::Acquire) {
             return T::default();
         }

@@ -149,8 +149,8 @@ impl Storage {
             Task::Tree(job) => {
                 self.check_poison()?;
                 let result = self.tree.finish_job(*job);
-                self.tables_stuck = matches!(result, Err(Error::Full { .. }));
-                if self.tables_stuck {
+                self.are_tables_out_of_space = matches!(result, Err(Error::Full { .. }));
+                if self.are_tables_out_of_space {
                     self.lend_to_make_room()?;
                 }
                 self.poison_on(result)
@@ -242,7 +242,7 @@ impl Storage {
     /// written here only if the jobs fall behind.
     pub(super) fn write_logs(&mut self) -> Result<bool, Error> {
         if !self.reserve.is_whole() {
-            self.stuck = true;
+            self.are_logs_out_of_space = true;
             return Ok(false);
         }
         let waiting = self.changes.pending_bytes();
@@ -255,7 +255,7 @@ impl Storage {
         let hints = self.hints.write_out();
         let logs = self.logs.write_out();
         let no_room = |result: &Result<bool, Error>| matches!(result, Err(Error::Full { .. }));
-        self.stuck = no_room(&changes) || no_room(&hints);
+        self.are_logs_out_of_space = no_room(&changes) || no_room(&hints);
         Ok(changes? | hints? | logs?)
     }
 

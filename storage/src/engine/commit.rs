@@ -135,7 +135,7 @@ impl Storage {
     /// too many are buffered and cannot be written now.
     pub(super) fn make_room(&mut self, now_ms: u64) -> Result<(), Error> {
         let waiting = self.changes.pending_bytes() + self.hints.pending_bytes();
-        if self.stuck && self.has_background_workers {
+        if self.are_logs_out_of_space && self.has_background_workers {
             // Background work retries the write; a retry here would only slow the commit.
             if waiting > self.backlog_max() {
                 return Err(Error::Full { file: "changes".to_owned() });
@@ -162,7 +162,7 @@ impl Storage {
         {
             return Ok(());
         }
-        self.make_place(now_ms)?;
+        self.make_room_to_freeze(now_ms)?;
         self.roll()
     }
 
@@ -180,9 +180,9 @@ impl Storage {
     }
 
     /// Makes room for another frozen memtable.
-    pub(super) fn make_place(&mut self, now_ms: u64) -> Result<(), Error> {
+    pub(super) fn make_room_to_freeze(&mut self, now_ms: u64) -> Result<(), Error> {
         while self.tree.frozen() >= FROZEN_MAX {
-            if self.has_background_workers && self.tables_stuck {
+            if self.has_background_workers && self.are_tables_out_of_space {
                 return Err(Error::Full { file: "tables".to_owned() });
             }
             if self.has_background_workers {

@@ -89,7 +89,7 @@ impl Storage {
 
     fn drop_logs(&mut self, logs: &BTreeSet<LogId>, now_ms: u64) -> Result<(), Error> {
         if self.tree.is_active(logs) {
-            self.make_place(now_ms)?;
+            self.make_room_to_freeze(now_ms)?;
             self.rotate_tree()?;
         }
         // The log must not end before the position recorded below, or its numbers would be reused.

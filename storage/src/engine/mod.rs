@@ -122,9 +122,9 @@ pub struct Storage {
     /// doing the background work itself.
     has_background_workers: bool,
     /// Whether the last write of changes or hints failed for lack of space.
-    stuck: bool,
+    are_logs_out_of_space: bool,
     /// Whether the last flush or merge job ran out of space.
-    tables_stuck: bool,
+    are_tables_out_of_space: bool,
     reserve: Reserve,
     space: space::Space,
     /// The archive job that [`Self::upkeep`] is running on the calling thread.
@@ -228,8 +228,8 @@ impl Storage {
             sharer: sharing::Sharer::default(),
             swept_last: LogId::default(),
             has_background_workers: false,
-            stuck: false,
-            tables_stuck: false,
+            are_logs_out_of_space: false,
+            are_tables_out_of_space: false,
             reserve,
             space: space::Space::default(),
             archive_job: None,

@@ -33,7 +33,7 @@ const PASS_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// What a pass covers.
 #[derive(Clone, Copy, Debug)]
-struct Passed {
+struct Coverage {
     /// The number of erasures that the pass covers, counted from the first.
     count: usize,
     /// After the pass, the erased values remain only in change log segments that end at or before
@@ -44,7 +44,7 @@ struct Passed {
 /// A pass that is under way.
 #[derive(Debug)]
 struct Pass {
-    goal: Passed,
+    goal: Coverage,
     extent: Extent,
     /// Whether, when the pass began, the tombstone floors allowed dropping the obsolete entries of
     /// secondary indexes. If not, another pass follows.
@@ -63,7 +63,7 @@ pub(super) struct Purges {
     file: ErasureFile,
     /// The number of erasures whose values have left the disk.
     purged: usize,
-    passed: VecDeque<Passed>,
+    passed: VecDeque<Coverage>,
     /// Whether `purged` or `passed` has changed since it was last stored.
     is_unsaved: bool,
     pass: Option<Pass>,
@@ -84,9 +84,9 @@ impl Purges {
             let digest = from.u64().ok()?;
             // The count is valid only if the list is unchanged, and damage may have changed it.
             (Erasure::digest(file.list().get(..count)?) == digest)
-                .then_some(Passed { count, changes: from.u64().ok()? })
+                .then_some(Coverage { count, changes: from.u64().ok()? })
         };
-        let mut passed: VecDeque<Passed> = std::iter::from_fn(next).collect();
+        let mut passed: VecDeque<Coverage> = std::iter::from_fn(next).collect();
         let purged = passed.pop_front().map_or(0, |it| it.count);
         erasures.add(file.list());
         erasures.set_unpurged(&file.list()[purged..]);
@@ -97,8 +97,8 @@ impl Purges {
         let mut value = Vec::new();
         let mut digest = 0;
         let mut before = 0;
-        for &Passed { count, changes } in
-            [Passed { count: self.purged, changes: 0 }].iter().chain(&self.passed)
+        for &Coverage { count, changes } in
+            [Coverage { count: self.purged, changes: 0 }].iter().chain(&self.passed)
         {
             digest ^=
                 Erasure::digest(&self.file.list()[std::mem::replace(&mut before, count)..count]);
@@ -278,7 +278,7 @@ impl Storage {
         self.changes.begin_segment(now_ms)?;
         let extent = Extent::of(&self.erasures()[self.purges.swept()..]);
         self.purges.pass = Some(Pass {
-            goal: Passed { count: self.erasures().len(), changes: self.changes.next() },
+            goal: Coverage { count: self.erasures().len(), changes: self.changes.next() },
             has_floors: self.has_floors(&extent),
             extent,
             wal: self.wal.last(),
@@ -319,7 +319,9 @@ impl Storage {
     /// Completes the oldest finished pass once the change log has dropped its segments; returns
     /// whether it made progress.
     fn end_passed(&mut self) -> Result<bool, Error> {
-        let Some(&Passed { count, changes }) = self.purges.passed.front() else { return Ok(false) };
+        let Some(&Coverage { count, changes }) = self.purges.passed.front() else {
+            return Ok(false);
+        };
         // Damaged files must be removed too, but they may hold the last copy of events that a log
         // lacks.
         let must_wait = self.change_range().0 < changes

@@ -16,7 +16,7 @@ use super::manifest::Edit;
 use super::merge::Merge;
 use super::pick::{Pick, Picker, Run};
 use super::run_writer::{RunWriter, Written};
-use super::sieve::Terms;
+use super::sieve::DropRules;
 use super::table::Table;
 use super::values::{self, Placer};
 use super::{Tree, table};
@@ -151,7 +151,7 @@ impl Tree {
         let placer = Placer::of_flush(self.placeable.get(up_to).cloned());
         let writer = RunWriter::new(Arc::clone(&self.space)).placing(placer);
         let flush =
-            Flush::new(Arc::clone(memtable), *up_to, Terms::new(now_ms, retentions), writer);
+            Flush::new(Arc::clone(memtable), *up_to, DropRules::new(now_ms, retentions), writer);
         Some(self.job(Task::Flush(flush)))
     }
 
@@ -220,9 +220,9 @@ impl Tree {
         if pick.table.is_some_and(|table| !may_overlap(table)) {
             writer = writer.of_run(pick.runs[0]);
         }
-        let terms = Terms::new(now_ms, retentions);
+        let rules = DropRules::new(now_ms, retentions);
         let emptied = self.sparse().into_iter().chain(self.purged_segments()).collect();
-        let merge = Merge::new(&self.snapshot, pick, terms, writer, emptied);
+        let merge = Merge::new(&self.snapshot, pick, rules, writer, emptied);
         self.job(Task::Merge(merge))
     }
 

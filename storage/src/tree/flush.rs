@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::internal_key;
 use super::memtable::Memtable;
 use super::run_writer::{RunWriter, Written};
-use super::sieve::{Sieve, Terms};
+use super::sieve::{DropRules, Sieve};
 use crate::error::Error;
 use crate::lsn::Lsn;
 
@@ -31,10 +31,10 @@ impl Flush {
     pub(crate) fn new(
         memtable: Arc<Memtable>,
         up_to: Lsn,
-        terms: Terms,
+        rules: DropRules,
         writer: RunWriter,
     ) -> Self {
-        Self { memtable, up_to, after: None, sieve: Sieve::new(terms), writer }
+        Self { memtable, up_to, after: None, sieve: Sieve::new(rules), writer }
     }
 
     /// Reads about `bytes` more; returns the tables once everything is written.

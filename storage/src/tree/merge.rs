@@ -20,7 +20,7 @@ use super::history::Candidate;
 use super::internal_key;
 use super::pick::Pick;
 use super::run_writer::{RunWriter, Written};
-use super::sieve::{Sieve, Terms};
+use super::sieve::{DropRules, Sieve};
 use super::survey::{Evaluator, is_large};
 use super::table::{self, Table, TableCursor};
 use super::values::{Placer, Values};
@@ -53,7 +53,7 @@ impl Merge {
     pub(crate) fn new(
         snapshot: &Arc<Snapshot>,
         pick: Pick,
-        terms: Terms,
+        rules: DropRules,
         writer: RunWriter,
         sparse: BTreeSet<u64>,
     ) -> Self {
@@ -66,12 +66,12 @@ impl Merge {
         let inputs = tables.iter().map(|table| table.number()).collect();
         let deletes: u64 = tables.iter().map(|table| table.bounds().deletes).sum();
         // The snapshot keeps memtables in memory until the merge ends, so take it only if needed.
-        let asks = 0 < deletes && terms.tombstones_may_go();
+        let asks = 0 < deletes && rules.tombstones_may_go();
         let elsewhere = asks.then(|| Arc::clone(snapshot));
-        let evaluates = pick.table.is_some() && terms.retentions.has_limits();
+        let evaluates = pick.table.is_some() && rules.retentions.has_limits();
         let evaluator =
-            evaluates.then(|| Evaluator::new(Arc::clone(&snapshot.version), terms.clone()));
-        let sieve = Sieve::new(terms);
+            evaluates.then(|| Evaluator::new(Arc::clone(&snapshot.version), rules.clone()));
+        let sieve = Sieve::new(rules);
         let writer = writer.placing(Placer::of_merge(Values::of(&tables), sparse));
         Self { pick, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, evaluator, writer }
     }

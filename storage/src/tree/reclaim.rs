@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use super::Tree;
 use super::pick::Pick;
-use super::sieve::Terms;
+use super::sieve::DropRules;
 use super::survey::{Finding, Survey, is_worth};
 use super::table::Table;
 use crate::Retentions;
@@ -57,7 +57,7 @@ impl Reclaim {
 }
 
 /// Whether freeing `dead` bytes is worth rewriting the table.
-fn pays(table: &Table, dead: u64) -> bool {
+fn is_worth_rewriting(table: &Table, dead: u64) -> bool {
     (table.size() / 2).max(table.weight() / 8) <= dead
 }
 
@@ -89,8 +89,8 @@ impl Tree {
         let tables = tables.filter(|table| is_worth(table, &self.space.config));
         let tables: Vec<_> = tables.map(|it| (Arc::clone(it), sample(it.number()))).collect();
         reclaim.is_surveying = !tables.is_empty();
-        let terms = || Terms::new(now_ms, retentions);
-        reclaim.is_surveying.then(|| Survey::new(Arc::clone(&self.snapshot), terms(), tables))
+        let rules = || DropRules::new(now_ms, retentions);
+        reclaim.is_surveying.then(|| Survey::new(Arc::clone(&self.snapshot), rules(), tables))
     }
 
     /// Acts on what a survey has found.
@@ -106,10 +106,10 @@ impl Tree {
             let Some(found) = found.filter(|_| !self.unmergeable.contains(&table.run())) else {
                 continue;
             };
-            if pays(table, found.dead) {
+            if is_worth_rewriting(table, found.dead) {
                 reclaim.pending.entry(table.number()).or_insert(TRIES);
             }
-            if pays(table, found.dead + found.dying) {
+            if is_worth_rewriting(table, found.dead + found.dying) {
                 freed += found.dying;
             }
         }
@@ -158,7 +158,9 @@ impl Tree {
         let Reclaim { pending, findings, .. } = &self.reclaim;
         let has_dead = |table: &Arc<Table>| {
             pending.contains_key(&table.number())
-                && findings.get(&table.number()).is_some_and(|found| pays(table, found.dead))
+                && findings
+                    .get(&table.number())
+                    .is_some_and(|found| is_worth_rewriting(table, found.dead))
         };
         if self.sweeps.is_pending() || self.snapshot.version.tables().iter().any(has_dead) {
             return BTreeSet::new();

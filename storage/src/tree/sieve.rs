@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - Internal keys arrive in ascending order, and are written in that order.
-//! - The [`Terms`] are fixed when the stream begins.
+//! - The [`DropRules`] are fixed when the stream begins.
 //! - The output has no event of a dropped keyspace, and no erased value.
 //! - Every dropped tombstone was below the floor reported for its partition.
 //! - A key that keeps an event has a *horizon*, a mark of its newest dropped version, if this
@@ -29,13 +29,13 @@ use starling_event::Action;
 
 /// A snapshot of the retention settings and the time, which together decide what may be dropped.
 #[derive(Clone)]
-pub(crate) struct Terms {
+pub(crate) struct DropRules {
     pub(crate) retentions: Arc<Retentions>,
     /// Milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
 }
 
-impl Terms {
+impl DropRules {
     pub(crate) fn new(now_ms: u64, retentions: &Retentions) -> Self {
         Self { retentions: Arc::new(retentions.clone()), now_ms }
     }
@@ -48,7 +48,7 @@ impl Terms {
 
 /// See the module documentation.
 pub(crate) struct Sieve {
-    terms: Terms,
+    rules: DropRules,
     history: History,
     /// The current key's prefix. The next fields describe the same key.
     prefix: Vec<u8>,
@@ -70,9 +70,9 @@ pub(crate) struct Sieve {
 }
 
 impl Sieve {
-    pub(crate) fn new(terms: Terms) -> Self {
+    pub(crate) fn new(rules: DropRules) -> Self {
         Self {
-            terms,
+            rules,
             history: History::default(),
             prefix: Vec::new(),
             partition: 0,
@@ -105,7 +105,7 @@ impl Sieve {
         }
         if schedule::is_schedule(self.partition) {
             let is_swept = |sweep| schedule::is_swept(sweep, internal);
-            let is_swept = self.terms.retentions.sweep.as_ref().is_some_and(is_swept);
+            let is_swept = self.rules.retentions.sweep.as_ref().is_some_and(is_swept);
             return if is_swept { Ok(()) } else { writer.add(internal, stored) };
         }
         if marks::is_mark(stamp) {
@@ -122,7 +122,7 @@ impl Sieve {
         };
         let is_held = candidate.is_delete && self.floor <= logged_at(stamp, stored.split().0);
         let floor = if is_held { Stamp::ZERO } else { self.floor };
-        match self.history.evaluate(candidate, floor, self.terms.now_ms, || has_older(candidate)) {
+        match self.history.evaluate(candidate, floor, self.rules.now_ms, || has_older(candidate)) {
             Verdict::Keep => {
                 if let Some((key, tombstone)) = self.held.take() {
                     writer.add(&key, tombstone.borrow())?;
@@ -187,15 +187,15 @@ impl Sieve {
         self.prefix.clear();
         self.prefix.extend_from_slice(prefix);
         self.partition = parts.partition;
-        self.retention = self.terms.retentions.history(parts.keyspace);
-        let floors = self.terms.retentions.tombstone_floors();
+        self.retention = self.rules.retentions.history(parts.keyspace);
+        let floors = self.rules.retentions.tombstone_floors();
         self.floor = if mutation::is(Mutation::CollectWhileCopying) {
             floors.once_learned(parts.partition, parts.keyspace)
         } else {
             floors.of(parts.partition, parts.keyspace)
         };
-        self.is_dropped = self.terms.retentions.is_dropped(parts.keyspace);
-        self.erased_before = self.terms.retentions.erasures.before(parts.keyspace, &parts.key);
+        self.is_dropped = self.rules.retentions.is_dropped(parts.keyspace);
+        self.erased_before = self.rules.retentions.erasures.before(parts.keyspace, &parts.key);
         self.history.next_key();
         Ok(())
     }

@@ -14,7 +14,7 @@ use starling_clock::Stamp;
 use super::cursor::{MergeCursor, Source};
 use super::history::{Candidate, History};
 use super::memtable::Memtable;
-use super::sieve::Terms;
+use super::sieve::DropRules;
 use super::stored::StoredRef;
 use super::table::{Table, TableCursor, key_hash};
 use super::version::Version;
@@ -49,14 +49,14 @@ fn names_much(table: &Table) -> bool {
 /// Evaluates versions by what all tables have of their keys.
 pub(super) struct Evaluator {
     version: Arc<Version>,
-    terms: Terms,
+    rules: DropRules,
     /// About how many bytes it has read.
     cost: usize,
 }
 
 impl Evaluator {
-    pub(super) fn new(version: Arc<Version>, terms: Terms) -> Self {
-        Self { version, terms, cost: 0 }
+    pub(super) fn new(version: Arc<Version>, rules: DropRules) -> Self {
+        Self { version, rules, cost: 0 }
     }
 
     /// Whether a version in the table `own` is dead, going by the tables and these `memtables`. If
@@ -67,7 +67,7 @@ impl Evaluator {
 
     fn check(&mut self, own: u64, internal: &[u8], memtables: &[&Memtable]) -> Result<bool, Error> {
         let Some(parts) = internal_key::decode(internal) else { return Ok(false) };
-        let retention = self.terms.retentions.history(parts.keyspace);
+        let retention = self.rules.retentions.history(parts.keyspace);
         if retention == HistoryRetention::default() || marks::is_mark(parts.stamp) {
             return Ok(false);
         }
@@ -99,8 +99,8 @@ impl Evaluator {
                 break;
             }
             let newer = Candidate { stamp, is_delete: false, request, retention };
-            history.evaluate(newer, Stamp::ZERO, self.terms.now_ms, || true);
-            if history.drops_next(retention, self.terms.now_ms) {
+            history.evaluate(newer, Stamp::ZERO, self.rules.now_ms, || true);
+            if history.drops_next(retention, self.rules.now_ms) {
                 return Ok(true);
             }
             cursor.advance()?;
@@ -133,10 +133,10 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) fn new(
         snapshot: Arc<Snapshot>,
-        terms: Terms,
+        rules: DropRules,
         left: Vec<(Arc<Table>, Option<Sample>)>,
     ) -> Self {
-        let evaluator = Evaluator::new(Arc::clone(&snapshot.version), terms);
+        let evaluator = Evaluator::new(Arc::clone(&snapshot.version), rules);
         Self { snapshot, evaluator, left, sampler: None, findings: BTreeMap::new() }
     }
 

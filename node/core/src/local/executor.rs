@@ -219,7 +219,7 @@ impl Writer {
                     }
                     assert!(0 < refused, "hints are full for one that is hinted");
                 }
-                Err(error) if is_for_all(&error) => {
+                Err(error) if affects_whole_commit(&error) => {
                     let failure = self.failure(&error);
                     // Retry the small requests on their own. They may still fit, and they suffice
                     // to drop a keyspace, which frees space.
@@ -558,7 +558,7 @@ fn put_writes(request: &StorageRequest, writes: &mut Vec<Write>) {
 }
 
 /// Whether the error concerns the whole commit, not one write.
-fn is_for_all(error: &Error) -> bool {
+fn affects_whole_commit(error: &Error) -> bool {
     let is_known = matches!(
         error,
         Error::WriteFailed { .. } | Error::Poisoned | Error::Full { .. } | Error::Busy { .. }

@@ -36,7 +36,7 @@ const STEP_EVENTS: usize = 1 << 13;
 /// Decides which records are old enough to replace earlier records. Times are the milliseconds of
 /// the records' stamps.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ripe {
+pub(super) struct AgeCutoffs {
     /// Only records from before this time replace earlier ones.
     pub(super) before_ms: u64,
     /// Records from this time on replace earlier ones only once the change log has dropped them.
@@ -46,7 +46,7 @@ pub(super) struct Ripe {
 /// A pass over one log.
 pub(super) struct Compaction {
     pub(super) log: LogId,
-    ripe: Ripe,
+    ripe: AgeCutoffs,
     /// By the hash of a key, the offset of its last record.
     last: BTreeMap<u128, u64>,
     /// `last` covers the offsets from `from` to `mapped`, and should grow to cover those up to
@@ -69,7 +69,7 @@ struct Rewrite {
 /// Whether a pass is worth its cost. It is when the uncompacted part of the log is at least as
 /// large as the compacted part, so that each byte is rewritten about twice however long the log
 /// gets. It also is when the compacted part has at most `cheap` bytes.
-pub(super) fn is_worthwhile(holding: &Holding, ripe: Ripe, cheap: u64) -> bool {
+pub(super) fn is_worthwhile(holding: &Holding, ripe: AgeCutoffs, cheap: u64) -> bool {
     let dirty = holding.segments_from(holding.compacted).iter();
     let clean = holding.archived_bytes() - dirty.clone().map(|it| it.bytes).sum::<u64>();
     let ripe = dirty.clone().take_while(|it| it.greatest.time.physical_ms() < ripe.before_ms);
@@ -77,7 +77,7 @@ pub(super) fn is_worthwhile(holding: &Holding, ripe: Ripe, cheap: u64) -> bool {
 }
 
 impl Compaction {
-    pub(super) fn new(log: LogId, holding: &Holding, ripe: Ripe) -> Self {
+    pub(super) fn new(log: LogId, holding: &Holding, ripe: AgeCutoffs) -> Self {
         let from = holding.compacted;
         let last = BTreeMap::new();
         let until = holding.segments.last().map_or(0, |it| it.offsets.end);
@@ -200,7 +200,7 @@ impl Compaction {
         let event = &logged.change.event;
         let left = match event.is_batch() {
             _ if event.is_hole() => None,
-            true => self.thin(logged),
+            true => self.surviving_records(logged),
             false => self.is_replaced(&event.key, logged.offset).then_some(None),
         };
         match left {
@@ -214,7 +214,7 @@ impl Compaction {
     /// Rebuilds a batch without its replaced records. Returns `None` if the batch stays as it is,
     /// and `Some(None)` if no record is left.
     #[expect(clippy::option_option, reason = "none of them may stay")]
-    fn thin(&self, logged: &Logged) -> Option<Option<Writer>> {
+    fn surviving_records(&self, logged: &Logged) -> Option<Option<Writer>> {
         let batch = Batch::open(&logged.change.event.payload, SIZE_LIMIT).ok()?;
         let reserved = RecordKeys::of_keyspace(self.log.keyspace);
         let mut left = None;

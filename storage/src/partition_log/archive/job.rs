@@ -13,7 +13,7 @@ use starling_event::{EVENT_SIZE_LIMIT, LogId};
 use starling_mutation::{self as mutation, Mutation};
 
 use super::Archive;
-use super::compaction::{Compaction, Ripe, is_worthwhile};
+use super::compaction::{AgeCutoffs, Compaction, is_worthwhile};
 use super::expiry::Expiry;
 use super::handover::Handover;
 use super::purge::Purge;
@@ -254,13 +254,16 @@ impl Archive {
 
     /// Which of the log's records are old enough for compaction; `None` if the log is not a
     /// compacted one.
-    fn ripe(&self, log: LogId, now_ms: u64) -> Option<Ripe> {
+    fn ripe(&self, log: LogId, now_ms: u64) -> Option<AgeCutoffs> {
         let trim = self.trims.get(&log)?;
         // A lag of 0 admits every record, even one whose stamp is ahead of `now_ms`.
         let before = |ms| if ms == 0 { u64::MAX } else { now_ms.saturating_sub(ms) };
         let spared_for_ms =
             trim.compaction_lag_ms_max.map_or(self.store.config.change_age_ms_max, |_| 0);
-        Some(Ripe { before_ms: before(trim.compaction_lag_ms?), spared_ms: before(spared_for_ms) })
+        Some(AgeCutoffs {
+            before_ms: before(trim.compaction_lag_ms?),
+            spared_ms: before(spared_for_ms),
+        })
     }
 
     fn expiry(&mut self, now_ms: u64) -> Option<Work> {
