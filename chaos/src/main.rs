@@ -4,7 +4,16 @@
 //! is no verdict.
 
 mod commands;
+#[cfg(target_os = "linux")]
 mod tripwire;
+
+/// The tripwire replaces functions of Linux's C library. On other systems it notices nothing.
+#[cfg(not(target_os = "linux"))]
+mod tripwire {
+    pub(crate) fn take() -> u64 {
+        0
+    }
+}
 
 use std::process::ExitCode;
 

@@ -4,6 +4,7 @@
 //! The test makes such requests in the writer that receives the trace, which is called inside the
 //! simulation, like a core or a dependency.
 
+#![cfg(target_os = "linux")]
 #![expect(clippy::disallowed_methods, reason = "this is what must be noticed")]
 
 use std::hash::{BuildHasher, RandomState};

@@ -191,7 +191,10 @@ pub(super) fn preload(dir: &Path) -> std::io::Result<()> {
 pub(super) fn evict(dir: &Path) -> std::io::Result<()> {
     each_file(dir, &mut |file| {
         file.sync_all()?;
-        Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
+        // macOS has no such call, so its files stay cached.
+        #[cfg(target_os = "linux")]
+        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+        Ok(())
     })
 }
 

@@ -5,10 +5,7 @@
 //! The namespace has no name, so nothing of it remains when the last process in it has ended.
 
 use std::fs::File;
-use std::os::fd::AsFd;
 use std::process::Command;
-
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::cluster::{has_program, run_program};
 use crate::processes::{HarnessError, io_error};
@@ -75,8 +72,16 @@ impl Drop for Firewall {
     }
 }
 
+#[cfg(target_os = "linux")]
 fn enter(namespace: &File) -> std::io::Result<()> {
+    use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+    use std::os::fd::AsFd;
     Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn enter(_: &File) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<(), HarnessError> {

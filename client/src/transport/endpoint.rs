@@ -150,7 +150,9 @@ pub fn bind_on(
         }
     }
     socket.bind(&address.into())?;
-    if server.is_some()
+    // The warning's arithmetic and its remedy apply only to Linux.
+    if cfg!(target_os = "linux")
+        && server.is_some()
         && let Some(problem) = capped(socket.recv_buffer_size()?, socket.send_buffer_size()?)
     {
         tracing::warn!("{problem}");

@@ -78,10 +78,14 @@ fn filled(fields: &Value) -> Value {
 #[tokio::test]
 async fn all_protocols_are_served_with_threads_for_connections() {
     let (mut rig, mut broker) = Rig::start(&["--set", "node.threads=2"]).await;
-    let pid = std::fs::read_to_string(rig.node.data_dir.join("pid")).unwrap();
-    let threads = std::fs::read_dir(format!("/proc/{}/task", pid.trim())).unwrap();
-    let names = threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("comm")).ok());
-    assert_eq!(names.filter(|name| name.trim() == "connections").count(), 2);
+    // Only Linux lists a process's threads in `/proc`.
+    if cfg!(target_os = "linux") {
+        let pid = std::fs::read_to_string(rig.node.data_dir.join("pid")).unwrap();
+        let threads = std::fs::read_dir(format!("/proc/{}/task", pid.trim())).unwrap();
+        let names =
+            threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("comm")).ok());
+        assert_eq!(names.filter(|name| name.trim() == "connections").count(), 2);
+    }
     let served = broker.ask("ApiVersions", 0, json!({})).await;
     assert_eq!(items(&served["ApiKeys"]).len(), MESSAGES.len());
     assert!(!crate::http::metrics(&rig.node).await.is_empty());
