@@ -298,9 +298,12 @@ fn output_that_nobody_reads_ends_quietly_and_a_full_one_does_not() {
     drop(child.stdout.take());
     let done = Done::of(child.wait_with_output().unwrap());
     assert_eq!((done.code, done.stderr.as_str()), (Some(0), ""));
-    let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
-    let done = Done::of(node.command(&["scan"]).stdout(full).output().unwrap());
-    done.fails(1, &["standard output: No space left"]);
+    // macOS has no `/dev/full`.
+    if cfg!(target_os = "linux") {
+        let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
+        let done = Done::of(node.command(&["scan"]).stdout(full).output().unwrap());
+        done.fails(1, &["standard output: No space left"]);
+    }
 }
 
 #[test]
