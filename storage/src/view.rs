@@ -29,17 +29,11 @@ use crate::{
 pub use crate::tree::{NotCached, Page};
 
 /// A snapshot for reads. See the module documentation.
+#[derive(Clone)]
 pub struct View {
     tree: TreeView,
     changes: ChangeReader,
     logs: LogsReader,
-}
-
-impl Clone for View {
-    fn clone(&self) -> Self {
-        let (changes, logs) = (self.changes.clone(), self.logs.clone());
-        Self { tree: self.tree.clone(), changes, logs }
-    }
 }
 
 impl View {

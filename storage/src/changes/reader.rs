@@ -11,17 +11,11 @@ use crate::log::{FrameCache, Kept, LogReader, Record};
 use crate::{Change, Error};
 
 /// Reads the change log from any thread.
+#[derive(Clone)]
 pub(crate) struct ChangeReader {
     pub(super) log: LogReader,
     pub(super) stamps: Arc<RwLock<BTreeMap<u64, Stamp>>>,
     pub(super) cache: Arc<FrameCache>,
-}
-
-impl Clone for ChangeReader {
-    fn clone(&self) -> Self {
-        let (stamps, cache) = (Arc::clone(&self.stamps), Arc::clone(&self.cache));
-        Self { log: self.log.clone(), stamps, cache }
-    }
 }
 
 impl ChangeReader {

@@ -16,15 +16,9 @@ use super::segment::Segment;
 use crate::Error;
 
 /// See the module documentation.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct LogReader {
     pub(super) shared: Arc<RwLock<State>>,
-}
-
-impl Clone for LogReader {
-    fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared) }
-    }
 }
 
 /// Which records a log had at one moment.

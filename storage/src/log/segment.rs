@@ -88,7 +88,7 @@ pub(crate) enum Use {
 }
 
 /// An open segment.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub(crate) file: Arc<dyn DiskFile>,
     /// File name, relative to the data directory.
@@ -99,12 +99,6 @@ pub(crate) struct Segment {
     /// Size of the file; bytes after `len` are meaningless.
     pub(crate) file_len: u64,
     pub(crate) usage: Use,
-}
-
-impl Clone for Segment {
-    fn clone(&self) -> Self {
-        Self { file: Arc::clone(&self.file), path: self.path.clone(), ..*self }
-    }
 }
 
 /// Path of the segment whose first record is `first`.

@@ -44,18 +44,12 @@ pub struct LogSlice {
 }
 
 /// See the module documentation.
+#[derive(Clone)]
 pub(crate) struct LogsReader {
     indexes: Indexes,
     runs: RunReader,
     pub(super) archive: Arc<Store>,
     pub(super) changes: ChangeReader,
-}
-
-impl Clone for LogsReader {
-    fn clone(&self) -> Self {
-        let (indexes, runs) = (Arc::clone(&self.indexes), self.runs.clone());
-        Self { indexes, runs, archive: self.archive.clone(), changes: self.changes.clone() }
-    }
 }
 
 /// The places of events.

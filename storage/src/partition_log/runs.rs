@@ -104,13 +104,8 @@ impl Runs {
 }
 
 /// Reads runs from any thread.
+#[derive(Clone)]
 pub(super) struct RunReader(LogReader);
-
-impl Clone for RunReader {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
 
 impl RunReader {
     /// The offset of the first event, and the places, of a run.

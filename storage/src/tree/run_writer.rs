@@ -55,18 +55,13 @@ pub(crate) struct TableSpace {
 }
 
 /// Durable tables that are not in the manifest yet.
+#[derive(Default)]
 pub(crate) struct Written {
     pub(crate) entries: Vec<TableEntry>,
     pub(crate) tables: Vec<Arc<Table>>,
     /// For each partition, the floor below which tombstones were dropped. No event at or below the
     /// floor may be accepted any more.
     pub(crate) floors: BTreeMap<u32, Stamp>,
-}
-
-impl Default for Written {
-    fn default() -> Self {
-        Self { entries: Vec::new(), tables: Vec::new(), floors: BTreeMap::new() }
-    }
 }
 
 /// A run being written.

@@ -94,13 +94,8 @@ pub(crate) fn decode_shares(bytes: &[u8]) -> Option<BTreeMap<u64, Share>> {
 }
 
 /// The open segments, so that all tables share one file descriptor for each.
+#[derive(Default)]
 pub(crate) struct ValueFiles(Mutex<BTreeMap<u64, Weak<Segment>>>);
-
-impl Default for ValueFiles {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
 
 impl ValueFiles {
     /// # Errors
@@ -127,13 +122,8 @@ impl ValueFiles {
 }
 
 /// The open segments that one or more tables use, each with the share in use.
+#[derive(Default)]
 pub(crate) struct Values(pub(crate) BTreeMap<u64, (Share, Arc<Segment>)>);
-
-impl Default for Values {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
-}
 
 impl Values {
     /// Adds up the shares of these tables.
@@ -216,6 +206,7 @@ impl Placeable {
 
 /// Decides, for a flush or a merge, whether each payload goes into the table or stays in its
 /// segment.
+#[derive(Default)]
 pub(crate) struct Placer {
     /// In a flush: the payloads that may stay in their segment.
     fresh: Option<Arc<Placeable>>,
@@ -227,14 +218,6 @@ pub(crate) struct Placer {
     sparse: BTreeSet<u64>,
     /// A buffer for the body of the last event, if that body had to be changed.
     body: Bytes,
-}
-
-impl Default for Placer {
-    fn default() -> Self {
-        let sources = Values::default();
-        let sparse = BTreeSet::new();
-        Self { fresh: None, is_linked: false, sources, sparse, body: Bytes::new() }
-    }
 }
 
 impl Placer {

@@ -62,16 +62,11 @@ impl Limits {
 }
 
 /// A snapshot of the tree.
+#[derive(Clone)]
 pub(crate) struct TreeView {
     pub(super) snapshot: Arc<Snapshot>,
     /// For scans that skip dead keys.
     pub(crate) floors: Option<Arc<Floors>>,
-}
-
-impl Clone for TreeView {
-    fn clone(&self) -> Self {
-        Self { snapshot: Arc::clone(&self.snapshot), floors: self.floors.clone() }
-    }
 }
 
 impl TreeView {

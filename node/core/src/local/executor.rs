@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    DamageLog, DamageStatus, Disk, Error, Event, FoundBy, HintPage, KeyspaceId, LogId, LogRequest,
-    Mode, Outcome, RequestId, Storage, Sync, View, Write,
+    DamageLog, DamageStatus, Error, Event, FoundBy, HintPage, KeyspaceId, LogId, LogRequest, Mode,
+    Outcome, RequestId, Storage, Sync, View, Write,
 };
 use starling_wire::{self as wire, StorageStatus};
 
@@ -49,15 +49,10 @@ pub struct Writer {
 }
 
 /// Reads what the [`Writer`] has answered.
+#[derive(Clone)]
 pub struct Reader {
     view: Arc<Mutex<View>>,
     damage: DamageLog,
-}
-
-impl Clone for Reader {
-    fn clone(&self) -> Self {
-        Self { view: self.view.clone(), damage: self.damage.clone() }
-    }
 }
 
 /// A request of a batch, and its answer once that is known.

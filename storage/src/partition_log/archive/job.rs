@@ -66,6 +66,7 @@ impl ArchiveJob {
 }
 
 /// Tracks which work is due. Times are in milliseconds.
+#[derive(Default)]
 pub(super) struct Schedule {
     is_running: bool,
     was_handover: bool,
@@ -84,25 +85,6 @@ pub(super) struct Schedule {
     /// The log whose compaction may continue. `paused` holds that compaction between jobs.
     compacting: Option<LogId>,
     paused: Option<Box<Compaction>>,
-}
-
-impl Default for Schedule {
-    fn default() -> Self {
-        Self {
-            is_running: false,
-            was_handover: false,
-            review_at: 0,
-            compact_at: 0,
-            is_expiry_due: false,
-            sightings: Sightings::default(),
-            urgent: BTreeSet::new(),
-            compacted_at: BTreeMap::new(),
-            to_compact: BTreeSet::new(),
-            compacted: LogId::default(),
-            compacting: None,
-            paused: None,
-        }
-    }
 }
 
 impl Schedule {

@@ -9,9 +9,9 @@ use starling_client::KeyspaceDefinition;
 use starling_clock::Stamp;
 use starling_core::groups::records::GROUPS;
 use starling_core::keyspaces::{IndexSpec, KEYSPACES, KeyspaceSpec, Keyspaces, split_stamp};
+use starling_storage::KeyspaceId;
 use starling_storage::offline::Layout;
 use starling_storage::offline::export::Replica;
-use starling_storage::{KeyspaceId, OsDisk};
 
 use super::cluster::Cluster;
 use super::format1;

@@ -14,7 +14,7 @@ use starling_core::ring::Ring;
 use starling_ring::{Epoch, Member, Partition, Partitions, ReplicationFactor, RoutingTable};
 use starling_storage::offline::Layout;
 use starling_storage::offline::export::Replica;
-use starling_storage::{DiskLock, Error, OsDisk};
+use starling_storage::{DiskLock, Error};
 
 use crate::Failure;
 use crate::storage::directory::{Found, Named};

@@ -13,7 +13,6 @@ use starling_clock::NodeId;
 use starling_core::META_DISKS;
 use starling_core::disks::{DiskTable, Stage};
 use starling_core::keyspaces::settings::needed;
-use starling_storage::OsDisk;
 use starling_storage::offline::export::Replica;
 
 use super::catalog::Catalog;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use starling_client::KeyspaceSettings;
 use starling_clock::Stamp;
 use starling_core::keyspaces::{DEFAULT_KEYSPACE, KeyspaceSpec, default_replication, split_stamp};
+use starling_storage::KeyspaceId;
 use starling_storage::offline::export::Replica;
-use starling_storage::{KeyspaceId, OsDisk};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Each keyspace is a named value: this, followed by its name.

@@ -18,8 +18,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
+use starling_storage::Error;
 use starling_storage::offline::export::{self, Replica};
-use starling_storage::{Error, OsDisk};
 
 use crate::Failure;
 use crate::output::{Out, count, printable};
