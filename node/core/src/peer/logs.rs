@@ -569,3 +569,36 @@ fn decode_cut(bytes: &Blob) -> Option<Cut> {
     let (cut, size) = Cut::decode_shared(bytes).ok()?;
     (size == bytes.len()).then_some(cut)
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use starling_storage::batch;
+
+    use super::*;
+
+    const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
+
+    /// Sends a page with this event to a node that places every key in another partition.
+    fn is_received(event: Event) -> bool {
+        let page = LogPage { events: vec![(event, Marks::NONE)], ..LogPage::default() };
+        let reply = LogReply::new(Some(LogAnswer::Page(page.clone())));
+        let received = reply.decode(LOG, |_, _| Some(LOG.partition + 1));
+        matches!(received, Some(LogAnswer::Page(it)) if it == page)
+    }
+
+    /// A purge leaves holes in the logs of an index, whose keys have fixed partitions.
+    #[test]
+    fn a_page_may_have_a_hole_in_any_partition() {
+        assert!(is_received(batch::hole(LOG, 1)));
+        assert!(is_received(batch::hole(LOG, 48)));
+    }
+
+    #[test]
+    fn a_page_with_a_misplaced_event_or_a_hole_of_another_log_is_refused() {
+        let hole = batch::hole(LOG, 1);
+        assert!(!is_received(Event { attributes: Bytes::new(), ..hole.clone() }));
+        assert!(!is_received(Event { payload: Bytes::from_static(b"records"), ..hole }));
+        assert!(!is_received(batch::hole(LogId { partition: LOG.partition + 1, ..LOG }, 1)));
+    }
+}
