@@ -79,12 +79,13 @@ pub fn encode_events(events: &[Event]) -> List<Blob> {
 }
 
 /// Decodes an event from a peer; `None` unless the bytes are exactly one event, in the partition of
-/// its key if the keyspace is known.
+/// its key if the keyspace is known. A hole may be in any partition: it stands for offsets of a log,
+/// and its key is only a placeholder.
 pub fn decode_event(
     bytes: &Blob,
     place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
 ) -> Option<Event> {
     let (event, used) = Event::decode(&bytes.0).ok()?;
     let placed = place(event.keyspace, &event.key).is_none_or(|it| it == event.partition);
-    (used == bytes.len() && placed).then_some(event)
+    (used == bytes.len() && (placed || event.is_hole())).then_some(event)
 }

@@ -309,7 +309,12 @@ impl Transfer {
     fn handle_page(&mut self, kernel: &Kernel, from: NodeId, page: LogPage) -> Option<Step> {
         let bytes = page.events.iter().map(|(event, _)| event.data_size() as u64).sum();
         self.events.push_back(Event::Received(bytes));
-        match self.follower.handle_page(&sources(kernel, self.follower.log), from, &page) {
+        let log = self.follower.log;
+        let fit = match self.follower.handle_page(&sources(kernel, log), from, &page) {
+            Fit::Next if self.is_flagged && is_purged(kernel, log, &page) => Fit::AfterGap,
+            fit => fit,
+        };
+        match fit {
             Fit::Next => {}
             Fit::TryAnother => return Some(Step::Read),
             Fit::AfterGap if self.is_flagged && !mutation::is(Mutation::LogBeforeFloor) => {
@@ -378,6 +383,13 @@ fn sources(kernel: &Kernel, log: LogId) -> Vec<NodeId> {
         old.iter().copied().filter(|&it| kernel.cluster.is_member(it)).collect();
     sources.sort_by_key(|node| new.contains(node));
     sources
+}
+
+/// Whether a purge has left holes in the page. Those are as bad as a gap: compaction removes only
+/// what a later record of a topic replaces, but a purge also removes live entries and deletes.
+fn is_purged(kernel: &Kernel, log: LogId, page: &LogPage) -> bool {
+    kernel.keyspaces.get_id(log.keyspace).is_some_and(|keyspace| !keyspace.is_topic())
+        && page.events.iter().any(|(event, _)| event.is_hole())
 }
 
 /// Events up to this stamp are in their logs, unless something is wrong.
