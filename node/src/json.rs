@@ -32,8 +32,9 @@ pub fn text(bytes: &[u8]) -> Option<&str> {
         0..0x20 => 5,
         _ => 0,
     };
+    let text = std::str::from_utf8(bytes).ok()?;
     let escapes: usize = bytes.iter().map(escapes).sum();
-    std::str::from_utf8(bytes).ok().filter(|_| escapes <= bytes.len() + ESCAPES_MAX)
+    (escapes <= bytes.len() + ESCAPES_MAX).then_some(text)
 }
 
 /// A [`text`] if there is one, otherwise an object: `{"base64": ".."}`.

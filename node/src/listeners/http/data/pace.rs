@@ -25,6 +25,9 @@ use crate::listeners::shortage::Pool;
 const TURNS: usize = 32;
 /// How long a turn lasts if others wait.
 const SLICE: Duration = Duration::from_secs(1);
+/// A turn lasts beyond its slice until the stream has sent this many full chunks. Each turn begins
+/// by reading about 2 MiB, so an overloaded node would otherwise do little else than begin turns.
+const TURN_CHUNKS_MIN: u32 = 16;
 /// How long a stream may wait for its client, or for room, before it has to make way.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// After this long it pauses in any case: the large events that it has received keep others out.
@@ -76,6 +79,8 @@ pub(super) struct Pace {
     /// With the time since it was taken.
     turn: Option<(OwnedSemaphorePermit, Clock)>,
     full_chunks: u32,
+    /// Chunks that were sent since the last pause.
+    chunks: u32,
     since_full: Clock,
     /// The size of the event that found no room, in bytes.
     lacking: Option<usize>,
@@ -86,7 +91,15 @@ pub(super) struct Pace {
 impl Pace {
     pub(super) fn new(turns: Turns) -> Self {
         let since_full = Clock::start();
-        Self { turns, turn: None, full_chunks: 0, since_full, lacking: None, reserved: None }
+        Self {
+            turns,
+            turn: None,
+            full_chunks: 0,
+            chunks: 0,
+            since_full,
+            lacking: None,
+            reserved: None,
+        }
     }
 
     /// Waits until the stream may read.
@@ -114,7 +127,10 @@ impl Pace {
 
     /// The stream is up to date, or has given up its subscription.
     pub(super) fn rest(&mut self) {
-        (self.turn, self.reserved, self.full_chunks) = (None, None, 0);
+        self.turn = None;
+        self.reserved = None;
+        self.full_chunks = 0;
+        self.chunks = 0;
     }
 
     pub(super) fn has_turn(&self) -> bool {
@@ -166,7 +182,9 @@ impl Pace {
         } else {
             self.full_chunks = 0;
         }
+        self.chunks = self.chunks.saturating_add(1);
         match &self.turn {
+            Some(_) if is_full && self.chunks < TURN_CHUNKS_MIN => Ok(()),
             Some((_, since)) if has_passed(SLICE, *since) && 0 < *self.turns.waiting.borrow() => {
                 Err(Pause)
             }
@@ -178,4 +196,26 @@ impl Pace {
 
 fn has_passed(time: Duration, since: Clock) -> bool {
     time <= Duration::from_micros(since.mono().0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_turn_whose_slice_is_over_still_sends_some_full_chunks() {
+        let turns = Turns::default();
+        let mut busy = Pace::new(turns.clone());
+        let mut quiet = Pace::new(turns.clone());
+        busy.take_turn().await;
+        quiet.take_turn().await;
+        turns.waiting.send_replace(1);
+        tokio::time::sleep(SLICE + Duration::from_millis(10)).await;
+
+        assert_eq!(quiet.sent(false), Err(Pause));
+        for _ in 1..TURN_CHUNKS_MIN {
+            assert_eq!(busy.sent(true), Ok(()));
+        }
+        assert_eq!(busy.sent(true), Err(Pause));
+    }
 }
