@@ -2,14 +2,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use starling_wire::codec;
 use starling_core::peer::{Hello, PeerMessage};
+use starling_wire::fuzzing::check_round_trip;
 
 fuzz_target!(|data: &[u8]| {
-    let _ = codec::decode::<Hello>(data);
-    if let Ok(message) = codec::decode::<PeerMessage>(data) {
-        let mut again = Vec::new();
-        codec::encode(&message, &mut again);
-        assert_eq!(codec::decode::<PeerMessage>(&again), Ok(message));
-    }
+    check_round_trip::<Hello>(data);
+    check_round_trip::<PeerMessage>(data);
 });

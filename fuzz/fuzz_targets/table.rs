@@ -2,20 +2,17 @@
 //! keys.
 #![no_main]
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use starling_mutation::{self as mutation, Mutation};
-use starling_fuzz::template::{self, Template};
-use starling_storage::Storage;
+use starling_storage::fuzzing::{Template, read_directory};
 
 static TEMPLATE: LazyLock<Template> = LazyLock::new(Template::of_tables);
 
 fuzz_target!(|data: &[u8]| {
-    let disk = Arc::new(TEMPLATE.patched(data));
+    let disk = TEMPLATE.patched(data);
     mutation::set(Some(Mutation::ServeUnchecked));
-    if let Ok(storage) = Storage::open(disk, template::config(), template::identity()) {
-        template::read_all(&storage);
-    }
+    read_directory(disk);
     mutation::set(None);
 });

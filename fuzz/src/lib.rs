@@ -1,4 +1,4 @@
-//! What fuzz targets share: a check of their seeds, a small data directory, and damage to it.
+//! What fuzz targets share. Their bodies are in the crates that they test, behind the feature
+//! `fuzzing`, where the workspace's linter sees them.
 
 pub mod seeds;
-pub mod template;

@@ -5,6 +5,9 @@
 
 mod address;
 mod error;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod load;
 mod members;
 mod names;

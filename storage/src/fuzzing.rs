@@ -8,8 +8,13 @@
 //!
 //! This file is not part of the program: the feature `fuzzing` is only for `fuzz/`.
 
+mod directory;
+mod template;
+
 use bytes::Bytes;
 
+pub use self::directory::{examine_directory, read_directory};
+pub use self::template::Template;
 pub use crate::batch::fuzzing::{record_batch, seal_batch};
 use crate::change_ids::{self, IndexHead};
 use crate::log::{FRAME_HEADER_SIZE, FrameHead, Record, decode_frame, encode_frame, find_proof};

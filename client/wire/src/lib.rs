@@ -18,6 +18,9 @@ pub mod codec;
 mod erase;
 mod error;
 pub mod frame;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod group;
 mod import;
 mod index;

@@ -9,17 +9,17 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use starling_clock::{DiskId, HybridTime, NodeId, Stamp};
-use starling_storage::{
+use crate::{
     Action, Config, Disk, Event, Identity, KeyspaceId, Mode, Order, Progress, Provenance,
     RequestId, Scan, SimDisk, Storage, Sync, TreeConfig, Write,
 };
+use bytes::Bytes;
+use starling_clock::{DiskId, HybridTime, NodeId, Stamp};
 
 const KEYSPACE: KeyspaceId = KeyspaceId(77);
 
 /// Small, so that a few events go through every part.
-pub fn config() -> Config {
+pub(super) fn config() -> Config {
     Config {
         memtable_bytes_max: 4 << 10,
         wal_segment_bytes_max: 4 << 10,
@@ -38,7 +38,7 @@ pub fn config() -> Config {
 }
 
 /// Whose the directory is.
-pub fn identity() -> Identity {
+pub(super) fn identity() -> Identity {
     Identity { cluster: "fuzz".to_owned(), node: NodeId(1), disk: DiskId(1) }
 }
 
@@ -74,7 +74,7 @@ impl Template {
     /// The tables alone.
     pub fn of_tables() -> Self {
         let mut template = Self::new();
-        template.files.retain(|(path, _)| path.ends_with(".table"));
+        template.files.retain(|(path, _)| has_extension(path, "table"));
         assert!(!template.files.is_empty());
         template
     }
@@ -108,6 +108,10 @@ impl Template {
     }
 }
 
+fn has_extension(path: &str, extension: &str) -> bool {
+    path.rsplit_once('.').is_some_and(|(_, found)| found == extension)
+}
+
 /// Puts the checksum of a header or a footer right.
 fn put_right(path: &str, bytes: &mut [u8]) {
     let seal = |bytes: &mut [u8], at: usize, covered: std::ops::Range<usize>| {
@@ -116,10 +120,10 @@ fn put_right(path: &str, bytes: &mut [u8]) {
             bytes[at..at + 4].copy_from_slice(&crc.to_le_bytes());
         }
     };
-    if path.ends_with(".log") {
+    if has_extension(path, "log") {
         seal(bytes, 28, 0..28);
-    } else if path.ends_with(".table") {
-        let size = starling_storage::fuzzing::TABLE_FOOTER;
+    } else if has_extension(path, "table") {
+        let size = super::TABLE_FOOTER;
         if let Some(start) = bytes.len().checked_sub(size) {
             seal(&mut bytes[start..], 0, 4..size);
         }
@@ -153,7 +157,8 @@ fn fill(disk: &SimDisk) {
         storage.commit(vec![write], Sync::Now, 1).expect("nothing fails");
     };
     for n in 0..120 {
-        let (provenance, mode) = (Provenance::Write, Mode::Copy);
+        let provenance = Provenance::Write;
+        let mode = Mode::Copy;
         commit(&mut storage, Write::Apply { event: event(n), provenance, mode });
         if n % 5 == 0 {
             commit(&mut storage, Write::Hint { target: NodeId(7), event: event(n) });
@@ -166,7 +171,7 @@ fn fill(disk: &SimDisk) {
 }
 
 /// Every way to read.
-pub fn read_all(storage: &Storage) {
+pub(super) fn read_all(storage: &Storage) {
     let view = storage.view();
     for partition in 0..3 {
         let _ = view.partition_events(partition, None, 1000, 1 << 20);
