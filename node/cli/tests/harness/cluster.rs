@@ -8,7 +8,7 @@ use std::time::Duration;
 use starling_client::{Client, ClientConfig, Credentials, TlsFiles};
 use tempfile::TempDir;
 
-use super::{FAST, Node, command, exit_code, in_time};
+use super::{DEADLINE, FAST, Node, command, exit_code, in_time};
 
 /// A cluster that began as node 1 alone, with development certificates.
 pub(crate) struct Cluster {
@@ -49,7 +49,12 @@ impl Cluster {
 
     #[track_caller]
     pub(crate) fn succeeds(&self, arguments: &str) -> String {
-        let output = self.run(arguments);
+        let mut command = self.command(arguments);
+        // The default of 10 s is too short for a busy machine.
+        if !arguments.contains("--timeout") {
+            command.arg(format!("--timeout={}s", DEADLINE.as_secs()));
+        }
+        let output = command.output().unwrap();
         assert!(output.status.success(), "{arguments}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }

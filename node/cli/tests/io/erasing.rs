@@ -197,3 +197,30 @@ async fn no_index_keeps_a_value_because_it_or_its_keyspace_was_dropped() {
     }
     assert_eq!(cluster.succeeds("query -k t kept --keys").lines().count(), 2999);
 }
+
+/// The purge leaves holes in the logs of the index, which the new node must copy.
+#[tokio::test]
+async fn a_node_takes_over_an_index_that_was_purged() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 8");
+    cluster.succeeds("index create -k t by-n --field n");
+    let keyspace = cluster.client().await.keyspace("t");
+    for n in 1..=16 {
+        keyspace.put(format!("k{n}"), format!(r#"{{"n":{n}}}"#)).await.unwrap();
+    }
+    assert_eq!(cluster.succeeds("query -k t by-n --keys").lines().count(), 16);
+    cluster.succeeds("erase -k t k1 k2 k3 k4 k5 k6 k7 k8");
+    cluster.succeeds("erase -k t --prefix k1 --yes");
+    for n in 1..=8 {
+        keyspace.put(format!("k{n}"), format!(r#"{{"n":10{n}}}"#)).await.unwrap();
+    }
+    let expected = ["k9", "k1", "k2", "k3", "k4", "k5", "k6", "k7", "k8"];
+    let query = "query -k t by-n --keys";
+    assert_eq!(cluster.succeeds(query).lines().collect::<Vec<_>>(), expected);
+    cluster.succeeds("erase --now");
+
+    cluster.join(2);
+    cluster.succeeds("ring replace 1 2 --wait");
+    cluster.exit_of(1).await;
+    assert_eq!(cluster.succeeds(query).lines().collect::<Vec<_>>(), expected);
+}
