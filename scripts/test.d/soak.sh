@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # The tier `soak`, the only one that draws new seeds. Property tests, the simulator, chaos, lives and fuzzing each get a fifth of its
-# time, and finish the round that they have begun. Builds, the upgrade and the third-party programs come on top.
+# time, and finish the round that they have begun. Builds, the upgrade, the kept seeds, the slow linters and the third-party programs
+# come on top.
 # shellcheck disable=SC2154 # `target`, `logs` and `cores` are of the other files
 
 soak_seconds=3600
@@ -25,13 +26,13 @@ failures() { awk '{ sum += $2 } END { print sum + 0 }' "$logs/counts"; }
 
 property_round() {
   progress seed "PROPTEST_RNG_SEED=$1"
-  PROPTEST_RNG_SEED=$1 run_tests "$cores" -v '^(chaos/sim |node/cli io)'
+  STARLING_WHOLE_SEARCHES=1 PROPTEST_RNG_SEED=$1 run_tests "$cores" -v '^(chaos/sim |node/cli io)'
 }
 
 simulation_round() {
   local profile sizes=(5 3 7) seeds="$(($1 * cores))..$((($1 + 1) * cores - 1))"
   for profile in all disk net clock queues calm ring topics expiry; do
-    step "sim $profile $seeds" "$target/debug/starling-chaos" sim --profile $profile --seeds "$seeds" --jobs "$cores" \
+    step "sim $profile $seeds" "$target/sim/starling-chaos" sim --profile $profile --seeds "$seeds" --jobs "$cores" \
       --nodes "${sizes[$1 % 3]}"
   done
 }
@@ -42,18 +43,33 @@ life_round() {
   step "life $1" "$target/debug/starling-chaos" life --seed "$1" --change-log-mib "${sizes[$1 % 3]}"
 }
 
+# These check the product and its dependencies once more, or need a tool that takes long to build.
+slow_linters() {
+  # Nothing is linked, so libFuzzer need not be built.
+  step "fuzz targets" env CUSTOM_LIBFUZZER_PATH=/libunused.a \
+    cargo clippy --locked --manifest-path fuzz/Cargo.toml --target-dir "$target" --all-features --keep-going -- -D warnings
+  step "rustdoc of all crates" env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --keep-going --no-deps \
+    --document-private-items --lib --bin starling --bin starling-bench
+  step semver scripts/checks/semver
+  step "recorder of the API" scripts/releases/test-rust-api
+}
+
 tier_soak() {
   local seed=${STARLING_SEED:-$EPOCHSECONDS} share=$(((soak_seconds + 4) / 5)) fuzzers=(fuzz/fuzz_targets/*.rs)
   progress seed "STARLING_SEED=$seed"
   # Cargo builds starling-chaos for the tests of its package.
   build_tests --workspace --test tripwire
   build_tests --workspace --tests
+  prepare "build the optimized simulator" cargo build --locked --profile sim --package starling-chaos
   need_starling
   rounds $share "$seed" property_round
   rounds $share "$seed" simulation_round
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
   rounds $share "$seed" life_round
+  PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
+  slow_linters
   step upgrade scripts/checks/upgrade
+  step "released clients" scripts/checks/releases clients-full
   step "slow clients" scripts/clients --slow
   step fuzzing scripts/fuzz $((share / ${#fuzzers[@]} + 1))
 }

@@ -13,10 +13,14 @@ tools_of() {
       echo curl jq kcat rsync faketime python3 python3-venv node npm javac
       # The tests that use these are skipped without root.
       [ "$EUID" != 0 ] || echo ip nft mkfs.ext4 ;;
-    release) echo curl jq kcat faketime git git-history dpkg fakeroot readelf systemd-analyze prometheus cargo-semver-checks ;;
+    release)
+      echo curl jq kcat faketime git git-history python3 python3-venv python-linters node npm typescript-linters
+      echo dpkg fakeroot readelf systemd-analyze prometheus ;;
     clients) echo curl kcat git python3 python3-venv node npm go javac mvn chromium playwright openapi-tools minio kafka-clients ;;
     quick) echo rustfmt clippy git ;;
-    soak) echo curl jq kcat faketime git git-history python3 javac mvn make c++ nightly cargo-fuzz ;;
+    soak)
+      echo curl jq kcat faketime git git-history python3 python3-venv node npm go javac mvn make c++
+      echo chromium clippy nightly cargo-fuzz cargo-semver-checks ;;
   esac
 }
 
@@ -52,19 +56,15 @@ tier_default() {
 
 # `--all-targets` leaves out the test programs of the other tiers.
 clippy() {
-  local command=(cargo clippy --locked --workspace --keep-going --features "starling-cli/fuzzing,starling-node/fuzzing,starling-storage/fuzzing")
+  local command=(cargo clippy --locked --workspace --keep-going --features=starling-{cli,gossip,node,storage,wire}/fuzzing)
   "${command[@]}" --all-targets -- -D warnings &&
-    "${command[@]}" --test={cluster,commands,seeds,system,tripwire} -- -D warnings
+    "${command[@]}" --test={cluster,commands,faults,seeds,system,tripwire} -- -D warnings
 }
 
 lint_rust() {
   step clippy clippy
-  # Nothing is linked, so libFuzzer need not be built.
-  step "fuzz targets" env CUSTOM_LIBFUZZER_PATH=/libunused.a \
-    cargo clippy --locked --manifest-path fuzz/Cargo.toml --target-dir "$target" --all-features --keep-going -- -D warnings
-  # With an example among the targets, dependencies have the features with which clippy has checked them.
-  step rustdoc env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --keep-going --no-deps --document-private-items \
-    --lib --bin starling --bin starling-bench --example read
+  # Only the library that users read about. `soak` checks the documentation of the other crates.
+  step rustdoc env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --lib --package starling-client
 }
 
 old_scripts_parse() { printf 'scripts/%s\n' cluster bench check-dependencies fuzz | xargs -n 1 bash -n; }
@@ -76,13 +76,14 @@ tier_lint() {
   step "shell syntax" old_scripts_parse
   step scripts scripts/checks/lint
   step dependencies scripts/check-dependencies
+  step "APIs of the clients" scripts/checks/releases client-apis
   step "test runner" scripts/test.d/self-test
   wait
 }
 
 # The same build as the demo's.
 build_starling() {
-  [ -n "${STARLING_BIN:-}" ] || STARLING_PROFILE=debug scripts/cluster build
+  [ -n "${STARLING_BIN:-}" ] || STARLING_PROFILE=debug prepare "build starling" scripts/cluster build
   need_starling
 }
 
@@ -98,6 +99,7 @@ tier_release() {
   build_starling
   lane step "stored data" scripts/checks/releases checksums data
   step programs scripts/checks/releases programs
+  step "released clients" scripts/checks/releases clients
   step packages scripts/checks/packages
   step monitoring scripts/checks/monitoring
   wait
@@ -111,10 +113,10 @@ tier_clients() {
 
 # Both tiers share a build. A deliberate bug does nothing until a test switches it on.
 simulate() {
-  build_tests --profile sim -p starling-sim --features mutations "$@"
+  build_tests --profile sim -p starling-sim -p starling-storage --features starling-sim/mutations "$@"
   run_tests "$cores" .
 }
-tier_sim() { simulate --test cluster --test seeds; }
+tier_sim() { skipping=soak:: simulate --test cluster --test faults --test seeds; }
 tier_bugs() { simulate --test mutations; }
 
 tier_quick() {

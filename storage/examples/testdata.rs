@@ -17,7 +17,7 @@ use starling_storage::{
     Sync, TreeConfig, Write,
 };
 
-#[path = "../tests/engine/support/contents.rs"]
+#[path = "../tests/support/contents.rs"]
 mod contents;
 
 fn event(n: u64, key: &[u8], action: Action, payload: &[u8]) -> Event {

@@ -42,6 +42,8 @@ mod request_ids;
 mod reserve;
 mod retention;
 mod scrub;
+#[cfg(test)]
+mod searches;
 mod small_file;
 mod state;
 mod tree;

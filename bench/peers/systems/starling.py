@@ -9,7 +9,7 @@ from machine import ROOT, TARGET, Failure, run
 
 from .base import NODES, Group, Report, System, drive, version_in
 
-PROGRAM = Path(os.environ.get("STARLING_BIN") or TARGET / "release/starling").absolute()
+PROGRAM = Path(os.environ.get("STARLING_BIN") or TARGET / "production/starling").absolute()
 BENCH = PROGRAM.with_name("starling-bench")
 DURABILITY = ("--durability", "interval")
 
@@ -19,7 +19,7 @@ class Starling(System):
     promise = "page cache of 2 of 3, synced every 100 ms"
     lacks = frozenset()
     caveats: ClassVar = {Group.RECORD: "A topic with a key index, without encryption."}
-    needs = "`cargo build --release`, or STARLING_BIN with starling-bench beside it"
+    needs = "`cargo build --profile production`, or STARLING_BIN with starling-bench beside it"
 
     @classmethod
     def version(cls) -> str | None:

@@ -1,6 +1,6 @@
 //! Prints what it costs to add a node to simulated rings of several sizes, as a Markdown table.
 //!
-//! `cargo run --release -p starling-sim --example scale [NODES,KEYSPACES]...`
+//! `cargo run --profile sim -p starling-sim --example scale [NODES,KEYSPACES]...`
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "it is a program")]
 

@@ -26,7 +26,7 @@ const PROFILES: [Profile; 9] = [
 fn main() -> ExitCode {
     let lines = include_str!("regressions/seeds.txt").lines();
     let lines = lines.filter(|line| !line.starts_with('#') && !line.is_empty());
-    let mut tests: Vec<Test> = lines.map(|line| seed_passes("kept", kept(line))).collect();
+    let mut tests = kept_runs(&lines.map(kept).collect::<Vec<_>>());
     assert!(!tests.is_empty());
     tests.extend(TRIALS.iter().map(trial_passes));
     // Without `topics` and `expiry`.
@@ -43,6 +43,16 @@ fn kept(line: &str) -> Settings {
     let number = |at: usize| words[at].parse().unwrap_or_else(|_| panic!("{line}"));
     let profile = PROFILES.into_iter().find(|it| it.to_string() == words[1]).expect("a profile");
     settings(number(0), profile, number(2), number(3), number(4))
+}
+
+/// The newest seed of each profile is in the group `kept`. The others are in the group `soak`, which
+/// `scripts/test sim` leaves to `scripts/test soak`.
+fn kept_runs(seeds: &[Settings]) -> Vec<Test> {
+    let test = |(at, settings): (usize, &Settings)| {
+        let is_newest = seeds[at + 1..].iter().all(|later| later.profile != settings.profile);
+        seed_passes(if is_newest { "kept" } else { "soak" }, settings.clone())
+    };
+    seeds.iter().enumerate().map(test).collect()
 }
 
 fn short_runs(first: u64, profiles: &[Profile], sizes: [u64; 3]) -> impl Iterator<Item = Test> {

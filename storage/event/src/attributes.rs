@@ -62,7 +62,7 @@ impl Attributes {
         let mut out = Vec::with_capacity(size);
         let headers = self.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
         Self::put(self.produced_ms, headers, &mut out);
-        debug_assert_eq!(out.len(), size);
+        assert_eq!(out.len(), size);
         Ok(out.into())
     }
 

@@ -1,28 +1,20 @@
-//! The engine through its public interface. One program: each would compile the generic engine
-//! again.
+//! The engine through its public interface. The tests that take long are in `../faults`.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod attempts;
 mod basics;
-mod damage;
-mod dead_keys;
 mod dead_values;
-mod drop_logs;
-mod dropped_keyspaces;
-mod erasures;
 mod export;
-mod faults;
 mod files;
 mod floor;
 mod footprint;
 mod jobs;
 mod log_jobs;
-mod offline;
 mod pending;
-mod repair_logs;
-mod repair_tables;
 mod repair_wal;
 mod scrub;
 mod sharing;
+#[path = "../support/mod.rs"]
+#[expect(dead_code, reason = "the program `faults` uses the rest")]
 mod support;
 mod testdata;

@@ -8,7 +8,7 @@ use starling_clock::{DiskId, NodeId};
 use starling_storage::offline::{DumpFilter, DumpKind, dump, verify};
 use starling_storage::{Config, Error, Identity, OsDisk, Progress, Storage};
 
-#[path = "support/contents.rs"]
+#[path = "../support/contents.rs"]
 mod contents;
 
 fn copy(from: &Path, to: &Path) {

@@ -286,7 +286,7 @@ impl Arena {
         let leaf =
             self.leaves[block as usize / LEAF_BLOCKS].get().expect("a node's block is there");
         let start = leaf[block as usize % LEAF_BLOCKS].load(Ordering::Acquire);
-        debug_assert!(!start.is_null());
+        assert!(!start.is_null());
         // SAFETY: `Arena::add` made the reference for this arena (see the module documentation),
         // after storing the start of the block; the offset is that of a header in it. The block
         // lives as long as the arena.

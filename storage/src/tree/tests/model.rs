@@ -399,7 +399,7 @@ fn check_page(page: &Page, wanted: &[Event], limits: Limits) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(crate::searches::of_cases(200))]
     #[test]
     fn reads_are_those_of_a_sorted_map(
         steps in prop::collection::vec(step(), 1..300),

@@ -2,8 +2,8 @@
 
 use starling_clock::{DiskId, HybridTime, NodeId};
 use starling_storage::{
-    Action, Ballot, Config, Event, Fault, HistoryRetention, Identity, KeyspaceId, LogAnswer, LogId,
-    LogRequest, Mode, Provenance, RequestId, SimDisk,
+    Action, Ballot, Config, Disk, Event, Fault, HistoryRetention, Identity, KeyspaceId, LogAnswer,
+    LogId, LogRequest, Mode, Provenance, RequestId, SimDisk,
 };
 
 use super::*;

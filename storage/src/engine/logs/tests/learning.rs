@@ -281,7 +281,9 @@ fn a_crash_at_any_call_of_dropping_and_learning_again_leaves_no_hole() {
     let whole = before.fork();
     run(&whole, true).unwrap();
     let modes = [CrashMode::LoseUnsynced, CrashMode::KeepAll, CrashMode::Torn].into_iter().cycle();
-    for (call, mode) in (before.calls()..whole.calls()).zip(modes) {
+    for (call, mode) in
+        (before.calls()..whole.calls()).zip(modes).step_by(crate::searches::stride())
+    {
         let disk = before.fork();
         disk.inject(call, Fault::Crash);
         drop(run(&disk, true));
