@@ -4,8 +4,8 @@
 
 The API is what the first crate exports, and every type of the other crates that a program can reach from there.
 
-The facts are worded so that a compatible change only adds lines, and a breaking change takes a line away. For example, a
-struct that programs can build with a literal has a line that lists all its fields, and a new field changes that line.
+The facts are worded so that a compatible change only adds lines, and a breaking change takes a line away. For example,
+a struct that programs can build with a literal has a line that lists all its fields, and a new field changes that line.
 """
 
 import json
