@@ -23,8 +23,18 @@ impl Answer {
     /// Sends a request. The answer ends with the connection, and is not in chunks, because the
     /// request has version 1.0.
     pub(crate) async fn to(node: SocketAddr, request: &str, headers: &[&str], body: &str) -> Self {
+        Self::over(TcpSocket::new_v4().unwrap(), node, request, headers, body).await
+    }
+
+    /// The same through a socket that the caller has set up.
+    pub(crate) async fn over(
+        socket: TcpSocket,
+        node: SocketAddr,
+        request: &str,
+        headers: &[&str],
+        body: &str,
+    ) -> Self {
         // On 127.0.0.1, hundreds of these would take ports that other tests have found free.
-        let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
         let stream = in_time(socket.connect(node)).await.unwrap();
         let mut head = format!("{request} HTTP/1.0\r\n");

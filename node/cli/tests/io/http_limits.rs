@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::harness::{DEADLINE, Node, in_time, until};
@@ -67,7 +67,14 @@ async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
 
     let mut stalled = Vec::new();
     let changes = format!("GET {DEFAULT}/changes?follow=false");
-    for _ in 0..450 {
+    for _ in 0..447 {
+        // The node spends most of this test on filling the buffers of sockets, so keep them small.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(4096).unwrap();
+        stalled.push(Answer::over(socket, node.address, &changes, &[], "").await);
+    }
+    // These are read later.
+    for _ in 0..3 {
         stalled.push(Answer::to(node.address, &changes, &[], "").await);
     }
     // Once the last one has an event, all others have had their turn.
