@@ -25,8 +25,9 @@ use crate::listeners::shortage::Pool;
 const TURNS: usize = 32;
 /// How long a turn lasts if others wait.
 const SLICE: Duration = Duration::from_secs(1);
-/// A turn lasts beyond its slice until the stream has sent this many full chunks. Each turn begins
-/// by reading about 2 MiB, so an overloaded node would otherwise do little else than begin turns.
+/// The same for a stream that has sent fewer than [`TURN_CHUNKS_MIN`] full chunks in its turn. Each
+/// turn begins by reading about 2 MiB, so an overloaded node would otherwise do nothing else.
+const SLOW_SLICE: Duration = Duration::from_secs(5);
 const TURN_CHUNKS_MIN: u32 = 16;
 /// How long a stream may wait for its client, or for room, before it has to make way.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -79,8 +80,8 @@ pub(super) struct Pace {
     /// With the time since it was taken.
     turn: Option<(OwnedSemaphorePermit, Clock)>,
     full_chunks: u32,
-    /// Chunks that were sent since the last pause.
-    chunks: u32,
+    /// Full chunks that were sent in this turn.
+    turn_chunks: u32,
     since_full: Clock,
     /// The size of the event that found no room, in bytes.
     lacking: Option<usize>,
@@ -95,7 +96,7 @@ impl Pace {
             turns,
             turn: None,
             full_chunks: 0,
-            chunks: 0,
+            turn_chunks: 0,
             since_full,
             lacking: None,
             reserved: None,
@@ -130,7 +131,7 @@ impl Pace {
         self.turn = None;
         self.reserved = None;
         self.full_chunks = 0;
-        self.chunks = 0;
+        self.turn_chunks = 0;
     }
 
     pub(super) fn has_turn(&self) -> bool {
@@ -182,10 +183,10 @@ impl Pace {
         } else {
             self.full_chunks = 0;
         }
-        self.chunks = self.chunks.saturating_add(1);
+        self.turn_chunks = self.turn_chunks.saturating_add(u32::from(is_full && self.has_turn()));
+        let slice = if self.turn_chunks < TURN_CHUNKS_MIN { SLOW_SLICE } else { SLICE };
         match &self.turn {
-            Some(_) if is_full && self.chunks < TURN_CHUNKS_MIN => Ok(()),
-            Some((_, since)) if has_passed(SLICE, *since) && 0 < *self.turns.waiting.borrow() => {
+            Some((_, since)) if has_passed(slice, *since) && 0 < *self.turns.waiting.borrow() => {
                 Err(Pause)
             }
             None if FULL_CHUNKS_BEHIND <= self.full_chunks => self.try_turn(),
@@ -203,19 +204,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_turn_whose_slice_is_over_still_sends_some_full_chunks() {
+    async fn a_turn_lasts_longer_while_its_stream_has_sent_little() {
         let turns = Turns::default();
         let mut busy = Pace::new(turns.clone());
-        let mut quiet = Pace::new(turns.clone());
+        let mut silent = Pace::new(turns.clone());
         busy.take_turn().await;
-        quiet.take_turn().await;
+        silent.take_turn().await;
         turns.waiting.send_replace(1);
         tokio::time::sleep(SLICE + Duration::from_millis(10)).await;
 
-        assert_eq!(quiet.sent(false), Err(Pause));
+        assert_eq!(silent.sent(false), Ok(()));
         for _ in 1..TURN_CHUNKS_MIN {
             assert_eq!(busy.sent(true), Ok(()));
         }
         assert_eq!(busy.sent(true), Err(Pause));
+
+        tokio::time::sleep(SLOW_SLICE.saturating_sub(SLICE)).await;
+        assert_eq!(silent.sent(false), Err(Pause));
     }
 }
