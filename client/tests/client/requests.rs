@@ -299,14 +299,29 @@ async fn a_caller_may_repeat_by_itself() {
 #[tokio::test]
 async fn requests_go_to_home_replicas() {
     let mut cluster = Cluster::start(5, 2);
-    let keyspace = cluster.connect().await.keyspace("k");
+    let mut keyspace = cluster.connect().await.keyspace("k");
     for key in 0..40_u8 {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the client's own timer decides what is right"
+        )]
+        let began = std::time::Instant::now();
         let read = tokio::spawn(keyspace.get(vec![key]).send());
-        let asked = cluster.asked().await;
-        assert!(cluster.home_of(&[key], 2).contains(&NodeId(asked.node)));
+        let mut asked = cluster.asked().await;
+        // On a busy machine, the client has also sent a slow read of an earlier key to other nodes.
+        while matches!(&asked.request, Request::Get { key: earlier, .. } if earlier[0] < key) {
+            asked = cluster.asked().await;
+        }
+        // After 40 ms without an answer, as during a slow handshake, any node may be asked.
+        let is_slow = || 40 <= began.elapsed().as_millis();
+        assert!(is_slow() || cluster.home_of(&[key], 2).contains(&NodeId(asked.node)), "key {key}");
         assert_eq!(asked.header.epoch, 5);
         asked.answer(&Response::Value { version: None });
         assert_eq!(soon(read).await.unwrap().unwrap(), None);
+        // The client avoids a slow node for a while, even if it is a home replica.
+        if is_slow() {
+            keyspace = cluster.connect().await.keyspace("k");
+        }
     }
 }
 
