@@ -82,7 +82,7 @@ pub(crate) struct DriverConfig {
     pub(crate) peer_config: RefCell<quinn::ClientConfig>,
     /// The credentials for checking connections; `certificates.rs` replaces them.
     pub(crate) credentials: watch::Sender<Credentials>,
-    /// Resolves the addresses of nodes, anew for each dial.
+    /// Resolves the addresses of nodes again for each dial.
     pub(crate) resolver: Resolver,
     /// The most bytes of messages that may be queued for one peer.
     pub(crate) peer_queue_bytes: usize,

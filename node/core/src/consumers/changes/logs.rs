@@ -196,7 +196,7 @@ impl Subscriptions {
         }
     }
 
-    /// Starts a subscription, and registers it to be told of new events.
+    /// Starts a subscription, and registers it to wake up at new events.
     fn launch(&mut self, kernel: &mut Kernel, reader: LogReader, machine: LogSubscription) -> u64 {
         let now = kernel.now.mono;
         let work = LogSubscriptionWork { reader, machine, backup_bytes: None, paused_until: None };
