@@ -9,14 +9,14 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Fuse;
 use starling_client_core::Standing;
 use starling_client_core::retry::{
-    self, Action, Cause, Context, Event, Failure, Options, Retry, Role, Scope,
+    self, Action, Caller, Cause, Context, Event, Failure, Options, Retry, Role, Scope,
 };
 use starling_clock::NodeId;
 use starling_wire::{ErrorCode, Header, Request, RequestId, Response};
@@ -57,6 +57,9 @@ pub(crate) struct Call<'a> {
     timeout: Duration,
     changes_something: bool,
     is_repeated: bool,
+    /// Whether the limit of the program that a node serves applies to this call.
+    has_callers_limit: bool,
+    open_limit: Option<&'a AtomicU64>,
     attempts: u32,
     asked: Option<NodeId>,
 }
@@ -71,6 +74,8 @@ impl Inner {
             timeout: self.config.request_timeout,
             changes_something: false,
             is_repeated: false,
+            has_callers_limit: true,
+            open_limit: None,
             attempts: 0,
             asked: None,
         }
@@ -94,6 +99,20 @@ impl<'a> Call<'a> {
     pub(crate) fn named(mut self, name: Option<RequestId>, repeated: bool) -> Self {
         self.id = name.unwrap_or(self.id);
         self.is_repeated = repeated;
+        self
+    }
+
+    /// Lets the call go on after the limit of the program that a node serves. This is for steps that
+    /// only complete what has begun in time.
+    pub(crate) fn past_callers_limit(mut self) -> Self {
+        self.has_callers_limit = false;
+        self
+    }
+
+    /// Orders the call after `open_limit`, and raises that to the limit of each attempt that it
+    /// sends. So a later call can follow this one, even if this one is cancelled.
+    pub(crate) fn following(mut self, open_limit: &'a AtomicU64) -> Self {
+        self.open_limit = Some(open_limit);
         self
     }
 
@@ -207,6 +226,15 @@ impl<'a> Call<'a> {
             Target::Any => (Scope::Any, None),
             Target::Node(node) => (Scope::Node(node), None),
         };
+        let served = client.served().filter(|_| is_write);
+        if served.is_some() {
+            client.read_local_time();
+        }
+        let open_limit = self.open_limit.map_or(0, |limit| limit.load(Ordering::Relaxed));
+        let caller = served.map(|served| Caller {
+            until: if self.has_callers_limit { served.caller.until } else { 0 },
+            is_first: served.caller.is_first && open_limit == 0,
+        });
         let options = Options {
             id,
             scope,
@@ -214,6 +242,8 @@ impl<'a> Call<'a> {
             is_repeated,
             deadline: client.origin.relative(deadline.at()),
             silence_timeout: client.config.silence_timeout,
+            after: served.map_or(0, |served| served.after).max(open_limit),
+            caller,
         };
         Driver {
             retry: Retry::new(request, options),
@@ -221,6 +251,7 @@ impl<'a> Call<'a> {
             request,
             scope,
             deadline,
+            open_limit: self.open_limit,
             aborted: None,
             is_overloaded: false,
             is_answered: false,
@@ -258,6 +289,10 @@ impl retry::Nodes for Route<'_> {
     fn is_closed(&self) -> bool {
         self.client.in_flight.is_closed()
     }
+
+    fn has_caller_left(&self) -> bool {
+        self.client.served().is_some_and(|served| served.has_left)
+    }
 }
 
 /// The state of a running call. Feeds events to [`Retry`], and carries out the actions that it
@@ -268,6 +303,8 @@ struct Driver<'a> {
     request: &'a Request,
     scope: Scope,
     deadline: Deadline,
+    /// See [`Call::following`].
+    open_limit: Option<&'a AtomicU64>,
     /// The error that aborted the call. The caller gets this error unless the request may have
     /// taken effect.
     aborted: Option<ClientError>,
@@ -295,6 +332,11 @@ impl Driver<'_> {
         }
         if step.refresh {
             client.request_refresh();
+        }
+        if let Some(open_limit) = self.open_limit
+            && let Action::Send { header, .. } | Action::Hedge { header, .. } = &step.action
+        {
+            open_limit.fetch_max(header.until, Ordering::Relaxed);
         }
         step.action
     }

@@ -19,7 +19,7 @@ use crate::hot_keys::HotKeys;
 use crate::nodes::Nodes;
 use crate::routing::Routing;
 use crate::time::Origin;
-use crate::transport::LocalNode;
+use crate::transport::{LocalNode, Served};
 
 /// See the module documentation. Connections and tasks end when it is dropped.
 #[derive(Debug)]
@@ -33,6 +33,8 @@ pub(crate) struct Inner {
     pub(crate) origin: Origin,
     /// Wakes the task that refreshes the members.
     pub(crate) stale: Arc<Notify>,
+    /// The node in whose process this client runs, if any.
+    local: Option<Arc<dyn LocalNode>>,
     routing: RwLock<Arc<Routing>>,
     id: u64,
     sequence: AtomicU64,
@@ -75,6 +77,7 @@ impl Inner {
             session: Session::default(),
             origin: Origin::new(),
             stale: Arc::new(Notify::new()),
+            local: local.clone(),
             routing: RwLock::new(Arc::new(Routing::new(unknown, &[], None).with_local(local))),
             id,
             sequence: AtomicU64::new(1),
@@ -94,6 +97,19 @@ impl Inner {
     /// The estimate of the cluster time, in milliseconds since the Unix epoch.
     pub(crate) fn time_ms(&self) -> u64 {
         self.session.time_ms(self.origin.now())
+    }
+
+    /// See [`LocalNode::served`].
+    pub(crate) fn served(&self) -> Option<Served> {
+        self.local.as_ref()?.served()
+    }
+
+    /// Takes the cluster time from the node in this process, which knows it better than an estimate.
+    pub(crate) fn read_local_time(&self) {
+        if let Some(time_ms) = self.local.as_ref().and_then(|local| local.time_ms()) {
+            let now = self.origin.now();
+            self.session.note_time(now, now, time_ms);
+        }
     }
 
     pub(crate) fn next_request(&self) -> RequestId {

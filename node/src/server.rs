@@ -256,6 +256,7 @@ impl Server {
             indexes,
             inbox: Arc::clone(driver.inbox()),
             snapshots: driver.snapshots(),
+            time: driver.time(),
             access: settings::access(config)?,
             limits: settings::limits(config),
             http_url: settings::http_url(config, data_dir.identity().node, bound),

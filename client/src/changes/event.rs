@@ -4,6 +4,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::Marks;
 use starling_wire::LogEvent;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::event::{Row, Version};
 
@@ -27,13 +28,24 @@ pub struct Change {
     /// The log has an earlier event of the same write, because the write was repeated or got a new
     /// stamp.
     ///
-    /// To process each write once, skip changes in which this flag is set, and subscribe [with
-    /// hidden events](crate::Changes::with_hidden), because the first event of a write may be
-    /// hidden. To maintain the value of each key, ignore this flag.
+    /// To process each write once, subscribe with [`Changes::once`](crate::Changes::once). To
+    /// maintain the value of each key, ignore this flag.
     pub again: bool,
 }
 
 impl Change {
+    /// Identifies the write within its keyspace: a retry or a new stamp makes another event with
+    /// the same id. The events of an append have different ids.
+    pub fn id(&self) -> u128 {
+        // DO NOT CHANGE: consumers store these ids.
+        let Version { request, stamp, .. } = &self.version;
+        if !request.is_named() {
+            return xxh3_128_with_seed(&stamp.to_bytes(), 0);
+        }
+        let of_key = xxh3_128_with_seed(&self.key, request.hash());
+        of_key ^ (u128::from(request.client) << 64 | u128::from(request.sequence))
+    }
+
     pub(super) fn new(partition: u32, event: LogEvent) -> Self {
         let LogEvent { offset, key, version, marks } = event;
         Self {

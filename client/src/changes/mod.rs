@@ -93,6 +93,7 @@ pub struct Changes {
     newest_ms: BTreeMap<u32, u64>,
     partitions: Option<Vec<u32>>,
     ordered: bool,
+    once: bool,
     request: LogRequest,
     patience: Duration,
 }
@@ -116,6 +117,7 @@ impl Changes {
             newest_ms: BTreeMap::new(),
             partitions: None,
             ordered: false,
+            once: false,
             request,
             patience,
         }
@@ -162,6 +164,14 @@ impl Changes {
     pub fn with_hidden(mut self) -> Self {
         self.request.hidden = true;
         self
+    }
+
+    /// Returns exactly one event for each write, for consumers that count or forward writes. A
+    /// write that was retried or got a new stamp has several events, and this selects the first,
+    /// even if it is [hidden](Self::with_hidden). The last event of a key is then not always its value.
+    pub fn once(mut self) -> Self {
+        self.once = true;
+        self.with_hidden()
     }
 
     /// Returns the events of all partitions in stamp order, to the extent that

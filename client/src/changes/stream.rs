@@ -15,6 +15,7 @@ use futures_util::Stream;
 use starling_client_core::plan::{Action as PlanAction, News, Nodes, Plan, StreamId};
 use starling_client_core::{Instant, Newest};
 use starling_clock::Stamp;
+use starling_event::Marks;
 use starling_wire::{Action, ErrorCode, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 use tokio::sync::mpsc;
 use tokio::time::sleep_until;
@@ -59,6 +60,8 @@ pub struct ChangeStream {
     origin: Option<Box<Changes>>,
     plan: Plan,
     merge: Option<Merge>,
+    /// Whether to skip the events that are marked `again`.
+    once: bool,
     /// Rotates the choice of replica, so that consumers spread over the nodes.
     turn: usize,
     readers: BTreeMap<StreamId, Reader>,
@@ -122,7 +125,9 @@ impl ChangeStream {
         snapshot: Option<Snapshot>,
     ) -> Result<Self, ClientError> {
         let origin = (!matches!(wanted.start, Start::Cursor(_))).then(|| Box::new(wanted.clone()));
-        let Changes { client, keyspace, start, newest_ms, ordered, request, patience, .. } = wanted;
+        let Changes {
+            client, keyspace, start, newest_ms, ordered, once, request, patience, ..
+        } = wanted;
         let from: Vec<_> = partitions.iter().map(|&it| (it, start.in_partition(it))).collect();
         // The channel holds one message; further messages wait in their reader tasks.
         let (sender, messages) = mpsc::channel(1);
@@ -138,6 +143,7 @@ impl ChangeStream {
             stepped_at: Some(client.origin.now()),
             origin,
             merge: ordered.then(|| Merge::new(partitions)),
+            once,
             turn: client.next_turn(),
             client,
             keyspace,
@@ -283,6 +289,9 @@ impl ChangeStream {
                         newest.pass_event(from, &event);
                         self.has_taken = true;
                         place.0 = Place::At(event.offset + 1);
+                        if self.once && event.marks.0.has(Marks::AGAIN) {
+                            continue;
+                        }
                         self.info = EventInfo::of(&event.version);
                         if self.info.ends_append {
                             self.open_appends.remove(partition);

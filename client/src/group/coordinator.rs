@@ -1,6 +1,7 @@
 //! Requests to the node that coordinates a group.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use starling_client_core::Standing;
@@ -9,7 +10,7 @@ use starling_wire::{
     GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Request, Response, Text,
 };
 
-use crate::call::Target;
+use crate::call::{Call, Target};
 use crate::changes::Checkpoint;
 use crate::error::ClientError;
 use crate::inner::Inner;
@@ -59,6 +60,18 @@ async fn death_of(client: &Inner, target: Target<'_>) -> ClientError {
     }
 }
 
+/// Whether a delayed copy of the request could undo what the member does later. The generation
+/// makes a delayed sync or heartbeat harmless.
+fn needs_limit(request: &GroupRequest) -> bool {
+    matches!(
+        request,
+        GroupRequest::Join { .. }
+            | GroupRequest::Commit { .. }
+            | GroupRequest::Leave { .. }
+            | GroupRequest::Delete
+    )
+}
+
 /// Asks the coordinator of a group. Finds it first, and again when it has moved.
 pub(super) async fn ask(
     client: &Inner,
@@ -66,15 +79,37 @@ pub(super) async fn ask(
     request: GroupRequest,
     timeout: Option<Duration>,
 ) -> Result<GroupResponse, ClientError> {
-    let patience = time::Deadline::after(timeout.unwrap_or(client.config.request_timeout));
+    ask_with(client, group, request, timeout, |call| call).await
+}
+
+/// Like [`ask`], with a function that adjusts each call.
+pub(super) async fn ask_with(
+    client: &Inner,
+    group: &Text,
+    request: GroupRequest,
+    timeout: Option<Duration>,
+    adjust: impl Fn(Call<'_>) -> Call<'_>,
+) -> Result<GroupResponse, ClientError> {
+    let timeout = timeout.unwrap_or(client.config.request_timeout);
+    let patience = time::Deadline::after(timeout);
+    let is_change = needs_limit(&request);
     let request = Request::Group { group: group.clone(), request };
     let mut target = Target::Any;
+    // The greatest limit of the attempts that got no answer.
+    let mut open_limit = 0;
     loop {
-        let mut call = client.call(&request, target).timeout(Some(patience.remaining()));
+        let sent_limit = AtomicU64::new(open_limit);
+        let mut call = adjust(client.call(&request, target).timeout(Some(patience.remaining())));
+        if is_change {
+            call = call.changes_something().named(None, open_limit != 0).following(&sent_limit);
+        }
         let answer = tokio::select! {
             answer = call.run() => answer,
             error = death_of(client, target) => Err(error),
         };
+        if matches!(answer, Err(ClientError::Unknown { .. } | ClientError::Unreachable { .. })) {
+            open_limit = sent_limit.load(Ordering::Relaxed);
+        }
         let moved = match answer {
             Ok(Response::Group(GroupResponse::Refused(GroupRefusal::Moved(to)))) => to,
             Ok(Response::Group(GroupResponse::Refused(refusal))) => {
@@ -92,12 +127,19 @@ pub(super) async fn ask(
             Err(error) => return Err(error),
         };
         target = moved.map_or(Target::Any, |node| Target::Node(node.0));
-        if moved.is_none() {
-            if patience.remaining() <= RETRY_PAUSE {
-                let refusal = GroupRefusal::Moved(None);
-                return Err(ClientError::Group { group: group.0.clone(), refusal });
-            }
+        if moved.is_some() {
+            continue;
+        }
+        if RETRY_PAUSE < patience.remaining() {
             tokio::time::sleep(RETRY_PAUSE).await;
+        } else if open_limit == 0 {
+            return Err(ClientError::Group {
+                group: group.0.clone(),
+                refusal: GroupRefusal::Moved(None),
+            });
+        } else {
+            let problem = "the coordinator of the group did not answer".to_owned();
+            return Err(ClientError::Unknown { request: call.id(), timeout, problem, last: None });
         }
     }
 }

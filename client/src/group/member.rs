@@ -4,7 +4,8 @@
 //!
 //! - A member joins the next generation only once the program has released the partitions of the
 //!   last one, or was too slow to.
-//! - It leaves when the program drops its stream.
+//! - It leaves when the program drops its stream, and for as long as the program is stuck in an
+//!   event past its time limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,15 +14,18 @@ use std::time::Duration;
 use starling_wire::codec::List;
 use starling_wire::{GroupMember, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Text};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::assign::{self, KIND, RANGE};
-use super::coordinator::ask;
+use super::coordinator::{ask, ask_with};
 use crate::error::ClientError;
 use crate::inner::Inner;
 use crate::time;
 
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The longest rebalance time that a coordinator accepts.
+const REBALANCE_MAX: Duration = Duration::from_mins(30);
 
 /// How to be a member.
 #[derive(Clone, Debug)]
@@ -31,6 +35,7 @@ pub(super) struct Settings {
     pub(super) instance: Option<Text>,
     pub(super) session: Duration,
     pub(super) rebalance: Duration,
+    pub(super) event_timeout: Option<Duration>,
 }
 
 /// What the program has to know.
@@ -53,31 +58,57 @@ pub(super) struct Member {
     settings: Settings,
     /// Its id; empty until it has joined.
     pub(super) id: Text,
+    /// A coordinator has admitted a join of this member.
+    was_admitted: bool,
 }
 
 impl Member {
     pub(super) fn new(client: Arc<Inner>, settings: Settings, id: Text) -> Self {
-        Self { client, settings, id }
+        Self { client, settings, id, was_admitted: false }
     }
 
-    /// Remains a member until the program drops its end of `updates`.
+    /// Remains a member until the program drops its end of `updates`. `busy_since` says when the
+    /// program got the event that it is processing.
     pub(super) async fn run(
         mut self,
         updates: watch::Sender<Membership>,
         mut released: mpsc::Receiver<()>,
+        mut busy_since: watch::Receiver<Option<Instant>>,
     ) {
-        let gone = updates.clone();
-        tokio::select! {
-            () = gone.closed() => {}
-            refusal = self.take_part(&updates, &mut released) => {
-                updates.send_replace(Membership::Refused(refusal));
-                return;
+        let event_timeout = self.settings.event_timeout;
+        loop {
+            tokio::select! {
+                () = updates.closed() => break,
+                refusal = self.take_part(&updates, &mut released) => {
+                    updates.send_replace(Membership::Refused(refusal));
+                    return;
+                }
+                () = until_stuck(&mut busy_since, event_timeout) => {}
+            }
+            let group = self.settings.group.as_str();
+            tracing::warn!(
+                group,
+                "an event takes too long; leaving the group until it is processed"
+            );
+            updates.send_replace(Membership::Revoked);
+            self.leave().await;
+            tokio::select! {
+                () = updates.closed() => return,
+                _ = busy_since.changed() => {}
             }
         }
-        if self.settings.instance.is_none() && !self.id.is_empty() {
-            // If it is not heard, the session ends by itself.
-            let leave = GroupRequest::Leave { member: self.id.clone(), instance: None };
-            let _ = self.ask(leave, self.settings.session).await;
+        if self.settings.instance.is_none() {
+            self.leave().await;
+        }
+    }
+
+    async fn leave(&mut self) {
+        let member = std::mem::take(&mut self.id);
+        if !member.is_empty() {
+            // If the request fails, the session ends by itself.
+            let _ = self
+                .ask(GroupRequest::Leave { member, instance: None }, self.settings.session)
+                .await;
         }
     }
 
@@ -105,9 +136,12 @@ impl Member {
                     // An earlier release may have come too late.
                     while released.try_recv().is_ok() {}
                     updates.send_replace(Membership::Revoked);
-                    if !is_empty {
-                        let _ =
-                            tokio::time::timeout(self.settings.rebalance, released.recv()).await;
+                    let rebalance = self.settings.rebalance;
+                    if !is_empty && tokio::time::timeout(rebalance, released.recv()).await.is_err()
+                    {
+                        // The member that takes over the slow event will need as long. If this one's
+                        // next join evicted that member in turn, the event would never be committed.
+                        self.settings.rebalance = rebalance.max(REBALANCE_MAX.min(2 * rebalance));
                     }
                     ended
                 }
@@ -136,7 +170,7 @@ impl Member {
 
     /// Joins the next generation. Returns it with this member's partitions.
     pub(super) async fn join(&mut self) -> Result<(u32, Vec<u32>), ClientError> {
-        let Settings { keyspace, instance, session, rebalance, .. } = &self.settings;
+        let Settings { group, keyspace, instance, session, rebalance, .. } = &self.settings;
         let ms = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let metadata = assign::subscription(keyspace).into();
         let join = GroupRequest::Join {
@@ -149,11 +183,18 @@ impl Member {
             rebalance_ms: ms(*rebalance),
         };
         // Others may take all their time.
-        let joined = self.ask(join, *rebalance + *session).await?;
+        let timeout = Some(*rebalance + *session);
+        // Waiting for them may outlast the limit of an HTTP client that was admitted in time.
+        let was_admitted = self.was_admitted;
+        let joined = ask_with(&self.client, group, join, timeout, |call| {
+            if was_admitted { call.past_callers_limit() } else { call }
+        })
+        .await?;
         let GroupResponse::Joined { member, generation, leader, members, .. } = joined else {
             return Err(ClientError::unexpected());
         };
         self.id = member;
+        self.was_admitted = true;
         let assignments =
             if leader == self.id { self.assign(&members).await? } else { List::default() };
         let sync = GroupRequest::Sync { member: self.id.clone(), generation, assignments };
@@ -197,6 +238,26 @@ impl Member {
                 return error;
             }
             pause = PAUSE;
+        }
+    }
+}
+
+/// Ends once the program has spent `timeout` on one event.
+async fn until_stuck(busy_since: &mut watch::Receiver<Option<Instant>>, timeout: Option<Duration>) {
+    let Some(timeout) = timeout else { return std::future::pending().await };
+    loop {
+        let since = *busy_since.borrow_and_update();
+        let changed = match since {
+            Some(since) => {
+                tokio::time::timeout(timeout.saturating_sub(since.elapsed()), busy_since.changed())
+                    .await
+            }
+            None => Ok(busy_since.changed().await),
+        };
+        match changed {
+            Ok(Ok(())) => {}
+            Ok(Err(_dropped)) => return std::future::pending().await,
+            Err(_elapsed) => return,
         }
     }
 }

@@ -45,6 +45,8 @@ pub struct Group {
     client: Arc<Inner>,
     settings: Settings,
     latest: bool,
+    once: bool,
+    commits_automatically: bool,
 }
 
 impl Group {
@@ -55,8 +57,9 @@ impl Group {
             instance: None,
             session: Duration::from_secs(10),
             rebalance: Duration::from_mins(1),
+            event_timeout: None,
         };
-        Self { client, settings, latest: false }
+        Self { client, settings, latest: false, once: false, commits_automatically: true }
     }
 
     /// In partitions without a committed offset, starts after the newest event instead of at the
@@ -80,6 +83,27 @@ impl Group {
         self
     }
 
+    /// Limits the time from one call of [`GroupStream::next`] to the next. A member that takes
+    /// longer gives up its partitions, and joins again when it asks for another event. Default: no
+    /// limit.
+    pub fn event_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.event_timeout = Some(timeout);
+        self
+    }
+
+    /// Delivers one event for each write: see [`Changes::once`].
+    pub fn once(mut self) -> Self {
+        self.once = true;
+        self
+    }
+
+    /// Turns automatic commits off, so that only [`GroupStream::commit`] and [`GroupStream::close`]
+    /// commit.
+    pub fn manual_commits(mut self) -> Self {
+        self.commits_automatically = false;
+        self
+    }
+
     /// Gives the member a name that outlives the process, so that it takes its old place in the
     /// group after a restart.
     pub fn instance(mut self, name: impl Into<String>) -> Self {
@@ -97,13 +121,15 @@ impl Group {
         let (updates, membership) = watch::channel(Membership::Joining);
         let (released, releases) = mpsc::channel(1);
         let member = Member::new(self.client.clone(), self.settings.clone(), Text::default());
-        let task = tokio::spawn(member.run(updates, releases));
+        let busy_since = watch::Sender::new(None);
+        let task = tokio::spawn(member.run(updates, releases, busy_since.subscribe()));
         Ok(GroupStream {
             group: self,
             id,
             task,
             membership,
             released,
+            busy_since,
             member: None,
             assigned: Vec::new(),
             changes: None,
@@ -113,7 +139,8 @@ impl Group {
     }
 
     fn changes(&self) -> Changes {
-        Changes::new(self.client.clone(), self.settings.keyspace.clone())
+        let changes = Changes::new(self.client.clone(), self.settings.keyspace.clone());
+        if self.once { changes.once() } else { changes }
     }
 
     async fn keyspace_id(&self) -> Result<u64, ClientError> {
@@ -166,6 +193,8 @@ pub struct GroupStream {
     membership: watch::Receiver<Membership>,
     /// Tells the membership task that the consumer has stopped processing its partitions.
     released: mpsc::Sender<()>,
+    /// When the consumer got the event that it is processing. Kept only with an event timeout.
+    busy_since: watch::Sender<Option<Instant>>,
     /// The id and generation that commits are made with.
     member: Option<(Text, u32)>,
     /// Partitions that were assigned to this member, and that it has not begun to read yet.
@@ -183,6 +212,7 @@ impl GroupStream {
     /// The errors of [`ChangeStream::next_item`], after which another call continues, and
     /// [`ClientError::Group`] if the group refuses the member.
     pub async fn next(&mut self) -> Result<ChangesEvent, ClientError> {
+        self.note_busy(false);
         loop {
             if self.commit_at <= time::now() {
                 self.commit_at = time::now() + COMMIT_INTERVAL;
@@ -215,11 +245,24 @@ impl GroupStream {
                 }
                 event = event => {
                     if let Some(event) = event? {
+                        self.note_busy(true);
                         return Ok(event);
                     }
                 }
                 () = sleep_until(self.commit_at) => {}
             }
+        }
+    }
+
+    /// Returns a further event if one has already arrived. Unlike [`Self::next`], this marks nothing
+    /// as processed, so a consumer can gather a batch, process it, and then call `next` again.
+    pub fn ready(&mut self) -> Option<ChangesEvent> {
+        self.changes.as_mut()?.ready()
+    }
+
+    fn note_busy(&self, is_busy: bool) {
+        if self.group.settings.event_timeout.is_some() {
+            self.busy_since.send_replace(is_busy.then(time::now));
         }
     }
 
@@ -285,6 +328,9 @@ impl GroupStream {
     /// The automatic commit, which stops before incomplete appends. Reports only permanent errors:
     /// any other error is temporary, or soon surfaces elsewhere.
     async fn commit_if_member(&mut self) -> Result<(), ClientError> {
+        if !self.group.commits_automatically {
+            return Ok(());
+        }
         let open = self.changes.as_ref().map(|changes| changes.open_appends().clone());
         match self.commit_up_to(open.unwrap_or_default()).await {
             Err(error @ (ClientError::Refused(_) | ClientError::Closed)) => Err(error),

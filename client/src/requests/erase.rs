@@ -11,12 +11,13 @@ use starling_wire::{
     ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErrorCode, Freshness, IndexRequest, IndexResponse,
     Level, Request, RequestId, Response,
 };
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Boxed, Handle, Options, Scan, check_key, refuse, shared_options};
 use crate::changes::{Changes, ChangesEvent, Start};
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::time::Deadline;
+use crate::time::{self, Deadline};
 
 /// The size of the keys at which a request is sent. Every node accepts a request of this size,
 /// whatever its payload limit.
@@ -40,6 +41,7 @@ enum Subject {
 pub struct Erase {
     keyspace: Handle,
     subject: Subject,
+    name: Option<RequestId>,
     options: Options,
 }
 
@@ -57,30 +59,49 @@ impl Erase {
         Self {
             keyspace,
             subject: Subject::Keys(keys.map(Blob).collect()),
+            name: None,
             options: Options::default(),
         }
     }
 
     pub(crate) fn prefix(keyspace: Handle, prefix: Bytes) -> Self {
-        Self { keyspace, subject: Subject::Prefix(prefix.into()), options: Options::default() }
+        Self {
+            keyspace,
+            subject: Subject::Prefix(prefix.into()),
+            name: None,
+            options: Options::default(),
+        }
     }
 
     shared_options!(without_level);
 
-    async fn run(self) -> Result<Erased, ClientError> {
-        let Self { keyspace, subject, options } = self;
+    /// Names an erasure of keys that may have happened before. A repetition then spares what was
+    /// written after the first erasure.
+    #[doc(hidden)] // for HTTP
+    pub fn repeating(mut self, request: RequestId) -> Self {
+        // A prefix finds other keys each time, so its requests are no repetitions.
+        self.name = matches!(self.subject, Subject::Keys(_)).then_some(request);
+        self
+    }
+
+    /// Sends the erasure. Returns how many keys it has erased, even if it fails.
+    #[doc(hidden)] // for HTTP
+    pub async fn send_counting(self) -> (u64, Result<(), ClientError>) {
+        let Self { keyspace, subject, name, options } = self;
         let timeout = options.timeout.unwrap_or(keyspace.client.config.request_timeout);
         let mut eraser = Eraser {
             keyspace,
+            name,
             options,
             timeout,
+            last_duration: Duration::ZERO,
             waiting: BTreeSet::new(),
             bytes: 0,
             erased: 0,
             last_change: None,
         };
-        match (Box::pin(eraser.run(subject)).await, eraser.last_change) {
-            (Ok(()), _) => Ok(Erased { keys: eraser.erased }),
+        let result = match (Box::pin(eraser.run(subject)).await, eraser.last_change) {
+            (Ok(()), _) => Ok(()),
             (Err(error), None) | (Err(error @ ClientError::Unknown { .. }), _) => Err(error),
             (Err(error), Some(request)) => {
                 let last = error.wire().cloned();
@@ -95,7 +116,8 @@ impl Erase {
                     last,
                 })
             }
-        }
+        };
+        (eraser.erased, result)
     }
 }
 
@@ -104,15 +126,21 @@ impl IntoFuture for Erase {
     type IntoFuture = Boxed<Erased>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Box::pin(async move {
+            let (keys, result) = self.send_counting().await;
+            result.map(|()| Erased { keys })
+        })
     }
 }
 
 /// The state of a running [`Erase`].
 struct Eraser {
     keyspace: Handle,
+    name: Option<RequestId>,
     options: Options,
     timeout: Duration,
+    /// How long the last request with keys took.
+    last_duration: Duration,
     /// The keys of the next request, and their size.
     waiting: BTreeSet<Blob>,
     bytes: usize,
@@ -206,17 +234,45 @@ impl Eraser {
     async fn flush(&mut self) -> Result<(), ClientError> {
         let keys = std::mem::take(&mut self.waiting);
         self.bytes = 0;
-        self.erased += keys.len() as u64;
-        if !keys.is_empty() {
-            self.last_change =
-                Some(self.send(EraseRequest::Keys(keys.into_iter().collect())).await?.0);
+        if keys.is_empty() {
+            return Ok(());
         }
+        if self.is_callers_limit_near() {
+            return refuse(
+                ErrorCode::Overloaded,
+                "the time that the client allowed for this attempt is used up",
+            );
+        }
+        let count = keys.len() as u64;
+        let began = time::now();
+        self.last_change = Some(self.send(EraseRequest::Keys(keys.into_iter().collect())).await?.0);
+        self.last_duration = began.elapsed();
+        self.erased += count;
         Ok(())
     }
 
+    /// Whether the limit of the program that a node serves might cut the next request short. Nobody
+    /// could then tell how many of its keys are erased.
+    fn is_callers_limit_near(&self) -> bool {
+        let client = &self.keyspace.client;
+        let until = client.served().and_then(|served| HybridTime::from_packed(served.caller.until));
+        let Some(until) = until.filter(|until| *until != HybridTime::ZERO) else { return false };
+        let left = Duration::from_millis(until.physical_ms().saturating_sub(client.time_ms()));
+        left < 2 * self.last_duration
+    }
+
     async fn send(&self, request: EraseRequest) -> Result<(RequestId, Stamp), ClientError> {
+        let (name, has_own_bound) = match &request {
+            EraseRequest::Keys(keys) => (self.name.map(|name| id_of_part(name, keys)), false),
+            _ => (None, true),
+        };
         let request = Request::Erase { keyspace: self.keyspace.name.clone(), request };
-        let mut call = self.keyspace.call(&request, None, self.options).changes_something();
+        let call = self
+            .keyspace
+            .call(&request, None, self.options)
+            .changes_something()
+            .named(name, name.is_some());
+        let mut call = if has_own_bound { call.past_callers_limit() } else { call };
         match call.run().await? {
             Response::Erase(EraseResponse::Erased(stamp)) => Ok((call.id(), stamp.0)),
             other => Err(call.unexpected_response(&other)),
@@ -239,4 +295,11 @@ impl Eraser {
         }
         Ok(())
     }
+}
+
+/// The id of the request that erases these keys for the erasure `name`. Other keys get another id,
+/// so they are erased even if a program uses a name twice.
+fn id_of_part(name: RequestId, keys: &[Blob]) -> RequestId {
+    let client = keys.iter().fold(name.client, |seed, key| xxh3_64_with_seed(key, seed));
+    RequestId { client: client.max(1), ..name }
 }

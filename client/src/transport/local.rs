@@ -4,10 +4,22 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use starling_client_core::retry::Caller;
 use starling_clock::NodeId;
 use starling_wire::frame::FrameKind;
 use starling_wire::{Header, Request, Response, WireError};
 use tokio::sync::mpsc;
+
+/// The attempt of another program that the node is serving, such as a client of HTTP.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Served {
+    /// The limit of the attempt.
+    pub caller: Caller,
+    /// The greatest limit of the program's open attempts, as a packed hybrid time.
+    pub after: u64,
+    /// The program no longer waits for the answer.
+    pub has_left: bool,
+}
 
 /// What a node offers to a client in its own process. The client retries and fails over as usual,
 /// and reaches all other nodes over QUIC.
@@ -23,6 +35,12 @@ pub trait LocalNode: Debug + Send + Sync {
     /// # Errors
     /// Why the client may not make it.
     fn authorize(&self, request: &Request) -> Result<(), WireError>;
+
+    /// The attempt for which the current task makes its requests, if there is one.
+    fn served(&self) -> Option<Served>;
+
+    /// The cluster time in milliseconds, if the node knows it.
+    fn time_ms(&self) -> Option<u64>;
 
     /// Carries out a request. `None` if the node stops first.
     fn request(&self, header: Header, request: Request) -> BoxFuture<'_, Option<Response>>;

@@ -17,8 +17,9 @@ pub use endpoint::{KeptKeys, TransportOptions, bind, bind_on, client_config, ser
 pub use frame::{
     BudgetShare, FrameError, FrameReader, LargeFrame, LargeFrameBudget, LargeFrameHead, write_frame,
 };
-pub use local::LocalNode;
+pub use local::{LocalNode, Served};
 pub use outbox::{OUTBOX_SIZE_DEFAULT, Outbox, PushError};
+pub use starling_client_core::retry::Caller;
 pub use starling_wire::frame::{
     FRAME_SIZE_MAX, Frame, FrameDecoder, FrameKind, HEADER_SIZE, SHARED_FRAME_SIZE_MAX,
     encode_frame,

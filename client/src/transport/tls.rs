@@ -116,8 +116,8 @@ impl fmt::Debug for TlsPem {
 /// A certificate with its private key, and the authorities to trust.
 #[derive(Clone)]
 pub struct Credentials {
-    /// Number of trusted certificates of authorities.
-    authorities: usize,
+    /// The trusted authorities.
+    authorities: Arc<RootCertStore>,
     /// Verifies the certificates of nodes that this side connects to.
     servers: Arc<Revoking<WebPkiServerVerifier>>,
     /// Verifies the certificates of peers that connect to this side.
@@ -165,8 +165,8 @@ impl Credentials {
         for root in certificates(&pem.authority)? {
             roots.add(root).map_err(|error| TlsError::Authority(error.to_string()))?;
         }
-        let authorities = roots.len();
         let roots = Arc::new(roots);
+        let authorities = Arc::clone(&roots);
         let unusable = |error: &dyn fmt::Display| TlsError::Authority(error.to_string());
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
             .build()
@@ -186,7 +186,13 @@ impl Credentials {
     /// The number of trusted authority certificates: at least two while an authority is being
     /// replaced.
     pub fn authorities(&self) -> usize {
-        self.authorities
+        self.authorities.len()
+    }
+
+    /// The public keys of the trusted authorities.
+    #[doc(hidden)] // for nodes
+    pub fn authority_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.authorities.roots.iter().map(|root| root.subject_public_key_info.as_ref())
     }
 
     /// Checks that this certificate is valid for `node`, as another node would, and returns when it

@@ -151,6 +151,13 @@ impl Core {
         self.kernel.time.known_ms(self.kernel.now)
     }
 
+    /// The cluster time in milliseconds at the last input, with the monotonic time of that input.
+    /// `None` while the node does not know the cluster time.
+    pub fn time_reading(&self) -> Option<(u64, Instant)> {
+        let mono = self.kernel.now.mono;
+        self.kernel.time.cluster.now_ms(mono.0).map(|time_ms| (time_ms, mono))
+    }
+
     /// Whether it has learned since its start the time by which values expire.
     pub fn knows_ttl(&self) -> bool {
         self.kernel.time.cluster.knows_ttl()

@@ -57,7 +57,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::data_dir::format::IdentityFile;
 use crate::error::NodeError;
-use crate::handle::{Inbox, Item, Publisher, Snapshot};
+use crate::handle::{Inbox, Item, PublishedTime, Publisher, Snapshot};
 use crate::io::time::Clock;
 use crate::load::Load;
 use clients::Clients;
@@ -197,6 +197,11 @@ impl Driver {
     /// A channel that yields the members and keyspaces whenever they change.
     pub(crate) fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.state.borrow().publisher.subscribe()
+    }
+
+    /// The cluster time, which the driver keeps up to date.
+    pub(crate) fn time(&self) -> PublishedTime {
+        self.state.borrow().publisher.time()
     }
 
     /// The parameters of the driver.

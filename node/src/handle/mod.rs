@@ -27,6 +27,7 @@ mod snapshot;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod time;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -48,6 +49,7 @@ pub(crate) use inbox::{Command, Inbox, Query, Reply, Submission};
 pub(crate) use session::Session;
 pub(crate) use snapshot::{Member, Publisher, Snapshot};
 pub(crate) use subscription::{Item, Subscription, Wanted};
+pub(crate) use time::PublishedTime;
 
 use crate::access::{Access, Need, Principal, Right};
 use crate::io::process;
@@ -80,6 +82,7 @@ pub(crate) struct Parts {
     /// Where requests about indexes go.
     pub(crate) indexes: mpsc::Sender<Submission>,
     pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) time: PublishedTime,
     pub(crate) access: Access,
     pub(crate) limits: Limits,
     /// See [`NodeProcess::http_url`].
@@ -388,6 +391,11 @@ impl Handle {
     /// The monotonic clock.
     pub(crate) fn mono(&self) -> Instant {
         self.0.parts.clock.mono()
+    }
+
+    /// The cluster time in milliseconds; `None` while the node does not know it.
+    pub(crate) fn time_ms(&self) -> Option<u64> {
+        self.0.parts.time.read_ms(self.mono())
     }
 
     /// The time that remains until `when`.

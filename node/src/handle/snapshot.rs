@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_clock::{NodeId, Stamp};
+use starling_clock::{DiskId, NodeId, Stamp};
 use starling_core::disks::Stage;
 use starling_core::format::Features;
 use starling_core::{Core, Keyspace, Keyspaces};
 use starling_ring::{Partition, RoutingTable};
 use tokio::sync::watch;
+
+use super::PublishedTime;
 
 /// The members and keyspaces at one moment.
 #[derive(Debug)]
@@ -66,6 +68,7 @@ pub(crate) struct MemberState {
     pub(crate) is_complete: bool,
     /// Its disk is not its first one.
     pub(crate) is_replaced: bool,
+    pub(crate) disk: Option<DiskId>,
 }
 
 impl MemberState {
@@ -75,6 +78,7 @@ impl MemberState {
             is_reachable: core.is_reachable(node),
             is_complete: disk.is_some_and(|disk| disk.stage == Stage::Complete),
             is_replaced: disk.is_some_and(|disk| 1 < disk.generation),
+            disk: disk.map(|installed| installed.disk),
         }
     }
 }
@@ -181,13 +185,19 @@ impl Revision {
 pub(crate) struct Publisher {
     snapshots: watch::Sender<Arc<Snapshot>>,
     revision: Revision,
+    time: PublishedTime,
     is_frozen: bool,
 }
 
 impl Publisher {
     pub(crate) fn new(core: &Core) -> Self {
         let snapshots = watch::Sender::new(Arc::new(Snapshot::of(core)));
-        Self { snapshots, revision: Revision::of(core), is_frozen: false }
+        Self {
+            snapshots,
+            revision: Revision::of(core),
+            time: PublishedTime::default(),
+            is_frozen: false,
+        }
     }
 
     /// Publishes nothing more.
@@ -199,9 +209,16 @@ impl Publisher {
         self.snapshots.subscribe()
     }
 
-    /// Publishes a snapshot if something has changed. This runs after every batch of inputs, so all
+    pub(crate) fn time(&self) -> PublishedTime {
+        self.time.clone()
+    }
+
+    /// Publishes the time, and a snapshot if something has changed. This runs after every batch of inputs, so all
     /// members are compared only if the inputs were `about_members`, or the [`Revision`] is new.
     pub(crate) fn update(&mut self, core: &Core, about_members: bool) {
+        if let Some((time_ms, at)) = core.time_reading() {
+            self.time.publish(time_ms, at);
+        }
         let revision = Revision::of(core);
         if self.is_frozen || (!about_members && revision == self.revision) {
             return;

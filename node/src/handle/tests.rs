@@ -61,6 +61,7 @@ impl Rig {
             inbox,
             indexes,
             snapshots,
+            time: publisher.time(),
             access,
             limits,
             http_url: None,

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use starling_client::transport::LargeFrameBudget;
+use starling_client::transport::{Caller, LargeFrameBudget};
 use starling_client::{
     ChangeStream, Changes, Client, ClientError, ErrorCode, Keyspace, Level, WireError,
 };
@@ -38,6 +38,7 @@ use tokio::task::LocalSet;
 use crate::access::Principal;
 use crate::handle::{Submission, header};
 use crate::io::runtime_thread::RuntimeThread;
+use crate::listeners::attempt::Attempt;
 use crate::listeners::{Context, local};
 use layout::Progress;
 
@@ -132,7 +133,11 @@ impl Service {
         };
         let late = if request.is_change() { ErrorCode::Timeout } else { ErrorCode::ReadTimeout };
         let timeout = Duration::from_millis(header.timeout_ms.min(TIMEOUT_MS_MAX).into());
-        let answer = Box::pin(requests::answer(self, &keyspace, request, timeout));
+        let caller = Caller { until: header.until, is_first: false };
+        let after = if header.attempt == 0 { 0 } else { header.observed };
+        let (attempt, _waiting) = Attempt::new(self.context.handle.clone(), caller, after);
+        let answer =
+            attempt.carry_out(Box::pin(requests::answer(self, &keyspace, request, timeout)));
         reply(match tokio::time::timeout(timeout, answer).await {
             Ok(Ok(response)) => Response::Index(response),
             Ok(Err(ClientError::Refused(error))) => Response::Error(error),

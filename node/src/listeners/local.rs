@@ -13,7 +13,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use starling_client::transport::{FrameKind, LargeFrameBudget, LocalNode, SHARED_FRAME_SIZE_MAX};
+use starling_client::transport::{
+    FrameKind, LargeFrameBudget, LocalNode, SHARED_FRAME_SIZE_MAX, Served,
+};
 use starling_client::{Client, ClientConfig, ClientError};
 use starling_clock::NodeId;
 use starling_wire::{Header, Request, Response, WireError};
@@ -22,6 +24,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use crate::access::Principal;
 use crate::handle::Submission;
 use crate::listeners::Context;
+use crate::listeners::attempt::Attempt;
 use crate::listeners::relay::{PIECE, Relay, Sink, quota};
 use crate::listeners::window::Window;
 
@@ -134,6 +137,14 @@ impl LocalNode for Local {
 
     fn authorize(&self, request: &Request) -> Result<(), WireError> {
         self.context.handle.authorize(&self.principal(), request)
+    }
+
+    fn served(&self) -> Option<Served> {
+        Attempt::served()
+    }
+
+    fn time_ms(&self) -> Option<u64> {
+        self.context.handle.time_ms()
     }
 
     fn request(&self, header: Header, request: Request) -> BoxFuture<'_, Option<Response>> {

@@ -17,6 +17,7 @@
 //! - A listener knows the node only through its [`Context`].
 //! - It bounds the memory that its clients can take up.
 
+pub(crate) mod attempt;
 pub(crate) mod http;
 pub(crate) mod kafka;
 pub(crate) mod local;

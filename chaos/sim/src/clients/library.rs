@@ -205,6 +205,8 @@ impl World {
             is_repeated: false,
             deadline: instant(self.now_us + u64::from(timeout_ms) * 1000),
             silence_timeout: SILENCE_TIMEOUT,
+            after: 0,
+            caller: None,
         };
         self.clients.sessions[slot].library().call = Some(Call {
             retry: Retry::new(&wire(&intent.keyspace, &intent.ask), options),

@@ -13,6 +13,8 @@
 //!   attempts, so that the coordinator looks for their event before it creates another.
 //! - Each attempt of a write carries an upper limit for its stamp (`until`), and is stamped after
 //!   the limits of all earlier open attempts.
+//! - For a [`Caller`], no attempt has a later limit than the caller's, and none begins after the
+//!   caller has left.
 //! - A write that may have been sent never fails with "nothing happened".
 //! - A write reports success only once no open attempt can create a duplicate event that would
 //!   overwrite what other clients write afterwards.
@@ -36,7 +38,7 @@ use policy::RetryPolicy;
 pub use policy::{connect_timeout, timeout_ms};
 use round::{Next, Outcome, Round};
 pub use types::{
-    Action, Cause, Context, Event, Failure, Nodes, Options, Progress, Role, Scope, Step,
+    Action, Caller, Cause, Context, Event, Failure, Nodes, Options, Progress, Role, Scope, Step,
 };
 
 /// The pause before the second round. It doubles after each round, up to `PAUSE_MAX`.
@@ -68,6 +70,8 @@ pub struct Retry {
     refused: u32,
     /// How many of those refusals were for an outdated ring epoch.
     misrouted: u32,
+    /// The number of rounds that ended with a node's error after their limit.
+    late: u32,
     /// The duration of the longest round so far.
     slowest: Duration,
     /// The next pause between two rounds, before jitter.
@@ -95,14 +99,16 @@ enum State {
 impl Retry {
     /// Prepares a request. Pass [`Event::Resume`] to start it.
     pub fn new(request: &Request, options: Options) -> Self {
+        let is_first = options.caller.is_some_and(|caller| caller.is_first);
         Self {
             policy: RetryPolicy::new(request, options),
             state: State::Paused,
-            unknown: u8::from(options.is_repeated),
-            until: 0,
+            unknown: u8::from(options.is_repeated && !is_first),
+            until: options.after,
             rounds: 0,
             refused: 0,
             misrouted: 0,
+            late: 0,
             slowest: Duration::ZERO,
             pause: PAUSE_FIRST,
             tried: Vec::new(),
@@ -129,7 +135,7 @@ impl Retry {
     pub fn handle(&mut self, context: Context<'_>, event: Event) -> Step {
         let action = match (std::mem::replace(&mut self.state, State::Done), event) {
             (State::Asking(round), event) => self.continue_round(context, round, event),
-            (State::Paused, Event::Resume) => self.begin_round(context.nodes),
+            (State::Paused, Event::Resume) => self.begin_round(context),
             (State::Settling(role, answer), Event::Resume) => self.settle_on(context, role, answer),
             (State::Connecting(node), Event::Connected { usual_time, progress }) => {
                 self.send(context, node, usual_time, progress)
@@ -143,8 +149,24 @@ impl Retry {
         Step { action, avoid: self.avoid.take(), refresh: std::mem::take(&mut self.refresh) }
     }
 
-    fn begin_round(&mut self, nodes: &dyn Nodes) -> Action {
-        match self.choose(nodes) {
+    fn begin_round(&mut self, context: Context<'_>) -> Action {
+        if let Some(reason) = self.policy.caller_forbids(context, self.until) {
+            // A node's error from an earlier round names the cause better.
+            return if self.cause.last.is_some() {
+                self.give_up()
+            } else {
+                self.abort(reason.to_owned())
+            };
+        }
+        let ahead = self.time_ahead(context);
+        if self.rounds == 0 && !ahead.is_zero() {
+            if self.policy.remaining(context.now) <= ahead {
+                return self.abort("an earlier attempt may still take effect".to_owned());
+            }
+            self.state = State::Paused;
+            return Action::Pause(context.now + ahead);
+        }
+        match self.choose(context.nodes) {
             Some(node) => {
                 self.state = State::Connecting(node);
                 Action::Connect(node)
@@ -152,6 +174,23 @@ impl Retry {
             None if self.unknown == 0 => Action::Done(Err(Failure::NoMembers)),
             None => self.abort("the cluster has no members".to_owned()),
         }
+    }
+
+    /// How long the next attempt must wait. It is stamped after the limits of the open attempts, and
+    /// nodes refuse stamps that are too far ahead of their time.
+    fn time_ahead(&self, context: Context<'_>) -> Duration {
+        context.session.time_until(context.now, self.until).saturating_sub(AHEAD_MAX)
+    }
+
+    /// The number of earlier attempts that the coordinator is told about.
+    fn earlier_attempts(&self) -> u8 {
+        if mutation::is(Mutation::RepeatAsNew) {
+            return 0;
+        }
+        // A proxy may have sent even a caller's first attempt twice. Only for a plain write does the
+        // search cost a round trip, and replicas recognize its copy without one.
+        let RetryPolicy { options, is_plain_write, .. } = &self.policy;
+        self.unknown.max(u8::from(options.is_repeated && !is_plain_write))
     }
 
     /// Chooses the node for the next round.
@@ -192,13 +231,13 @@ impl Retry {
         if policy.options.is_write {
             // No other node may be asked while this attempt can still create an event, so the hedge
             // waits until the stamp limit.
-            until = session.time_after(now, observed, delay);
+            until = policy.limit(context, observed, policy.window(delay, self.late, self.slowest));
             delay = if until == 0 { silence } else { session.time_until(now, until) };
         }
         let delay = delay.min(silence);
         let header = Header {
             request: policy.options.id,
-            attempt: if mutation::is(Mutation::RepeatAsNew) { 0 } else { self.unknown },
+            attempt: self.earlier_attempts(),
             timeout_ms: policy.remaining_ms(now),
             epoch: if self.misrouted < MISROUTED_MAX { nodes.epoch() } else { 0 },
             observed,
@@ -264,7 +303,11 @@ impl Retry {
         let node = round.node;
         self.slowest = self.slowest.max(now.saturating_duration_since(round.asked_at));
         match outcome {
-            Outcome::Answer(_, Response::Error(error)) => self.take_error(context, node, error),
+            Outcome::Answer(_, Response::Error(error)) => {
+                self.late +=
+                    u32::from(context.session.time_until(now, round.header.until).is_zero());
+                self.take_error(context, node, error)
+            }
             Outcome::Answer(role, answer) => {
                 match &answer {
                     Response::Topology(topology) => {
@@ -378,7 +421,7 @@ impl Retry {
 
     /// Pauses before the next round, if there is time for one.
     fn try_again(&mut self, context: Context<'_>, failed: NodeId) -> Action {
-        let Context { now, session, nodes } = context;
+        let Context { now, nodes, .. } = context;
         self.tried.push(failed);
         if nodes.is_closed() {
             return if 0 < self.unknown {
@@ -387,8 +430,10 @@ impl Retry {
                 Action::Done(Err(Failure::Closed))
             };
         }
-        // The retry is stamped after `until`, and nodes refuse stamps too far ahead of their time.
-        let ahead = session.time_until(now, self.until).saturating_sub(AHEAD_MAX);
+        if self.policy.caller_forbids(context, self.until).is_some() {
+            return self.give_up();
+        }
+        let ahead = self.time_ahead(context);
         let pause = jittered(self.pause, self.policy.options.id, self.rounds).max(ahead);
         // Leave time for twice the slowest answer so far. The first retry of an ordered write needs
         // less: its refusal may have come only after waiting for a cut, and the retry needs no more

@@ -6,7 +6,7 @@ use std::time::Duration;
 use starling_clock::NodeId;
 use starling_wire::{Request, Response};
 
-use super::types::{Nodes, Options, Scope};
+use super::types::{Context, Nodes, Options, Scope};
 use crate::standing::Standing;
 use crate::time::Instant;
 
@@ -90,6 +90,43 @@ impl RetryPolicy {
         }
         // The network may be slower than that, or the cluster time not what it seemed.
         delay.max(slowest) * 2_u32.pow(refused.min(DOUBLINGS_MAX))
+    }
+
+    /// How long an attempt of a write may take to get its stamp. `late` attempts have failed after
+    /// their limits. The other arguments are those of [`Self::hedge_delay`].
+    pub(super) fn window(&self, hedge_delay: Duration, late: u32, slowest: Duration) -> Duration {
+        if self.options.scope != Scope::Key {
+            // Erasures and changes of the ring have steps before the one that the limit is about.
+            return hedge_delay * 2_u32.pow(late.min(DOUBLINGS_MAX));
+        }
+        if self.options.caller.is_none() {
+            return hedge_delay;
+        }
+        // A caller without limits is safe only from attempts that end before it gives up. So a
+        // slow moment of earlier requests must not lengthen this one's attempts.
+        hedge_delay.min(self.silence().max(2 * slowest))
+    }
+
+    /// The limit for an attempt that is ordered after `observed`, and may take `window`; 0 if there
+    /// is none.
+    pub(super) fn limit(&self, context: Context<'_>, observed: u64, window: Duration) -> u64 {
+        let Context { now, session, .. } = context;
+        // What the program does after its deadline must not be overtaken by this attempt.
+        let own = session.time_after(now, observed, window.min(self.remaining(now)));
+        let callers = self.options.caller.map_or(0, |caller| caller.until);
+        [own, callers].into_iter().filter(|limit| *limit != 0).min().unwrap_or(0)
+    }
+
+    /// Why the caller allows no further attempt after one with the limit `open`, if that is so.
+    pub(super) fn caller_forbids(&self, context: Context<'_>, open: u64) -> Option<&'static str> {
+        let Context { now, session, nodes } = context;
+        let caller = self.options.caller?;
+        if nodes.has_caller_left() {
+            return Some("the client has left");
+        }
+        let earliest = open.max(session.time_after(now, 0, Duration::ZERO));
+        (caller.until != 0 && caller.until <= earliest)
+            .then_some("the time that the client allowed for this attempt has passed")
     }
 
     /// Whether an open attempt with the limit `until` may make an event that is newer than the one

@@ -153,18 +153,21 @@ impl Round {
         if self.hedge != Hedge::Unsent || policy.silence() <= self.hedge_delay {
             return self.end(unanswered(sent));
         }
+        if policy.caller_forbids(context, self.header.until).is_some() {
+            return self.wait(context, policy);
+        }
         self.send_hedge(context, policy, other)
     }
 
     fn send_hedge(&mut self, context: Context<'_>, policy: &RetryPolicy, node: NodeId) -> Next {
-        let Context { now, session, .. } = context;
+        let now = context.now;
         let mut header = Header { timeout_ms: policy.remaining_ms(now), ..self.header };
         if policy.options.is_write {
             header.attempt = header.attempt.saturating_add(1);
             header.observed = header.observed.max(header.until);
         }
         if header.until != 0 {
-            header.until = session.time_after(now, 0, self.hedge_delay);
+            header.until = policy.limit(context, 0, self.hedge_delay);
         }
         self.hedge = Hedge::Waiting { until: header.until };
         Next::Continue(Action::Hedge { node, header, wake_at: policy.after(now, policy.silence()) })

@@ -1,6 +1,8 @@
 //! Transcripts of requests: each event, and the step that answers it. Times are in milliseconds
 //! from the start, and so are the hybrid times in headers.
 
+mod callers;
+
 use std::cell::Cell;
 
 use proptest::prelude::*;
@@ -18,6 +20,7 @@ const ID: RequestId = RequestId { client: 7, sequence: 1 };
 struct Cluster {
     nodes: u64,
     is_closed: Cell<bool>,
+    has_caller_left: Cell<bool>,
 }
 
 impl Nodes for Cluster {
@@ -42,6 +45,10 @@ impl Nodes for Cluster {
 
     fn is_closed(&self) -> bool {
         self.is_closed.get()
+    }
+
+    fn has_caller_left(&self) -> bool {
+        self.has_caller_left.get()
     }
 }
 
@@ -131,11 +138,14 @@ impl Rig {
             is_repeated: false,
             deadline: at(5_000),
             silence_timeout: Duration::from_secs(1),
+            after: 0,
+            caller: None,
         };
         change(&mut options);
         let session = Session::default();
         session.note_time(at(0), at(0), START_MS);
-        let cluster = Cluster { nodes: 3, is_closed: Cell::new(false) };
+        let cluster =
+            Cluster { nodes: 3, is_closed: Cell::new(false), has_caller_left: Cell::new(false) };
         let retry = Retry::new(request, options);
         Self { retry, session, cluster, now: at(0), action: Action::Pause(at(0)) }
     }

@@ -24,6 +24,21 @@ pub struct Options {
     pub deadline: Instant,
     /// How long a node that owes an answer may be silent before it is given up.
     pub silence_timeout: Duration,
+    /// The greatest limit (a packed hybrid time) of attempts that earlier calls have left open. All
+    /// attempts of this call are ordered after it.
+    pub after: u64,
+    /// Set if the request is made for another program, as a node does for a client of HTTP.
+    pub caller: Option<Caller>,
+}
+
+/// What a request must respect when it is made for another program, which retries by itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Caller {
+    /// The limit of that program's attempt, as a packed hybrid time; 0 if it has set none. No
+    /// attempt of the request has a later limit.
+    pub until: u64,
+    /// The program has sent no earlier attempt with this request id.
+    pub is_first: bool,
 }
 
 /// Which nodes a request may go to.
@@ -55,6 +70,11 @@ pub trait Nodes {
 
     /// Whether the client was closed, so that no node can be asked any more.
     fn is_closed(&self) -> bool;
+
+    /// Whether the [`Caller`] no longer waits for the answer, and may have gone on without it.
+    fn has_caller_left(&self) -> bool {
+        false
+    }
 }
 
 /// What comes with every event.

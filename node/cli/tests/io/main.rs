@@ -18,6 +18,7 @@ mod frames;
 mod harness;
 mod hot;
 mod http;
+mod http_attempts;
 mod http_data;
 mod http_features;
 mod http_limits;

@@ -4,6 +4,8 @@
 //!
 //! - A value of the next epoch that a voter has accepted is proposed again unchanged. So is a ring
 //!   founded with nothing else. The changes then wait for the next proposal.
+//! - A change is applied only in a ballot before its limit. The client's next attempt gets a later
+//!   ballot, and once that one is decided, no earlier ballot can decide anything.
 
 use std::sync::Arc;
 
@@ -41,6 +43,7 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
     let capacity = Capacity::of(kernel.features());
     for (pending, outcome) in &mut work.changes {
         *outcome = match pending.change {
+            _ if !pending.limit.allows(ballot.time) => Err(too_late(kernel, pending)),
             Change::Ring(RingChange::Step {
                 step: Step::BeginJoint | Step::Switch, disks, ..
             }) if disks != kernel.storing_disks()
@@ -55,6 +58,7 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
                 nodes_for_keyspaces(kernel, &next),
             ),
         };
+        pending.was_proposed |= outcome.is_ok();
         if outcome.is_ok() && kernel.features().has_short_retention() {
             next.enforce(&pending.change, ballot);
         }
@@ -69,6 +73,15 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
         });
     }
     next.encode().into()
+}
+
+/// The answer to a change whose limit has passed.
+fn too_late(kernel: &Kernel, pending: &PendingChange) -> Refusal {
+    if !pending.was_proposed {
+        return Refusal::TooLate;
+    }
+    let needed = kernel.cluster.voters().count(|_| false).needed;
+    Refusal::KeyspaceTimeout { nodes: 0, needed }
 }
 
 /// The ring that a cluster in epoch 1 founds at `now`.

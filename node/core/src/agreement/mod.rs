@@ -36,6 +36,7 @@ use crate::base::error::{Refusal, StartError};
 use crate::base::limits::CHANGES_PER_PROPOSAL_MAX;
 use crate::base::types::{Client, Instant};
 use crate::clock::instant::earlier;
+use crate::clock::limit::Limit;
 use crate::clock::stamps::Stamps;
 use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange};
 use crate::local::storage::StorageRequest;
@@ -123,9 +124,9 @@ impl Agreement {
             kernel.require(Features::has_ring_changes)?;
         }
         check_ready(kernel)?;
+        let limit = Limit::admit(kernel, header)?;
         let client = kernel.admit(client)?;
-        let deadline = kernel.deadline(header);
-        self.queue(PendingChange { client: Some(client), response: None, change, deadline });
+        self.queue(PendingChange::new(Some(client), change, kernel.deadline(header), limit));
         Ok(())
     }
 
@@ -136,10 +137,10 @@ impl Agreement {
         change: RingChange,
         response: Option<RingResponse>,
         deadline: Instant,
+        limit: Limit,
     ) {
-        let (client, change, response) =
-            (Some(client), Change::Ring(change), response.map(Box::new));
-        self.queue(PendingChange { client, response, change, deadline });
+        let pending = PendingChange::new(Some(client), Change::Ring(change), deadline, limit);
+        self.queue(PendingChange { response: response.map(Box::new), ..pending });
     }
 
     /// Proposes the next step of a ring change, unless one is being proposed.
@@ -152,7 +153,7 @@ impl Agreement {
     /// Queues a change that no client waits for.
     fn queue_own(&mut self, kernel: &Kernel, change: Change) {
         let deadline = kernel.now.mono.plus_ms(STEP_TIMEOUT_MS);
-        self.queue(PendingChange { client: None, response: None, change, deadline });
+        self.queue(PendingChange::new(None, change, deadline, Limit::NONE));
     }
 
     fn queue(&mut self, pending: PendingChange) {

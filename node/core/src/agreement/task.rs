@@ -9,6 +9,7 @@ use super::install::Keep;
 use super::proposal::Proposal;
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
+use crate::clock::limit::Limit;
 use crate::keyspaces::Change;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::Vote;
@@ -35,6 +36,21 @@ pub(super) struct PendingChange {
     pub(super) response: Option<Box<RingResponse>>,
     pub(super) change: Change,
     pub(super) deadline: Instant,
+    /// Only a ballot before this limit may apply the change.
+    pub(super) limit: Limit,
+    /// An earlier ballot has proposed the change, so some voter may have accepted it.
+    pub(super) was_proposed: bool,
+}
+
+impl PendingChange {
+    pub(super) fn new(
+        client: Option<Client>,
+        change: Change,
+        deadline: Instant,
+        limit: Limit,
+    ) -> Self {
+        Self { client, response: None, change, deadline, limit, was_proposed: false }
+    }
 }
 
 /// Changes to the keyspaces that are being agreed on.

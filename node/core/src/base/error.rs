@@ -163,6 +163,9 @@ pub enum Refusal {
         "the node could not stamp the write in time: its disk is slow, or it has just started; try again"
     )]
     NoStamp,
+    /// Nothing happened.
+    #[error("the time that the client allowed for this attempt has passed: try again")]
+    TooLate,
     /// Nothing was dispatched.
     #[error(
         "the level needs {needed} replicas, but only {reachable} of {replicas} are reachable: start more nodes, or lower the level"
@@ -320,6 +323,7 @@ impl Refusal {
             | Self::NotAsked
             | Self::TooManyRepetitions
             | Self::KeyspacesBusy
+            | Self::TooLate
             | Self::NoStamp => ErrorCode::Overloaded,
             Self::Unavailable { .. } | Self::ImportNeeds(_) => ErrorCode::Unavailable,
             Self::Timeout { .. } | Self::KeyspaceTimeout { .. } => ErrorCode::Timeout,

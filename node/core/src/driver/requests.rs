@@ -10,6 +10,8 @@ use crate::Core;
 use crate::admin::status;
 use crate::base::error::Refusal;
 use crate::base::types::Client;
+use crate::clock::limit::Limit;
+use crate::consumers::groups::Asked;
 use crate::local::storage::StorageRequest;
 use crate::requests::writes::{WriteRequest, append, import, update};
 use crate::runtime::kernel::Kernel;
@@ -59,7 +61,8 @@ impl Core {
             }
             Request::Group { group, request } => {
                 check_route(kernel, &header)?;
-                groups.handle(kernel, client, &group, request)
+                let limit = Limit::admit(kernel, &header)?;
+                groups.handle(kernel, &group, Asked { client, request, limit })
             }
             Request::Release => {
                 let release = status::release(kernel, &status.profile);

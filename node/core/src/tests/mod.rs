@@ -4,6 +4,7 @@ mod codes;
 mod coordination;
 mod floors;
 mod imports;
+mod limits;
 mod logs;
 mod members;
 mod messages;

@@ -19,6 +19,7 @@ use crate::agreement::{self, Agreement};
 use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::clock::instant::Instant;
+use crate::clock::limit::Limit;
 use crate::keyspaces::RingChange;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::{MemberReport, PeerMessage, RingMessage};
@@ -66,6 +67,7 @@ pub(crate) struct Inquiry {
     client: Client,
     request: RingRequest,
     deadline: Instant,
+    limit: Limit,
     /// The members that are asked; `None` until they are.
     waiting: Option<BTreeSet<NodeId>>,
     until: Instant,
@@ -127,11 +129,14 @@ impl Operator {
         ) {
             agreement::check_ready(kernel)?;
         }
-        let (now, timeout_ms) = (kernel.now.mono, kernel.timeout_ms(header));
+        let limit = Limit::admit(kernel, header)?;
+        let now = kernel.now.mono;
+        let timeout_ms = kernel.timeout_ms(header);
         self.flights.launch(Task::Inquiry(Box::new(Inquiry {
             client: kernel.admit(client)?,
             request,
             deadline: now.plus_ms(timeout_ms),
+            limit,
             waiting: None,
             until: now.plus_ms(REPORTS_MS.min(timeout_ms / 2)),
             sizes: None,
@@ -212,7 +217,10 @@ impl Operator {
                 kernel.answer(client, Response::Ring(Box::new(response)));
             }
             Ok(Outcome::Propose(change, response)) => {
-                agreement.change_ring(client, change, response, deadline);
+                agreement.change_ring(client, change, response, deadline, inquiry.limit);
+            }
+            Ok(Outcome::Recover(..)) if inquiry.limit.check(kernel).is_err() => {
+                kernel.refuse(client, Refusal::TooLate);
             }
             Ok(Outcome::Recover(keep, plan)) => {
                 self.flights

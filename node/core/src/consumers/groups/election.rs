@@ -9,7 +9,7 @@ use starling_wire::{
 
 use super::members::Members;
 use super::records::{self, GROUPS};
-use super::{Group, Groups, Purpose};
+use super::{Asked, Group, Groups, Purpose};
 use crate::runtime::kernel::Kernel;
 
 /// Coordinators before this one whose members are looked for.
@@ -90,8 +90,8 @@ impl Groups {
                     return;
                 }
                 known.is_ready = true;
-                for (client, request) in std::mem::take(&mut known.waiting) {
-                    self.serve(kernel, group, client, request);
+                for asked in std::mem::take(&mut known.waiting) {
+                    self.serve(kernel, group, asked);
                 }
             }
             // Another node was faster, or the database does not answer.
@@ -103,7 +103,7 @@ impl Groups {
     /// The group did not exist when the term was asked for. It is asked for again for those who came later.
     fn answer_unknown(&mut self, kernel: &mut Kernel, group: &str) {
         let known = self.open.get_mut(group).expect("the caller has it");
-        for (client, request) in known.waiting.drain(..known.askers) {
+        for Asked { client, request, .. } in known.waiting.drain(..known.askers) {
             let response = match request {
                 GroupRequest::Describe => Members::default().described(),
                 GroupRequest::Offsets => GroupResponse::Offsets(List::default()),

@@ -8,6 +8,7 @@
 //!
 //! - A commit is answered only if the term has not changed after its offsets were written. So the
 //!   next coordinator, which reads them after it has raised the term, finds every answered commit.
+//! - No request is carried out after its limit, so a delayed commit or join cannot undo a later one.
 //! - A coordinator that has lost its term answers nothing but [`GroupRefusal::Moved`].
 //! - A client is told that a group does not exist only if a majority has said so since it asked.
 //! - Groups use the database as any client does: their requests (`Groups::poll_request`) have the
@@ -33,6 +34,7 @@ use starling_wire::{
 
 use crate::base::error::Refusal;
 use crate::base::types::{Client, ConnectionId, Instant, OWN};
+use crate::clock::limit::Limit;
 use crate::runtime::kernel::Kernel;
 use commits::Check;
 pub(crate) use election::coordinator;
@@ -74,6 +76,14 @@ enum Purpose {
     Forget(Client),
 }
 
+/// A client's request about a group.
+#[derive(Debug)]
+pub(crate) struct Asked {
+    pub(crate) client: Client,
+    pub(crate) request: GroupRequest,
+    pub(crate) limit: Limit,
+}
+
 /// A keyspace and one of its partitions.
 type Place = (Text, u32);
 
@@ -93,7 +103,7 @@ struct Group {
     offsets: BTreeMap<Place, (u64, GroupOffset)>,
     /// The last commit of each partition that has not ended.
     committing: BTreeMap<Place, u64>,
-    waiting: VecDeque<(Client, GroupRequest)>,
+    waiting: VecDeque<Asked>,
     checks: BTreeMap<u64, Check>,
 }
 
@@ -106,7 +116,7 @@ impl Group {
     /// About how many bytes it takes up.
     fn size(&self) -> usize {
         let offsets = self.offsets.values().map(|(_, offset)| OVERHEAD + offset.note.len());
-        let waiting = self.waiting.iter().map(|(_, request)| size_of(request));
+        let waiting = self.waiting.iter().map(|asked| size_of(&asked.request));
         self.members.size() + offsets.sum::<usize>() + waiting.sum::<usize>()
     }
 
@@ -115,7 +125,7 @@ impl Group {
         let makes = |request: &GroupRequest| {
             matches!(request, GroupRequest::Join { .. } | GroupRequest::Commit { member: None, .. })
         };
-        !self.waiting.iter().any(|(_, request)| makes(request))
+        !self.waiting.iter().any(|asked| makes(&asked.request))
     }
 
     /// The offsets that were committed, and not taken back.
@@ -188,11 +198,11 @@ impl Groups {
     pub(crate) fn handle(
         &mut self,
         kernel: &mut Kernel,
-        client: Client,
         group: &str,
-        request: GroupRequest,
+        asked: Asked,
     ) -> Result<(), Refusal> {
-        if request == GroupRequest::List {
+        let Asked { client, ref request, .. } = asked;
+        if *request == GroupRequest::List {
             self.listed.insert((client.connection, client.id), Vec::new());
             self.read_groups(client, None);
             return Ok(());
@@ -200,7 +210,7 @@ impl Groups {
         if !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
             return Err(Refusal::OutOfBounds("the name of a group has 1 to 255 bytes"));
         }
-        if matches!(&request, GroupRequest::Join { protocols, .. } if PROTOCOLS_MAX < protocols.len())
+        if matches!(request, GroupRequest::Join { protocols, .. } if PROTOCOLS_MAX < protocols.len())
         {
             return Err(Refusal::OutOfBounds("a member offers at most 32 protocols"));
         }
@@ -210,23 +220,24 @@ impl Groups {
             refuse(kernel, client, GroupRefusal::Moved(coordinator.map(Into::into)));
             return Ok(());
         }
-        if !self.has_memory(size_of(&request)) {
+        if !self.has_memory(size_of(request)) {
             return Err(Refusal::OutOfBounds("the node holds too much for consumer groups"));
         }
         if !self.open.contains_key(group) {
             if !self.has_room() {
                 return Err(Refusal::OutOfBounds("the node coordinates too many groups"));
             }
-            let (opened, waiting) = (self.last, VecDeque::from([(client, request)]));
+            let opened = self.last;
+            let waiting = VecDeque::from([asked]);
             self.open.insert(group.to_owned(), Group { opened, waiting, ..Group::default() });
             self.read_term(group);
             return Ok(());
         }
         let known = self.open.get_mut(group).expect("it is open");
         if known.is_ready {
-            self.serve(kernel, group, client, request);
+            self.serve(kernel, group, asked);
         } else if known.waiting.len() < WAITING_MAX {
-            known.waiting.push_back((client, request));
+            known.waiting.push_back(asked);
         } else {
             return Err(Refusal::Overloaded { in_flight: known.waiting.len() });
         }
@@ -318,7 +329,7 @@ impl Groups {
         while let Some((client, response)) = known.members.poll_answer() {
             kernel.answer(client, Response::Group(response));
         }
-        let waiting = known.waiting.into_iter().map(|(client, _)| client);
+        let waiting = known.waiting.into_iter().map(|asked| asked.client);
         let checks = known.checks.into_values().map(|check| check.client);
         waiting.chain(checks).for_each(|client| refuse(kernel, client, moved));
     }
@@ -326,7 +337,7 @@ impl Groups {
     /// Tells everybody who waits for the group that the database does not answer.
     fn fail(&mut self, kernel: &mut Kernel, group: &str, error: &WireError) {
         let waiting = self.open.get_mut(group).map(|known| std::mem::take(&mut known.waiting));
-        for (client, _) in waiting.into_iter().flatten() {
+        for Asked { client, .. } in waiting.into_iter().flatten() {
             kernel.answer(client, Response::Error(error.clone()));
         }
         self.give_up(kernel, group, None);
@@ -421,7 +432,8 @@ mod tests {
         assert!((0..5).all(|_| groups.has_memory(half)), "nothing of it was kept");
         let client = Client::new(OWN, 1);
         for name in ["a", "b"] {
-            let waiting = VecDeque::from([(client, join(half - 1000))]);
+            let waiting =
+                VecDeque::from([Asked { client, request: join(half - 1000), limit: Limit::NONE }]);
             groups.open.insert(name.to_owned(), Group { waiting, ..Group::default() });
         }
         groups.held = HELD_MAX;

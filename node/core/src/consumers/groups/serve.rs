@@ -8,9 +8,8 @@ use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Requ
 use super::commits::Then;
 use super::instances::Arrival;
 use super::members::Join;
-use super::{Groups, Purpose, records, refuse};
+use super::{Asked, Groups, Purpose, records, refuse};
 use crate::base::error::Refusal;
-use crate::base::types::Client;
 use crate::clock::instant::earlier;
 use crate::runtime::kernel::Kernel;
 
@@ -25,9 +24,11 @@ impl Groups {
         &mut self,
         kernel: &mut Kernel,
         group: &str,
-        client: Client,
-        request: GroupRequest,
+        Asked { client, request, limit }: Asked,
     ) {
+        if let Err(refusal) = limit.check(kernel) {
+            return kernel.refuse(client, refusal);
+        }
         let now = kernel.now.mono;
         self.last += 1;
         let number = self.last;

@@ -23,6 +23,7 @@ use starling_wire::{EraseRequest, EraseResponse, ErasuresRequest, Header, Respon
 
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
+use crate::clock::limit::Limit;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::logs::tombstones::Tombstones;
 use crate::peer::PeerMessage;
@@ -80,10 +81,15 @@ impl Erasing {
     ) -> Result<(), Refusal> {
         kernel.check_ring()?;
         kernel.check_disk()?;
+        // The other kinds name the stamps that they erase up to, so a late attempt does no harm.
+        let limit = match request {
+            EraseRequest::Keys(_) => Limit::admit(kernel, header)?,
+            _ => Limit::NONE,
+        };
         let plan = ErasurePlan::check(kernel, header, keyspace, request)?;
         plan.check_majorities(kernel, |node| kernel.membership.is_reachable(node))?;
         let client = self.admit(kernel, client)?;
-        self.requests.launch(Request::erase(client, kernel.deadline(header), plan));
+        self.requests.launch(Request::erase(client, kernel.deadline(header), limit, plan));
         Ok(())
     }
 

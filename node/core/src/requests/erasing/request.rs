@@ -8,10 +8,11 @@
 //! Invariants:
 //!
 //! - It is answered once all members that can be reached have the erasures, and majorities have them on disk.
+//! - Nothing that is stamped after the client's limit is deleted or erased.
 
 use std::collections::BTreeMap;
 
-use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_clock::{NodeId, Stamp};
 use starling_storage::{ErasureReport, LogId};
 use starling_wire::{EraseResponse, Response};
 
@@ -19,6 +20,7 @@ use super::plan::ErasurePlan;
 use super::round::Round;
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
+use crate::clock::limit::Limit;
 use crate::requests::writes::Writes;
 use crate::requests::writes::ordered::{self, Bounds, LOST, Origin};
 use crate::runtime::asker::Asker;
@@ -44,6 +46,7 @@ enum Step {
 pub(crate) struct Request {
     client: Client,
     deadline: Instant,
+    limit: Limit,
     /// `None` if only the status is wanted.
     plan: Option<ErasurePlan>,
     step: Step,
@@ -66,10 +69,16 @@ impl Work for Request {
 }
 
 impl Request {
-    pub(super) fn erase(client: Client, deadline: Instant, plan: ErasurePlan) -> Self {
+    pub(super) fn erase(
+        client: Client,
+        deadline: Instant,
+        limit: Limit,
+        plan: ErasurePlan,
+    ) -> Self {
         Self {
             client,
             deadline,
+            limit,
             plan: Some(plan),
             step: Step::Asking,
             round: Round::default(),
@@ -80,7 +89,15 @@ impl Request {
     pub(super) fn status(client: Client, now: Instant, timeout_ms: u64, hurry: bool) -> Self {
         let (deadline, round) =
             (now.plus_ms(STATUS_MS.min(timeout_ms / 2)), Round::new(Vec::new(), hurry));
-        Self { client, deadline, plan: None, step: Step::Asking, round, began: Stamp::ZERO }
+        Self {
+            client,
+            deadline,
+            limit: Limit::NONE,
+            plan: None,
+            step: Step::Asking,
+            round,
+            began: Stamp::ZERO,
+        }
     }
 
     pub(super) fn report_of(&self, node: NodeId) -> Option<ErasureReport> {
@@ -132,7 +149,7 @@ impl Request {
                 Step::Deleting { waiting, open, deleted } => {
                     let bounds = Bounds {
                         seen: self.began.time,
-                        until: HybridTime::MAX,
+                        until: self.limit.0,
                         timeout_ms: self.deadline.since_ms(now),
                     };
                     while *open < LOGS_MAX
@@ -159,6 +176,9 @@ impl Request {
                         .ok()?;
                     if matches!(step, Step::Telling) {
                         return Some(Ok(EraseResponse::Erased(self.began.into())));
+                    }
+                    if !self.limit.allows(self.round.time) {
+                        return Some(Err(Refusal::TooLate));
                     }
                     self.began = Stamp::new(self.round.time, NodeId(u64::MAX));
                     *step = Step::Deleting {

@@ -166,6 +166,9 @@ fn filtered(mut changes: Changes, mut query: Parameters) -> Result<Changes, Prob
     if query.take_flag("hidden")?.unwrap_or(false) {
         changes = changes.with_hidden();
     }
+    if query.take_flag("once")?.unwrap_or(false) {
+        changes = changes.once();
+    }
     if query.take_flag("watermarks")?.unwrap_or(false) {
         changes = changes.watermarks();
     }

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::conditions::Conditions;
+use super::idempotency::IdempotencyKey;
 use super::operations::NoText;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
@@ -40,14 +41,21 @@ pub(super) async fn erase(
     let body = target.data.0.room.read(body, BODY_BYTES_MAX).await?;
     let NoText(wanted) = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected keys or a prefix: {error}")))?;
-    let erase = match wanted {
+    let keys = match wanted {
         Wanted { keys: Some(NoText(keys)), prefix: None } => {
-            target.keyspace.erase_keys(keys.into_iter().map(|it| it.0))
+            let mut erase = target.keyspace.erase_keys(keys.into_iter().map(|it| it.0));
+            if let Some(name) = IdempotencyKey::of(&headers) {
+                erase = erase.repeating(name.derived_id(target.keyspace.name(), "erase", &[]));
+            }
+            erase.await?.keys
         }
-        Wanted { keys: None, prefix: Some(prefix) } => target.keyspace.erase_prefix(prefix.0),
+        Wanted { keys: None, prefix: Some(prefix) } => {
+            let (keys, result) = target.keyspace.erase_prefix(prefix.0).send_counting().await;
+            result.map_err(|error| Problem::from(error).erased(keys))?;
+            keys
+        }
         _ => return Err(Problem::malformed("expected either keys or a prefix")),
     };
-    let keys = erase.await?.keys;
     target.data.json(json!({ "keys": keys }))
 }
 

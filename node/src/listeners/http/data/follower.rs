@@ -308,7 +308,11 @@ fn text_size(event: &ChangesEvent) -> usize {
 /// The name of an event, and its fields but for the cursor.
 fn fields(event: &ChangesEvent) -> (&'static str, Map<String, Value>) {
     match event {
-        ChangesEvent::Change(change) => ("", json::change(change)),
+        ChangesEvent::Change(change) => {
+            let mut json = json::change(change);
+            json.insert("id".to_owned(), format!("{:032x}", change.id()).into());
+            ("", json)
+        }
         ChangesEvent::Snapshot(row) => {
             let mut json = field("snapshot", true);
             json.extend(json::row(row));

@@ -10,6 +10,8 @@
 //! - Web pages of other origins can neither read nor write, unless they are allowed: their `Origin`
 //!   is refused, and so is a `Host` that an attacker's DNS could point here. Answers cannot be
 //!   embedded, and a stored page that is opened has no access either.
+//! - A request that names another cluster is refused before its credentials are looked at. Every
+//!   answer names this cluster, and tells its time.
 //! - An allowed page can read every answer, refusals included.
 
 use std::net::IpAddr;
@@ -22,6 +24,7 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::Data;
+use super::identity::{CLUSTER, Identity};
 use super::problem::Problem;
 use crate::access::{Access, Principal};
 use crate::config::{HttpConfig, HttpData};
@@ -34,6 +37,7 @@ const PROTECTION: [(HeaderName, &str); 3] = [
     (header::CONTENT_SECURITY_POLICY, "sandbox"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
+const TIME: HeaderName = HeaderName::from_static("starling-time");
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// Serves a request if its sender may use data.
@@ -53,6 +57,7 @@ pub(super) async fn guard(
         Err(problem) => return problem.into_response(),
     };
     let asks_first = headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    let identity = Identity::of(&data.0.context);
     let mut response = if origin.is_some() && request.method() == Method::OPTIONS && asks_first {
         let allowed = [
             (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, POST, DELETE, PATCH"),
@@ -60,12 +65,18 @@ pub(super) async fn guard(
             (header::ACCESS_CONTROL_MAX_AGE, "600"),
         ];
         (StatusCode::NO_CONTENT, allowed).into_response()
+    } else if let Err(problem) = identity.check(headers) {
+        problem.into_response()
     } else {
         serve(&data, &connection, request, next).await
     };
     let headers = response.headers_mut();
     for (name, value) in PROTECTION {
         headers.insert(name, HeaderValue::from_static(value));
+    }
+    headers.insert(CLUSTER, identity.header());
+    if let Some(time_ms) = data.handle().time_ms() {
+        headers.insert(TIME, time_ms.into());
     }
     headers.append(header::VARY, HeaderValue::from_static("origin"));
     if let Some(origin) = origin {
@@ -83,6 +94,10 @@ async fn serve(data: &Data, connection: &Connection, request: Request, next: Nex
     let admitted = admit(config, connection).and_then(|()| check_host(config, request.headers()));
     if let Err(problem) = admitted {
         return problem.into_response();
+    }
+    // A client asks this before it trusts the address with its credentials.
+    if request.uri().path() == "/v1/hello" {
+        return next.run(request).await;
     }
     let shown = Shown::of(request.headers());
     // Checking a password takes a while.

@@ -25,9 +25,11 @@ mod groups;
 mod guard;
 mod headers;
 mod idempotency;
+mod identity;
 mod indexes;
 mod keys;
 mod keyspaces;
+mod limits;
 mod members;
 mod nodes;
 mod operations;
@@ -55,6 +57,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use self::contention::Queues;
 use self::pace::Turns;
+use self::parameters::Parameters;
 use self::problem::Problem;
 use self::receipts::Receipts;
 use self::room::Room;
@@ -222,6 +225,7 @@ pub(super) fn routes(data: Data) -> Router {
         // Only for the routes above: writes of data have request ids.
         .route_layer(from_fn_with_state(data.clone(), receipts::once))
         .route("/v1/openapi.json", get(openapi))
+        .route("/v1/hello", get(hello))
         .route("/v1/keyspaces", get(keyspaces::list))
         .route("/v1/keyspaces/{keyspace}/keys", keys)
         .route("/v1/keyspaces/{keyspace}/keys/{key}", key)
@@ -251,11 +255,17 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/ring/placement", get(placement::of_ring))
         .method_not_allowed_fallback(wrong_method)
         .fallback(no_route)
+        .layer(from_fn_with_state(data.clone(), limits::enforce))
         .layer(from_fn(conditions::of_reads))
         .layer(from_fn_with_state(data.clone(), delivery::of_answers))
         .layer(from_fn(content::whole))
         .layer(from_fn_with_state(data.clone(), guard::guard))
         .with_state(data)
+}
+
+/// The answer's headers name the cluster and tell its time, as those of every answer do.
+async fn hello(query: Parameters) -> Result<StatusCode, Problem> {
+    query.end().map(|()| StatusCode::NO_CONTENT)
 }
 
 async fn wrong_method(method: Method) -> Problem {

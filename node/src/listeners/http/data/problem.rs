@@ -9,11 +9,16 @@ use starling_wire::REQUEST_ID_REUSED;
 use super::keys::{check_revisions, etag};
 use super::parameters::Target;
 use crate::access::Principal;
+use crate::listeners::attempt::Attempt;
 use crate::listeners::local::acting_as;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// When to try again, in seconds.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
+/// The code for an attempt that ran out of the time that its client allowed.
+const TOO_LATE: &str = "TooLate";
+/// The client library gives up slightly before the limit, when too little time is left for a stamp.
+const LIMIT_MARGIN_MS: u64 = 5;
 /// Longest detail, in bytes: it may quote what the client sent.
 const DETAIL_SIZE_MAX: usize = 2 << 10;
 
@@ -29,7 +34,9 @@ pub(super) struct Problem {
     /// The stamp and the revision of the key's newest version.
     newest: Option<Box<(Stamp, Option<u64>)>>,
     /// The write that may have happened or may yet happen.
-    unknown: Option<RequestId>,
+    unknown: Option<Box<RequestId>>,
+    /// How many keys an erasure has erased before it failed.
+    erased: u32,
 }
 
 impl Problem {
@@ -38,7 +45,7 @@ impl Problem {
         if DETAIL_SIZE_MAX < detail.len() {
             detail = format!("{}..", &detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)]);
         }
-        Self { status, code, detail, key: None, newest: None, unknown: None }
+        Self { status, code, detail, key: None, newest: None, unknown: None, erased: 0 }
     }
 
     /// A request that will never succeed.
@@ -53,6 +60,16 @@ impl Problem {
 
     pub(super) fn overloaded(detail: &str) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "Overloaded", detail)
+    }
+
+    /// Nothing happened, because the limit of the client's attempt has passed.
+    pub(super) fn too_late(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, TOO_LATE, detail)
+    }
+
+    /// With the number of keys that an erasure has erased so far.
+    pub(super) fn erased(self, keys: u64) -> Self {
+        Self { erased: u32::try_from(keys).unwrap_or(u32::MAX), ..self }
     }
 
     pub(super) fn reused() -> Self {
@@ -85,7 +102,7 @@ impl Problem {
 
     /// It came after this write had happened, which must only be repeated under its id.
     pub(super) fn after(self, write: RequestId) -> Self {
-        Self { status: StatusCode::GATEWAY_TIMEOUT, unknown: Some(write), ..self }
+        Self { status: StatusCode::GATEWAY_TIMEOUT, unknown: Some(Box::new(write)), ..self }
     }
 
     /// With the newest version of the key.
@@ -114,8 +131,11 @@ impl Problem {
                 json["revision"] = revision.into();
             }
         }
-        if let Some(request) = self.unknown {
-            json["unknown"] = crate::json::request(request).into();
+        if let Some(request) = &self.unknown {
+            json["unknown"] = crate::json::request(**request).into();
+        }
+        if 0 < self.erased {
+            json["keys"] = self.erased.into();
         }
         json
     }
@@ -129,7 +149,7 @@ impl IntoResponse for Problem {
         if let Some(newest) = self.newest {
             headers.insert(header::ETAG, etag(newest.0));
         }
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+        if self.status == StatusCode::SERVICE_UNAVAILABLE && self.code != TOO_LATE {
             headers.insert(header::RETRY_AFTER, RETRY_AFTER);
         }
         response
@@ -149,11 +169,18 @@ impl From<ClientError> for Problem {
                 if last.kind() == ErrorKind::ChangeRequest =>
             {
                 let problem = Self::from(ClientError::Refused(last.clone()));
-                return Self { unknown: Some(*request), ..problem };
+                return Self { unknown: Some(Box::new(*request)), ..problem };
             }
             ClientError::Unknown { request, .. } => {
                 let problem = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", detail);
-                return Self { unknown: Some(*request), ..problem };
+                return Self { unknown: Some(Box::new(*request)), ..problem };
+            }
+            // A more specific cause, such as a missing majority, keeps its code.
+            ClientError::NothingHappened { last, .. }
+                if last.as_ref().is_none_or(|last| last.code == ErrorCode::Overloaded)
+                    && Attempt::current().is_some_and(|it| it.ends_within(LIMIT_MARGIN_MS)) =>
+            {
+                return Self::too_late(detail);
             }
             ClientError::Conflict { newest } => return Self::conflict(detail).newest(*newest),
             ClientError::NotKept { .. } => (StatusCode::GONE, "NotKept"),

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - A request with a key runs to its end even if its client leaves. Repetitions wait for it.
+//! - If the client of a request with a key leaves, the node begins no further attempt, but waits for
+//!   the one in flight, so that its success is kept. Repetitions wait for that too.
 //! - Only successes are kept, for [`KEPT_MS`], and only the last [`RECEIPTS_MAX`].
 
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use super::Data;
 use super::idempotency::IdempotencyKey;
 use super::problem::Problem;
 use crate::access::Principal;
+use crate::listeners::attempt::Attempt;
 use crate::listeners::local::{acting_as, principal};
 
 /// As long as replicas recognize a write.
@@ -108,7 +110,8 @@ pub(super) async fn once(
     let receipt = data.0.receipts.of(&who, name, data.handle().mono());
     let answer = receipt.answer(content, Request::from_parts(head, Body::from(body)), next);
     let lost = |_| Problem::new(StatusCode::GATEWAY_TIMEOUT, "Failed", "the node is stopping");
-    tokio::spawn(acting_as(who, answer)).await.map_err(lost)
+    let attempt = Attempt::current().expect("`limits.rs` has begun one for every change");
+    tokio::spawn(acting_as(who, attempt.carry_out(Box::pin(answer)))).await.map_err(lost)
 }
 
 fn hash(parts: &[&[u8]]) -> u128 {
