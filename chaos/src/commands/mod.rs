@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is the command line")]
 
+mod clients;
 mod life;
 #[cfg(feature = "mutations")]
 mod mutations;
@@ -28,6 +29,9 @@ pub(crate) struct Arguments {
 enum Command {
     /// Run real nodes on this machine under load and faults, and check the guarantees.
     Run(real::RunArguments),
+    /// Call real nodes with the clients for Python and TypeScript while requests are held up and
+    /// nodes freeze or die, and check the guarantees.
+    Clients(clients::ClientsArguments),
     /// Take real nodes through years of writes, maintenance and faults in minutes, and compare them
     /// after each step with a model of what they have acknowledged.
     Life(life::LifeArguments),
@@ -98,6 +102,7 @@ impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
         match self.command {
             Command::Run(arguments) => arguments.run(),
+            Command::Clients(arguments) => arguments.run(),
             Command::Life(arguments) => arguments.run(),
             Command::Verify(arguments) => arguments.run(),
             Command::Scenario(arguments) => arguments.run(),

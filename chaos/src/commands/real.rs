@@ -111,7 +111,7 @@ impl ScenarioArguments {
     }
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if duration < Duration::from_secs(1) {
         Err("less than a second".to_owned())
@@ -126,7 +126,7 @@ fn address(text: &str) -> Result<String, &'static str> {
 }
 
 /// Checks that the report can be written, before a long run.
-fn check_report(report: Option<&Path>) -> Result<(), ExitCode> {
+pub(super) fn check_report(report: Option<&Path>) -> Result<(), ExitCode> {
     let Some(path) = report else { return Ok(()) };
     std::fs::File::options().create(true).append(true).open(path).map(drop).map_err(|error| {
         eprintln!("--report {}: {error}", path.display());
@@ -231,7 +231,7 @@ impl VerifyArguments {
     }
 }
 
-fn conclude(
+pub(super) fn conclude(
     verdict: Result<Verdict, HarnessError>,
     replay: &str,
     report: Option<PathBuf>,

@@ -12,6 +12,7 @@
 //! | `consumers.rs` | consumers of the logs of a keyspace |
 //! | `groups.rs` | members of consumer groups |
 //! | `kafka.rs` | clients of Kafka's protocol |
+//! | `workers/` | the clients for Python and TypeScript, with faults and checkers of their own |
 //! | `cluster/` | the processes, what can be broken about them, and how they come and go |
 //! | `operator.rs`, `rings.rs` | change the ring; record its epochs |
 //! | `disk.rs`, `proxy.rs`, `firewall.rs` | their disks and their network |
@@ -50,6 +51,7 @@ mod transfers;
 mod verdict;
 mod verify;
 mod watch;
+pub mod workers;
 pub mod workload;
 
 pub use run::run;

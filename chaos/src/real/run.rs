@@ -42,6 +42,7 @@ use super::tails::{Mirror, follow};
 use super::time::{Clock, micros};
 use super::verdict::Verdict;
 use super::watch::{Findings, Gauge, STATUS_TIMEOUT, is_well, state_of};
+use super::workers::{self, WorkerSettings, Workers};
 use super::workload::WorkloadKind;
 use super::{consumers, groups, replicas, rings, transfers};
 use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
@@ -79,16 +80,34 @@ const MARKS: usize = 3;
 /// # Errors
 /// [`HarnessError`] if the run could not be carried out; there is no verdict then.
 pub fn run(settings: &Settings) -> Result<Verdict, HarnessError> {
+    run_with(settings, None)
+}
+
+/// Like [`run`], with the load and the faults of workers if they have settings.
+pub(super) fn run_with(
+    settings: &Settings,
+    of_workers: Option<&WorkerSettings>,
+) -> Result<Verdict, HarnessError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(io_error("runtime"))?;
     let whole = async {
-        let mut run = Run::start(settings).await?;
+        let recorder = Rc::new(Recorder::new(Clock::start(), settings.narrate));
+        let cluster = prepare_cluster(settings, &recorder)?;
+        let mut run = match of_workers {
+            Some(it) => Box::pin(Run::start_with_workers(settings, it, cluster)).await?,
+            None => Box::pin(Run::start(settings, cluster)).await?,
+        };
         let ran = run.break_and_heal(settings).await;
         if ran.is_err() || settings.keep {
             run.cluster.processes.keep_files();
         }
         ran?;
-        Ok(run.judge())
+        let shortfall = run.workers.as_ref().and_then(Workers::shortfall);
+        let verdict = run.judge();
+        match shortfall {
+            Some(what) if verdict.violations.is_empty() => Err(HarnessError::Machine(what)),
+            _ => Ok(verdict),
+        }
     };
     LocalSet::new().block_on(&runtime, async {
         // An interrupted run must remove its nodes and mounts too.
@@ -125,6 +144,7 @@ struct Run {
     members: JoinSet<()>,
     kafka: Option<Rc<Kafka>>,
     kafka_clients: JoinSet<()>,
+    workers: Option<Workers>,
     /// The consumer of the change log in each place.
     tails: Vec<Option<AbortHandle>>,
     /// The node in each place.
@@ -177,9 +197,8 @@ async fn start_operator(
 }
 
 impl Run {
-    async fn start(settings: &Settings) -> Result<Self, HarnessError> {
-        let recorder = Rc::new(Recorder::new(Clock::start(), settings.narrate));
-        let mut cluster = prepare_cluster(settings, &recorder)?;
+    async fn start(settings: &Settings, mut cluster: Cluster) -> Result<Self, HarnessError> {
+        let recorder = cluster.recorder.clone();
         let kafka = Kafka::prepare(&settings.workloads, &mut cluster, &recorder)?;
         recorder.say(&format!("{} nodes start", settings.nodes));
         (0..cluster.len()).try_for_each(|index| cluster.start(index))?;
@@ -229,6 +248,7 @@ impl Run {
             members: groups::start(&load, settings.duration),
             kafka_clients: kafka.as_ref().map(Kafka::start).transpose()?.unwrap_or_default(),
             kafka,
+            workers: None,
             load: Rc::new(load),
             mirror: Rc::new(RefCell::new(Mirror::new(vec![None; cluster.len()]))),
             consumers,
@@ -245,6 +265,20 @@ impl Run {
             is_whole: false,
             rest_us: 0,
         })
+    }
+
+    async fn start_with_workers(
+        settings: &Settings,
+        of_workers: &WorkerSettings,
+        mut cluster: Cluster,
+    ) -> Result<Self, HarnessError> {
+        let addresses = workers::listen(&mut cluster)?;
+        let mut run = Box::pin(Self::start(settings, cluster)).await?;
+        let mut config = run.cluster.client_config()?;
+        config.request_timeout = PATIENCE;
+        let client = Client::connect(config).await.map_err(client_error("third connection"))?;
+        run.workers = Some(Workers::start(of_workers, &run.cluster, addresses, client).await?);
+        Ok(run)
     }
 
     async fn break_and_heal(&mut self, settings: &Settings) -> Result<(), HarnessError> {
@@ -269,8 +303,14 @@ impl Run {
                 self.load.vanish.notify_waiters();
             }
             self.load.crowd(std::mem::take(&mut self.cluster.crowd));
+            if let Some(workers) = &self.workers {
+                workers.step(&mut self.cluster)?;
+            }
             self.look()?;
             tokio::time::sleep(TICK).await;
+        }
+        if let Some(workers) = &mut self.workers {
+            workers.finish(&mut self.cluster).await?;
         }
         self.recorder.say("faults and load have ended: waiting for all replicas to be equal");
         self.load.is_over.set(true);
@@ -513,7 +553,10 @@ impl Run {
                 history.given_way.extend(history.keyspaces.values().map(|it| (node, it.id)));
             }
         }
-        let mut violations = check(&history);
+        let mut violations = match &self.workers {
+            Some(workers) => workers.judge(&mut history),
+            None => check(&history),
+        };
         let seen = Seen { samples: &self.samples, logged: &self.logged, rest_us: self.rest_us };
         violations.extend(judge::judge(&seen, &history, &self.recorder));
         violations.extend(self.kafka.iter().flat_map(|kafka| kafka.judge()));
