@@ -10,7 +10,7 @@ tools_of() {
   case $1 in
     lint) echo rustfmt clippy shellcheck python3 python3-venv python-linters node npm javascript-linters typescript-linters gofmt ;;
     system)
-      echo curl jq kcat rsync faketime python3 python3-venv node npm javac
+      echo curl jq kcat rsync faketime python3 python3-venv python-linters node npm typescript-linters javac
       # The tests that use these are skipped without root.
       [ "$EUID" != 0 ] || echo ip nft mkfs.ext4 ;;
     release)
@@ -20,7 +20,7 @@ tools_of() {
     quick) echo rustfmt clippy git ;;
     soak)
       echo curl jq kcat faketime git git-history python3 python3-venv node npm go javac mvn make c++
-      echo chromium clippy nightly cargo-fuzz cargo-semver-checks ;;
+      echo python-linters typescript-linters chromium clippy nightly cargo-fuzz cargo-semver-checks ;;
   esac
 }
 
@@ -91,7 +91,10 @@ tier_system() {
   build_tests --workspace --lib --bins --test={commands,system,tripwire}
   run_tests 3 '^(bench |node/cli commands)'
   run_tests 2 '^chaos '
+  # Cargo has built starling-chaos for the tests of its package. The run mostly waits, so the manual is checked meanwhile.
+  lane step "chaos of clients" chaos/workers/run --seed 1 --duration 20s
   step manual scripts/checks/docs
+  wait
   step "doc tests" cargo test --locked --workspace --doc
 }
 
