@@ -19,7 +19,7 @@
 //! The change log has its own retention, which removes whole segments. Before a segment is removed,
 //! its events are copied to the archives of their partitions' logs (`engine/space.rs`).
 
-mod last_writes;
+pub(crate) mod index;
 mod reader;
 mod sharing;
 mod upkeep;
@@ -30,20 +30,18 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use starling_clock::Stamp;
 
-use crate::change_ids::{Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, read_index};
 pub(crate) use crate::dirs::CHANGES_DIR as DIR;
 use crate::log::{
     FrameCache, FrameRef, GivenUp, LogKind, LogOptions, LogSegment, LogWrite, Record, RecordLog,
     Segment,
 };
 use crate::packed::Arrival;
-use crate::request_ids::{Applied, RequestIds, Target};
 use crate::tree::Address;
 use crate::{Change, Config, Disk, Error, Event, RequestId, packed};
-use last_writes::{Attempt, LastWrites};
+use index::{Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, read_index};
 pub(crate) use reader::ChangeReader;
 use starling_event::{Annotation, EventRef, Role};
-use starling_event::{DecodeError, EventId, KeyspaceId};
+use starling_event::{DecodeError, EventId};
 
 /// A segment is sealed at this many changes, however small they are, because its ids are held in
 /// memory at 16 bytes each.
@@ -56,15 +54,14 @@ pub(crate) const WRITES_PER_BUFFER: usize = 8;
 const BUFFERS_PER_SYNC: u64 = 4;
 
 /// A search for a request's events covers the segments with stamps within this many milliseconds of
-/// the request's.
+/// the request's, or within `request_age_ms` if that is longer.
 const ATTEMPTS_WITHIN_MS: u64 = 60 * 60 * 1000;
-/// Maximum number of segments to search for a request's events, newest first.
+/// A search for a request's events covers this many segments, newest first. It covers older ones only
+/// until the traces of their requests are saved.
 const SEGMENTS_SEARCHED_MAX: usize = 64;
 /// An index gets a Bloom filter after this many searches, which together cost about as much as
 /// building the filter.
 const SEARCHES_UNFILTERED_MAX: u64 = 512;
-/// Maximum number of changes to read in a search for a request's events, latest first.
-const ATTEMPTS_READ_MAX: usize = 16;
 
 /// A sealed segment whose index is not written yet.
 #[derive(Debug)]
@@ -105,10 +102,6 @@ pub(crate) struct ChangeLog {
     log: RecordLog,
     /// The indexed segments, by their first sequence number.
     sealed: BTreeMap<u64, Sealed>,
-    /// The request ids of segments that were dropped early, kept so that retries are still
-    /// recognized.
-    pub(crate) request_ids: RequestIds,
-    last_writes: LastWrites,
     /// The sealed segments that still need an index, oldest first.
     unindexed: VecDeque<Unindexed>,
     /// The sealed segments whose indexes could not be read, and must be rebuilt.
@@ -116,9 +109,6 @@ pub(crate) struct ChangeLog {
     /// The ids of the changes after the last sealed segment. They need a lock because a lookup
     /// sorts them.
     open: Mutex<Ids>,
-    /// The changes that readers cannot see yet. The running sync covers the first `aside` of them.
-    staged: VecDeque<Attempt>,
-    aside: usize,
     /// When the newest segment was first seen with a change in it.
     opened_ms: Option<u64>,
     /// The greatest stamp of each sealed segment, for readers that seek by stamp.
@@ -130,6 +120,8 @@ pub(crate) struct ChangeLog {
     sync_bytes: u64,
     bytes_max: u64,
     age_ms_max: u64,
+    /// See [`ATTEMPTS_WITHIN_MS`].
+    attempts_within_ms: u64,
 }
 
 impl ChangeLog {
@@ -161,13 +153,9 @@ impl ChangeLog {
             disk: Arc::clone(disk),
             log,
             sealed,
-            request_ids: RequestIds::open(disk)?,
-            last_writes: LastWrites::default(),
             unindexed: VecDeque::new(),
             damaged: Mutex::default(),
             open: Mutex::default(),
-            staged: VecDeque::new(),
-            aside: 0,
             opened_ms: None,
             stamps: Arc::default(),
             cache: Arc::new(FrameCache::new(config.frame_cache_bytes())),
@@ -175,6 +163,7 @@ impl ChangeLog {
             sync_bytes: config.log_buffer_bytes_max as u64 * BUFFERS_PER_SYNC,
             bytes_max: config.change_bytes_max,
             age_ms_max: config.change_age_ms_max,
+            attempts_within_ms: config.request_age_ms.max(ATTEMPTS_WITHIN_MS),
         };
         let active = changes.log.active_first();
         let open = active.and_then(|first| collected.remove(&first));
@@ -255,33 +244,24 @@ impl ChangeLog {
     /// Adds the next change, which readers do not see until it is published. `change` is the
     /// encoding of `event` as in the write-ahead log.
     pub(crate) fn stage(&mut self, address: Address<'_>, event: &EventRef<'_>, change: &[u8]) {
-        let request = event.request;
-        let stamp = event.stamp;
         let hashes = hashes(event, || address.id_hash);
-        unlocked(&mut self.open).take((hashes, stamp), self.log.next());
-        let attempt = Attempt { request, key_hash: address.key_hash(), stamp };
-        self.last_writes.push(self.log.next(), attempt);
+        unlocked(&mut self.open).take((hashes, event.stamp), self.log.next());
         self.log.stage(change);
-        self.staged.push_back(attempt);
     }
 
     /// Marks the changes staged so far as covered by the write-ahead log sync that is starting.
     pub(crate) fn set_aside(&mut self) {
         self.log.set_aside();
-        self.aside = self.staged.len();
     }
 
     /// Publishes the changes set aside, now that their sync has completed.
     pub(crate) fn publish_aside(&mut self) {
         self.log.publish_aside();
-        self.staged.drain(..std::mem::take(&mut self.aside));
     }
 
     /// Publishes all staged changes, now that the write-ahead log is synced.
     pub(crate) fn publish(&mut self) {
         self.log.publish();
-        self.staged.clear();
-        self.aside = 0;
     }
 
     /// Writes published changes if enough are buffered; returns whether it did. Until then they are
@@ -364,29 +344,6 @@ impl ChangeLog {
         )
     }
 
-    /// Reads the last few of `changes`, ignoring those before `first`, and returns the wanted event
-    /// with the greatest stamp.
-    ///
-    /// # Errors
-    /// As [`Self::find`].
-    pub(crate) fn newest_among(
-        &self,
-        mut changes: Vec<u64>,
-        first: u64,
-        is_wanted: impl Fn(&Event) -> bool,
-    ) -> Result<Option<Event>, Error> {
-        let reader = self.reader();
-        let (kept, end) = reader.range();
-        changes.retain(|sequence| (first.max(kept)..end).contains(sequence));
-        changes.sort_unstable();
-        let mut newest: Option<Event> = None;
-        for &sequence in changes.iter().rev().take(ATTEMPTS_READ_MAX) {
-            let found = reader.read(sequence, 1, 1)?.pop().map(|change| change.event);
-            newest = newest.into_iter().chain(found.filter(&is_wanted)).max_by_key(|it| it.stamp);
-        }
-        Ok(newest)
-    }
-
     fn find_by(&self, id: EventId<'_>, hash: u64) -> Result<Option<u64>, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut candidates = open.find(id.stamp, hash);
@@ -455,92 +412,18 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// Whether `event` is among the most recent writes, from change `first` on, but its segment has
-    /// already been dropped.
-    pub(crate) fn has_just_dropped(&self, event: &Event, key_hash: u64, first: u64) -> bool {
-        self.last_writes.dropped(event.request, key_hash, first).contains(&event.stamp)
-    }
-
-    /// The stamps of the events that `request` wrote to a key, as far as they are still remembered,
-    /// from change `first` on. If there are many, returns the latest to arrive and the greatest.
-    /// `near` is a stamp close to the wanted ones. Costs a few small reads for each segment that
-    /// may contain the events.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`] or a failed read.
-    pub(crate) fn attempts(
-        &self,
-        (keyspace, key, key_hash): (KeyspaceId, &[u8], u64),
-        request: RequestId,
-        near: Option<Stamp>,
-        first: u64,
-    ) -> Result<Vec<Stamp>, Error> {
-        if !request.is_named() {
-            return Ok(Vec::new());
-        }
-        let mut stamps = self.last_writes.dropped(request, key_hash, first);
-        self.request_ids.visit(&(request..=request), |it| {
-            let is_of_key = (it.keyspace, it.target) == (keyspace, Target::Key { hash: key_hash });
-            stamps.extend((is_of_key && first <= it.change).then_some(it.stamp));
-        })?;
-        let mut candidates = self.candidates_of(request.hash(), near)?;
-        if candidates.is_empty() && stamps.is_empty() {
-            return Ok(stamps);
-        }
-        let of_key = |it: &&Attempt| it.request == request && it.key_hash == key_hash;
-        stamps.extend(self.staged.iter().filter(of_key).map(|it| it.stamp));
-        let reader = self.reader();
-        let (_, end) = reader.range();
-        candidates.sort_unstable_by_key(|&sequence| std::cmp::Reverse(sequence));
-        let readable = candidates.into_iter().filter(|sequence| (first..end).contains(sequence));
-        for sequence in readable.take(ATTEMPTS_READ_MAX) {
-            for Change { event, again, .. } in reader.read(sequence, 1, 1)? {
-                if event.request == request && event.keyspace == keyspace && event.key == key {
-                    // Each change also stores the greatest stamp of the earlier attempts, which
-                    // this loop may not reach.
-                    stamps.extend(again.into_iter().chain([event.stamp]));
-                }
-            }
-        }
-        stamps.sort_unstable();
-        stamps.dedup();
-        Ok(stamps)
-    }
-
-    /// The stamp of an event that `request` wrote to any key of the keyspace.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`] or a failed read.
-    pub(crate) fn made_by(
-        &self,
-        keyspace: KeyspaceId,
-        request: RequestId,
-    ) -> Result<Option<Stamp>, Error> {
-        if let Some(staged) = self.staged.iter().find(|it| it.request == request) {
-            return Ok(Some(staged.stamp));
-        }
-        let reader = self.reader();
-        let (first, end) = reader.range();
-        let candidates = self.candidates_of(request.hash(), None)?.into_iter();
-        for sequence in candidates.filter(|it| (first..end).contains(it)).take(ATTEMPTS_READ_MAX) {
-            for Change { event, .. } in reader.read(sequence, 1, 1)? {
-                if (event.request, event.keyspace) == (request, keyspace) {
-                    return Ok(Some(event.stamp));
-                }
-            }
-        }
-        let mut made = None;
-        let note = |it: Applied| made = made.or((it.keyspace == keyspace).then_some(it.stamp));
-        self.request_ids.visit(&(request..=request), note)?;
-        Ok(made)
-    }
-
     /// The sequence numbers of the changes that may have this hash in the index. If `near` is
-    /// given, sealed segments with distant stamps are skipped.
+    /// given, sealed segments with distant stamps are skipped. The caller has the traces of the changes
+    /// before `saved_to`, as far as it needs them.
     ///
     /// # Errors
     /// As [`Self::find`].
-    pub(crate) fn candidates_of(&self, hash: u64, near: Option<Stamp>) -> Result<Vec<u64>, Error> {
+    pub(crate) fn candidates_of(
+        &self,
+        hash: u64,
+        near: Option<Stamp>,
+        saved_to: u64,
+    ) -> Result<Vec<u64>, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut candidates = open.candidates(hash);
         drop(open);
@@ -548,10 +431,13 @@ impl ChangeLog {
             candidates.extend(unindexed.ids.search(hash));
         }
         let is_near = |bounds: StampBounds| {
-            near.is_none_or(|near| bounds.is_within(near, ATTEMPTS_WITHIN_MS))
+            near.is_none_or(|near| bounds.is_within(near, self.attempts_within_ms))
         };
         let sealed = self.sealed.values().rev().filter(|it| is_near(it.head.bounds));
-        for sealed in sealed.take(SEGMENTS_SEARCHED_MAX) {
+        for (newer, sealed) in sealed.enumerate() {
+            if SEGMENTS_SEARCHED_MAX <= newer && sealed.head.next <= saved_to {
+                break;
+            }
             candidates.extend(self.find_in_index(sealed, hash)?);
         }
         Ok(candidates)

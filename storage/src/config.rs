@@ -35,6 +35,9 @@ pub struct Config {
     /// The change log keeps changes for at least about this many milliseconds, if there is room. By default
     /// each log keeps its events as long.
     pub change_age_ms_max: u64,
+    /// A request is recognized for at least this many milliseconds after it was applied. Beyond the
+    /// change log, that takes 64 bytes of disk for each change.
+    pub request_age_ms: u64,
     /// Hints for one node take at most this many bytes; a write that would exceed it fails with
     /// `HintsFull`.
     pub hint_bytes_max: u64,
@@ -66,6 +69,7 @@ impl Default for Config {
             change_segment_bytes_max: 64 << 20,
             change_bytes_max: 4 << 30,
             change_age_ms_max: 7 * 24 * 60 * 60 * 1000,
+            request_age_ms: 60 * 60 * 1000,
             hint_bytes_max: 1 << 30,
             hint_segment_bytes_max: 16 << 20,
             log_buffer_bytes_max: 1 << 20,

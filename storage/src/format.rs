@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use starling_clock::{DiskId, NodeId, Stamp};
 
-use crate::change_ids::{self, IndexHead, StampBounds};
+use crate::changes::index::{self, IndexHead, StampBounds};
 use crate::log::{
     FRAME_LAYOUT, FrameHead, LogKind, Mark, Packing, SEGMENT_LAYOUT, SegmentHead, Stretch,
     encode_frame, encode_segment_header, pack_frame,
@@ -83,8 +83,8 @@ fn the_tables_are_the_codes() {
     check_table("Event", &EVENT_LAYOUT);
     check_table("Frame", &FRAME_LAYOUT);
     check_table("Segment", &SEGMENT_LAYOUT);
-    check_table("Change index", &change_ids::INDEX_LAYOUT);
-    check_table("Request ids", &crate::request_ids::ENTRY_LAYOUT);
+    check_table("Change index", &index::INDEX_LAYOUT);
+    check_table("Request ids", &crate::engine::TRACE_LAYOUT);
     check_table("Small file", &SMALL_FILE_LAYOUT);
 }
 
@@ -194,7 +194,7 @@ fn the_example_of_a_change_index_is_real() {
     let bounds = StampBounds { least: stamp("1000.0@1"), greatest: stamp("2000.0@1") };
     let head = IndexHead { first: 4, next: 6, bytes: 150, sealed_ms: 5000, bounds };
     let marks = [Mark { number: 4, offset: 32 }];
-    let bytes = change_ids::encode_index(
+    let bytes = index::encode_index(
         &head,
         &marks,
         &[0x0a0b << 32, 0x0a0c << 32 | 1, 0x0a0d << 32 | 1, 0x0a0e << 32],

@@ -16,7 +16,7 @@ use bytes::Bytes;
 pub use self::directory::{examine_directory, read_directory};
 pub use self::template::Template;
 pub use crate::batch::fuzzing::{record_batch, seal_batch};
-use crate::change_ids::{self, IndexHead};
+use crate::changes::index::{self, IndexHead};
 use crate::log::{FRAME_HEADER_SIZE, FrameHead, Record, decode_frame, encode_frame, find_proof};
 use crate::state::State;
 use crate::tree::inspect::{decode_stored, manifest_of_edits};
@@ -117,12 +117,12 @@ pub fn identity(data: &[u8]) {
 /// A change index with its checksums fixed.
 pub fn change_index(data: &[u8]) {
     let mut bytes = data.to_vec();
-    change_ids::put_right(&mut bytes);
+    index::put_right(&mut bytes);
     let disk = SimDisk::new(1);
     for bytes in [data, &bytes] {
-        let path = change_ids::index_path(1);
+        let path = index::index_path(1);
         disk.replace(&path, bytes);
-        let Ok(Some((head, place, marks))) = change_ids::read_head(&disk, &path) else { continue };
+        let Ok(Some((head, place, marks))) = index::read_head(&disk, &path) else { continue };
         assert!(marks.len() * 16 < bytes.len());
         let head = IndexHead { first: 1, ..head };
         let _ = place.each(&disk, &head, |_, change| assert!(change > 0));

@@ -11,7 +11,6 @@
 
 pub mod batch;
 mod buffer;
-mod change_ids;
 mod changes;
 mod config;
 mod cut_rules;
@@ -38,7 +37,6 @@ mod lz4;
 pub mod offline;
 mod packed;
 mod partition_log;
-mod request_ids;
 mod reserve;
 mod retention;
 mod scrub;
@@ -50,7 +48,6 @@ mod tree;
 mod types;
 mod view;
 mod wal;
-mod writes;
 
 pub use config::{
     Config, HistoryRetention, LogsConfig, MEMTABLE_BYTES_LIMIT, Retentions, Sharing, TreeConfig,
@@ -61,7 +58,7 @@ pub use damage::{
 };
 pub use damaged_files::DamagedFiles;
 pub use disk::{CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk};
-pub use engine::{Due, Job, KeyspaceUsage, LogBytes, Storage, Usage};
+pub use engine::{Due, Earlier, Job, KeyspaceUsage, LogBytes, Storage, Usage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
@@ -79,6 +76,7 @@ pub use starling_event::{
     Partitioning, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, Scope,
     TTL_HEADER, TTL_MS_MAX, Ttl, sibling, tombstone_stamp,
 };
+pub use tree::Writes;
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, Digest, HintPage, Horizon, Identity, KeyspaceDigest,
     META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order, Outcome, PartitionCursor,
@@ -87,4 +85,3 @@ pub use types::{
 pub use view::{NotCached, Page, View};
 
 use starling_event::varint;
-pub use writes::Writes;

@@ -1,14 +1,13 @@
 //! Background work of the change log: sealing segments, indexing them, and removing those that are
 //! past retention.
 
+use std::ops::Range;
+
+use super::index::{IndexPlace, encode_index, index_path};
 use super::{
-    ATTEMPTS_WITHIN_MS, ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed,
-    unlocked, write,
+    ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed, unlocked, write,
 };
-use crate::change_ids::{IndexPlace, encode_index, index_path};
-use crate::request_ids::{Applied, Origin};
-use crate::tree::Addresses;
-use crate::{Error, Retentions};
+use crate::Error;
 
 impl ChangeLog {
     /// Does one step of indexing or sealing; returns whether there was any.
@@ -29,10 +28,6 @@ impl ChangeLog {
         {
             self.sealed.entry(first).and_modify(|it| it.head.sealed_ms = now_ms);
             return self.rebuild_index(first).map(|()| true);
-        }
-        let files_max = SEGMENTS_SEARCHED_MAX.saturating_sub(self.sealed.len());
-        if self.request_ids.expire(now_ms.saturating_sub(ATTEMPTS_WITHIN_MS), files_max)? {
-            return Ok(true);
         }
         for unindexed in self.unindexed.iter_mut().filter(|it| it.is_undated) {
             unindexed.head.sealed_ms = now_ms;
@@ -139,33 +134,23 @@ impl ChangeLog {
         })
     }
 
-    /// Stores the request ids of the oldest segment, if that segment is about to be removed early
-    /// while retries may still search it.
-    ///
-    /// # Errors
-    /// [`Error::Full`] or failed IO: the next attempt continues.
-    pub(crate) fn save_request_ids(&mut self, now_ms: u64, live: &Retentions) -> Result<(), Error> {
-        let Some((end, sealed_ms)) = self.oldest() else { return Ok(()) };
-        let is_searched = self.sealed.len() <= SEGMENTS_SEARCHED_MAX
-            && now_ms.saturating_sub(ATTEMPTS_WITHIN_MS) <= sealed_ms;
-        if self.is_due(now_ms) || !is_searched {
-            return Ok(());
+    /// A search covers the segments from this change on, even if their traces are saved.
+    pub(crate) fn searched_from(&self) -> u64 {
+        self.sealed.keys().nth_back(SEGMENTS_SEARCHED_MAX - 1).copied().unwrap_or(0)
+    }
+
+    /// The changes of the first sealed segment that ends after change `from`, and a time by which it
+    /// was sealed. `None` if there is none, or it waits for its index.
+    pub(crate) fn sealed_from(&self, from: u64, now_ms: u64) -> Option<(Range<u64>, u64)> {
+        let around = self.sealed.range(..=from).next_back().filter(|(_, it)| from < it.head.next);
+        let (&first, Sealed { head, .. }) = around.or_else(|| self.sealed.range(from..).next())?;
+        if self.unindexed.iter().any(|it| from < it.head.next && it.head.first < first) {
+            return None;
         }
-        let reader = self.reader();
-        self.request_ids.store(Origin { end, sealed_ms }, || {
-            let mut found = Vec::new();
-            let mut addresses = Addresses::default();
-            let read = reader.visit(reader.range().0..end, |change| {
-                if change.event.request.is_named() && !live.is_dropped(change.event.keyspace) {
-                    found.push(Applied::of(change, &mut addresses));
-                }
-            });
-            match read {
-                // Keeping a damaged segment would not bring back its ids.
-                Ok(()) | Err(Error::Corrupt { .. } | Error::Gap { .. }) => Ok(found),
-                Err(error) => Err(error),
-            }
-        })
+        // A rebuilt index has no time of sealing, and the time may be unknown now.
+        let mut later = self.sealed.range(first..).map(|(_, it)| it.head.sealed_ms);
+        let latest_ms = now_ms.max(head.bounds.greatest.time.physical_ms());
+        Some((first..head.next, later.find(|&ms| 0 < ms).unwrap_or(latest_ms)))
     }
 
     /// Removes the segment of [`Self::oldest`].
@@ -173,9 +158,8 @@ impl ChangeLog {
     /// # Errors
     /// Failed IO: the next attempt continues.
     pub(crate) fn remove_oldest(&mut self) -> Result<(), Error> {
-        let Some((first, end)) = self.log.oldest_sealed() else { return Ok(()) };
+        let Some((first, _)) = self.log.oldest_sealed() else { return Ok(()) };
         self.log.remove_oldest()?;
-        self.last_writes.note_dropped(end);
         self.sealed.remove(&first);
         write(&self.stamps).remove(&first);
         // If this fails, the next start removes the index.

@@ -58,7 +58,7 @@ pub(crate) trait ReplicaView {
     /// Whether the request of a pending event has made another one. This costs no read.
     fn has_other_attempt(&self, log: LogId, stamp: Stamp) -> bool;
 
-    /// The events with the request and key of this one that the change log still has.
+    /// The events with the request and key of this one that the replica remembers.
     fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error>;
 
     /// The last record that the producer of a batch has in the log.

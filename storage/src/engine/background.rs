@@ -57,13 +57,14 @@ impl Storage {
     /// # Errors
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
-        let units: [Unit; 14] = [
+        let units: [Unit; 15] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
             Self::switch_sharing,
             Self::trim_changes,
             |storage, now_ms| storage.changes.work(now_ms),
+            Self::work_traces,
             Self::tidy_archive,
             |storage, _| storage.work_hints(),
             |storage, _| storage.end_dropped_memtable(),
@@ -93,6 +94,9 @@ impl Storage {
         // An archive job fails to start only if a sync has failed and poisoned storage.
         if let Some(job) = self.begin_archive_job(now_ms).ok()? {
             return Some(Job { task: Task::Archive(Box::new(job)) });
+        }
+        if let Some(job) = self.begin_trace_job(now_ms) {
+            return Some(Job { task: Task::Traces(Box::new(job)) });
         }
         let staged = self.changes.staged_bytes() + self.hints.staged_bytes();
         // Sync rarely, because each sync delays commits and the flushes that free memory. But start
@@ -144,6 +148,11 @@ impl Storage {
             Task::Archive(job) => {
                 self.check_poison()?;
                 let result = self.finish_archive_job(*job);
+                self.poison_on(result)
+            }
+            Task::Traces(job) => {
+                self.check_poison()?;
+                let result = self.finish_trace_job(*job);
                 self.poison_on(result)
             }
             Task::Tree(job) => {

@@ -17,9 +17,9 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 
-use super::batches::new_entries;
 use super::expiries::schedule;
 use super::floors::Tombstones;
+use super::repetitions::new_entries;
 use super::{Logged, Storage};
 use crate::expiry::logged_at;
 use crate::packed::Arrival;
@@ -294,27 +294,22 @@ impl Storage {
             let role = event.role();
             let again =
                 if role == Role::Plain && (previous.is_some() || self.may_follow_dropped(event)) {
-                    self.other_attempt((address, event), mode, &planned.attempts)?
+                    self.other_attempt(event, mode, &planned.attempts)?
                 } else {
                     None
                 };
-            match mode {
-                Mode::Direct => {}
-                Mode::Again => _ = self.repeated.take(event.request),
-                Mode::Copy => self.copied.add(event.request, event.stamp),
-            }
+            self.repetitions.note_planned(event, mode);
             let is_back =
                 role == Role::Plain && mode == Mode::Copy && self.was_lost(event, provenance)?;
             let provenance = if is_back { Provenance::Forgotten } else { provenance };
             if role == Role::Record {
-                self.batches.note_copied(event.stamp);
+                self.repetitions.batches.note_copied(event.stamp);
             }
             // For a batch or an expiry, a `previous` stamp tells recovery to check which of the
             // index entries are in the tree already.
             let previous = match role {
-                Role::Batch { .. } => {
-                    Some(event.first_stamp()).filter(|_| self.batches.may_have_records(event))
-                }
+                Role::Batch { .. } => Some(event.first_stamp())
+                    .filter(|_| self.repetitions.batches.may_have_records(event)),
                 Role::Expiry { of } => Some(of),
                 _ => previous,
             };
@@ -454,22 +449,15 @@ impl Storage {
     /// at this replica.
     fn other_attempt(
         &self,
-        (address, event): (usize, &Event),
+        event: &Event,
         mode: Mode,
         attempts: &Attempts<'_>,
     ) -> Result<Option<Stamp>, Error> {
-        // Even a first attempt needs the search if its retry, or a copy of the retry, arrived
-        // earlier.
-        let is_first = mode == Mode::Direct
-            && !self.repeated.contains(event.request)
-            && !self.copied.contains(event.request);
+        let is_first = self.repetitions.is_first(event, mode);
         if is_first || !event.request.is_named() || mutation::is(Mutation::CountAttempts) {
             return Ok(None);
         }
-        let key = (event.keyspace, &event.key[..], self.addresses.get(address).key_hash());
-        let near = Some(event.stamp);
-        let first = self.first_change(event.log());
-        let before = self.changes.attempts(key, event.request, near, first)?;
+        let before = self.attempts_of(event)?;
         let beside = attempts.get(&(event.request, event.keyspace, &event.key[..])).copied();
         Ok(before.into_iter().filter(|stamp| *stamp != event.stamp).chain(beside).max())
     }
@@ -482,9 +470,8 @@ impl Storage {
                 Logged::Event { index, address, payload, again, provenance, entries } => {
                     if let Write::Apply { event, .. } = &writes[*index] {
                         let address = self.addresses.get(*address);
-                        if event.is_batch() {
-                            self.batches.note_applied(event);
-                        }
+                        let sequence = self.changes.next();
+                        self.repetitions.note_applied(sequence, event, address.key_hash());
                         if event.role().is_log_only() {
                             self.tree.insert_all(entries);
                         } else {
@@ -508,7 +495,6 @@ impl Storage {
                             self.tree.mark_replaced(event, again.min(event.stamp));
                         }
                         if awaits_cut(&event.attributes, *provenance) {
-                            let sequence = self.changes.next();
                             let arrived = Waiting { stamp: event.stamp, sequence };
                             self.logs.take(event.log(), arrived, *again);
                         }
@@ -527,6 +513,7 @@ impl Storage {
                 }
             }
         }
+        self.repetitions.note_published(self.changes.reader().range().1);
         // Drop the index entries now, because they keep the buffers of their batches alive.
         self.logged.clear();
         for write in writes {

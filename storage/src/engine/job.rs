@@ -5,8 +5,9 @@
 //! - A job has its own inputs and outputs: it needs nothing of its storage, and changes nothing
 //!   there before [`crate::Storage::finish_job`]. Only archives have locks, and change with each step.
 //! - Jobs in progress at the same time are disjoint: one sync, one write of the change log, one
-//!   flush, merges of different runs, one job on archives.
+//!   flush, merges of different runs, one job on archives, two on the traces of requests.
 
+use super::repetitions::TraceJob;
 use crate::Progress;
 use crate::log::LogWrite;
 use crate::partition_log::ArchiveJob;
@@ -32,6 +33,8 @@ pub(super) enum Task {
     Tree(Box<TreeJob>),
     /// Copies events to archives, expires or compacts them.
     Archive(Box<ArchiveJob>),
+    /// Saves, merges or removes the traces of requests.
+    Traces(Box<TraceJob>),
 }
 
 impl std::fmt::Debug for Job {
@@ -41,6 +44,7 @@ impl std::fmt::Debug for Job {
             Task::Changes(_) => &"changes",
             Task::Tree(job) => job,
             Task::Archive(_) => &"archive",
+            Task::Traces(_) => &"traces",
         };
         f.debug_struct("Job").field("task", task).finish_non_exhaustive()
     }
@@ -68,7 +72,7 @@ impl Job {
             Task::Sync(_) => 0,
             Task::Changes(_) => 1,
             Task::Tree(job) if job.is_flush() => 2,
-            Task::Tree(_) | Task::Archive(_) => 3,
+            Task::Tree(_) | Task::Archive(_) | Task::Traces(_) => 3,
         }
     }
 
@@ -80,6 +84,7 @@ impl Job {
             Task::Changes(write) => write.run(),
             Task::Tree(job) => return job.step(),
             Task::Archive(job) => return job.step(),
+            Task::Traces(job) => return job.step(),
         }
         Progress::Idle
     }

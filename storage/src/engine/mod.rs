@@ -17,10 +17,7 @@
 //! Storage decides nothing about replication, and reads no clock.
 
 mod background;
-mod batches;
 mod commit;
-mod copies;
-mod duplicates;
 mod expiries;
 pub(crate) mod floors;
 mod following;
@@ -30,8 +27,8 @@ mod logs;
 mod offers;
 mod purge;
 mod recovery;
+mod repetitions;
 mod replica_view;
-mod requests;
 mod sharing;
 mod space;
 mod usage;
@@ -56,13 +53,15 @@ use crate::wal::Wal;
 use crate::{
     Config, DamageLog, Disk, DiskLock, Error, Event, HintPage, HistoryRetention, Identity,
     KeyspaceId, Lack, LogId, LogPolicy, Lsn, Outcome, Retentions, Status, Sync, View, Write,
-    Writes,
 };
 use background::MemtableDrop;
-use copies::Copies;
 pub use expiries::Due;
 pub use job::Job;
 use recovery::{Recovery, prepare_directories, restore_floors};
+pub use repetitions::Earlier;
+use repetitions::Repetitions;
+#[cfg(test)]
+pub(crate) use repetitions::TRACE_LAYOUT;
 pub use usage::{KeyspaceUsage, LogBytes, Usage};
 
 const WAL_DIR: &str = "wal";
@@ -108,13 +107,8 @@ pub struct Storage {
     retentions: Retentions,
     recovered: Stamp,
     logged: Vec<Logged>,
-    /// Recent requests that arrived with `Mode::Again`.
-    repeated: Writes,
-    /// The requests of the newest events that arrived with `Mode::Copy`, and of events that arrived
-    /// with `Mode::Again` before the last restart.
-    copied: Copies,
+    repetitions: Repetitions,
     addresses: Addresses,
-    batches: batches::Batches,
     sharer: sharing::Sharer,
     /// The log whose schedule of expiries was swept last.
     swept_last: LogId,
@@ -192,7 +186,6 @@ impl Storage {
         changes.publish();
         hints.publish();
         hints.finish_recovery();
-        let copied = Copies::recall(&changes)?;
         let (mut retentions, settled) = restore_floors(&state, &tree, disk_id);
         retentions.erasures = logs.archive.erasures().clone();
         let erasures = ErasureFile::read(&*disk, &damage)?;
@@ -206,6 +199,7 @@ impl Storage {
         let gone = tree.floors().values().max().copied().unwrap_or(Stamp::ZERO);
         let recovered = greatest.max(tree.tables_greatest()).max(gone);
         logs.end_recovery(disk_id, recovered);
+        let repetitions = Repetitions::open(&disk, &config, &changes, recovered)?;
         Ok(Self {
             disk,
             disk_id,
@@ -221,10 +215,8 @@ impl Storage {
             metas: state.metas,
             retentions,
             logged: Vec::new(),
-            repeated: Writes::default(),
-            copied,
+            repetitions,
             addresses: Addresses::default(),
-            batches: batches::Batches::new(recovered),
             sharer: sharing::Sharer::default(),
             swept_last: LogId::default(),
             has_background_workers: false,
@@ -470,7 +462,9 @@ impl Storage {
             memtable_bytes_max: ((1 + commit::FROZEN_MAX) * self.config.memtable_bytes_max) as u64,
             cache_bytes: tree.cached_bytes + self.changes.cache_bytes(),
             cache_bytes_max: self.config.tree.block_cache_bytes + self.config.frame_cache_bytes(),
-            index_bytes: tree.pinned_bytes + self.changes.filter_bytes(),
+            index_bytes: tree.pinned_bytes
+                + self.changes.filter_bytes()
+                + self.repetitions.filter_bytes(),
             tables: tree.tables,
             table_bytes: tree.table_bytes,
             wal_segments,

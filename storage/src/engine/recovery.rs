@@ -17,8 +17,8 @@ use bytes::Bytes;
 use starling_clock::{DiskId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 
-use super::batches::new_entries;
 use super::commit::awaits_cut;
+use super::repetitions::new_entries;
 use super::{HINTS_DIR, WAL_DIR, floors, holdings};
 use crate::changes::ChangeLog;
 use crate::dirs::{CHANGES_DIR, TABLES_DIR};

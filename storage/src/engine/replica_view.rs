@@ -4,7 +4,7 @@ use starling_clock::Stamp;
 
 use super::Storage;
 use crate::cut_rules::{EarlierBatch, LastRecord, ReplicaView};
-use crate::tree::{Addresses, Limits};
+use crate::tree::Limits;
 use crate::{Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor};
 
 impl ReplicaView for Storage {
@@ -82,10 +82,7 @@ impl ReplicaView for Storage {
     }
 
     fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
-        let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
-        let key = (event.keyspace, &event.key[..], key_hash);
-        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
-        self.changes.attempts(key, event.request, near, first)
+        self.attempts_of(event)
     }
 
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
@@ -93,6 +90,6 @@ impl ReplicaView for Storage {
     }
 
     fn same_batch(&mut self, batch: &Event) -> Result<Option<EarlierBatch>, Error> {
-        self.find_batch(batch, batch.request.hash(), &(batch.request..=batch.request))
+        self.earlier_batch(batch)
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! - A segment goes only once each log has a synced copy of what it keeps there. If the copying falls behind,
 //!   writers are slowed down.
+//! - A recent segment goes only once the traces of its requests are in a file.
 //! - Space comes back in this order: what is dead; the change log, if much of it is dead; keyspaces that wait for an
 //!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
 
@@ -136,6 +137,16 @@ impl Storage {
         leaving
     }
 
+    /// As [`Self::leaving`], once the logs have copied what they keep of that segment.
+    pub(super) fn handed_over(&mut self, now_ms: u64) -> Option<u64> {
+        self.leaving(now_ms).filter(|end| self.logs.archive.has_all_before(*end))
+    }
+
+    /// Whether work that can wait may take this many bytes of the disk.
+    pub(super) fn has_ample_room(&self, bytes: u64) -> bool {
+        self.space.room == Room::Ample && 2 * bytes < self.free_bytes()
+    }
+
     /// Whether the segment that ends at this change goes early for an erasure. No pending event is given up for that.
     fn is_purged_now(&mut self, end: u64) -> bool {
         self.purges.hurries(end) && !self.logs.awaits(self.change_range().0..end, |_, _| true)
@@ -158,7 +169,8 @@ impl Storage {
     /// Drops the oldest segment of the change log, if it is time and no log needs it; returns whether it did.
     pub(super) fn trim_changes(&mut self, now_ms: u64) -> Result<bool, Error> {
         let Some(end) = self.leaving(now_ms) else { return Ok(false) };
-        if !self.logs.archive.has_all_before(end) && !mutation::is(Mutation::DropBeforeHandover) {
+        let is_copied = self.logs.archive.has_all_before(end) && self.has_saved_traces(end, now_ms);
+        if !is_copied && !mutation::is(Mutation::DropBeforeHandover) {
             return Ok(false);
         }
         self.space.copying = Copying::Fits;
@@ -167,15 +179,14 @@ impl Storage {
             return Ok(false);
         }
         self.space.measured_ms = None;
-        match self.changes.save_request_ids(now_ms, &self.retentions) {
-            Err(Error::Full { .. }) if self.borrow_room()? => Ok(true),
-            saved => saved.and_then(|()| self.changes.remove_oldest()).map(|()| true),
-        }
+        let removed = self.changes.remove_oldest();
+        self.repetitions.note_dropped(self.changes.reader().range().0);
+        removed.map(|()| true)
     }
 
     /// Takes spare room for what must be written before a segment can go, which gives it back. Returns whether there
     /// was any.
-    fn borrow_room(&mut self) -> Result<bool, Error> {
+    pub(super) fn borrow_room(&mut self) -> Result<bool, Error> {
         let has_room = self.wal.remove_spare()? || self.reserve.lend_spare()?;
         self.space.copying = if has_room { Copying::Borrows } else { Copying::Stuck };
         Ok(has_room)

@@ -7,7 +7,7 @@ use starling_clock::{NodeId, Stamp};
 
 use super::Extent;
 use super::examine::{Examiner, LogFacts, NO_START, list_if_present};
-use crate::change_ids::{IndexHead, IndexPlace, read_head};
+use crate::changes::index::{IndexHead, IndexPlace, read_head};
 pub(super) use crate::dirs::CHANGES_DIR;
 use crate::log::{End, LogItem, LogKind, Record, Segment, segment_path, segments_in, walk_log};
 use crate::partition_log::{ARCHIVE_DIR, archive_index, archived_event};

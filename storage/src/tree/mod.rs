@@ -56,6 +56,7 @@ mod values;
 mod version;
 mod view;
 mod words;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -90,6 +91,7 @@ pub use table::NotCached;
 pub(crate) use values::Placeable;
 pub use view::Page;
 pub(crate) use view::{Limits, TreeView};
+pub use writes::Writes;
 
 /// Everything readable at one moment.
 pub(crate) struct Snapshot {

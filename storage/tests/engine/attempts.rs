@@ -7,8 +7,8 @@ use crate::support::*;
 use proptest::prelude::*;
 use starling_clock::Stamp;
 use starling_storage::{
-    Event, HistoryRetention, Mode, Order, Outcome, Provenance, RequestId, SimDisk, Storage, Sync,
-    Write,
+    Earlier, Event, HistoryRetention, Mode, Order, Outcome, Provenance, RequestId, SimDisk,
+    Storage, Sync, Write,
 };
 
 const KEY: &[u8] = b"account";
@@ -48,7 +48,7 @@ fn a_write_that_was_stamped_anew_is_one_version() {
         assert_eq!(again, [None, None, Some(first.stamp)]);
         assert_eq!(view.digest(1).unwrap().events, 3, "replicas compare all events");
         let found = storage.find_request(1, KEYSPACE, KEY, first.request).unwrap();
-        assert_eq!(found, Some(second.clone()));
+        assert_eq!(found, Some(Earlier::Kept(second.clone())));
         drop(storage);
         storage = open(&disk);
         if round == 1 {
@@ -113,7 +113,7 @@ fn a_request_is_found_among_many_versions() {
     for sequence in [1, 700, 1999] {
         let request = RequestId { client: 9, sequence };
         let found = storage.find_request(1, KEYSPACE, KEY, request).unwrap();
-        assert_eq!(found.map(|event| event.stamp), Some(stamp(sequence)));
+        assert!(matches!(found, Some(Earlier::Kept(event)) if event.stamp == stamp(sequence)));
         assert_eq!(storage.find_request(1, KEYSPACE, b"other", request).unwrap(), None);
     }
     let none = storage.find_request(1, KEYSPACE, KEY, RequestId { client: 9, sequence: 5000 });

@@ -24,6 +24,8 @@ pub(crate) fn config() -> Config {
         change_segment_bytes_max: 4 << 10,
         change_bytes_max: 1 << 30,
         change_age_ms_max: u64::MAX / 4,
+        // These tests measure the other files. `engine/logs/tests/repetitions.rs` has the request ids.
+        request_age_ms: 0,
         hint_bytes_max: 1 << 20,
         hint_segment_bytes_max: 2 << 10,
         log_buffer_bytes_max: 2 << 10,

@@ -7,6 +7,7 @@ mod learning;
 mod marks;
 mod model;
 mod offers;
+mod repetitions;
 mod retention;
 
 use std::sync::Arc;

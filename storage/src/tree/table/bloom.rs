@@ -32,14 +32,26 @@ pub(crate) struct Bloom {
 impl Bloom {
     /// Builds the filter for these hashes, with `bits_per_key` bits each.
     pub(crate) fn build(hashes: &[u64], bits_per_key: usize) -> Self {
-        let mut bits = vec![0_u8; (hashes.len() * bits_per_key).div_ceil(8)];
-        let count = bits.len() as u64 * 8;
-        for &hash in hashes.iter().filter(|_| 0 < count) {
+        let mut filter = Self::with_room(hashes.len(), bits_per_key);
+        for &hash in hashes {
+            filter.add(hash);
+        }
+        filter
+    }
+
+    /// A filter to which `keys` hashes can be added, with `bits_per_key` bits each.
+    pub(crate) fn with_room(keys: usize, bits_per_key: usize) -> Self {
+        Self { bits: vec![0_u8; (keys * bits_per_key).div_ceil(8)].into() }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, hash: u64) {
+        let count = self.bits.len() as u64 * 8;
+        if 0 < count {
             for bit in probes(hash, count) {
-                bits[bit / 8] |= 1 << (bit % 8);
+                self.bits[bit / 8] |= 1 << (bit % 8);
             }
         }
-        Self { bits: bits.into() }
     }
 
     /// The reverse of [`Self::bytes`]. Any bytes are a valid filter; an empty one excludes nothing.

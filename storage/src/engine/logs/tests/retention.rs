@@ -203,9 +203,10 @@ fn repetitions_are_recognized_after_a_full_disk_has_shortened_the_change_log() {
     let mut storage = open_with(&disk, config, by(RetentionRule::Topic));
     assert!(30 < storage.change_range().0);
     let find = |ms| storage.find_request(LOG.partition, LOG.keyspace, b"k", event("k", ms).request);
-    assert_eq!(find(20).unwrap(), Some(event("k", 20)));
-    assert!(
-        matches!(find(1), Err(Error::Gap { .. })),
+    assert_eq!(find(20).unwrap(), Some(crate::Earlier::Kept(event("k", 20))));
+    assert_eq!(
+        find(1).unwrap(),
+        Some(crate::Earlier::Dropped(stamp(1))),
         "carrying it out again would undo the others"
     );
     assert_eq!(find(25).unwrap(), None);

@@ -7,18 +7,20 @@
 //!
 //! Invariants:
 //!
-//! - A producer's last sequence number follows from the change log. That has the batches of each
-//!   log in order, because hints never carry batches. The cache in memory only saves the search.
+//! - A producer's last sequence number follows from the traces of its batches. A replica applies
+//!   those in order, because hints never carry batches. The cache only saves the search.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use starling_clock::Stamp;
-use starling_event::{Event, LogId, RequestId};
+use starling_event::{Event, LogId};
 
-use super::Storage;
+use super::Search;
+use super::files::Depth;
+use super::trace::Wanted;
 use crate::batch;
 use crate::cut_rules::{EarlierBatch, LastRecord};
+use crate::engine::Storage;
 use crate::tree::TreeView;
 use crate::{Error, Outcome};
 
@@ -26,7 +28,7 @@ use crate::{Error, Outcome};
 const PRODUCERS_MAX: usize = if cfg!(test) { 2 } else { 16 << 10 };
 
 /// What storage keeps in memory about batches.
-pub(super) struct Batches {
+pub(in crate::engine) struct Batches {
     /// The last record of each producer, by log and client id.
     last: BTreeMap<(LogId, u64), LastRecord>,
     /// An upper bound on the stamps of records that were copied here ahead of their batch.
@@ -39,12 +41,12 @@ impl Batches {
         Self { last: BTreeMap::new(), copied: greatest }
     }
 
-    pub(super) fn note_copied(&mut self, record: Stamp) {
+    pub(in crate::engine) fn note_copied(&mut self, record: Stamp) {
         self.copied = self.copied.max(record);
     }
 
     /// Whether the tree may already hold records of a batch that is new at this replica.
-    pub(super) fn may_have_records(&self, batch: &Event) -> bool {
+    pub(in crate::engine) fn may_have_records(&self, batch: &Event) -> bool {
         batch.first_stamp() <= self.copied
     }
 
@@ -59,7 +61,7 @@ impl Batches {
 
 /// The entries that a batch or an expiry adds to the key index. If `may_have` is set, leaves out
 /// the entries that the tree already has.
-pub(super) fn new_entries(view: &TreeView, batch: &Event, may_have: bool) -> Vec<Event> {
+pub(in crate::engine) fn new_entries(view: &TreeView, batch: &Event, may_have: bool) -> Vec<Event> {
     let mut entries = batch::index_entries(batch);
     if may_have {
         // If a damaged table prevents the lookup, keep the entry: a duplicate is better than a
@@ -72,7 +74,7 @@ pub(super) fn new_entries(view: &TreeView, batch: &Event, may_have: bool) -> Vec
 impl Storage {
     /// Decides the outcome of a batch or an expiry that is not already in the same commit. If
     /// applied, it becomes change number `sequence`.
-    pub(super) fn evaluate_log_only(
+    pub(in crate::engine) fn evaluate_log_only(
         &self,
         batch: &Event,
         floor: Stamp,
@@ -89,56 +91,47 @@ impl Storage {
 
     /// Whether this replica's log has passed the batch, and so either has it or has dropped it.
     /// Always true for a hole, which stands for records that were removed.
-    pub(super) fn is_passed(&self, batch: &Event) -> bool {
+    pub(in crate::engine) fn is_passed(&self, batch: &Event) -> bool {
         batch.is_hole() || batch.stamp <= self.logs.position(batch.log()).up_to
     }
 
     /// The last record that the batch's producer has in the log. This replica must have all earlier
     /// cuts.
-    pub(super) fn last_batch(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
+    pub(in crate::engine) fn last_batch(
+        &mut self,
+        batch: &Event,
+    ) -> Result<Option<LastRecord>, Error> {
         let id = (batch.log(), batch.request.client);
-        if let Some(last) = self.batches.last.get(&id) {
+        if let Some(last) = self.repetitions.batches.last.get(&id) {
             return Ok(Some(*last));
         }
-        let hash = crate::changes::producer_hash(batch.request.client);
-        let with = |sequence| RequestId { sequence, ..batch.request };
-        let found = self.find_batch(batch, hash, &(with(0)..=with(u64::MAX)))?;
+        let found = self.find_batch(batch, Wanted::Producer(batch.request.client))?;
         let last = found.map(|it| (it.stamp, it.request.sequence));
-        if PRODUCERS_MAX <= self.batches.last.len() {
-            self.batches.last.pop_first();
+        let cached = &mut self.repetitions.batches.last;
+        if PRODUCERS_MAX <= cached.len() {
+            cached.pop_first();
         }
-        self.batches.last.extend(last.map(|last| (id, last)));
+        cached.extend(last.map(|last| (id, last)));
         Ok(last)
     }
 
-    /// Finds the newest batch that one of `requests` wrote to the same log as `like`. `hash` is the
-    /// key under which the change log's index lists those batches.
-    pub(super) fn find_batch(
-        &mut self,
-        like: &Event,
-        hash: u64,
-        requests: &RangeInclusive<RequestId>,
+    /// The newest batch in the log with the request of this one.
+    pub(in crate::engine) fn earlier_batch(
+        &self,
+        batch: &Event,
     ) -> Result<Option<EarlierBatch>, Error> {
-        let first = self.first_change(like.log());
-        let is_wanted =
-            |it: &Event| it.log() == like.log() && it.is_batch() && requests.contains(&it.request);
-        let candidates = self.changes.candidates_of(hash, Some(like.stamp))?;
-        if candidates.iter().any(|sequence| self.change_range().1 <= *sequence) {
-            // A change becomes readable only after a sync.
-            self.sync()?;
-        }
-        if let Some(found) = self.changes.newest_among(candidates, first, is_wanted)? {
-            return Ok(Some(EarlierBatch::from(&found)));
-        }
-        let mut newest = None;
-        self.changes.request_ids.visit(requests, |it| {
-            let span = it.span_in(like.log()).filter(|_| first <= it.change);
-            newest = newest.max(span.map(|span| EarlierBatch {
-                stamp: it.stamp,
-                request: it.request,
-                span,
-            }));
-        })?;
-        Ok(newest)
+        self.find_batch(batch, Wanted::Request(batch.request))
+    }
+
+    /// Finds the newest of the wanted batches in the same log as `like`.
+    fn find_batch(&self, like: &Event, wanted: Wanted) -> Result<Option<EarlierBatch>, Error> {
+        let log = like.log();
+        let first = self.first_change(log);
+        let search = Search { wanted, near: Some(like.stamp), first, depth: Depth::All };
+        let traces = self.repetitions.find(&self.changes, search)?;
+        let batches = traces.iter().filter_map(|it| {
+            Some(EarlierBatch { stamp: it.stamp, request: it.request, span: it.span_in(log)? })
+        });
+        Ok(batches.max())
     }
 }

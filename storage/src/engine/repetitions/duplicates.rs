@@ -1,21 +1,23 @@
 //! Recognizes copies of events that were applied here and are no longer in the tree. Applied again,
 //! they would enter their log a second time.
 
-use super::Storage;
-use crate::tree::{Addresses, TreeView};
+use super::files::Depth;
+use super::trace::{Target, Wanted};
+use crate::engine::Storage;
+use crate::tree::TreeView;
 use crate::{Error, Event, Provenance};
 
 impl Storage {
     /// The change that applied this event, if it is within retention and its log has not been
     /// dropped since.
-    pub(super) fn published(&self, event: &Event) -> Result<Option<u64>, Error> {
+    pub(in crate::engine) fn published(&self, event: &Event) -> Result<Option<u64>, Error> {
         let first = self.first_change(event.log());
         Ok(self.changes.find_event(event)?.filter(|sequence| first <= *sequence))
     }
 
     /// Whether a copy is taken for an event that retention has dropped here, though the change log
     /// may not say so.
-    pub(super) fn counts_as_dropped(
+    pub(in crate::engine) fn counts_as_dropped(
         &self,
         view: &TreeView,
         event: &Event,
@@ -41,7 +43,7 @@ impl Storage {
     }
 
     /// Whether the log here has taken an event, though the change log may have dropped it since.
-    pub(super) fn has_outlived_its_change(&self, event: &Event) -> Result<bool, Error> {
+    pub(in crate::engine) fn has_outlived_its_change(&self, event: &Event) -> Result<bool, Error> {
         let log = event.log();
         let is_passed = event.stamp <= self.logs.position(log).up_to;
         if !(is_passed || self.logs.is_following(log))
@@ -50,10 +52,18 @@ impl Storage {
             return Ok(false);
         }
         // No search of the log finds a late event, which may be anywhere in it.
-        let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
-        let is_remembered = self.logs.accounts_for(log, event.stamp)
-            && self.changes.has_just_dropped(event, key_hash, self.first_change(log));
+        let is_remembered = self.logs.accounts_for(log, event.stamp) && self.has_trace(event)?;
         Ok(is_remembered || is_passed && self.is_logged_on_time(event)?)
+    }
+
+    /// Whether the event is remembered apart from the change log.
+    fn has_trace(&self, event: &Event) -> Result<bool, Error> {
+        let first = self.first_change(event.log());
+        let target = Target::key(event.log(), &event.key);
+        let traces = self.repetitions.find_dropped(Wanted::Request(event.request), Depth::All)?;
+        Ok(traces
+            .iter()
+            .any(|it| (it.stamp, it.target) == (event.stamp, target) && first <= it.change))
     }
 
     fn is_logged_on_time(&self, event: &Event) -> Result<bool, Error> {
@@ -65,7 +75,11 @@ impl Storage {
     /// Whether an event that is not in the tree was there until a repair lost it. The log of its
     /// partition has it then, or waits for it already: pending once more, it would stay so for
     /// ever.
-    pub(super) fn was_lost(&self, event: &Event, provenance: Provenance) -> Result<bool, Error> {
+    pub(in crate::engine) fn was_lost(
+        &self,
+        event: &Event,
+        provenance: Provenance,
+    ) -> Result<bool, Error> {
         let collected = self.tree.floors().get(&event.partition).copied().unwrap_or_default();
         // A learner has not lost what it is only copying, and would search for each event.
         let is_held = !self.learning().contains(&event.log());

@@ -1,0 +1,119 @@
+//! Finds the events that a client's requests have made here.
+
+use starling_clock::Stamp;
+
+use super::Search;
+use super::files::Depth;
+use super::trace::{Target, Trace, Wanted};
+use crate::engine::Storage;
+use crate::{Error, Event, EventId, KeyspaceId, LogId, RequestId};
+
+/// What is left of the event that a request has made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Earlier {
+    /// The event, which is redacted if it was erased.
+    Kept(Event),
+    /// The key's history and the change log have both dropped the event, which had this stamp.
+    /// Carrying out the request again would undo later writes.
+    Dropped(Stamp),
+}
+
+impl Storage {
+    /// The event that counts among those `request` made of a key, if one was applied here and is
+    /// still remembered. Costs a few small reads for each segment of the log, however many
+    /// versions the key has.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read.
+    pub fn find_request(
+        &self,
+        partition: u32,
+        keyspace: KeyspaceId,
+        key: &[u8],
+        request: RequestId,
+    ) -> Result<Option<Earlier>, Error> {
+        let log = LogId { keyspace, partition };
+        let traces = self.traces(log, request, None, Depth::All)?;
+        let Some(stamp) = stamps_of(&traces, log, key).pop() else { return Ok(None) };
+        let in_tree = self.tree.view().get(partition, keyspace, key, stamp)?;
+        let mut event = in_tree.filter(|event| event.stamp == stamp);
+        if event.is_none()
+            && let Some(change) = self.changes.find(EventId { keyspace, key, stamp })?
+            && (self.first_change(log)..self.change_range().1).contains(&change)
+        {
+            event = self.changes.reader().read(change, 1, 1)?.pop().map(|change| change.event);
+        }
+        let event = self.retentions.erasures.redacted(event);
+        Ok(Some(event.map_or(Earlier::Dropped(stamp), Earlier::Kept)))
+    }
+
+    /// The stamps of the events with the request and the key of `event`, in order.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read.
+    pub(in crate::engine) fn attempts_of(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
+        let depth = if event.repeated { Depth::All } else { Depth::Filtered };
+        let traces = self.traces(event.log(), event.request, Some(event.stamp), depth)?;
+        Ok(stamps_of(&traces, event.log(), &event.key))
+    }
+
+    /// What `request` has written to the keyspace of `log`, since that log was last dropped.
+    fn traces(
+        &self,
+        log: LogId,
+        request: RequestId,
+        near: Option<Stamp>,
+        depth: Depth,
+    ) -> Result<Vec<Trace>, Error> {
+        if !request.is_named() {
+            return Ok(Vec::new());
+        }
+        let first = self.first_change(log);
+        let search = Search { wanted: Wanted::Request(request), near, first, depth };
+        let mut traces = self.repetitions.find(&self.changes, search)?;
+        traces.retain(|trace| trace.keyspace == log.keyspace);
+        Ok(traces)
+    }
+
+    /// How far a client that numbers its requests one by one has come before `next`, as far as this
+    /// replica remembers: `next` if the request right before it has made an event. Otherwise one
+    /// past an earlier request with an event from `since` on, not necessarily the last; 0 if none
+    /// is found.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read.
+    pub fn reached(
+        &self,
+        keyspace: KeyspaceId,
+        next: RequestId,
+        since: Stamp,
+    ) -> Result<u64, Error> {
+        // Requests are indexed by hash, so they are probed at growing distances.
+        for distance in (0..u64::BITS).map(|bit| 1 << bit) {
+            let sequence = next.sequence.saturating_sub(distance);
+            let wanted = Wanted::Request(RequestId { sequence, ..next });
+            let search = Search { wanted, near: None, first: 0, depth: Depth::All };
+            let traces = self.repetitions.find(&self.changes, search)?;
+            let made = traces.iter().filter(|it| it.keyspace == keyspace).map(|it| it.stamp).max();
+            match made {
+                Some(stamp) if distance == 1 || since <= stamp => return Ok(sequence + 1),
+                None if 0 < sequence => {}
+                _ => break,
+            }
+        }
+        Ok(0)
+    }
+}
+
+/// The stamps of those traces that are of this key, in order.
+fn stamps_of(traces: &[Trace], log: LogId, key: &[u8]) -> Vec<Stamp> {
+    if traces.is_empty() {
+        return Vec::new();
+    }
+    let target = Target::key(log, key);
+    let of_key = traces.iter().filter(|trace| trace.target == target);
+    let mut stamps: Vec<Stamp> = of_key.map(|trace| trace.stamp).collect();
+    stamps.sort_unstable();
+    stamps.dedup();
+    stamps
+}
