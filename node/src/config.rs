@@ -332,6 +332,9 @@ pub struct StorageConfig {
     /// Largest size of the change log. Each keyspace that is no topic and has no retention of its
     /// own also keeps this much of its older events at this node.
     pub changes_bytes_max: u64,
+    /// How long a repeated write is recognized by its request id, in milliseconds. Beyond the change
+    /// log, that takes 64 bytes of disk for each write.
+    pub request_ids_ms: u64,
     /// Writes with durability `interval` are on disk after at most this many milliseconds; a crash
     /// may lose newer ones.
     pub interval_ms: u64,
@@ -354,6 +357,7 @@ impl Default for StorageConfig {
             cache_percent: 5,
             changes_age_ms_max: 7 * 24 * 60 * 60 * 1000,
             changes_bytes_max: 4 << 30,
+            request_ids_ms: 60 * 60 * 1000,
             interval_ms: 100,
             hint_bytes_max: 1 << 30,
             reserve_bytes: 8 << 20,

@@ -164,6 +164,7 @@ fn a_setting_means_what_was_typed() {
         ("log.level", "info, quinn=debug", r#""info,quinn=debug""#),
         ("storage.cache_bytes", "1.5gib", "1610612736"),
         ("storage.changes_age_ms_max", "30D", "2592000000"),
+        ("storage.request_ids_ms", "2h", "7200000"),
         ("storage.scrub_mib_per_second", "8MiB", "8"),
         ("storage.scrub_mib_per_second", "off", "0"),
         ("limits.payload_size_max", "1 MB", "1000000"),

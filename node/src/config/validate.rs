@@ -138,6 +138,7 @@ impl Config {
         range("storage.cache_bytes", storage.cache_bytes, 0, 1 << 40)?;
         range("storage.cache_percent", storage.cache_percent, 0, 75)?;
         range("storage.changes_age_ms_max", storage.changes_age_ms_max, 1_000, i64::MAX as u64)?;
+        range("storage.request_ids_ms", storage.request_ids_ms, 1_000, i64::MAX as u64)?;
         range("storage.changes_bytes_max", storage.changes_bytes_max, 64 << 10, i64::MAX as u64)?;
         range("storage.interval_ms", storage.interval_ms, 1, 60_000)?;
         range("storage.hint_bytes_max", storage.hint_bytes_max, 0, i64::MAX as u64)?;

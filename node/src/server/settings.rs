@@ -160,6 +160,7 @@ pub(super) fn storage_config(config: &Config) -> starling_storage::Config {
             .min((settings.changes_bytes_max / 4).max(1)),
         change_bytes_max: settings.changes_bytes_max,
         change_age_ms_max: settings.changes_age_ms_max,
+        request_age_ms: settings.request_ids_ms,
         hint_bytes_max: settings.hint_bytes_max,
         reserve_bytes: settings.reserve_bytes,
         hint_segment_bytes_max: usual

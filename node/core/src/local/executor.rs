@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    DamageLog, DamageStatus, Error, Event, FoundBy, HintPage, KeyspaceId, LogId, LogRequest, Mode,
-    Outcome, RequestId, Storage, Sync, View, Write,
+    DamageLog, DamageStatus, Earlier, Error, Event, FoundBy, HintPage, Horizon, KeyspaceId, LogId,
+    LogRequest, Mode, Outcome, RequestId, Storage, Sync, View, Write,
 };
 use starling_wire::{self as wire, StorageStatus};
 
@@ -287,10 +287,8 @@ impl Writer {
                 })
             }
             StorageRequest::Attempt { partition, keyspace, key, request } => {
-                match self.attempt((partition, keyspace, &key), request) {
-                    Ok(events) => StorageAnswer::Events { events, more: false, horizon: None },
-                    Err(error) => StorageAnswer::Failed(self.failure(&error)),
-                }
+                self.attempt((partition, keyspace, &key), request)
+                    .unwrap_or_else(|error| StorageAnswer::Failed(self.failure(&error)))
             }
             StorageRequest::Reached { keyspace, next, since } => {
                 self.answer(self.storage.reached(keyspace, next, since), StorageAnswer::Reached)
@@ -381,13 +379,18 @@ impl Writer {
     }
 
     /// Returns the key's newest event, followed by the event that `request` wrote, if there is one.
-    /// If both are the same event, it is returned once.
+    /// If both are the same event, it is returned once. If only the stamp of the request's event is
+    /// left, that is the horizon.
     fn attempt(
         &self,
         (partition, keyspace, key): (u32, KeyspaceId, &[u8]),
         request: RequestId,
-    ) -> Result<Vec<Event>, Error> {
-        let found = self.storage.find_request(partition, keyspace, key, request)?;
+    ) -> Result<StorageAnswer, Error> {
+        let (found, horizon) = match self.storage.find_request(partition, keyspace, key, request)? {
+            Some(Earlier::Kept(event)) => (Some(event), None),
+            Some(Earlier::Dropped(stamp)) => (None, Some(Horizon { gone: stamp, oldest: stamp })),
+            None => (None, None),
+        };
         let newest = self.storage.view().get(partition, keyspace, key, Stamp::MAX)?;
         let is_other = |newest: &Event| found.as_ref().is_none_or(|it| it.stamp < newest.stamp);
         let without_payload = |newest: Event| {
@@ -395,7 +398,8 @@ impl Writer {
             Event { payload, ..newest }
         };
         let newest = newest.filter(is_other).map(without_payload);
-        Ok(newest.into_iter().chain(found).collect())
+        let events = newest.into_iter().chain(found).collect();
+        Ok(StorageAnswer::Events { events, more: false, horizon })
     }
 
     fn report(&self) -> StorageReport {

@@ -255,7 +255,8 @@ pub enum StorageRequest {
     /// Write lane, because the writer owns the counters: counts and sizes. Answer: `Status`.
     Status,
     /// Write lane, because the writer owns the index of requests: the newest event of a key without
-    /// its payload, then the event that a request made. Answer: `Events`.
+    /// its payload, then the event that a request made. Answer: `Events`, whose horizon has the
+    /// stamp of that event if nothing else is left of it.
     Attempt {
         /// Partition of the key.
         partition: u32,

@@ -182,7 +182,9 @@ pub enum ReadAnswer {
         events: List<Blob>,
         /// There may be more.
         more: bool,
-        /// The newest version that retention has dropped, and the oldest one after it.
+        /// The newest version that retention has dropped, and the oldest one after it. To
+        /// `Attempt`, from data format 5 on: twice the stamp of the request's event, if that is
+        /// dropped.
         horizon: Option<(WireStamp, WireStamp)>,
     },
     /// To `Scan`.

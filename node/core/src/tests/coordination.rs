@@ -647,3 +647,28 @@ fn a_question_is_wanted_until_its_flight_is_over() {
         "answers always are"
     );
 }
+
+#[test]
+fn a_repetition_whose_event_is_dropped_is_answered_and_writes_nothing() {
+    let mut rig = three();
+    let header = Header { attempt: 1, ..rig.header() };
+    let id = rig.send(header, put("k", "v"));
+    let answer_read = |rig: &mut Rig, answer: ReadAnswer| {
+        let mut asked = Vec::new();
+        for node in [2, 3] {
+            for message in rig.messages(node) {
+                let PeerMessage::Read { op, .. } = message else { panic!("{message:?}") };
+                asked.push((node, op));
+            }
+        }
+        let [(node, op)] = asked[..] else { panic!("a quorum needs one more than this node") };
+        rig.read_done(node, op, answer);
+    };
+    let stamp = Stamp::new(HybridTime::new(START_MS - 50, 0), NodeId(3));
+    let horizon = Some((stamp.into(), stamp.into()));
+    answer_read(&mut rig, ReadAnswer::Events { events: List(Vec::new()), more: false, horizon });
+    assert_eq!(rig.answer(id), None, "the key is read at the level of the write");
+    answer_read(&mut rig, ReadAnswer::Event { event: None, cut: false, horizon: None });
+    assert_eq!(written(rig.answer(id)), (stamp, false, 2));
+    assert!(rig.messages(2).is_empty() && rig.messages(3).is_empty());
+}

@@ -99,6 +99,8 @@ pub(crate) struct ServedRead {
     op: u64,
     request: Option<StorageRequest>,
     answer: Option<ReadAnswer>,
+    /// Whether the query is for an earlier attempt of a write.
+    is_attempt: bool,
 }
 
 impl Work for Served {
@@ -235,7 +237,8 @@ impl Serving {
             |id| kernel.inherited(id),
         );
         let answer = request.is_none().then(|| ReadAnswer::Invalid);
-        self.flights.launch(Served::Read(ServedRead { from, op, request, answer }));
+        let is_attempt = matches!(query, ReadQuery::Attempt { .. });
+        self.flights.launch(Served::Read(ServedRead { from, op, request, answer, is_attempt }));
     }
 
     /// Drives the flights that are ready.
@@ -300,7 +303,14 @@ fn drive_read(asker: &mut Asker<'_>, served: &mut ServedRead) -> Next {
     if let Some(request) = served.request.take() {
         asker.ask_storage(Purpose::Read(0), request);
     }
-    let Some(answer) = served.answer.take() else { return Next::Wait(None) };
+    let Some(mut answer) = served.answer.take() else { return Next::Wait(None) };
+    // An earlier release would overlook the horizon, and carry out the write again.
+    if served.is_attempt
+        && matches!(answer, ReadAnswer::Events { horizon: Some(_), .. })
+        && !asker.kernel.features().has_dropped_attempts()
+    {
+        answer = ReadAnswer::Invalid;
+    }
     asker.kernel.send(served.from, PeerMessage::ReadDone { op: served.op, answer });
     asker.kernel.served(served.from);
     Next::Done

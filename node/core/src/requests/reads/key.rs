@@ -55,7 +55,8 @@ pub enum Question {
         limit: u32,
     },
     /// The event that a request made, after newer ones of the key, which come without their
-    /// payloads: [`ReadValue::Versions`].
+    /// payloads: [`ReadValue::Versions`]. If retention has left only the stamp of that event,
+    /// [`ReadValue::NotKept`] has that stamp.
     Attempt {
         /// The request.
         request: RequestId,
@@ -100,6 +101,8 @@ pub struct Found {
     covered: Option<Stamp>,
     /// What retention has dropped there.
     horizon: Option<Horizon>,
+    /// The stamp of the event that the wanted request made there, if retention has dropped it.
+    dropped_attempt: Option<Stamp>,
     /// The stamps of the events that were last sent to it.
     sent: Vec<Stamp>,
     /// It has a later event of the request of one of those.
@@ -170,9 +173,10 @@ impl Plan for ReadPlan {
                 found.covered = covered.filter(|_| more);
                 found.events = events.into_iter().map(|event| (event.stamp, event)).collect();
             }
-            (Question::Attempt { .. }, ReplicaAnswer::Events { events, .. })
+            (Question::Attempt { .. }, ReplicaAnswer::Events { events, horizon, .. })
                 if events.iter().all(|event| self.is_of_key(event)) =>
             {
+                found.dropped_attempt = horizon.map(|horizon| horizon.gone);
                 found.events = events.into_iter().map(|event| (event.stamp, event)).collect();
             }
             _ => return Err(Trouble::Malformed),
@@ -199,10 +203,7 @@ impl Plan for ReadPlan {
             Question::Versions { from, to, descending, limit } => {
                 read.evaluate_versions((from, to), descending, limit as usize);
             }
-            Question::Attempt { .. } => {
-                let (events, more) = read.union(true, usize::MAX);
-                read.answer(Ok(ReadValue::Versions { events, more }));
-            }
+            Question::Attempt { request } => read.evaluate_attempt(request),
         }
     }
 }
@@ -228,6 +229,16 @@ impl Read {
                 limit,
             },
         }
+    }
+
+    fn evaluate_attempt(&mut self, request: RequestId) {
+        let (events, more) = self.union(true, usize::MAX);
+        let kept = events.iter().find(|event| event.request == request).map(|event| event.stamp);
+        let dropped = self.counting().filter_map(|found| found.dropped_attempt).max();
+        self.answer(Ok(match dropped {
+            Some(oldest) if kept < dropped => ReadValue::NotKept { oldest },
+            _ => ReadValue::Versions { events, more },
+        }));
     }
 
     fn evaluate_newest(&mut self, at: Stamp) {

@@ -1,71 +1,112 @@
 //! A repeated write first looks for the event of an earlier attempt, so that it makes no second one.
 
+use starling_clock::Stamp;
 use starling_wire::Level;
 
+use super::Writes;
 use super::put::{PutPlan, Start};
 use super::put_work::{PutWork, WriteJob, route};
 use crate::clock::instant::Instant;
 use crate::requests::reads::answer::{ReadFailure, ReadValue};
 use crate::requests::reads::gather::Candidates;
 use crate::requests::reads::key::{Question, Read, ReadPlan};
-use crate::requests::reads::reader::{Reader, Receiver};
+use crate::requests::reads::reader::{Reader, Reading, Receiver};
 use crate::runtime::kernel::Kernel;
 
 /// A repeated write that first looks for the event of an earlier attempt.
 #[derive(Debug)]
 pub(crate) struct Retry {
-    pub(super) job: WriteJob,
-    pub(super) plan: PutPlan,
+    job: WriteJob,
+    plan: PutPlan,
+    /// The stamp of that event, once a replica has said that retention has dropped it. The event
+    /// cannot be written again then. Instead the key is read at the write's level, which leaves its
+    /// newest event on as many replicas as the write needs.
+    dropped: Option<Stamp>,
 }
 
 impl Receiver for Retry {
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
         let homes = kernel.homes_of(self.plan.event.log())?;
         (self.plan.replicas, self.plan.needed) = route(kernel, homes, self.job.level);
-        look_for_earlier(kernel, &self.plan)
+        self.reader(kernel)
     }
 }
 
-/// Looks for the event of an earlier attempt on a quorum that overlaps with every write at this
-/// level, as far as replicas are reachable. `None` if none is.
-pub(super) fn look_for_earlier(kernel: &Kernel, plan: &PutPlan) -> Option<Reader> {
-    let reachable = plan.replicas.iter().filter(|(_, reachable)| *reachable);
-    let mut candidates: Vec<_> = reachable.map(|(node, _)| *node).collect();
-    let own = kernel.node();
-    candidates.sort_by_key(|&node| node != own);
-    if candidates.is_empty() {
-        return None;
+impl Retry {
+    /// Looks for the event of an earlier attempt on a quorum that overlaps with every write at this
+    /// level, as far as replicas are reachable. `None` if none is.
+    fn reader(&self, kernel: &Kernel) -> Option<Reader> {
+        let plan = &self.plan;
+        let reachable = plan.replicas.iter().filter(|(_, reachable)| *reachable);
+        let mut candidates: Vec<_> = reachable.map(|(node, _)| *node).collect();
+        let own = kernel.node();
+        candidates.sort_by_key(|&node| node != own);
+        if candidates.is_empty() {
+            return None;
+        }
+        let (question, quorum) = if self.dropped.is_some() {
+            (Question::Newest { at: Stamp::MAX }, plan.needed.quorum().clone())
+        } else {
+            let crossing = plan.needed.quorum().crossing(|node| candidates.contains(&node));
+            (Question::Attempt { request: plan.event.request }, crossing)
+        };
+        let read = ReadPlan::new(plan.event.keyspace, plan.event.key.clone(), question, quorum);
+        let candidates = Candidates {
+            nodes: candidates,
+            // Leaves half of the time to what follows.
+            deadline: halfway(kernel.now.mono, plan.deadline),
+            hedge_ms: kernel.limits.hedge_after_ms,
+        };
+        Some(Reader::Read(Read::new(kernel.now.mono, read, candidates)))
     }
-    let quorum = plan.needed.quorum().crossing(|node| candidates.contains(&node));
-    let question = Question::Attempt { request: plan.event.request };
-    let read = ReadPlan::new(plan.event.keyspace, plan.event.key.clone(), question, quorum);
-    let candidates = Candidates {
-        nodes: candidates,
-        // Leaves half of the time to the write.
-        deadline: halfway(kernel.now.mono, plan.deadline),
-        hedge_ms: kernel.limits.hedge_after_ms,
-    };
-    Some(Reader::Read(Read::new(kernel.now.mono, read, candidates)))
+
+    /// Begins the next read, or the write with `otherwise` if no replica is reachable.
+    fn read(self, writes: &mut Writes, kernel: &Kernel, otherwise: Start) {
+        if let Some(reader) = self.reader(kernel) {
+            writes.lookups.launch(Reading { reader, receiver: self });
+        } else {
+            writes.puts.launch(PutWork::new(self.job, self.plan, otherwise));
+        }
+    }
 }
 
-/// The search for an earlier attempt's event ended. If it missed the event, the request makes a
-/// second one, which replaces the first and whatever was written since. So a write to a majority
-/// is refused if the search has failed; lower levels choose availability.
+pub(super) fn begin_retry(writes: &mut Writes, kernel: &Kernel, job: WriteJob, plan: PutPlan) {
+    Retry { job, plan, dropped: None }.read(writes, kernel, Start::Fresh);
+}
+
+/// A read of a retry has ended. If the search missed the event, the request makes a second one,
+/// which replaces the first and whatever was written since. So a write to a majority is refused if
+/// the search has failed; lower levels choose availability.
 pub(super) fn continue_retry(
+    writes: &mut Writes,
     kernel: &Kernel,
     retry: Retry,
     found: Result<ReadValue, ReadFailure>,
-) -> PutWork {
-    let Retry { job, mut plan } = retry;
+) {
+    let Retry { job, mut plan, dropped } = retry;
     let is_majority = job.level != Level::Any && plan.needed.quorum().is_majority();
-    let mut start = if found.is_err() && is_majority { Start::Uncertain } else { Start::Fresh };
-    if let Ok(ReadValue::Versions { events, .. }) = found {
-        let request = plan.event.request;
-        if let Some(at) = events.iter().position(|event| event.request == request) {
-            plan.event = events[at].clone();
-            start = Start::Found { superseded: 0 < at };
+    let mut start = match (dropped, found) {
+        (None, Ok(ReadValue::NotKept { oldest })) => {
+            let retry = Retry { job, plan, dropped: Some(oldest) };
+            return retry.read(writes, kernel, Start::Uncertain);
         }
-    }
+        (None, Ok(ReadValue::Versions { mut events, .. })) => {
+            match events.iter().position(|event| event.request == job.request) {
+                Some(at) => {
+                    plan.event = events.swap_remove(at);
+                    Start::Found { superseded: 0 < at }
+                }
+                None => Start::Fresh,
+            }
+        }
+        (Some(stamp), Ok(ReadValue::Newest(newest))) => {
+            Start::Dropped { stamp, superseded: newest.is_some_and(|it| stamp < it.stamp) }
+        }
+        // Only an erasure leaves a key without any version.
+        (Some(stamp), Ok(_)) => Start::Dropped { stamp, superseded: true },
+        (_, Err(_)) if is_majority || dropped.is_some() => Start::Uncertain,
+        _ => Start::Fresh,
+    };
     // An epoch that has begun meanwhile may have too few replicas alive.
     if plan.replicas.is_empty() || !plan.needed.quorum().can_be_met(|_| false) {
         start = Start::Uncertain;
@@ -73,7 +114,7 @@ pub(super) fn continue_retry(
     for (node, reachable) in &mut plan.replicas {
         *reachable = kernel.membership.is_reachable(*node);
     }
-    PutWork::new(job, plan, start)
+    writes.puts.launch(PutWork::new(job, plan, start));
 }
 
 fn halfway(from: Instant, to: Instant) -> Instant {

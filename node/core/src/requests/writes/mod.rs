@@ -44,7 +44,7 @@ use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, check_key};
 use dedup::{Dedup, Repeated, Subject};
 use latency::Latency;
-use lookup::{Retry, continue_retry, look_for_earlier};
+use lookup::{Retry, begin_retry, continue_retry};
 use ordered::{Appended, OrderedWork};
 use put::{PutPlan, Start, Written};
 use put_work::{PutWork, WriteJob, route};
@@ -206,10 +206,8 @@ impl Writes {
         let request = header.request;
         let arrived = kernel.now.mono;
         let job = WriteJob { client, request, token, sync, level, seen, until, arrived, size };
-        if 0 < header.attempt
-            && let Some(reader) = look_for_earlier(kernel, &plan)
-        {
-            self.lookups.launch(Reading { reader, receiver: Retry { job, plan } });
+        if 0 < header.attempt {
+            begin_retry(self, kernel, job, plan);
         } else {
             self.puts.launch(PutWork::new(job, plan, Start::Fresh));
         }
@@ -246,7 +244,7 @@ impl Writes {
         cuts: &mut Cuts,
     ) {
         while let Some((retry, found)) = Reading::next_ended(&mut self.lookups, kernel) {
-            self.puts.launch(continue_retry(kernel, retry, found));
+            continue_retry(self, kernel, retry, found);
         }
         drive_ready!(self.puts, kernel, |asker, work| {
             self.drive_put(asker, work, stamps, handoff, cuts)

@@ -7,6 +7,7 @@
 //! - Exactly one [`PutOutput::Answer`] is emitted, and it is final.
 //! - The answer is `Ok` only after as many distinct home replicas as the level requires have
 //!   accepted the event with the stamp in the answer. At level ANY, a durable hint counts too.
+//!   With [`Start::Dropped`], the caller has made sure of the replicas.
 //! - When the machine is done, every home replica has accepted the event with its last stamp, or
 //!   has a hint for it. Otherwise nothing happened anywhere: all replicas refused the event
 //!   cleanly, or it was never stamped.
@@ -132,6 +133,12 @@ impl Put {
                 put.superseded = superseded;
                 put.late = true;
                 put.dispatch();
+            }
+            Start::Dropped { stamp, superseded } => {
+                put.replicas.clear();
+                let acks = put.needed.replicas().max(1);
+                let acks = u8::try_from(acks).expect("a key has at most 16 home replicas");
+                put.answer(Ok(Written { stamp, superseded, late: true, acks }));
             }
         }
         put.invariants();

@@ -123,6 +123,11 @@ impl Features {
     pub const fn has_erasures(self) -> bool {
         4 <= self.format
     }
+
+    /// A replica can tell a peer that a request has made an event which retention has dropped.
+    pub const fn has_dropped_attempts(self) -> bool {
+        5 <= self.format
+    }
 }
 
 #[cfg(test)]

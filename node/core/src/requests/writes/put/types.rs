@@ -65,6 +65,14 @@ pub enum Start {
         /// The key has a newer event.
         superseded: bool,
     },
+    /// An earlier attempt of the request made an event that retention has dropped since. Enough
+    /// replicas have what came after it, so the write is answered as done.
+    Dropped {
+        /// The stamp of that event.
+        stamp: Stamp,
+        /// The key has a newer event.
+        superseded: bool,
+    },
 }
 
 /// The result of a write.
