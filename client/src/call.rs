@@ -19,7 +19,7 @@ use starling_client_core::retry::{
     self, Action, Cause, Context, Event, Failure, Options, Retry, Role, Scope,
 };
 use starling_clock::NodeId;
-use starling_wire::{ErrorCode, Header, Request, RequestId, Response};
+use starling_wire::{ErrorCode, Header, Request, RequestId, Response, Variation};
 use tokio::sync::{AcquireError, SemaphorePermit};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep_until, timeout, timeout_at};
@@ -59,6 +59,7 @@ pub(crate) struct Call<'a> {
     is_repeated: bool,
     attempts: u32,
     asked: Option<NodeId>,
+    variation: Variation,
 }
 
 impl Inner {
@@ -73,6 +74,7 @@ impl Inner {
             is_repeated: false,
             attempts: 0,
             asked: None,
+            variation: Variation::default(),
         }
     }
 }
@@ -106,6 +108,11 @@ impl<'a> Call<'a> {
         self.attempts
     }
 
+    /// How the request has varied from an earlier one with its id.
+    pub(crate) fn variation(&self) -> &Variation {
+        &self.variation
+    }
+
     /// The last node that was asked.
     pub(crate) fn asked(&self) -> NodeId {
         self.asked.unwrap_or_default()
@@ -120,7 +127,8 @@ impl<'a> Call<'a> {
         ClientError::Protocol { node: self.asked(), problem }
     }
 
-    /// Sends the request until it succeeds or fails permanently. Never returns [`Response::Error`].
+    /// Sends the request until it succeeds or fails permanently. Never returns [`Response::Error`],
+    /// nor [`Response::Repeated`]: see [`Self::variation`].
     pub(crate) async fn run(&mut self) -> Result<Response, ClientError> {
         let client = self.client;
         let deadline = Deadline::after(self.timeout);
@@ -159,7 +167,8 @@ impl<'a> Call<'a> {
                 other => unreachable!("{other:?} between two rounds"),
             };
         };
-        let Driver { retry, aborted, .. } = driver;
+        let Driver { retry, aborted, variation, .. } = driver;
+        self.variation = variation;
         self.asked = asked;
         self.attempts = retry.rounds();
         result.map(|(_, response)| response).map_err(|failure| self.error(failure, aborted))
@@ -224,6 +233,7 @@ impl<'a> Call<'a> {
             aborted: None,
             is_overloaded: false,
             is_answered: false,
+            variation: Variation::default(),
         }
     }
 }
@@ -275,6 +285,8 @@ struct Driver<'a> {
     is_overloaded: bool,
     /// A node has answered the request with something other than an error.
     is_answered: bool,
+    /// Kept apart from the answer, so that [`Retry`] sees a repetition as any other success.
+    variation: Variation,
 }
 
 impl Driver<'_> {
@@ -282,6 +294,13 @@ impl Driver<'_> {
         let client = self.route.client;
         let now = client.origin.now();
         let session = &client.session;
+        let event = match event {
+            Event::Answered(role, Response::Repeated { first, variation }) => {
+                self.variation = variation;
+                Event::Answered(role, first.into())
+            }
+            other => other,
+        };
         match &event {
             Event::Answered(_, Response::Error(error)) => {
                 self.is_overloaded |= error.code == ErrorCode::Overloaded;

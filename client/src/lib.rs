@@ -104,9 +104,9 @@ pub use life::DroppedKeyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
 pub use requests::{
-    Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, Index, IndexInfo,
-    KeyConflict, Query, QueryCursor, QueryPages, Rejection, Scan, ScanPages, Update, UpdateError,
-    Updated, Write,
+    Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, IfDiffers, Index,
+    IndexInfo, KeyConflict, Query, QueryCursor, QueryPages, Receipt, Rejection, Scan, ScanPages,
+    Update, UpdateError, Updated, Write,
 };
 pub use ring::{
     NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,

@@ -65,7 +65,7 @@ pub use lsn::Lsn;
 pub use partition_log::{
     Check, ConditionOutcome, Draft, Expected, FloorRequest, Lack, LogAnswer, LogEnd, LogPage,
     LogPosition, LogReport, LogRequest, LogSlice, Logged, OrderedWrite, StampedWrite,
-    TombstoneFloor,
+    TombstoneFloor, Variation,
 };
 pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, Scrubbed};
@@ -74,7 +74,7 @@ pub use starling_event::{
     EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Erasure, ErasureReport, Event, EventId,
     EventRef, KEY_SIZE_MAX, KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError, Part,
     Partitioning, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, Scope,
-    TTL_HEADER, TTL_MS_MAX, Ttl, sibling, tombstone_stamp,
+    TTL_HEADER, TTL_MS_MAX, Ttl, known_to_differ, sibling, tombstone_stamp,
 };
 pub use tree::Writes;
 pub use types::{

@@ -56,6 +56,7 @@ impl Session {
             | Response::Conflict { newest: Some(stamp) } => {
                 self.observe(stamp.0.time.packed());
             }
+            Response::Repeated { first, .. } => self.observe_response(&Response::from(*first)),
             // It does not say how many events follow the first.
             Response::Appended { stamp, .. } => {
                 self.observe(stamp.0.time.packed().saturating_add(APPEND_EVENTS_MAX as u64));

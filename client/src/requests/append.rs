@@ -14,7 +14,8 @@ use starling_wire::{
 };
 
 use super::{
-    Boxed, Handle, KeyConflict, Options, check_key, encode_attributes, refuse, shared_options,
+    Boxed, Handle, IfDiffers, KeyConflict, Options, check_key, encode_attributes, refuse,
+    shared_options,
 };
 use crate::error::ClientError;
 use crate::ttl;
@@ -38,6 +39,7 @@ pub struct Append {
     name: Option<RequestId>,
     /// An earlier request used this id.
     repeated: bool,
+    if_differs: IfDiffers,
     options: Options,
 }
 
@@ -97,6 +99,9 @@ pub struct Appended {
     pub request: RequestId,
     /// How many times the client sent the request.
     pub attempts: u32,
+    /// An earlier append had the same request id, but was a different one. This is its result, and
+    /// nothing else was written: see [`IfDiffers`].
+    pub differs: bool,
 }
 
 impl Append {
@@ -109,6 +114,7 @@ impl Append {
             ttl: None,
             name: None,
             repeated: false,
+            if_differs: IfDiffers::default(),
             options: Options::default(),
         }
     }
@@ -218,6 +224,13 @@ impl Append {
         self
     }
 
+    /// Sets what happens if an earlier append had the same request id, but was a different one.
+    /// Default: [`IfDiffers::Warn`].
+    pub fn if_differs(mut self, if_differs: IfDiffers) -> Self {
+        self.if_differs = if_differs;
+        self
+    }
+
     /// Sets the request id, which the client otherwise chooses. Use this in a program that may have
     /// to repeat an append after a restart. Never use one id for two different writes.
     pub fn named(mut self, request: RequestId) -> Self {
@@ -245,6 +258,8 @@ impl Append {
         });
         match response? {
             Response::Appended { partition, stamp, offset, revision } => {
+                let differs = call.variation().differs;
+                self.if_differs.check(differs, &self.keyspace.name, call.id())?;
                 let stamps = (0..).take(self.count()).map(|ticks| sibling(stamp.0, ticks));
                 let stamps = stamps.collect::<Vec<_>>();
                 let count = self.count() as u64;
@@ -263,6 +278,7 @@ impl Append {
                     revision: revision.map(|first| first.saturating_add(count - 1)),
                     request: call.id(),
                     attempts: call.attempts(),
+                    differs,
                 })
             }
             Response::Conflict { newest } => {

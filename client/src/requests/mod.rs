@@ -14,6 +14,7 @@ mod history;
 mod index;
 mod query;
 mod rejection;
+mod repetition;
 mod scan;
 mod update;
 mod write;
@@ -39,9 +40,10 @@ pub use history::{History, HistoryPages};
 pub use index::{Index, IndexInfo};
 pub use query::{FieldValue, Query, QueryCursor, QueryPages};
 pub use rejection::{Rejection, UpdateError};
+pub use repetition::IfDiffers;
 pub use scan::{Scan, ScanPages};
 pub use update::{Update, Updated};
-pub use write::Write;
+pub use write::{Receipt, Write};
 
 /// Default rows or versions per page.
 const PAGE_SIZE_DEFAULT: u32 = 1000;

@@ -14,7 +14,7 @@ use starling_wire::{
 };
 
 use super::{
-    Get, Handle, Options, Rejection, UpdateError, check_key, encode_attributes, refuse,
+    Get, Handle, IfDiffers, Options, Rejection, UpdateError, check_key, encode_attributes, refuse,
     shared_options,
 };
 use crate::error::ClientError;
@@ -37,6 +37,7 @@ pub struct Update {
     name: Option<RequestId>,
     /// An earlier request used this id.
     repeated: bool,
+    if_differs: IfDiffers,
     options: Options,
 }
 
@@ -53,6 +54,9 @@ pub struct Updated {
     pub request: RequestId,
     /// How many times the client sent the request.
     pub attempts: u32,
+    /// An earlier update had the same request id, but was a different one. This is its result, and
+    /// nothing else was written: see [`IfDiffers`].
+    pub differs: bool,
 }
 
 impl Update {
@@ -65,6 +69,7 @@ impl Update {
             version: None,
             name: None,
             repeated: false,
+            if_differs: IfDiffers::default(),
             options: Options::default(),
         }
     }
@@ -133,6 +138,13 @@ impl Update {
         self
     }
 
+    /// Sets what happens if an earlier update had the same request id, but was a different one.
+    /// Default: [`IfDiffers::Warn`].
+    pub fn if_differs(mut self, if_differs: IfDiffers) -> Self {
+        self.if_differs = if_differs;
+        self
+    }
+
     /// Sets the request id: see [`Write::named`](crate::Write::named).
     pub fn named(mut self, request: RequestId) -> Self {
         self.name = Some(request);
@@ -153,6 +165,8 @@ impl Update {
         let mut call = call.changes_something().named(self.name, self.repeated);
         match call.run().await? {
             Response::Updated { stamp, payload } => {
+                let differs = call.variation().differs;
+                self.if_differs.check(differs, &self.keyspace.name, call.id())?;
                 let payload = match payload {
                     Some(payload) => Some(payload.0),
                     None => Box::pin(self.value_at(stamp.0, call.id())).await?,
@@ -162,6 +176,7 @@ impl Update {
                     payload,
                     request: call.id(),
                     attempts: call.attempts(),
+                    differs,
                 })
             }
             Response::Rejected(rejected) => Err(Rejection::new(rejected, &self.steps).into()),

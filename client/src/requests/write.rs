@@ -10,7 +10,9 @@ use starling_wire::{
     Action, Attributes, Condition, Durability, ErrorCode, Level, Request, RequestId, Response, Ttl,
 };
 
-use super::{Boxed, Handle, Options, check_key, encode_attributes, refuse, shared_options};
+use super::{
+    Boxed, Handle, IfDiffers, Options, check_key, encode_attributes, refuse, shared_options,
+};
 use crate::error::ClientError;
 use crate::event::Written;
 use crate::ttl;
@@ -30,7 +32,19 @@ pub struct Write {
     name: Option<RequestId>,
     /// An earlier request used this id.
     repeated: bool,
+    if_differs: IfDiffers,
     options: Options,
+}
+
+/// The result of a successful [`Write`], with all that is known about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Receipt {
+    /// What awaiting the write returns.
+    pub written: Written,
+    /// An earlier write had the same request id, but was a different one. This is its result, and
+    /// nothing else was written: see [`IfDiffers`].
+    pub differs: bool,
 }
 
 impl Write {
@@ -46,6 +60,7 @@ impl Write {
             condition: None,
             name: None,
             repeated: false,
+            if_differs: IfDiffers::default(),
             options: Options::default(),
         }
     }
@@ -106,6 +121,13 @@ impl Write {
         self
     }
 
+    /// Sets what happens if an earlier write had the same request id, but was a different one.
+    /// Default: [`IfDiffers::Warn`].
+    pub fn if_differs(mut self, if_differs: IfDiffers) -> Self {
+        self.if_differs = if_differs;
+        self
+    }
+
     /// Sets the request id, which the client otherwise chooses. Use this in a program that may have
     /// to repeat a write after a restart. Never use one id for two different writes.
     pub fn named(mut self, request: RequestId) -> Self {
@@ -139,7 +161,16 @@ impl Write {
     ///
     /// # Errors
     /// [`ClientError`]. Its [`kind`](ClientError::kind) says whether the write may have happened.
-    pub async fn send(mut self) -> Result<Written, ClientError> {
+    pub async fn send(self) -> Result<Written, ClientError> {
+        self.send_for_receipt().await.map(|receipt| receipt.written)
+    }
+
+    /// Like [`Self::send`], but also tells whether the write has [differed](IfDiffers) from an
+    /// earlier one with its request id.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub async fn send_for_receipt(mut self) -> Result<Receipt, ClientError> {
         check_key(&self.key)?;
         match self.ttl {
             Some(ttl) if self.action == Action::Put => ttl::set(&mut self.attributes, ttl)?,
@@ -170,7 +201,10 @@ impl Write {
             Response::Written { stamp, superseded, acks, late } => {
                 let request = call.id();
                 let attempts = call.attempts();
-                Ok(Written { stamp: stamp.0, superseded, acks, late, request, attempts })
+                let differs = call.variation().differs;
+                self.if_differs.check(differs, &self.keyspace.name, request)?;
+                let written = Written { stamp: stamp.0, superseded, acks, late, request, attempts };
+                Ok(Receipt { written, differs })
             }
             Response::Conflict { newest } => {
                 Err(ClientError::Conflict { newest: newest.map(|stamp| stamp.0) })

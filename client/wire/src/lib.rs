@@ -30,6 +30,7 @@ mod load;
 mod log;
 mod process;
 mod release;
+mod repetition;
 mod request;
 mod response;
 mod ring;
@@ -62,6 +63,7 @@ pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,
     protocol_version,
 };
+pub use repetition::{FirstAnswer, Variation};
 pub use request::{
     Condition, Cursor, Durability, Header, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, Level,
     LogRetention, ParseNameError, Request,

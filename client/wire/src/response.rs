@@ -190,6 +190,14 @@ pub enum Response {
     Erase(crate::EraseResponse),
     /// To [`Request::Process`].
     Process(crate::NodeProcess),
+    /// From protocol 4 on, to a write, an append or an update: an earlier request with its id has
+    /// happened, and was not the same.
+    Repeated {
+        /// The answer to that request.
+        first: crate::FirstAnswer,
+        /// How this request varies from it.
+        variation: crate::Variation,
+    },
 }
 
 impl Response {

@@ -19,6 +19,8 @@ const PART: u8 = 0x02;
 const REVISION: u8 = 0x04;
 const BATCH: u8 = 0x08;
 const INDEXED: u8 = 0x10;
+/// The same bit without [`BATCH`].
+const PATCH: u8 = INDEXED;
 const RECORD: u8 = 0x20;
 const DEADLINE: u8 = 0x40;
 const EXPIRY: u8 = 0x80;
@@ -103,7 +105,10 @@ pub struct Annotation {
     /// When the value expires or has expired, in milliseconds of the `TtlClock`. For a batch, when it
     /// was written: the times to live of its records count from there.
     pub deadline_ms: Option<u64>,
-    /// Only a plain event has a part. Batches and their records have no revision.
+    /// For the event of an update, from data format 5 on: the hash of its patch. Clients never get
+    /// it.
+    pub patch_hash: Option<u64>,
+    /// Only a plain event has a part or the hash of a patch. Batches and their records have no revision.
     pub role: Role,
 }
 
@@ -152,6 +157,14 @@ impl Annotation {
             .map_or_else(|_| attributes.clone(), |(_, rest)| attributes.slice_ref(rest))
     }
 
+    /// The attributes as clients get them. Those of earlier releases would take the hash of a patch
+    /// for malformed attributes.
+    pub fn for_clients(attributes: &Bytes) -> Bytes {
+        let annotation = Self::of(attributes);
+        let shown = annotation.patch_hash.map(|_| Self { patch_hash: None, ..annotation });
+        shown.and_then(|shown| shown.attach(attributes)).unwrap_or_else(|| attributes.clone())
+    }
+
     /// The attributes with this annotation instead of any other; `None` if they would be too long.
     pub fn attach(self, attributes: &Bytes) -> Option<Bytes> {
         let rest = Self::strip(attributes);
@@ -176,7 +189,12 @@ impl Annotation {
             out.extend_from_slice(&deadline_ms.to_le_bytes());
         }
         match self.role {
-            Role::Plain => {}
+            Role::Plain => {
+                if let Some(hash) = self.patch_hash {
+                    out[0] |= PATCH;
+                    out.extend_from_slice(&hash.to_le_bytes());
+                }
+            }
             Role::Batch { span, is_indexed } => {
                 out[0] |= if is_indexed { BATCH | INDEXED } else { BATCH };
                 out.extend_from_slice(&span.to_le_bytes());
@@ -231,8 +249,10 @@ impl Annotation {
             } else {
                 Role::Expired { logged: stamp }
             };
-        } else if others & !(PART | REVISION) != 0 {
+        } else if others & !(PART | REVISION | PATCH) != 0 {
             return Err(MALFORMED);
+        } else if flags & PATCH != 0 {
+            annotation.patch_hash = Some(from.u64()?);
         }
         Ok((annotation, from.0))
     }
@@ -254,11 +274,14 @@ mod tests {
                 key_before,
                 key_after,
             });
-        let plain = (part, any::<Option<u64>>()).prop_map(|(part, revision)| Annotation {
-            part,
-            revision,
-            ..Annotation::default()
-        });
+        let plain = (part, any::<Option<u64>>(), any::<Option<u64>>()).prop_map(
+            |(part, revision, patch_hash)| Annotation {
+                part,
+                revision,
+                patch_hash,
+                ..Annotation::default()
+            },
+        );
         let batch = (1..=SPAN_MAX, any::<bool>())
             .prop_map(|(span, is_indexed)| Role::Batch { span, is_indexed });
         let role = prop_oneof![batch, Just(Role::Record)];
@@ -309,6 +332,10 @@ mod tests {
             [24, 2, 1, 0, 0]
         );
         assert_eq!(Annotation::only(Role::Record)[..], [32]);
+        let revised = Annotation { revision: Some(7), ..Annotation::default() };
+        let updated = Annotation { patch_hash: Some(9), ..revised }.alone();
+        assert_eq!(updated[..], [20, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(Annotation::for_clients(&updated), revised.alone());
         let expiring = Annotation { deadline_ms: Some(9), ..Annotation::default() };
         assert_eq!(expiring.alone()[..], [64, 9, 0, 0, 0, 0, 0, 0, 0]);
         for (role, flags) in

@@ -156,7 +156,8 @@ impl PurgeStage {
 impl Event {
     /// Takes away the value and the headers of an event that is not a batch. Returns whether that has changed it.
     pub fn redact(&mut self) -> bool {
-        let annotation = Annotation { deadline_ms: None, ..Annotation::of(&self.attributes) };
+        let annotation =
+            Annotation { deadline_ms: None, patch_hash: None, ..Annotation::of(&self.attributes) };
         if annotation.role.is_expiry() {
             return false;
         }

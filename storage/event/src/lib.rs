@@ -13,6 +13,7 @@
 
 mod annotation;
 mod attributes;
+mod content;
 pub mod cut;
 mod erasure;
 mod expiry;
@@ -30,6 +31,7 @@ use starling_clock::Stamp;
 
 pub use annotation::{Annotation, Part, Role, SHORT_SPAN_MAX, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
+pub use content::known_to_differ;
 pub use cut::{Ballot, Cut, LogId, Marks};
 pub use erasure::{ERASED_HEADER, ERASED_HEADERS, Erasure, ErasureReport, PurgeStage, Scope};
 pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};

@@ -7,7 +7,7 @@ use super::CutBuilder;
 use super::conditions::Verdict;
 use super::writes::{Evaluation, Taken, repetition};
 use crate::{
-    Annotation, Check, ConditionOutcome, Error, Event, Expected, Part, RequestId, Role, sibling,
+    Annotation, Check, ConditionOutcome, Error, Event, Expected, Part, RequestId, sibling,
 };
 
 fn part(event: &Event) -> Part {
@@ -74,32 +74,5 @@ impl CutBuilder<'_> {
             }
         }
         Ok(Ok(seen))
-    }
-
-    /// Whether the earlier append that begins at stamp `first` is known to have other keys than
-    /// `events`, or another number of events. Such a request must not count as a retry: clients
-    /// derive all stamps from the first one, and would refer to events that do not exist.
-    pub(super) fn differs_from(
-        &mut self,
-        events: &[Event],
-        first: Stamp,
-        taken: &[Event],
-    ) -> Result<bool, Error> {
-        for event in events.iter().filter(|event| part(event).key_before == 0) {
-            let stamp = sibling(first, part(event).before.into());
-            let is_there = |it: &Event| it.stamp == stamp && it.role() == Role::Plain;
-            let mut made = taken.iter().find(|it| is_there(it)).cloned();
-            if made.is_none() {
-                made = self.replica.version_at(self.log, &event.key, stamp)?.filter(is_there);
-            }
-            if made.is_none() {
-                let logged = self.replica.logged_from(self.log, stamp)?;
-                made = logged.map(|logged| logged.change.event).filter(is_there);
-            }
-            if made.is_some_and(|made| made.key != event.key || part(&made) != part(event)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 }

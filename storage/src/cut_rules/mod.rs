@@ -9,6 +9,7 @@
 //! updates      patches of values
 //! sequences    producers' batches
 //! expiries     values whose time is over
+//! variations   how a repetition varies from the first write under its id
 //! marks        late, repeated and hidden events
 //! offers       cuts that are made without reports
 //! ```
@@ -26,6 +27,7 @@ mod offers;
 mod replica_view;
 mod sequences;
 mod updates;
+mod variations;
 mod writes;
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::batch::{self, NewRecord, Writer};
 use crate::{
     Action, Annotation, Change, ConditionOutcome, Cut, Error, Event, Expected, Horizon, KeyspaceId,
     LogId, Logged, Marks, OrderedWrite, Page, PartitionCursor, RequestId, Role, StampedWrite,
+    Variation,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -180,7 +181,12 @@ fn batches_are_taken_once_and_in_sequence() {
     let writes =
         batches.map(|it| stamped(OrderedWrite::Batches { events: vec![it], may_begin: true }));
     let (_, outcomes) = Fake::new(&[numbered(0, 10)], &[]).cut(&[], &writes);
-    let repeated = Repeated { stamp: stamp(10), offset: None, revision: None };
+    let repeated = Repeated {
+        stamp: stamp(10),
+        offset: None,
+        revision: None,
+        variation: Variation::default(),
+    };
     assert_eq!(outcomes, [repeated, Conflict(None), Taken, Taken]);
 }
 
@@ -194,7 +200,7 @@ fn a_value_expires_only_when_it_is_due_and_known_to_be_the_newest() {
         let write = OrderedWrite::Expiries(vec![expiry], vec![Expected::Version(stamp(10))]);
         let writes = [StampedWrite { now_ms, ..stamped(write) }];
         let mut replica = Fake { gap_end, ..Fake::new(&[put("k", 10)], pending) };
-        replica.cut(&[], &writes).1[0]
+        replica.cut(&[], &writes).1.remove(0)
     };
     assert_eq!(outcome(&[], Stamp::ZERO, 50), Taken);
     assert_eq!(outcome(&[], Stamp::ZERO, 49), Conflict(None));
@@ -211,4 +217,50 @@ fn an_offer_must_cover_all_that_the_replica_has() {
     assert!(builder.adds_nothing(&whole, &[]).unwrap());
     assert!(!builder.adds_nothing(&partial, &[]).unwrap());
     assert!(!builder.adds_nothing(&whole, &[("a".into(), None)]).unwrap());
+}
+
+/// The variation of a write that repeats the request of `earlier`.
+fn variation(earlier: &Event, write: OrderedWrite) -> Variation {
+    let mut replica = Fake::new(std::slice::from_ref(earlier), &[]);
+    let (cut, mut outcomes) = replica.cut(&[], &[stamped(write)]);
+    assert!(cut.conditional.is_empty());
+    let Repeated { variation, .. } = outcomes.remove(0) else { panic!("it is not recognized") };
+    variation
+}
+
+#[test]
+fn a_repetition_differs_only_by_what_its_client_has_sent() {
+    let expiring = |deadline_ms| Annotation { deadline_ms, ..Annotation::default() }.alone();
+    let first = Event { payload: "paid".into(), attributes: expiring(Some(500)), ..put("k", 10) };
+    let same = Event { stamp: stamp(20), attributes: expiring(Some(510)), ..first.clone() };
+    let other = Event { payload: "shipped".into(), ..same.clone() };
+    let delete = Event {
+        action: Action::Delete,
+        payload: Bytes::new(),
+        attributes: Bytes::new(),
+        ..same.clone()
+    };
+    let differs = |earlier: &Event, again: &Event| {
+        variation(earlier, OrderedWrite::Conditional(again.clone(), Expected::Absent)).differs
+    };
+    assert!(!differs(&first, &same) && differs(&first, &other) && differs(&first, &delete));
+    let mut erased = first.clone();
+    erased.redact();
+    assert!(!differs(&erased, &same) && !differs(&erased, &other));
+}
+
+#[test]
+fn a_repeated_update_is_compared_by_its_patch() {
+    let update = |ms, patch_hash| {
+        let attributes = Annotation { patch_hash, ..Annotation::default() }.alone();
+        Event { stamp: stamp(ms), attributes, ..put("k", 10) }
+    };
+    let differs = |earlier: &Event, patch_hash| {
+        variation(earlier, OrderedWrite::Update(update(20, patch_hash), Expected::Older)).differs
+    };
+    let mut first = Event { payload: "{}".into(), ..update(10, Some(1)) };
+    assert!(!differs(&first, Some(1)) && differs(&first, Some(2)) && !differs(&first, None));
+    assert!(!differs(&update(10, None), Some(2)), "an earlier data format has stored no hash");
+    first.redact();
+    assert_eq!(Annotation::of(&first.attributes).patch_hash, None);
 }

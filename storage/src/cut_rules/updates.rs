@@ -61,11 +61,13 @@ fn apply(update: &Event, old: Option<&Event>) -> Result<Event, Rejected> {
         timed = update;
     }
     let deadline_ms = Annotation::of(&timed.attributes).deadline_ms;
+    let patch_hash = Annotation::of(&update.attributes).patch_hash;
+    let annotation = Annotation { deadline_ms, patch_hash, ..Annotation::default() };
     let attributes = Attributes { headers, produced_ms: None }
         .encode()
         .ok()
         .filter(|it| it.len() + Annotation::SIZE_MAX <= ATTRIBUTES_SIZE_MAX)
-        .and_then(|it| Annotation { deadline_ms, ..Annotation::default() }.attach(&it));
+        .and_then(|it| annotation.attach(&it));
     Ok(Event {
         attributes: attributes.ok_or(RejectionReason::TooLarge)?,
         payload,

@@ -12,7 +12,9 @@ use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
-use crate::{Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, StampedWrite};
+use crate::{
+    Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, StampedWrite, Variation,
+};
 
 /// The result of evaluating the ordered writes of a cut.
 #[derive(Debug, Default)]
@@ -41,7 +43,8 @@ pub(super) struct Taken {
 pub(super) type Evaluation = (ConditionOutcome, Vec<(Event, Option<Stamp>)>);
 
 pub(super) fn repetition(stamp: Stamp) -> Evaluation {
-    (ConditionOutcome::Repeated { stamp, offset: None, revision: None }, Vec::new())
+    let variation = Variation::default();
+    (ConditionOutcome::Repeated { stamp, offset: None, revision: None, variation }, Vec::new())
 }
 
 pub(super) fn conflict(newest: Option<Stamp>) -> Evaluation {
@@ -165,23 +168,29 @@ impl CutBuilder<'_> {
         Ok(evaluated)
     }
 
-    /// Looks up the offset and the revision of each repeated append, so that a retry gets the same
-    /// answer as the first attempt. `taken` holds the events that this cut's writes create.
+    /// Compares each repeated write with its first attempt, and looks up the offset and the revision
+    /// of each repeated append, so that a retry gets the same answer as the first attempt. `taken` holds the events that this cut's writes create.
     pub(super) fn locate_repeated(
         &mut self,
         writes: &[StampedWrite],
         taken: &[Event],
         outcomes: &mut [ConditionOutcome],
     ) -> Result<(), Error> {
-        let writes = writes.iter().map(|it| &it.write).zip(outcomes);
-        for (write, outcome) in writes.filter(|(write, _)| write.is_contiguous()) {
-            if let ConditionOutcome::Repeated { stamp, .. } = *outcome
-                && let OrderedWrite::Append(events, ..) = write
-                && self.differs_from(events, stamp, taken)?
+        for (write, outcome) in writes.iter().map(|it| &it.write).zip(outcomes) {
+            let ConditionOutcome::Repeated { stamp, offset, revision, variation } = &mut *outcome
+            else {
+                continue;
+            };
+            if let OrderedWrite::Append(events, ..) = write
+                && self.has_other_keys(events, *stamp, &variation.places, taken)?
             {
                 *outcome = ConditionOutcome::Reused;
+                continue;
             }
-            let ConditionOutcome::Repeated { stamp, offset, revision } = outcome else { continue };
+            variation.differs = self.has_other_contents(write, *stamp, &variation.places, taken);
+            if !write.is_contiguous() {
+                continue;
+            }
             let log = write.log();
             let key = &write.events()[0].key;
             let logged = self.replica.logged_from(log, *stamp)?;

@@ -5,12 +5,14 @@
 mod field;
 mod number;
 mod patch;
+mod patch_hash;
 #[cfg(test)]
 mod tests;
 
 pub use field::Field;
 pub use number::Number;
 pub use patch::Patch;
+pub use patch_hash::patch_hash;
 
 /// Most objects on the way to a field. Each one is another pass over a part of the value.
 const DEPTH_MAX: usize = 16;

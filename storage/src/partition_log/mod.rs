@@ -49,7 +49,7 @@ pub(crate) use archive::{ArchiveJob, DIR as ARCHIVE_DIR, decode as archived_even
 pub(crate) use codec::{Followed, LogRecord, Run};
 pub(crate) use index::Place;
 use index::{Index, PlaceRun};
-pub use ordered_write::{Check, ConditionOutcome, Expected, OrderedWrite, StampedWrite};
+pub use ordered_write::{Check, ConditionOutcome, Expected, OrderedWrite, StampedWrite, Variation};
 pub(crate) use pending::Waiting;
 use pending::{Load, WaitingRun};
 pub use reader::LogSlice;

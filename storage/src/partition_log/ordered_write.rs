@@ -184,8 +184,19 @@ impl Expected {
     }
 }
 
+/// How a repetition varies from the write that its request id has made before. By default it does
+/// not, as far as is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Variation {
+    /// It has another value, other attributes or another patch.
+    pub differs: bool,
+    /// For an append whose keys come in another order: for each key, how many events of the earlier
+    /// append are before those of the key. Otherwise empty.
+    pub places: Vec<u16>,
+}
+
 /// What becomes of an [`OrderedWrite`] if the cut is decided.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConditionOutcome {
     /// Its events are in the cut, except for those that their requests have made before.
     Taken,
@@ -199,6 +210,8 @@ pub enum ConditionOutcome {
         offset: Option<u64>,
         /// Its revision, for an append of an earlier cut.
         revision: Option<u64>,
+        /// How this write varies from the earlier one.
+        variation: Variation,
     },
     /// It is an append, and the cut has another event between two of its stamps. It needs new ones.
     Interleaved,

@@ -11,6 +11,7 @@ mod erasing;
 mod fields;
 #[path = "../../../../scripts/releases/frozen.rs"]
 mod frozen;
+mod repetitions;
 mod ring;
 mod samples;
 

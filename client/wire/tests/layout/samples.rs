@@ -398,6 +398,7 @@ fn responses() -> Vec<Response> {
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(crate::fields::responses(version()));
+    responses.extend(crate::repetitions::responses(version().stamp));
     responses
 }
 

@@ -32,6 +32,7 @@ mod life;
 mod logins;
 mod partition_keys;
 mod releases;
+mod repetitions;
 mod requests;
 mod retention;
 mod rights;

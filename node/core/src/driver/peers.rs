@@ -49,6 +49,9 @@ impl Core {
                 (op, Reply::Vote(Vote { promised, accepted, value: value.map(|value| value.0) }))
             }
             PeerMessage::Erase { op, erasures, hurry } => {
+                if !erasures.is_empty() {
+                    self.writes.forget_contents();
+                }
                 return self.erasing.serve(kernel, from, op, &erasures, hurry);
             }
             PeerMessage::Erased { op, report, time } => (op, Reply::Erased(report, time)),

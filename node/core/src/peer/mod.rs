@@ -433,6 +433,17 @@ pub enum ConditionAnswer {
     },
     /// To an update: it does not apply to the value.
     Rejected(starling_event::Rejected),
+    /// From data format 5 on: an earlier request with its id has happened, and was not the same.
+    Repeated {
+        /// The stamp of the first event of that request.
+        stamp: WireStamp,
+        /// As in `Appended`.
+        offset: Option<u64>,
+        /// As in `Appended`.
+        revision: Option<u64>,
+        /// How this request varies from it.
+        variation: starling_wire::Variation,
+    },
 }
 
 /// The outcome of one event at a replica.

@@ -672,3 +672,20 @@ fn a_repetition_whose_event_is_dropped_is_answered_and_writes_nothing() {
     assert_eq!(written(rig.answer(id)), (stamp, false, 2));
     assert!(rig.messages(2).is_empty() && rig.messages(3).is_empty());
 }
+
+#[test]
+fn a_different_write_under_a_used_id_gets_the_first_answer_and_is_told_so() {
+    let mut rig = three();
+    let header = rig.header();
+    let again = Header { attempt: 1, ..header };
+    let first = rig.send(header, put("k", "v"));
+    let joined = rig.send(again, put("k", "other"));
+    let (op, ..) = rig.write_to(2);
+    rig.written(2, op, WriteOutcome::Applied);
+    let later = rig.send(again, put("k", "other"));
+    let answer = rig.answer(first).expect("a quorum has it");
+    for id in [joined, later] {
+        let (repeated, variation) = rig.answer(id).expect("it is answered").split_variation();
+        assert!(repeated == answer && variation.differs, "{repeated:?}");
+    }
+}

@@ -145,6 +145,10 @@ fn writes() -> Samples {
     let answers = samples![ConditionAnswer:
         Written(stamp(2)), Conflict(Some(stamp(3))), Unknown, Refused,
         Appended { stamp: stamp(2), offset: Some(3), revision: Some(4) }, Reused,
+        Repeated {
+            stamp: stamp(2), offset: Some(3), revision: Some(4),
+            variation: starling_wire::Variation { differs: true, places: List(vec![5, 0]) }
+        },
     ];
     [outcomes, answers].concat()
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use starling_client::transport::{FrameKind, Outbox, PushError, negotiated_protocol};
 use starling_wire::codec;
-use starling_wire::{ALPN_CLIENT, ErrorCode, Response, WireError};
+use starling_wire::{CLIENT_PROTOCOLS, ErrorCode, Response, WireError, protocol_version};
 
 use crate::handle::{Handle, Reply};
 use crate::io::CloseCode;
@@ -28,14 +28,15 @@ pub(super) struct Link {
     pub(super) window: Window,
     /// Answers that wait for room in the outbox.
     backlog_bytes: AtomicUsize,
-    /// Whether the client speaks version 1 of the protocol.
-    pub(super) is_first_protocol: bool,
+    /// The version of the protocol that the client speaks.
+    pub(super) protocol: u16,
 }
 
 impl Link {
     pub(super) fn new(connection: quinn::Connection, outbox: Outbox, window: Window) -> Self {
-        let is_first_protocol = negotiated_protocol(&connection).as_deref() == Some(ALPN_CLIENT);
-        Self { connection, outbox, window, backlog_bytes: AtomicUsize::new(0), is_first_protocol }
+        let name = negotiated_protocol(&connection).unwrap_or_default();
+        let protocol = protocol_version(&CLIENT_PROTOCOLS, &name).unwrap_or(1);
+        Self { connection, outbox, window, backlog_bytes: AtomicUsize::new(0), protocol }
     }
 
     /// Waits until more requests may be read, and returns how many. `None` if the client can get no
@@ -54,8 +55,9 @@ impl Link {
     /// Where the answer goes to the request that the client numbered `id`.
     pub(super) fn reply(self: &Arc<Self>, id: u64) -> Reply {
         let link = Arc::clone(self);
-        Box::new(move |mut response| {
-            if link.is_first_protocol {
+        Box::new(move |response: Response| {
+            let mut response = response.for_protocol(link.protocol);
+            if link.protocol == 1 {
                 response.strip_annotations();
             }
             link.answer(id, &response);

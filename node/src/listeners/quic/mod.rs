@@ -257,7 +257,7 @@ impl Client<'_> {
         connection: &quinn::Connection,
         tasks: &mut Tasks,
     ) -> Result<(), ClientError> {
-        let is_first_protocol = self.link.is_first_protocol;
+        let is_first_protocol = self.link.protocol == 1;
         let quota = quota();
         loop {
             let (send, receive) = connection.accept_bi().await?;

@@ -20,7 +20,7 @@ use super::*;
 use crate::{
     ConditionOutcome, Config, CrashMode, Cut, Event, Expected, Identity, KeyspaceId, LogEnd,
     LogPage, LogPosition, LogReport, Logged, Marks, Mode, OrderedWrite, Outcome, SimDisk,
-    StampedWrite, Sync, TombstoneFloor, Write,
+    StampedWrite, Sync, TombstoneFloor, Variation, Write,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -207,7 +207,12 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
         conflict(newest),
         ConditionOutcome::Taken,
         conflict(newest),
-        ConditionOutcome::Repeated { stamp: stamp(20), offset: None, revision: None },
+        ConditionOutcome::Repeated {
+            stamp: stamp(20),
+            offset: None,
+            revision: None,
+            variation: Variation::default(),
+        },
     ];
     assert_eq!(outcomes, expected);
     assert_eq!(cut.conditional.len(), 2);
@@ -248,7 +253,12 @@ fn a_write_of_several_events_is_taken_whole_and_once() {
     let outcomes = [
         ConditionOutcome::Conflict(Some(stamp(50))),
         ConditionOutcome::Taken,
-        ConditionOutcome::Repeated { stamp: stamp(20), offset: None, revision: None },
+        ConditionOutcome::Repeated {
+            stamp: stamp(20),
+            offset: None,
+            revision: None,
+            variation: Variation::default(),
+        },
         ConditionOutcome::Taken,
     ];
     assert_eq!(evaluated.outcomes, outcomes);
@@ -479,7 +489,12 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
         .outcomes;
     assert_eq!(
         outcomes,
-        [ConditionOutcome::Repeated { stamp: stamp(12), offset: None, revision: None }]
+        [ConditionOutcome::Repeated {
+            stamp: stamp(12),
+            offset: None,
+            revision: None,
+            variation: Variation::default()
+        }]
     );
 }
 
@@ -681,21 +696,25 @@ fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
     ];
     let (taken, conflict) =
         (ConditionOutcome::Taken, ConditionOutcome::Conflict(Some(sibling(stamp(20), 2))));
-    let outcomes = vec![ConditionOutcome::Interleaved, taken, conflict, taken];
+    let outcomes = vec![ConditionOutcome::Interleaved, taken.clone(), conflict, taken.clone()];
     assert_eq!(decide(1, vec![within], writes), (outcomes, vec![0, 1, 2, 3, 4]));
 
     let mut again = append(110, 4, 2, Expected::Revision(2));
     again.write.mark_repeated();
-    let repeated =
-        ConditionOutcome::Repeated { stamp: stamp(40), offset: Some(4), revision: Some(3) };
+    let repeated = ConditionOutcome::Repeated {
+        stamp: stamp(40),
+        offset: Some(4),
+        revision: Some(3),
+        variation: Variation::default(),
+    };
     let writes = vec![again, append(120, 5, 1, Expected::Older)];
-    assert_eq!(decide(2, Vec::new(), writes), (vec![repeated, taken], vec![5]));
+    assert_eq!(decide(2, Vec::new(), writes), (vec![repeated, taken.clone()], vec![5]));
 
     // Other appends under the ids of an earlier cut, and of the same one.
     let writes = [(210, 4, 3), (220, 4, 1), (230, 6, 1), (240, 6, 2)];
     let writes = writes.map(|(ms, sequence, count)| append(ms, sequence, count, Expected::Older));
     let reused = ConditionOutcome::Reused;
-    let outcomes = vec![reused, reused, taken, reused];
+    let outcomes = vec![reused.clone(), reused.clone(), taken, reused];
     assert_eq!(decide(3, Vec::new(), writes.to_vec()), (outcomes, vec![6]));
 }
 

@@ -12,6 +12,7 @@ use starling_clock::Stamp;
 use starling_event::Rejected;
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{ConditionOutcome, LogReport, OrderedWrite, StampedWrite};
+use starling_wire::Variation;
 
 use super::attempt::Attempt;
 use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
@@ -33,6 +34,8 @@ pub(crate) enum Settled {
         offset: Option<u64>,
         /// The revision of the first event, if it has one.
         revision: Option<u64>,
+        /// How the write varies from the one that an earlier request with its id has made.
+        variation: Variation,
     },
     /// A key is not in the expected state. This is the stamp of the key's newest event.
     Conflict(Option<Stamp>),
@@ -69,14 +72,16 @@ impl Verdict {
                 let stamp = write.first();
                 let place = in_cut(write.first());
                 let (offset, revision) = place.map_or((None, None), |(at, it)| (Some(at), it));
-                Settled::Written { stamp, offset, revision }
+                Settled::Written { stamp, offset, revision, variation: Variation::default() }
             }
             // The earlier try may be in this very cut.
-            ConditionOutcome::Repeated { stamp, offset, revision } => {
+            ConditionOutcome::Repeated { stamp, offset, revision, variation } => {
                 let place = in_cut(stamp).filter(|_| write.is_contiguous());
                 let (offset, revision) =
                     place.map_or((offset, revision), |(at, it)| (Some(at), it));
-                Settled::Written { stamp, offset, revision }
+                let variation =
+                    Variation { differs: variation.differs, places: variation.places.into() };
+                Settled::Written { stamp, offset, revision, variation }
             }
             ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
             ConditionOutcome::Reused => Settled::Reused,
@@ -185,12 +190,14 @@ impl Queue {
 
     /// Removes the writes that an attempt has evaluated.
     pub(super) fn settle(&mut self, attempt: &Attempt, dequeued: &mut impl Extend<Dequeued>) {
-        for &(stamp, outcome) in attempt.outcomes() {
-            let Some(place) = self.0.iter().position(|it| it.stamped.write.first() == stamp) else {
+        for (stamp, outcome) in attempt.outcomes() {
+            let Some(place) = self.0.iter().position(|it| it.stamped.write.first() == *stamp)
+            else {
                 continue;
             };
             let queued = self.0.remove(place);
-            dequeued.extend(queued.dequeued(Verdict::of(outcome, &queued.stamped.write, attempt)));
+            let verdict = Verdict::of(outcome.clone(), &queued.stamped.write, attempt);
+            dequeued.extend(queued.dequeued(verdict));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_storage::Event;
+use starling_storage::{Annotation, Event};
 use starling_wire::codec::{Blob, WireAttributes, WireStamp};
 use starling_wire::{self as wire, ErrorCode, Response, WireError};
 
@@ -159,7 +159,7 @@ pub fn version_of(event: &Event) -> wire::Version {
         stamp: WireStamp(event.stamp),
         request: event.request,
         action: event.action,
-        attributes: WireAttributes(event.attributes.clone()),
+        attributes: WireAttributes(Annotation::for_clients(&event.attributes)),
         payload: Blob(event.payload.clone()),
     }
 }

@@ -83,10 +83,11 @@ pub(super) fn continue_retry(
     retry: Retry,
     found: Result<ReadValue, ReadFailure>,
 ) {
-    let Retry { job, mut plan, dropped } = retry;
+    let Retry { mut job, mut plan, dropped } = retry;
     let is_majority = job.level != Level::Any && plan.needed.quorum().is_majority();
     let mut start = match (dropped, found) {
         (None, Ok(ReadValue::NotKept { oldest })) => {
+            writes.dedup.note_found(job.request, job.token, None);
             let retry = Retry { job, plan, dropped: Some(oldest) };
             return retry.read(writes, kernel, Start::Uncertain);
         }
@@ -94,6 +95,8 @@ pub(super) fn continue_retry(
             match events.iter().position(|event| event.request == job.request) {
                 Some(at) => {
                     plan.event = events.swap_remove(at);
+                    let content = plan.event.content_hash();
+                    job.differs = writes.dedup.note_found(job.request, job.token, content);
                     Start::Found { superseded: 0 < at }
                 }
                 None => Start::Fresh,

@@ -28,7 +28,9 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Action, Annotation, Event, LogId};
-use starling_wire::{Condition, Durability, Header, Level, Response, RingPhase};
+use starling_wire::{
+    Condition, Durability, FirstAnswer, Header, Level, Response, RingPhase, Variation,
+};
 
 use crate::base::error::Refusal;
 use crate::base::limits::transfer_ms;
@@ -42,7 +44,7 @@ use crate::requests::reads::reader::Reading;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, check_key};
-use dedup::{Dedup, Repeated, Subject};
+use dedup::{Dedup, Repeated, Repeater, Subject};
 use latency::Latency;
 use lookup::{Retry, begin_retry, continue_retry};
 use ordered::{Appended, OrderedWork};
@@ -138,6 +140,12 @@ impl Writes {
         self.expired.pop_front()
     }
 
+    /// Forgets the hashes of the values that this node has written lately, because some values are
+    /// being erased.
+    pub(crate) fn forget_contents(&mut self) {
+        self.dedup.forget_contents();
+    }
+
     /// Bytes of keys, attributes and payloads of unanswered writes.
     pub(crate) fn unanswered_bytes(&self) -> usize {
         self.unanswered_bytes
@@ -190,7 +198,10 @@ impl Writes {
         }
         let client = kernel.admit(client)?;
         let subject = Subject::of(keyspace.id.0, &write.key);
-        if 0 < header.attempt && self.join_earlier(kernel, client, subject, &plan) {
+        let content = plan.event.content_hash();
+        if 0 < header.attempt
+            && self.join_earlier(kernel, Repeater { client, content }, subject, &plan)
+        {
             return Ok(());
         }
         let durability = write.durability.unwrap_or(keyspace.settings.durability);
@@ -199,13 +210,24 @@ impl Writes {
         self.bytes += size;
         self.unanswered_bytes += size;
         kernel.counters.writes += 1;
-        let (token, orphans) = self.dedup.begin(header.request, subject);
+        let (token, orphans) = self.dedup.begin(header.request, subject, content);
         for orphan in orphans {
             kernel.refuse(orphan, Refusal::TooManyRepetitions);
         }
         let request = header.request;
         let arrived = kernel.now.mono;
-        let job = WriteJob { client, request, token, sync, level, seen, until, arrived, size };
+        let job = WriteJob {
+            client,
+            request,
+            token,
+            sync,
+            level,
+            seen,
+            until,
+            arrived,
+            size,
+            differs: false,
+        };
         if 0 < header.attempt {
             begin_retry(self, kernel, job, plan);
         } else {
@@ -219,17 +241,20 @@ impl Writes {
     fn join_earlier(
         &mut self,
         kernel: &mut Kernel,
-        client: Client,
+        repeater: Repeater,
         subject: Subject,
         plan: &PutPlan,
     ) -> bool {
-        match self.dedup.repeat(plan.event.request, subject, client) {
+        let client = repeater.client;
+        match self.dedup.repeat(plan.event.request, subject, repeater) {
             Ok(Repeated::Joined) => {}
-            Ok(Repeated::Done(written)) if plan.needed.replicas() <= written.acks.into() => {
-                kernel.answer(client, response(written));
+            Ok(Repeated::Done { written, differs })
+                if plan.needed.replicas() <= written.acks.into() =>
+            {
+                kernel.answer(client, response(written, differs));
             }
             // A finished attempt is not enough if the retry asks for a higher level.
-            Ok(Repeated::Done(_) | Repeated::Unknown) => return false,
+            Ok(Repeated::Done { .. } | Repeated::Unknown) => return false,
             Err(refusal) => kernel.refuse(client, refusal),
         }
         true
@@ -289,10 +314,10 @@ impl Writes {
             kernel.cluster.phase() == RingPhase::Stable,
         );
         let mut clients = self.dedup.finish(job.request, job.token, result.clone().ok());
-        clients.insert(0, job.client);
-        for client in clients {
+        clients.insert(0, (job.client, job.differs));
+        for (client, differs) in clients {
             match result {
-                Ok(written) => kernel.answer(client, response(*written)),
+                Ok(written) => kernel.answer(client, response(*written, differs)),
                 Err(refusal) => kernel.refuse(client, refusal.clone()),
             }
         }
@@ -392,7 +417,8 @@ fn until(packed: u64) -> Result<HybridTime, Refusal> {
     }
 }
 
-fn response(written: Written) -> Response {
+fn response(written: Written, differs: bool) -> Response {
     let Written { stamp, superseded, late, acks } = written;
-    Response::Written { stamp: stamp.into(), superseded, acks, late }
+    let first = FirstAnswer::Written { stamp: stamp.into(), superseded, acks, late };
+    first.with(Variation { differs, ..Variation::default() })
 }

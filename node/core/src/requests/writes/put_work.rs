@@ -55,6 +55,8 @@ pub(super) struct WriteJob {
     pub(super) arrived: Instant,
     /// Memory that the write takes, in bytes.
     pub(super) size: usize,
+    /// An earlier attempt is known to have written something else.
+    pub(super) differs: bool,
 }
 
 impl PutWork {

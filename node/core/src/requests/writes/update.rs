@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_storage::json::Patch;
-use starling_storage::{Action, Event, Expected, OrderedWrite};
+use starling_storage::json::{Patch, patch_hash};
+use starling_storage::{ATTRIBUTES_SIZE_MAX, Action, Annotation, Event, Expected, OrderedWrite};
 use starling_wire::{Header, UpdateRequest};
 
 use super::{Writes, check_attributes, deadlines, ordered};
@@ -34,6 +34,8 @@ pub(crate) fn handle(
             "a topic may have a key in any partition, and so takes no updates: use a conditional write",
         ));
     }
+    let (payload, hash) =
+        patch(&update, CONDITIONAL_BYTES_MAX.min(kernel.limits.payload_size_max))?;
     let mut event = Event {
         partition: kernel.cluster.partitioning(&keyspace).ring_partition_of(&key),
         keyspace: keyspace.id,
@@ -42,15 +44,22 @@ pub(crate) fn handle(
         request: header.request,
         repeated: 0 < header.attempt,
         action: Action::Put,
-        payload: patch(&update, CONDITIONAL_BYTES_MAX.min(kernel.limits.payload_size_max))?,
+        payload,
         attributes: update.attributes.0,
     };
     deadlines::set(kernel, &keyspace, &mut event)?;
+    // The cut may add a revision.
+    let has_room = event.attributes.len() + Annotation::SIZE_MAX <= ATTRIBUTES_SIZE_MAX;
+    if has_room && kernel.features().has_variations() {
+        let annotation = Annotation { patch_hash: Some(hash), ..Annotation::of(&event.attributes) };
+        event.attributes = annotation.attach(&event.attributes).expect("there is room");
+    }
     let expected = update.version.map_or(Expected::Older, |stamp| Expected::Version(stamp.0));
     ordered::admit(writes, kernel, client, header, OrderedWrite::Update(event, expected))
 }
 
-fn patch(update: &UpdateRequest, size_max: usize) -> Result<Bytes, Refusal> {
+/// The encoded patch of an update, and its hash.
+fn patch(update: &UpdateRequest, size_max: usize) -> Result<(Bytes, u64), Refusal> {
     if CONDITIONAL_BYTES_MAX < update.size() {
         return Err(Refusal::OutOfBounds("an update has at most 1 MiB"));
     }
@@ -59,7 +68,8 @@ fn patch(update: &UpdateRequest, size_max: usize) -> Result<Bytes, Refusal> {
             str::from_utf8(&step.operand).map_err(|_| Refusal::Malformed("JSON is UTF-8"))?;
         Ok((step.operator, step.field.as_str(), operand))
     });
-    let patch = Patch::encode(&steps.collect::<Result<Vec<_>, Refusal>>()?, size_max);
+    let steps = steps.collect::<Result<Vec<_>, Refusal>>()?;
+    let patch = Patch::encode(&steps, size_max);
     Patch::decode(&patch).map_err(Refusal::Malformed)?;
-    Ok(patch.into())
+    Ok((patch.into(), patch_hash(&steps, &update.attributes)))
 }

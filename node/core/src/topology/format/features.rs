@@ -128,6 +128,12 @@ impl Features {
     pub const fn has_dropped_attempts(self) -> bool {
         5 <= self.format
     }
+
+    /// The event of an update has the hash of its patch, and a proposer can tell a peer how a
+    /// repetition varies from the first write under its id.
+    pub const fn has_variations(self) -> bool {
+        5 <= self.format
+    }
 }
 
 #[cfg(test)]

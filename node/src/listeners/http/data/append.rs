@@ -6,12 +6,12 @@ use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use serde::Deserialize;
-use starling_client::{Append, Bytes, ClientError, KeyConflict, Level};
+use starling_client::{Append, Bytes, ClientError, IfDiffers, KeyConflict, Level};
 use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 
 use super::conditions::{Conditions, NO_VERSION};
 use super::content;
-use super::idempotency::IdempotencyKey;
+use super::idempotency::{IdempotencyKey, tell_difference};
 use super::keys::{check_revisions, etag};
 use super::operations::{self, Element, Header, JsonText, List, NoText};
 use super::parameters::{Parameters, Target};
@@ -165,7 +165,7 @@ pub(super) async fn run(
         append = of_key.add_to(&target, next).await?;
     }
     if let Some(name) = IdempotencyKey::of(&headers) {
-        append = append.repeating(name.id(&target, "append"));
+        append = append.repeating(name.id(&target, "append")).if_differs(IfDiffers::Accept);
     }
     let of_several = has_more_keys.then(|| append.clone());
     // The body holds the room for the events until here.
@@ -178,6 +178,7 @@ pub(super) async fn run(
     };
     let mut response = target.data.json(json::appended(&appended))?;
     response.headers_mut().insert(header::ETAG, etag(appended.version));
+    tell_difference(&mut response, appended.differs);
     Ok(response)
 }
 

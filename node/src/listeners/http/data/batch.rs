@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use serde_json::{Map, Value};
-use starling_client::{Action, Bytes, EventInfo, RequestId, Row};
+use starling_client::{Action, Bytes, EventInfo, IfDiffers, RequestId, Row};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::conditions::Conditions;
@@ -139,7 +139,7 @@ impl Batch<'_> {
         let mut write = self.options.apply(write.attributes(attributes));
         if let Some(name) = &self.name {
             let derived = name.derived_id(self.target.keyspace.name(), "batch", &operation.key.0);
-            write = write.repeating(self.only_id.unwrap_or(derived));
+            write = write.repeating(self.only_id.unwrap_or(derived)).if_differs(IfDiffers::Accept);
         }
         let write = match (operation.if_absent.0, operation.if_version) {
             (true, Some(_)) => {
@@ -149,7 +149,10 @@ impl Batch<'_> {
             (false, Some(JsonStamp(stamp))) => write.if_version(stamp),
             (false, None) => write,
         };
-        Ok(json::written(&write.await?))
+        let receipt = write.send_for_receipt().await?;
+        let mut result = json::written(&receipt.written);
+        result.extend(receipt.differs.then(|| ("differs".to_owned(), Value::Bool(true))));
+        Ok(result)
     }
 
     async fn get(&self, key: Bytes) -> Result<(Row, EventInfo), Problem> {

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use starling_client::{Action, Bytes, ClientError, Durability, ErrorCode, Level, Write, Written};
+use starling_client::{Action, Bytes, ClientError, Durability, ErrorCode, Level, Receipt, Write};
 
 use super::conditions::{Conditions, Current, NO_VERSION};
 use super::parameters::Target;
@@ -67,7 +67,7 @@ impl Queue {
         conditions: &Conditions,
         write: Write,
         is_repeated: bool,
-    ) -> Result<Written, Problem> {
+    ) -> Result<Receipt, Problem> {
         let losses_at_arrival = self.losses.load(Ordering::Relaxed);
         let _turn = self.turn().await?;
         let counted_from = losses_at_arrival.max(self.losses_at_win.load(Ordering::Relaxed));
@@ -82,7 +82,7 @@ impl Queue {
             if let Err(problem) = conditions.check(Current { exists, tag: tag.as_deref() }) {
                 // The condition may have held at the write's first try.
                 if is_repeated {
-                    match write.if_version(NO_VERSION).await {
+                    match write.if_version(NO_VERSION).send_for_receipt().await {
                         Err(ClientError::Conflict { .. }) => {}
                         first => return Ok(first?),
                     }
@@ -96,7 +96,7 @@ impl Queue {
                 Some(stamp) => write.clone().if_version(stamp),
                 None => write.clone().if_absent(),
             };
-            match attempt.await {
+            match attempt.send_for_receipt().await {
                 Err(ClientError::Conflict { .. }) => {
                     self.losses.fetch_add(1, Ordering::Relaxed);
                 }
@@ -105,9 +105,9 @@ impl Queue {
                 {
                     takes_plain = false;
                 }
-                Ok(written) if !is_plain => {
+                Ok(receipt) if !is_plain => {
                     self.losses_at_win.store(losses, Ordering::Relaxed);
-                    return Ok(written);
+                    return Ok(receipt);
                 }
                 done => return Ok(done?),
             }

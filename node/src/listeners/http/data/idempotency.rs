@@ -2,11 +2,19 @@
 //! Replicas recognize those ids, so a write of data may be repeated at any node.
 
 use axum::http::{HeaderMap, HeaderValue};
+use axum::response::Response;
 use starling_client::RequestId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::parameters::Target;
 use crate::json;
+
+/// Tells the client if an earlier write under its key was a different one, whose answer it gets.
+pub(super) fn tell_difference(response: &mut Response, differs: bool) {
+    if differs {
+        response.headers_mut().insert("starling-request-differs", HeaderValue::from_static("true"));
+    }
+}
 
 /// The value of the header `Idempotency-Key`.
 #[derive(Clone, Debug)]

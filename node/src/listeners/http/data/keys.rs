@@ -8,11 +8,12 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde_json::{Map, Value};
 use starling_client::{
-    Action, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Row, Stamp, Version, Write,
+    Action, Bytes, Cursor, Durability, EventInfo, IfDiffers, Level, Receipt, RequestId, Row, Stamp,
+    Version, Write,
 };
 
 use super::conditions::Conditions;
-use super::idempotency::IdempotencyKey;
+use super::idempotency::{IdempotencyKey, tell_difference};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{headers, json_response};
@@ -132,24 +133,25 @@ impl Writing {
         let Self { target, options, conditions, repeated } = self;
         let mut write = options.apply(write);
         if let Some(request) = repeated {
-            write = write.repeating(request);
+            write = write.repeating(request).if_differs(IfDiffers::Accept);
         }
-        let written = if conditions.is_empty() {
-            write.await.map_err(Problem::from)
+        let receipt = if conditions.is_empty() {
+            write.send_for_receipt().await.map_err(Problem::from)
         } else if conditions.is_only_absent() {
-            write.if_absent().await.map_err(Problem::from)
+            write.if_absent().send_for_receipt().await.map_err(Problem::from)
         } else if let Some(stamp) = conditions.only_version() {
-            write.if_version(stamp).await.map_err(Problem::from)
+            write.if_version(stamp).send_for_receipt().await.map_err(Problem::from)
         } else {
             let queue = target.data.0.queues.of(&target);
             queue.write(&target, &conditions, write, repeated.is_some()).await
         };
-        let written = match written {
-            Ok(written) => written,
+        let Receipt { written, differs, .. } = match receipt {
+            Ok(receipt) => receipt,
             Err(problem) => return Err(problem.of_key(&target, &target.key).await),
         };
         let mut response = target.data.json(json::written(&written))?;
         response.headers_mut().insert(header::ETAG, etag(written.stamp));
+        tell_difference(&mut response, differs);
         Ok(response)
     }
 }

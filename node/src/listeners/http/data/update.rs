@@ -3,12 +3,12 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use starling_client::{Bytes, RejectionReason, Update, UpdateError};
+use starling_client::{Bytes, IfDiffers, RejectionReason, Update, UpdateError};
 use starling_wire::APPEND_BYTES_MAX;
 
 use super::conditions::Conditions;
 use super::headers::ttl;
-use super::idempotency::IdempotencyKey;
+use super::idempotency::{IdempotencyKey, tell_difference};
 use super::keys::etag;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
@@ -54,6 +54,7 @@ pub(super) async fn run(
         None => StatusCode::NO_CONTENT.into_response(),
     };
     response.headers_mut().insert(header::ETAG, etag(updated.stamp));
+    tell_difference(&mut response, updated.differs);
     Ok(response)
 }
 
@@ -70,7 +71,7 @@ fn with_headers(target: &Target, headers: &HeaderMap) -> Result<Update, Problem>
         ));
     }
     if let Some(name) = IdempotencyKey::of(headers) {
-        update = update.repeating(name.id(target, "update"));
+        update = update.repeating(name.id(target, "update")).if_differs(IfDiffers::Accept);
     }
     Ok(with_ttl(update, ttl(headers)?))
 }

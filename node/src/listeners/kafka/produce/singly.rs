@@ -35,7 +35,7 @@ pub(super) async fn write(
         let requests = together.map(|it| request(target, it, timeout_ms));
         let mut has_failed = false;
         for answer in target.kafka.session.send(requests) {
-            match answer.await {
+            match answer.await.map(|response| response.split_variation().0) {
                 Ok(Response::Written { stamp, .. }) => first = first.or(Some(stamp.0)),
                 _ => has_failed = true,
             }

@@ -55,7 +55,7 @@ pub(super) fn produce(storage: &mut Storage, batch: Event) -> ConditionOutcome {
     cut.conditional.iter().for_each(|event| _ = apply(storage, Mode::Copy, event));
     ask(storage, LogRequest::Decide { log, number, ballot });
     storage.sync().unwrap();
-    outcomes[0]
+    outcomes[0].clone()
 }
 
 /// Batches of 1 to 7 records, with a plain write between some. Returns the keys by offset.
@@ -168,6 +168,7 @@ fn a_producers_sequence_outlives_a_restart() {
         stamp: sibling(stamp(11), 1),
         offset: Some(3),
         revision: None,
+        variation: Variation::default(),
     };
     assert_eq!(produce(&mut storage, batch(12, 3, &keys(2, 0))), repeated);
     for (ms, sequence, count) in [(13, 6, 1), (14, 4, 1), (15, 3, 3)] {

@@ -35,7 +35,7 @@ fn decide(storage: &mut Storage, mut write: OrderedWrite, now_ms: u64) -> Condit
     cut.conditional.iter().for_each(|event| _ = apply(storage, Mode::Copy, event));
     ask(storage, LogRequest::Decide { log, number, ballot });
     storage.sync().unwrap();
-    outcomes[0]
+    outcomes[0].clone()
 }
 
 /// Gets all that is due into the log. Returns the keys.

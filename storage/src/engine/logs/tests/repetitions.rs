@@ -58,7 +58,12 @@ fn every_kind_of_write_is_recognized_for_its_time_and_no_longer() {
     let evaluated = CutBuilder::new(&mut storage, LOG)
         .evaluate_writes(&writes.map(stamped), &BTreeSet::new(), true)
         .unwrap();
-    let repeated = ConditionOutcome::Repeated { stamp: stamp(2), offset: None, revision: None };
+    let repeated = ConditionOutcome::Repeated {
+        stamp: stamp(2),
+        offset: None,
+        revision: None,
+        variation: Variation::default(),
+    };
     assert_eq!(evaluated.outcomes, vec![repeated; 3]);
     assert!(matches!(send(&mut storage, 501), ConditionOutcome::Repeated { .. }));
 

@@ -19,6 +19,7 @@
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Expected, OrderedWrite, StampedWrite};
+use starling_wire::Variation;
 
 use crate::base::error::Refusal;
 use crate::base::limits::transfer_ms;
@@ -282,10 +283,20 @@ impl Coordinator {
     pub(super) fn handle_answer(&mut self, now: Instant, answer: ConditionAnswer) {
         match answer {
             ConditionAnswer::Written(stamp) => {
-                self.finish(Settled::Written { stamp: stamp.0, offset: None, revision: None });
+                let variation = Variation::default();
+                self.finish(Settled::Written {
+                    stamp: stamp.0,
+                    offset: None,
+                    revision: None,
+                    variation,
+                });
             }
             ConditionAnswer::Appended { stamp, offset, revision } => {
-                self.finish(Settled::Written { stamp: stamp.0, offset, revision });
+                let variation = Variation::default();
+                self.finish(Settled::Written { stamp: stamp.0, offset, revision, variation });
+            }
+            ConditionAnswer::Repeated { stamp, offset, revision, variation } => {
+                self.finish(Settled::Written { stamp: stamp.0, offset, revision, variation });
             }
             ConditionAnswer::Conflict(newest) => {
                 self.finish(Settled::Conflict(newest.map(|it| it.0)));

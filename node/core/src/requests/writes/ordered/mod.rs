@@ -14,7 +14,7 @@ mod ticks;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{LogId, OrderedWrite};
 use starling_wire::codec::WireStamp;
-use starling_wire::{REQUEST_ID_REUSED, Response};
+use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
 use super::Writes;
 use crate::base::error::Refusal;
@@ -29,6 +29,7 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
+use crate::topology::format::Features;
 pub(super) use admission::{admit, handle, resume};
 pub(crate) use admission::{serve, submit};
 pub(super) use forwarded::Forwarded;
@@ -209,6 +210,36 @@ fn queue(
     Ok(())
 }
 
+/// Tells the outcome of a forwarded write, as far as the cluster's data format can.
+fn answer_to_peer(features: Features, write: &OrderedWrite, settled: Settled) -> ConditionAnswer {
+    let reused = if features.has_reused_id_outcome() {
+        ConditionAnswer::Reused
+    } else {
+        ConditionAnswer::Refused
+    };
+    match settled {
+        Settled::Written { stamp, offset, revision, variation } => {
+            let stamp = WireStamp(stamp);
+            if variation != Variation::default() && features.has_variations() {
+                ConditionAnswer::Repeated { stamp, offset, revision, variation }
+            } else if !variation.places.is_empty() {
+                // Without the places, the client would derive wrong stamps.
+                reused
+            } else if needs_append(write) {
+                ConditionAnswer::Appended { stamp, offset, revision }
+            } else {
+                ConditionAnswer::Written(stamp)
+            }
+        }
+        Settled::Conflict(newest) => ConditionAnswer::Conflict(newest.map(WireStamp)),
+        Settled::Reused => reused,
+        Settled::Updated(stamp, payload) => {
+            ConditionAnswer::Updated { stamp: stamp.into(), payload: payload.into() }
+        }
+        Settled::Rejected(rejected) => ConditionAnswer::Rejected(rejected),
+    }
+}
+
 impl OrderedWork {
     fn answer(&self, writes: &mut Writes, kernel: &mut Kernel, result: Result<Settled, Refusal>) {
         let write = &self.machine.write;
@@ -219,22 +250,9 @@ impl OrderedWork {
             },
             Origin::Peer { node, op } => {
                 let answer = match result {
-                    Ok(Settled::Written { stamp, offset, revision }) if needs_append(write) => {
-                        ConditionAnswer::Appended { stamp: stamp.into(), offset, revision }
-                    }
-                    Ok(Settled::Written { stamp, .. }) => ConditionAnswer::Written(stamp.into()),
-                    Ok(Settled::Conflict(newest)) => {
-                        ConditionAnswer::Conflict(newest.map(WireStamp))
-                    }
-                    Ok(Settled::Reused) if kernel.features().has_reused_id_outcome() => {
-                        ConditionAnswer::Reused
-                    }
-                    Ok(Settled::Updated(stamp, payload)) => {
-                        ConditionAnswer::Updated { stamp: stamp.into(), payload: payload.into() }
-                    }
-                    Ok(Settled::Rejected(rejected)) => ConditionAnswer::Rejected(rejected),
+                    Ok(settled) => answer_to_peer(kernel.features(), write, settled),
                     Err(_) if self.machine.may_happen => ConditionAnswer::Unknown,
-                    Ok(Settled::Reused) | Err(_) => ConditionAnswer::Refused,
+                    Err(_) => ConditionAnswer::Refused,
                 };
                 kernel.send(node, PeerMessage::Judged { op, answer });
                 kernel.served(node);
@@ -244,6 +262,7 @@ impl OrderedWork {
                 writes.expired.push_back((write.log(), is_written));
             }
             Origin::Erasure { flight } => {
+                writes.forget_contents();
                 let stamp = result.and_then(|it| {
                     if let Settled::Written { stamp, .. } = it { Ok(stamp) } else { Err(LOST) }
                 });
@@ -264,25 +283,28 @@ impl OrderedWork {
 
     fn response(&self, kernel: &Kernel, settled: Settled) -> Result<Response, Refusal> {
         match (settled, &self.machine.write) {
-            (Settled::Written { stamp, offset, revision }, OrderedWrite::Append(..)) => {
+            (Settled::Written { stamp, offset, revision, variation }, OrderedWrite::Append(..)) => {
                 let log = self.machine.write.log();
                 // If the keyspace has been dropped, the partition is unknown, but the write did
                 // happen. So the error must not say that nothing happened.
                 let keyspace = kernel.keyspaces.get_id(log.keyspace).ok_or(LOST)?;
                 let partitioning = kernel.cluster.partitioning(keyspace);
                 let partition = partitioning.partition_at(log.partition).ok_or(LOST)?;
-                Ok(Response::Appended { partition, stamp: stamp.into(), offset, revision })
+                Ok(FirstAnswer::Appended { partition, stamp: stamp.into(), offset, revision }
+                    .with(variation))
             }
             (Settled::Updated(stamp, payload), _) => {
                 Ok(Response::Updated { stamp: stamp.into(), payload: Some(payload.into()) })
             }
-            (Settled::Written { stamp, .. }, OrderedWrite::Update(..)) => {
-                Ok(Response::Updated { stamp: stamp.into(), payload: None })
+            (Settled::Written { stamp, variation, .. }, OrderedWrite::Update(..)) => {
+                Ok(FirstAnswer::Updated { stamp: stamp.into() }.with(variation))
             }
             (Settled::Rejected(rejected), _) => Ok(Response::Rejected(rejected)),
-            (Settled::Written { stamp, .. }, _) => {
+            (Settled::Written { stamp, variation, .. }, _) => {
                 let acks = u8::try_from(self.machine.acks).expect("a key has at most 16 homes");
-                Ok(Response::Written { stamp: stamp.into(), superseded: false, acks, late: false })
+                let stamp = stamp.into();
+                Ok(FirstAnswer::Written { stamp, superseded: false, acks, late: false }
+                    .with(variation))
             }
             (Settled::Conflict(newest), _) => {
                 Ok(Response::Conflict { newest: newest.max(self.newest).map(WireStamp) })
