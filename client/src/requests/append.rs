@@ -37,6 +37,7 @@ pub struct Append {
     checks: Vec<(Blob, Expectation)>,
     ttl: Option<Ttl>,
     name: Option<RequestId>,
+    aliases: Vec<RequestId>,
     /// An earlier request used this id.
     repeated: bool,
     if_differs: IfDiffers,
@@ -86,7 +87,8 @@ pub struct Appended {
     /// The offsets of the events in the partition's log. `None` if an earlier attempt had already
     /// written the append, and retention has dropped it from the log since.
     pub offsets: Option<Range<u64>>,
-    /// The stamp of each event.
+    /// The stamp of each event, in the order in which the events were added. If an earlier attempt
+    /// had its keys in another order, the log has them in that order.
     pub stamps: Vec<Stamp>,
     /// The stamp of the last event. Pass it to [`Append::expect`] in the next append.
     pub version: Stamp,
@@ -113,6 +115,7 @@ impl Append {
             checks: Vec::new(),
             ttl: None,
             name: None,
+            aliases: Vec::new(),
             repeated: false,
             if_differs: IfDiffers::default(),
             options: Options::default(),
@@ -214,13 +217,20 @@ impl Append {
         self
     }
 
-    /// Repeats an append that failed with [`ClientError::Unknown`]. The keys and events must be the
-    /// same as before. If the first attempt took effect, the repeat returns its result without
-    /// checking the expectations again. A repeat with other keys or another number of events is
-    /// refused.
+    /// Repeats an append that failed with [`ClientError::Unknown`]. The keys and their events must
+    /// be the same as before, but the keys may come in another order. If the first attempt took
+    /// effect, the repeat returns its result without checking the expectations again. A repeat with
+    /// other keys or another number of events is refused.
     pub fn repeating(mut self, request: RequestId) -> Self {
         self.name = Some(request);
         self.repeated = true;
+        self
+    }
+
+    /// Names the ids that the append has if another of its keys comes first. Needs protocol 4.
+    #[doc(hidden)] // for the HTTP listener, which derives an id from the first key
+    pub fn aliases(mut self, aliases: Vec<RequestId>) -> Self {
+        self.aliases = aliases;
         self
     }
 
@@ -260,8 +270,7 @@ impl Append {
             Response::Appended { partition, stamp, offset, revision } => {
                 let differs = call.variation().differs;
                 self.if_differs.check(differs, &self.keyspace.name, call.id())?;
-                let stamps = (0..).take(self.count()).map(|ticks| sibling(stamp.0, ticks));
-                let stamps = stamps.collect::<Vec<_>>();
+                let stamps = self.stamps(stamp.0, &call.variation().places);
                 let count = self.count() as u64;
                 let versions = self.keys().scan(0, |end, of_key| {
                     *end += of_key.events.len();
@@ -313,6 +322,20 @@ impl Append {
         self.keys().map(|of_key| of_key.events.len()).sum()
     }
 
+    /// The stamp of each event, if the append begins at `first`. `places` says where each key
+    /// begins, if an earlier attempt had another order.
+    fn stamps(&self, first: Stamp, places: &[u16]) -> Vec<Stamp> {
+        let mut places = places.iter().copied().map(i64::from);
+        let mut next = 0;
+        let mut stamps = Vec::with_capacity(self.count());
+        for of_key in self.keys() {
+            let from = places.next().unwrap_or(next);
+            next = from + i64::try_from(of_key.events.len()).expect("at most 1,024");
+            stamps.extend((from..next).map(|ticks| sibling(first, ticks)));
+        }
+        stamps
+    }
+
     /// Builds the request, or fails if every node would refuse it.
     fn request(&self) -> Result<Request, ClientError> {
         let count = self.count() + self.checks.len();
@@ -332,7 +355,13 @@ impl Append {
             );
             return refuse(ErrorCode::PayloadTooLarge, problem);
         }
-        Ok(Request::Append { keyspace: self.keyspace.name.clone(), keys: keys.into() })
+        let keyspace = self.keyspace.name.clone();
+        let keys = keys.into();
+        Ok(if self.aliases.is_empty() {
+            Request::Append { keyspace, keys }
+        } else {
+            Request::AppendWithAliases { keyspace, keys, aliases: self.aliases.clone().into() }
+        })
     }
 }
 

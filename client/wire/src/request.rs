@@ -474,6 +474,17 @@ pub enum Request {
     Erasures(crate::ErasuresRequest),
     /// The node's HTTP address and memory.
     Process,
+    /// As [`Self::Append`], for a client that derives the id of an append from its first key.
+    AppendWithAliases {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// The keys and their events.
+        keys: List<KeyEvents>,
+        /// The ids that the append has if another key comes first: at most
+        /// [`crate::APPEND_EVENTS_MAX`]. If one of them has written these keys, this is a
+        /// repetition.
+        aliases: List<RequestId>,
+    },
 }
 
 impl Request {
@@ -481,7 +492,9 @@ impl Request {
     pub fn payload_size(&self) -> usize {
         match self {
             Self::Write { attributes, payload, .. } => attributes.len() + payload.len(),
-            Self::Append { keys, .. } => keys.iter().map(KeyEvents::size).sum(),
+            Self::Append { keys, .. } | Self::AppendWithAliases { keys, .. } => {
+                keys.iter().map(KeyEvents::size).sum()
+            }
             Self::Update { update, .. } => update.size(),
             Self::Import { request: ImportRequest::Events { events, .. }, .. } => {
                 events.iter().map(Row::size).sum()
@@ -534,6 +547,7 @@ impl Request {
             | Self::Range { .. }
             | Self::Append { .. }
             | Self::Load => 2,
+            Self::AppendWithAliases { .. } => 4,
         }
     }
 }

@@ -78,6 +78,7 @@ impl<'a> Need<'a> {
         match request {
             Request::Write { keyspace, .. }
             | Request::Append { keyspace, .. }
+            | Request::AppendWithAliases { keyspace, .. }
             | Request::Update { keyspace, .. } => Self::In(Right::Write, keyspace),
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }

@@ -203,9 +203,10 @@ fn count(batch: &Batch, action: Action) -> u64 {
 
 fn kind_of(request: &Request) -> Option<Kind> {
     match request {
-        Request::Write { .. } | Request::Append { .. } | Request::Update { .. } => {
-            Some(Kind::Write)
-        }
+        Request::Write { .. }
+        | Request::Append { .. }
+        | Request::AppendWithAliases { .. }
+        | Request::Update { .. } => Some(Kind::Write),
         Request::Get { .. }
         | Request::History { .. }
         | Request::Scan { .. }
@@ -221,7 +222,9 @@ fn touch_of<'a>(core: &Core, request: &'a Request) -> Option<Touch<'a>> {
         | Request::Update { keyspace, key, .. }
         | Request::Get { keyspace, key, .. }
         | Request::History { keyspace, key, .. } => (keyspace, key),
-        Request::Append { keyspace, keys } => (keyspace, &keys.first()?.key),
+        Request::Append { keyspace, keys } | Request::AppendWithAliases { keyspace, keys, .. } => {
+            (keyspace, &keys.first()?.key)
+        }
         _ => return None,
     };
     touch(core, kind_of(request)?, core.keyspaces().get(keyspace)?, key)

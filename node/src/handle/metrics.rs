@@ -50,7 +50,9 @@ impl Asked {
             Request::Write { action: Action::Delete, keyspace, level, .. } => {
                 ("delete", keyspace, level)
             }
-            Request::Append { .. } => return Self { kind: "append", level: "quorum" },
+            Request::Append { .. } | Request::AppendWithAliases { .. } => {
+                return Self { kind: "append", level: "quorum" };
+            }
             Request::Update { .. } => return Self { kind: "update", level: "quorum" },
             Request::Get { keyspace, level, .. } => ("get", keyspace, level),
             Request::History { keyspace, level, .. } => ("history", keyspace, level),

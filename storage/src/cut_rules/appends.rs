@@ -19,9 +19,13 @@ impl CutBuilder<'_> {
         &self,
         events: &[Event],
         expected: &[Expected],
+        aliases: &[RequestId],
         now_ms: u64,
         taken: &Taken,
     ) -> Result<Evaluation, Error> {
+        if let Some(repeated) = self.find_reordered(events, aliases, taken)? {
+            return Ok((repeated, Vec::new()));
+        }
         // If an earlier attempt wrote `event` with `stamp`, gives the stamp of that attempt's first
         // event.
         let first_of = |event: &Event, stamp| sibling(stamp, -i64::from(part(event).before));

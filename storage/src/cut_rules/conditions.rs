@@ -19,6 +19,12 @@ pub(super) enum Verdict {
     Conflict(Option<Stamp>),
 }
 
+/// Whether a deliberate bug hides the earlier attempts of this event's request.
+pub(super) fn forgets_attempts(event: &Event) -> bool {
+    (mutation::is(Mutation::AppendAgain) && Annotation::is_in(&event.attributes))
+        || mutation::is(Mutation::ForgetInflight)
+}
+
 impl CutBuilder<'_> {
     pub(super) fn evaluate_conditional(
         &self,
@@ -128,9 +134,7 @@ impl CutBuilder<'_> {
     /// The stamp of the event that `event`'s request has already written to the key, in this cut or
     /// an earlier one.
     pub(super) fn made_before(&self, event: &Event, taken: &Taken) -> Result<Option<Stamp>, Error> {
-        let is_forgotten =
-            mutation::is(Mutation::AppendAgain) && Annotation::is_in(&event.attributes);
-        if is_forgotten || mutation::is(Mutation::ForgetInflight) {
+        if forgets_attempts(event) {
             return Ok(None);
         }
         let made = taken.made.get(&(event.request, event.key.clone())).copied();

@@ -6,6 +6,7 @@
 //! writes       the ordered writes of a cut, each by the rule of its kind:
 //! conditions   conditional writes and producers' records
 //! appends      appends
+//! reordered    appends that are repeated with their keys in another order
 //! updates      patches of values
 //! sequences    producers' batches
 //! expiries     values whose time is over
@@ -24,6 +25,7 @@ mod conditions;
 mod expiries;
 mod marks;
 mod offers;
+mod reordered;
 mod replica_view;
 mod sequences;
 mod updates;

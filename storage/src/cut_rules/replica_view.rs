@@ -61,6 +61,14 @@ pub(crate) trait ReplicaView {
     /// The events with the request and key of this one that the replica remembers.
     fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error>;
 
+    /// The first of `events` to whose key `request` has written, and the stamp of what it wrote.
+    /// The events are of one write.
+    fn made_among(
+        &self,
+        request: RequestId,
+        events: &[&Event],
+    ) -> Result<Option<(usize, Stamp)>, Error>;
+
     /// The last record that the producer of a batch has in the log.
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error>;
 

@@ -11,8 +11,8 @@ use crate::ConditionOutcome::{Conflict, Repeated, Taken};
 use crate::batch::{self, NewRecord, Writer};
 use crate::{
     Action, Annotation, Change, ConditionOutcome, Cut, Error, Event, Expected, Horizon, KeyspaceId,
-    LogId, Logged, Marks, OrderedWrite, Page, PartitionCursor, RequestId, Role, StampedWrite,
-    Variation,
+    LogId, Logged, Marks, OrderedWrite, Page, Part, PartitionCursor, RequestId, Role, StampedWrite,
+    Variation, sibling,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -106,6 +106,15 @@ impl ReplicaView for Fake {
 
     fn attempts(&self, _: &Event) -> Result<Vec<Stamp>, Error> {
         Ok(Vec::new())
+    }
+
+    fn made_among(
+        &self,
+        request: RequestId,
+        events: &[&Event],
+    ) -> Result<Option<(usize, Stamp)>, Error> {
+        let made = |event: &Event| self.newest(|it| it.request == request && it.key == event.key);
+        Ok(events.iter().enumerate().find_map(|(at, event)| Some((at, made(event)?.stamp))))
     }
 
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
@@ -263,4 +272,52 @@ fn a_repeated_update_is_compared_by_its_patch() {
     assert!(!differs(&update(10, None), Some(2)), "an earlier data format has stored no hash");
     first.redact();
     assert_eq!(Annotation::of(&first.attributes).patch_hash, None);
+}
+
+/// An append of so many events for each key, from the stamp of `ms` on, by the request of `client`.
+fn append(ms: u64, client: u64, keys: &[(&'static str, u16)], aliases: &[u64]) -> OrderedWrite {
+    let id = |client| RequestId { client, sequence: 1 };
+    let count: u16 = keys.iter().map(|it| it.1).sum();
+    let of_keys =
+        keys.iter().flat_map(|&(key, of_key)| (0..of_key).map(move |at| (key, at, of_key)));
+    let mut events = Vec::new();
+    for (before, (key, key_before, of_key)) in (0_u16..).zip(of_keys) {
+        let part = Part {
+            before,
+            after: count - before - 1,
+            key_before,
+            key_after: of_key - key_before - 1,
+        };
+        events.push(Event {
+            stamp: sibling(stamp(ms), before.into()),
+            request: id(client).of_part(before),
+            repeated: true,
+            attributes: Annotation { part, ..Annotation::default() }.alone(),
+            ..put(key, ms)
+        });
+    }
+    let expected = vec![Expected::Older; events.len()];
+    OrderedWrite::Append(events, expected, Vec::new(), aliases.iter().copied().map(id).collect())
+}
+
+#[test]
+fn an_append_is_recognized_with_its_keys_in_any_order() {
+    let first = append(10, 1, &[("a", 2), ("b", 1), ("c", 3)], &[]);
+    let repeated = |places: &[u16]| {
+        let variation = Variation { differs: false, places: places.to_vec() };
+        Repeated { stamp: stamp(10), offset: None, revision: None, variation }
+    };
+    for (again, wanted) in [
+        (append(20, 1, &[("a", 2), ("b", 1), ("c", 3)], &[]), repeated(&[])),
+        (append(20, 1, &[("a", 2), ("c", 3), ("b", 1)], &[]), repeated(&[0, 3, 2])),
+        (append(20, 1, &[("b", 1), ("a", 2), ("c", 3)], &[]), repeated(&[2, 0, 3])),
+        (append(20, 2, &[("c", 3), ("b", 1), ("a", 2)], &[3, 1]), repeated(&[3, 2, 0])),
+        (append(20, 2, &[("b", 1), ("a", 2)], &[1]), ConditionOutcome::Reused),
+        (append(20, 2, &[("c", 3), ("b", 1), ("a", 2)], &[3]), Taken),
+    ] {
+        let again = stamped(again);
+        let (_, outcomes) = Fake::new(&[], &[]).cut(&[], &[stamped(first.clone()), again.clone()]);
+        assert_eq!(outcomes[1], wanted, "in the same cut");
+        assert_eq!(Fake::new(first.events(), &[]).cut(&[], &[again]).1, [wanted]);
+    }
 }

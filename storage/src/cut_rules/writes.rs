@@ -109,8 +109,9 @@ impl CutBuilder<'_> {
                 OrderedWrite::Conditional(event, expected) => {
                     self.evaluate_conditional(event, *expected, now_ms, &taken)?
                 }
-                OrderedWrite::Append(events, expected, checks) => {
-                    let evaluation = self.evaluate_append(events, expected, now_ms, &taken)?;
+                OrderedWrite::Append(events, expected, checks, aliases) => {
+                    let evaluation =
+                        self.evaluate_append(events, expected, aliases, now_ms, &taken)?;
                     match self.evaluate_checks(&events[0], checks, now_ms, &taken)? {
                         Err(newest) if evaluation.0 == ConditionOutcome::Taken => conflict(newest),
                         seen => {

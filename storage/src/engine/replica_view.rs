@@ -5,7 +5,9 @@ use starling_clock::Stamp;
 use super::Storage;
 use crate::cut_rules::{EarlierBatch, LastRecord, ReplicaView};
 use crate::tree::Limits;
-use crate::{Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor};
+use crate::{
+    Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor, RequestId,
+};
 
 impl ReplicaView for Storage {
     fn logged_up_to(&self, log: LogId) -> Stamp {
@@ -83,6 +85,14 @@ impl ReplicaView for Storage {
 
     fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
         self.attempts_of(event)
+    }
+
+    fn made_among(
+        &self,
+        request: RequestId,
+        events: &[&Event],
+    ) -> Result<Option<(usize, Stamp)>, Error> {
+        self.find_among(request, events)
     }
 
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {

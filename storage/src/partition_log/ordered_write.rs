@@ -5,7 +5,7 @@ use std::slice;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Event, LogId, Rejected};
+use starling_event::{Event, LogId, Rejected, RequestId};
 
 /// Events that are stored only if a cut takes them: at least one, of one log, in stamp order. A
 /// list of [`Expected`] has an entry for each event.
@@ -14,8 +14,10 @@ pub enum OrderedWrite {
     /// A put or a delete with a condition.
     Conditional(Event, Expected),
     /// The events of one request, with [annotations](crate::Annotation) that give their places. If
-    /// any was made before, all were. Only the first event of each key expects something.
-    Append(Vec<Event>, Vec<Expected>, Vec<Check>),
+    /// any was made before, all were. Only the first event of each key expects something. The
+    /// last list has its *aliases*: other ids that it may have been sent under, with its keys in
+    /// another order.
+    Append(Vec<Event>, Vec<Expected>, Vec<Check>, Vec<RequestId>),
     /// A put whose payload is a [patch](crate::json::Patch). The cut gets the value that results.
     Update(Event, Expected),
     /// A producer's records, each with its own request. The cut leaves out those that the log has.
@@ -41,7 +43,7 @@ impl OrderedWrite {
             Self::Conditional(event, expected) | Self::Update(event, expected) => {
                 (slice::from_ref(event), slice::from_ref(expected))
             }
-            Self::Append(events, expected, _)
+            Self::Append(events, expected, ..)
             | Self::Records(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &[]),
@@ -54,7 +56,7 @@ impl OrderedWrite {
             Self::Conditional(event, expected) | Self::Update(event, expected) => {
                 (slice::from_mut(event), slice::from_mut(expected))
             }
-            Self::Append(events, expected, _)
+            Self::Append(events, expected, ..)
             | Self::Records(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &mut []),
@@ -68,7 +70,7 @@ impl OrderedWrite {
 
     /// Its conditions on other keys.
     pub fn checks(&self) -> &[Check] {
-        if let Self::Append(_, _, checks) = self { checks } else { &[] }
+        if let Self::Append(_, _, checks, _) = self { checks } else { &[] }
     }
 
     /// The number of its events and checks. Each may bring another event into the cut.
@@ -90,7 +92,7 @@ impl OrderedWrite {
     pub fn has_condition(&self) -> bool {
         match self {
             Self::Conditional(..) | Self::Batches { .. } | Self::Expiries(..) => true,
-            Self::Append(_, expected, checks) => {
+            Self::Append(_, expected, checks, _) => {
                 !checks.is_empty() || expected.iter().any(|it| it.is_condition())
             }
             Self::Update(_, expected) => expected.is_condition(),

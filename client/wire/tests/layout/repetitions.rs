@@ -1,6 +1,15 @@
 //! Samples of repeated writes.
 
-use starling_wire::{FirstAnswer, Response, Variation, WireStamp};
+use starling_wire::{
+    Expectation, FirstAnswer, KeyEvents, List, Request, RequestId, Response, Variation, WireStamp,
+};
+
+pub(crate) fn request() -> Request {
+    let key = b"k".to_vec().into();
+    let keys = vec![KeyEvents { key, expected: Expectation::Absent, events: List::default() }];
+    let aliases = vec![RequestId { client: 300, sequence: 2 }].into();
+    Request::AppendWithAliases { keyspace: "orders".into(), keys: keys.into(), aliases }
+}
 
 pub(crate) fn responses(stamp: WireStamp) -> Vec<Response> {
     let answers = [

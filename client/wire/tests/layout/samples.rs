@@ -171,6 +171,7 @@ fn requests() -> Vec<Request> {
     requests.push(Request::Append { keyspace: "orders".into(), keys: keys.to_vec().into() });
     requests.extend(crate::erasing::requests(self::version().stamp));
     requests.extend(crate::fields::requests(self::version()));
+    requests.push(crate::repetitions::request());
     requests
 }
 
@@ -398,8 +399,7 @@ fn responses() -> Vec<Response> {
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(crate::fields::responses(version()));
-    responses.extend(crate::repetitions::responses(version().stamp));
-    responses
+    [responses, crate::repetitions::responses(version().stamp)].concat()
 }
 
 fn load() -> NodeLoad {

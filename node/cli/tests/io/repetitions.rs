@@ -1,19 +1,43 @@
 //! Writes that come again under their request id, at nodes that have not seen them.
 
-use serde_json::Value;
-use starling_client::{IfDiffers, NodeId};
+use serde_json::{Value, json};
+use starling_client::{
+    Client, ClientConfig, Credentials, IfDiffers, Keyspace, KeyspaceDefinition, KeyspaceSettings,
+    NodeId, TlsFiles,
+};
+use starling_core::format::NEWEST;
 
-use crate::harness::cluster::Cluster;
-use crate::http_data::Answer;
-use crate::http_semantics::start;
+use crate::harness::founders::{Founders, wait_until_complete};
+use crate::harness::{Node, free_ports, in_time, until};
+use crate::http_data::{Answer, ask};
+use crate::http_semantics::{client, start};
 
 const ONCE: &[&str] = &["Idempotency-Key: once"];
 
-fn cluster_with_bank() -> Cluster {
-    let cluster = Cluster::start(&[]);
-    cluster.succeeds("status --wait-complete --wait-format 5");
-    cluster.succeeds("keyspace create bank --key-separator #");
-    cluster
+#[tokio::test]
+async fn a_put_is_recognized_after_a_hurried_erasure_and_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = start(&dir, &[]);
+    let admin = client(&node).await;
+    let settings = KeyspaceSettings {
+        name: "states".into(),
+        history_versions_max: Some(1),
+        ..KeyspaceSettings::default()
+    };
+    admin.create_keyspace(settings).await.unwrap();
+    let states = admin.keyspace("states");
+    let paid = states.put("order", "paid").await.unwrap();
+    states.put("order", "shipped").await.unwrap();
+    states.put("other", "x").await.unwrap();
+    states.erase("other").await.unwrap();
+    until(async || admin.hurry_erasures().await.unwrap().is_done()).await;
+    assert_eq!(node.terminate(), Some(0));
+
+    let node = start(&dir, &[]);
+    let states = client(&node).await.keyspace("states");
+    let again = states.put("order", "paid").repeating(paid.request).await.unwrap();
+    assert_eq!((again.stamp, again.superseded), (paid.stamp, true));
+    assert_eq!(states.get("order").await.unwrap().unwrap().payload, "shipped");
 }
 
 #[tokio::test]
@@ -48,13 +72,31 @@ async fn http_tells_that_a_request_differs() {
     }
 }
 
+/// Two of the three nodes forward an ordered write, so the peer messages are tested too.
 #[tokio::test]
-async fn every_node_compares_a_repetition_with_the_first_request() {
-    let cluster = cluster_with_bank();
-    let bank = cluster.client().await.keyspace("bank");
+async fn every_node_tells_how_a_repetition_varies() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
+    let files = TlsFiles::of_client(&dir.path().join("tls-1"));
+    let config =
+        ClientConfig::new([nodes[0].address.to_string()], Credentials::from_files(&files).unwrap());
+    let admin = in_time(Client::connect(config)).await.unwrap();
+    wait_until_complete(&admin, 3).await;
+    for node in (1..=3).map(NodeId) {
+        until(async || admin.release(node).await.is_ok_and(|it| it.format == NEWEST)).await;
+    }
+    let settings = KeyspaceSettings { name: "bank".into(), ..KeyspaceSettings::default() };
+    let bank = KeyspaceDefinition::new(settings).with_key_separator(b'#');
+    admin.define_keyspace(bank).await.unwrap();
+    let bank = admin.keyspace("bank");
+    check_differences(&bank).await;
+    check_orders(&bank, &nodes).await;
+}
+
+async fn check_differences(bank: &Keyspace) {
     let debit = bank.update("7").add("cents", -30).await.unwrap();
     let put = bank.put("8", "paid").await.unwrap();
-    for node in cluster.nodes.keys().copied().map(NodeId) {
+    for node in (1..=3).map(NodeId) {
         let update = |cents: i32| {
             bank.update("7").add("cents", cents).repeating(debit.request).coordinator(node)
         };
@@ -66,4 +108,31 @@ async fn every_node_compares_a_repetition_with_the_first_request() {
     }
     assert_eq!(bank.get("7").await.unwrap().unwrap().payload, r#"{"cents":-30}"#);
     assert_eq!(bank.get("8").await.unwrap().unwrap().payload, "paid");
+}
+
+/// An append happens once, whatever the order of its keys.
+async fn check_orders(bank: &Keyspace, nodes: &[Node]) {
+    let first = bank.append("7#a").events(["1", "2"]).key("7#b").event("3").await.unwrap();
+    let reordered = bank.append("7#b").event("3").key("7#a").events(["1", "2"]);
+    let a = r#""key":"8#a","events":[{"json":1},{"json":2}]"#;
+    let b = r#""key":"8#b","events":[{"json":3}]"#;
+    let send = async |node: &Node, one: &str, other: &str| {
+        let body = format!(r#"{{{one},"more_keys":[{{{other}}}]}}"#);
+        let (status, text) = ask(node, "POST /v1/keyspaces/bank/append", ONCE, &body).await;
+        assert_eq!(status, 200, "{text}");
+        serde_json::from_str::<Value>(&text).unwrap()
+    };
+    let stamps = send(&nodes[0], a, b).await["stamps"].take();
+    for (id, node) in (1..).zip(nodes) {
+        let again =
+            reordered.clone().repeating(first.request).coordinator(NodeId(id)).await.unwrap();
+        assert_eq!(again.stamps, [2, 0, 1].map(|at| first.stamps[at]));
+        assert_eq!(again.versions, [first.versions[1], first.versions[0]]);
+        assert!(!again.differs && again.offsets == first.offsets);
+        let again = send(node, b, a).await;
+        assert_eq!(again["stamps"], json!([stamps[2], stamps[0], stamps[1]]));
+        assert_eq!(again["stamp"], stamps[1]);
+    }
+    assert_eq!(bank.get("7#b").await.unwrap().unwrap().stamp, first.version);
+    assert_eq!(stamps[2], bank.get("8#b").await.unwrap().unwrap().stamp.to_string());
 }

@@ -92,6 +92,7 @@ impl Core {
             }
             Request::Write { .. }
             | Request::Append { .. }
+            | Request::AppendWithAliases { .. }
             | Request::Update { .. }
             | Request::Get { .. }
             | Request::History { .. }
@@ -133,7 +134,10 @@ impl Core {
                 writes.handle(kernel, client, header, &write)
             }
             Request::Append { keyspace, keys } => {
-                append::handle(writes, kernel, client, &header, &keyspace, &keys)
+                append::handle(writes, kernel, client, &header, &keyspace, &keys, Vec::new())
+            }
+            Request::AppendWithAliases { keyspace, keys, aliases } => {
+                append::handle(writes, kernel, client, &header, &keyspace, &keys, aliases.0)
             }
             Request::Update { keyspace, key, update } => {
                 update::handle(writes, kernel, client, &header, (&keyspace, key.0), update)

@@ -4,7 +4,7 @@
 //! `Judge` and `Append` do not name the kind of their write, so decoding has to infer the kind from
 //! the contents. This file is the only place that does so.
 
-use starling_storage::{Event, Expected, KEY_SIZE_MAX, OrderedWrite};
+use starling_storage::{Event, Expected, KEY_SIZE_MAX, OrderedWrite, RequestId};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
@@ -19,6 +19,13 @@ pub enum OrderedKind {
     Update,
     /// An append that checks these keys.
     Checked(List<(Blob, WireExpected)>),
+    /// From data format 5 on: an append that may have happened under other ids.
+    Aliased {
+        /// As in `Checked`, but there may be none.
+        checks: List<(Blob, WireExpected)>,
+        /// Those ids.
+        aliases: List<RequestId>,
+    },
 }
 
 impl OrderedKind {
@@ -26,6 +33,9 @@ impl OrderedKind {
         let checks = write.checks().iter().map(|(key, it)| (Blob(key.clone()), (*it).into()));
         match write {
             OrderedWrite::Update(..) => Some(Self::Update),
+            OrderedWrite::Append(.., aliases) if !aliases.is_empty() => {
+                Some(Self::Aliased { checks: checks.collect(), aliases: aliases.clone().into() })
+            }
             _ if write.checks().is_empty() => None,
             _ => Some(Self::Checked(checks.collect())),
         }
@@ -34,30 +44,33 @@ impl OrderedKind {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Update => 0,
-            Self::Checked(checks) => checks.iter().map(|(key, _)| key.len()).sum(),
+            Self::Checked(checks) | Self::Aliased { checks, .. } => {
+                checks.iter().map(|(key, _)| key.len()).sum()
+            }
         }
     }
 
     /// Turns a write that was decoded as a plain append into a write of this kind. Returns `None`
     /// if the result would be malformed.
     fn complete(self, write: OrderedWrite) -> Option<OrderedWrite> {
-        let OrderedWrite::Append(mut events, expected, _) = write else { return None };
-        let is_compared = expected[0] != Expected::Anything;
+        let OrderedWrite::Append(mut events, expected, ..) = write else { return None };
+        let (checks, aliases) = match self {
+            Self::Update => {
+                let is_valid = events.len() == 1 && expected[0] != Expected::Anything;
+                return is_valid.then(|| OrderedWrite::Update(events.remove(0), expected[0]));
+            }
+            Self::Checked(checks) => (checks, List::default()),
+            Self::Aliased { checks, aliases } => (checks, aliases),
+        };
         let check = |(key, expected): (Blob, WireExpected)| {
             (1..=KEY_SIZE_MAX).contains(&key.len()).then_some(key.0).zip(expected.of_key())
         };
-        let write = match self {
-            Self::Update if events.len() == 1 => {
-                OrderedWrite::Update(events.remove(0), expected[0])
-            }
-            Self::Update => return None,
-            Self::Checked(checks) => OrderedWrite::Append(
-                events,
-                expected,
-                checks.0.into_iter().map(check).collect::<Option<_>>()?,
-            ),
-        };
-        (is_compared && write.count() <= APPEND_EVENTS_MAX).then_some(write)
+        // Only an append without any condition stops comparing its keys.
+        let is_valid = (expected[0] != Expected::Anything || checks.is_empty())
+            && events.len() + checks.len() <= APPEND_EVENTS_MAX
+            && aliases.len() <= APPEND_EVENTS_MAX;
+        let checks = checks.0.into_iter().map(check).collect::<Option<_>>()?;
+        is_valid.then_some(OrderedWrite::Append(events, expected, checks, aliases.0))
     }
 }
 
@@ -152,7 +165,7 @@ fn decode_write(
     if first.role().is_expiry() {
         (!is_atomic).then_some(OrderedWrite::Expiries(events, expected))
     } else if is_atomic {
-        Some(OrderedWrite::Append(events, expected, Vec::new()))
+        Some(OrderedWrite::Append(events, expected, Vec::new(), Vec::new()))
     } else if expected.iter().any(|it| it.is_condition()) {
         (events.len() == 1).then(|| OrderedWrite::Conditional(events.remove(0), expected[0]))
     } else {
@@ -194,12 +207,30 @@ mod tests {
             (OrderedWrite::Conditional(put.clone(), version), true),
             (OrderedWrite::Conditional(put.clone(), Expected::NotAfter(Stamp::ZERO)), false),
             (OrderedWrite::Conditional(put.clone(), Expected::Never), false),
-            (OrderedWrite::Append(vec![put.clone()], vec![Expected::Absent], Vec::new()), false),
+            (
+                OrderedWrite::Append(
+                    vec![put.clone()],
+                    vec![Expected::Absent],
+                    Vec::new(),
+                    Vec::new(),
+                ),
+                false,
+            ),
+            (
+                OrderedWrite::Append(
+                    vec![put.clone()],
+                    vec![Expected::Anything],
+                    Vec::new(),
+                    vec![RequestId { client: 1, sequence: 2 }],
+                ),
+                false,
+            ),
             (
                 OrderedWrite::Append(
                     vec![put.clone()],
                     vec![Expected::Older],
                     vec![("other".into(), Expected::Absent)],
+                    Vec::new(),
                 ),
                 false,
             ),

@@ -643,7 +643,8 @@ fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> StampedWrit
     };
     let mut expectations = vec![expected];
     expectations.resize(count.into(), Expected::Anything);
-    let write = OrderedWrite::Append((0..count).map(one).collect(), expectations, Vec::new());
+    let write =
+        OrderedWrite::Append((0..count).map(one).collect(), expectations, Vec::new(), Vec::new());
     StampedWrite { has_revisions: true, ..stamped(write) }
 }
 

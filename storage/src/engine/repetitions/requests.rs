@@ -52,9 +52,26 @@ impl Storage {
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     pub(in crate::engine) fn attempts_of(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
-        let depth = if event.repeated { Depth::All } else { Depth::Filtered };
-        let traces = self.traces(event.log(), event.request, Some(event.stamp), depth)?;
+        let traces =
+            self.traces(event.log(), event.request, Some(event.stamp), depth_for(event))?;
         Ok(stamps_of(&traces, event.log(), &event.key))
+    }
+
+    /// The first of `events` to whose key `request` has written, and the stamp of what it wrote.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read.
+    pub(in crate::engine) fn find_among(
+        &self,
+        request: RequestId,
+        events: &[&Event],
+    ) -> Result<Option<(usize, Stamp)>, Error> {
+        let Some(like) = events.first() else { return Ok(None) };
+        let log = like.log();
+        let traces = self.traces(log, request, Some(like.stamp), depth_for(like))?;
+        let mut stamps =
+            events.iter().map(|event| stamps_of(&traces, log, &event.key).pop()).enumerate();
+        Ok(stamps.find_map(|(at, stamp)| Some((at, stamp?))))
     }
 
     /// What `request` has written to the keyspace of `log`, since that log was last dropped.
@@ -103,6 +120,10 @@ impl Storage {
         }
         Ok(0)
     }
+}
+
+fn depth_for(event: &Event) -> Depth {
+    if event.repeated { Depth::All } else { Depth::Filtered }
 }
 
 /// The stamps of those traces that are of this key, in order.

@@ -9,7 +9,7 @@
 
 use starling_clock::Stamp;
 use starling_storage::{ATTRIBUTES_SIZE_MAX, Annotation, Event, Expected, OrderedWrite, Part};
-use starling_wire::{Expectation, Header, KeyEvents};
+use starling_wire::{Expectation, Header, KeyEvents, RequestId};
 
 use super::{Writes, check_attributes, deadlines, ordered};
 use crate::base::error::Refusal;
@@ -20,7 +20,7 @@ use crate::runtime::kernel::{Kernel, check_key};
 use crate::topology::format::Features;
 use std::collections::BTreeSet;
 
-/// Takes a client's append.
+/// Takes a client's append. For `aliases`, see [`OrderedWrite::Append`].
 pub(crate) fn handle(
     writes: &mut Writes,
     kernel: &mut Kernel,
@@ -28,6 +28,7 @@ pub(crate) fn handle(
     header: &Header,
     keyspace: &str,
     keys: &[KeyEvents],
+    mut aliases: Vec<RequestId>,
 ) -> Result<(), Refusal> {
     keys.iter().try_for_each(|of_key| check_key(&of_key.key))?;
     let count: usize = keys.iter().map(|of_key| of_key.events.len()).sum();
@@ -48,6 +49,12 @@ pub(crate) fn handle(
     if !header.request.is_named() {
         return Err(Refusal::Malformed("an append needs a request id whose client is not 0"));
     }
+    if APPEND_EVENTS_MAX < aliases.len() {
+        return Err(Refusal::OutOfBounds("an append has at most 1,024 aliases"));
+    }
+    if !kernel.features().has_append_aliases() {
+        aliases.clear();
+    }
     let keyspace = kernel.keyspace(keyspace)?;
     kernel.require(if checked.is_empty() {
         Features::has_appends
@@ -64,7 +71,8 @@ pub(crate) fn handle(
     let checks =
         checked.iter().map(|it| Ok((it.key.0.clone(), expectation(&keyspace, it.expected)?)));
     let checks = checks.collect::<Result<_, Refusal>>()?;
-    ordered::admit(writes, kernel, client, header, OrderedWrite::Append(events, expected, checks))
+    let write = OrderedWrite::Append(events, expected, checks, aliases);
+    ordered::admit(writes, kernel, client, header, write)
 }
 
 /// Checks that one append may change these keys, of which there is at least one.

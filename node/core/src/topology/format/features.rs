@@ -134,6 +134,11 @@ impl Features {
     pub const fn has_variations(self) -> bool {
         5 <= self.format
     }
+
+    /// An append can name other ids under which it may have happened.
+    pub const fn has_append_aliases(self) -> bool {
+        5 <= self.format
+    }
 }
 
 #[cfg(test)]

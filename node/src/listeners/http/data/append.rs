@@ -160,12 +160,14 @@ pub(super) async fn run(
     for check in checks.elements {
         append = check.add_to(&target, append)?;
     }
+    let further: Vec<Bytes> = more.elements.iter().map(|it| it.key.0.clone()).collect();
     for of_key in more.elements {
         let next = append.key(of_key.key.0.clone());
         append = of_key.add_to(&target, next).await?;
     }
     if let Some(name) = IdempotencyKey::of(&headers) {
         append = append.repeating(name.id(&target, "append")).if_differs(IfDiffers::Accept);
+        append = append.aliases(name.aliases(&target, &further));
     }
     let of_several = has_more_keys.then(|| append.clone());
     // The body holds the room for the events until here.

@@ -3,7 +3,7 @@
 
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
-use starling_client::RequestId;
+use starling_client::{Bytes, RequestId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::parameters::Target;
@@ -34,6 +34,16 @@ impl IdempotencyKey {
     pub(super) fn id(&self, target: &Target, action: &str) -> RequestId {
         let derived = || self.derived_id(target.keyspace.name(), action, &target.key);
         self.literal_id().unwrap_or_else(derived)
+    }
+
+    /// The ids that an append has if one of its `further` keys comes first. None until all nodes
+    /// understand them.
+    pub(super) fn aliases(&self, target: &Target, further: &[Bytes]) -> Vec<RequestId> {
+        let is_understood = target.data.handle().snapshot().features().has_append_aliases();
+        if !is_understood || self.literal_id().is_some() {
+            return Vec::new();
+        }
+        further.iter().map(|key| self.derived_id(target.keyspace.name(), "append", key)).collect()
     }
 
     /// The id that it spells, if it is the `unknown` of an answer.

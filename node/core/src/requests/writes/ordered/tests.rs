@@ -128,7 +128,8 @@ fn a_stamp_beyond_the_limit_is_not_queued() {
 #[test]
 fn a_write_without_a_condition_is_stamped_after_a_newer_event() {
     for (has_revisions, expected) in [(false, Expected::Anything), (true, Expected::Older)] {
-        let write = OrderedWrite::Append(vec![event()], vec![Expected::Older], Vec::new());
+        let write =
+            OrderedWrite::Append(vec![event()], vec![Expected::Older], Vec::new(), Vec::new());
         let mut machine = Coordinator::new(at(0), write, BOUNDS, true);
         queue(&mut machine, 10, View { has_revisions, ..view(1) }).unwrap();
         let conflict = Verdict::Settled(Settled::Conflict(Some(stamp(20))));
