@@ -6,9 +6,11 @@
 //! writes       the ordered writes of a cut, each by the rule of its kind:
 //! conditions   conditional writes and producers' records
 //! appends      appends
+//! reordered    appends that are repeated with their keys in another order
 //! updates      patches of values
 //! sequences    producers' batches
 //! expiries     values whose time is over
+//! variations   how a repetition varies from the first write under its id
 //! marks        late, repeated and hidden events
 //! offers       cuts that are made without reports
 //! ```
@@ -23,9 +25,11 @@ mod conditions;
 mod expiries;
 mod marks;
 mod offers;
+mod reordered;
 mod replica_view;
 mod sequences;
 mod updates;
+mod variations;
 mod writes;
 
 #[cfg(test)]

@@ -58,8 +58,16 @@ pub(crate) trait ReplicaView {
     /// Whether the request of a pending event has made another one. This costs no read.
     fn has_other_attempt(&self, log: LogId, stamp: Stamp) -> bool;
 
-    /// The events with the request and key of this one that the change log still has.
+    /// The events with the request and key of this one that the replica remembers.
     fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error>;
+
+    /// The first of `events` to whose key `request` has written, and the stamp of what it wrote.
+    /// The events are of one write.
+    fn made_among(
+        &self,
+        request: RequestId,
+        events: &[&Event],
+    ) -> Result<Option<(usize, Stamp)>, Error>;
 
     /// The last record that the producer of a batch has in the log.
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error>;

@@ -11,7 +11,8 @@ use crate::ConditionOutcome::{Conflict, Repeated, Taken};
 use crate::batch::{self, NewRecord, Writer};
 use crate::{
     Action, Annotation, Change, ConditionOutcome, Cut, Error, Event, Expected, Horizon, KeyspaceId,
-    LogId, Logged, Marks, OrderedWrite, Page, PartitionCursor, RequestId, Role, StampedWrite,
+    LogId, Logged, Marks, OrderedWrite, Page, Part, PartitionCursor, RequestId, Role, StampedWrite,
+    Variation, sibling,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -107,6 +108,15 @@ impl ReplicaView for Fake {
         Ok(Vec::new())
     }
 
+    fn made_among(
+        &self,
+        request: RequestId,
+        events: &[&Event],
+    ) -> Result<Option<(usize, Stamp)>, Error> {
+        let made = |event: &Event| self.newest(|it| it.request == request && it.key == event.key);
+        Ok(events.iter().enumerate().find_map(|(at, event)| Some((at, made(event)?.stamp))))
+    }
+
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
         let last = self.newest(|it| it.request.client == batch.request.client);
         Ok(last.map(|it| (it.stamp, it.request.sequence)))
@@ -180,7 +190,12 @@ fn batches_are_taken_once_and_in_sequence() {
     let writes =
         batches.map(|it| stamped(OrderedWrite::Batches { events: vec![it], may_begin: true }));
     let (_, outcomes) = Fake::new(&[numbered(0, 10)], &[]).cut(&[], &writes);
-    let repeated = Repeated { stamp: stamp(10), offset: None, revision: None };
+    let repeated = Repeated {
+        stamp: stamp(10),
+        offset: None,
+        revision: None,
+        variation: Variation::default(),
+    };
     assert_eq!(outcomes, [repeated, Conflict(None), Taken, Taken]);
 }
 
@@ -194,7 +209,7 @@ fn a_value_expires_only_when_it_is_due_and_known_to_be_the_newest() {
         let write = OrderedWrite::Expiries(vec![expiry], vec![Expected::Version(stamp(10))]);
         let writes = [StampedWrite { now_ms, ..stamped(write) }];
         let mut replica = Fake { gap_end, ..Fake::new(&[put("k", 10)], pending) };
-        replica.cut(&[], &writes).1[0]
+        replica.cut(&[], &writes).1.remove(0)
     };
     assert_eq!(outcome(&[], Stamp::ZERO, 50), Taken);
     assert_eq!(outcome(&[], Stamp::ZERO, 49), Conflict(None));
@@ -211,4 +226,98 @@ fn an_offer_must_cover_all_that_the_replica_has() {
     assert!(builder.adds_nothing(&whole, &[]).unwrap());
     assert!(!builder.adds_nothing(&partial, &[]).unwrap());
     assert!(!builder.adds_nothing(&whole, &[("a".into(), None)]).unwrap());
+}
+
+/// The variation of a write that repeats the request of `earlier`.
+fn variation(earlier: &Event, write: OrderedWrite) -> Variation {
+    let mut replica = Fake::new(std::slice::from_ref(earlier), &[]);
+    let (cut, mut outcomes) = replica.cut(&[], &[stamped(write)]);
+    assert!(cut.conditional.is_empty());
+    let Repeated { variation, .. } = outcomes.remove(0) else { panic!("it is not recognized") };
+    variation
+}
+
+#[test]
+fn a_repetition_differs_only_by_what_its_client_has_sent() {
+    let expiring = |deadline_ms| Annotation { deadline_ms, ..Annotation::default() }.alone();
+    let first = Event { payload: "paid".into(), attributes: expiring(Some(500)), ..put("k", 10) };
+    let same = Event { stamp: stamp(20), attributes: expiring(Some(510)), ..first.clone() };
+    let other = Event { payload: "shipped".into(), ..same.clone() };
+    let delete = Event {
+        action: Action::Delete,
+        payload: Bytes::new(),
+        attributes: Bytes::new(),
+        ..same.clone()
+    };
+    let differs = |earlier: &Event, again: &Event| {
+        variation(earlier, OrderedWrite::Conditional(again.clone(), Expected::Absent)).differs
+    };
+    assert!(!differs(&first, &same) && differs(&first, &other) && differs(&first, &delete));
+    let mut erased = first.clone();
+    erased.redact();
+    assert!(!differs(&erased, &same) && !differs(&erased, &other));
+}
+
+#[test]
+fn a_repeated_update_is_compared_by_its_patch() {
+    let update = |ms, patch_hash| {
+        let attributes = Annotation { patch_hash, ..Annotation::default() }.alone();
+        Event { stamp: stamp(ms), attributes, ..put("k", 10) }
+    };
+    let differs = |earlier: &Event, patch_hash| {
+        variation(earlier, OrderedWrite::Update(update(20, patch_hash), Expected::Older)).differs
+    };
+    let mut first = Event { payload: "{}".into(), ..update(10, Some(1)) };
+    assert!(!differs(&first, Some(1)) && differs(&first, Some(2)) && !differs(&first, None));
+    assert!(!differs(&update(10, None), Some(2)), "an earlier data format has stored no hash");
+    first.redact();
+    assert_eq!(Annotation::of(&first.attributes).patch_hash, None);
+}
+
+/// An append of so many events for each key, from the stamp of `ms` on, by the request of `client`.
+fn append(ms: u64, client: u64, keys: &[(&'static str, u16)], aliases: &[u64]) -> OrderedWrite {
+    let id = |client| RequestId { client, sequence: 1 };
+    let count: u16 = keys.iter().map(|it| it.1).sum();
+    let of_keys =
+        keys.iter().flat_map(|&(key, of_key)| (0..of_key).map(move |at| (key, at, of_key)));
+    let mut events = Vec::new();
+    for (before, (key, key_before, of_key)) in (0_u16..).zip(of_keys) {
+        let part = Part {
+            before,
+            after: count - before - 1,
+            key_before,
+            key_after: of_key - key_before - 1,
+        };
+        events.push(Event {
+            stamp: sibling(stamp(ms), before.into()),
+            request: id(client).of_part(before),
+            repeated: true,
+            attributes: Annotation { part, ..Annotation::default() }.alone(),
+            ..put(key, ms)
+        });
+    }
+    let expected = vec![Expected::Older; events.len()];
+    OrderedWrite::Append(events, expected, Vec::new(), aliases.iter().copied().map(id).collect())
+}
+
+#[test]
+fn an_append_is_recognized_with_its_keys_in_any_order() {
+    let first = append(10, 1, &[("a", 2), ("b", 1), ("c", 3)], &[]);
+    let repeated = |places: &[u16]| {
+        let variation = Variation { differs: false, places: places.to_vec() };
+        Repeated { stamp: stamp(10), offset: None, revision: None, variation }
+    };
+    for (again, wanted) in [
+        (append(20, 1, &[("a", 2), ("b", 1), ("c", 3)], &[]), repeated(&[])),
+        (append(20, 1, &[("a", 2), ("c", 3), ("b", 1)], &[]), repeated(&[0, 3, 2])),
+        (append(20, 1, &[("b", 1), ("a", 2), ("c", 3)], &[]), repeated(&[2, 0, 3])),
+        (append(20, 2, &[("c", 3), ("b", 1), ("a", 2)], &[3, 1]), repeated(&[3, 2, 0])),
+        (append(20, 2, &[("b", 1), ("a", 2)], &[1]), ConditionOutcome::Reused),
+        (append(20, 2, &[("c", 3), ("b", 1), ("a", 2)], &[3]), Taken),
+    ] {
+        let again = stamped(again);
+        let (_, outcomes) = Fake::new(&[], &[]).cut(&[], &[stamped(first.clone()), again.clone()]);
+        assert_eq!(outcomes[1], wanted, "in the same cut");
+        assert_eq!(Fake::new(first.events(), &[]).cut(&[], &[again]).1, [wanted]);
+    }
 }

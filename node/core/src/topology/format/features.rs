@@ -123,6 +123,22 @@ impl Features {
     pub const fn has_erasures(self) -> bool {
         4 <= self.format
     }
+
+    /// A replica can tell a peer that a request has made an event which retention has dropped.
+    pub const fn has_dropped_attempts(self) -> bool {
+        5 <= self.format
+    }
+
+    /// The event of an update has the hash of its patch, and a proposer can tell a peer how a
+    /// repetition varies from the first write under its id.
+    pub const fn has_variations(self) -> bool {
+        5 <= self.format
+    }
+
+    /// An append can name other ids under which it may have happened.
+    pub const fn has_append_aliases(self) -> bool {
+        5 <= self.format
+    }
 }
 
 #[cfg(test)]

@@ -2,11 +2,19 @@
 //! Replicas recognize those ids, so a write of data may be repeated at any node.
 
 use axum::http::{HeaderMap, HeaderValue};
-use starling_client::RequestId;
+use axum::response::Response;
+use starling_client::{Bytes, RequestId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::parameters::Target;
 use crate::json;
+
+/// Tells the client if an earlier write under its key was a different one, whose answer it gets.
+pub(super) fn tell_difference(response: &mut Response, differs: bool) {
+    if differs {
+        response.headers_mut().insert("starling-request-differs", HeaderValue::from_static("true"));
+    }
+}
 
 /// The value of the header `Idempotency-Key`.
 #[derive(Clone, Debug)]
@@ -26,6 +34,16 @@ impl IdempotencyKey {
     pub(super) fn id(&self, target: &Target, action: &str) -> RequestId {
         let derived = || self.derived_id(target.keyspace.name(), action, &target.key);
         self.literal_id().unwrap_or_else(derived)
+    }
+
+    /// The ids that an append has if one of its `further` keys comes first. None until all nodes
+    /// understand them.
+    pub(super) fn aliases(&self, target: &Target, further: &[Bytes]) -> Vec<RequestId> {
+        let is_understood = target.data.handle().snapshot().features().has_append_aliases();
+        if !is_understood || self.literal_id().is_some() {
+            return Vec::new();
+        }
+        further.iter().map(|key| self.derived_id(target.keyspace.name(), "append", key)).collect()
     }
 
     /// The id that it spells, if it is the `unknown` of an answer.
