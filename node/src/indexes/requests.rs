@@ -1,5 +1,6 @@
 //! Answers requests about indexes. The handle has already checked the client's rights.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use starling_wire::{
 use super::layout::{SEPARATOR, Stage};
 use super::writer::Writer;
 use super::{BATCHES_MAX, Service, freshness, query, refused};
-use crate::handle::Snapshot;
+use crate::handle::{Handle, Snapshot};
+use crate::json;
 
 /// The logs of an index are kept short, because only replicas that catch up read them.
 const LOG_AGE_MS: u64 = 10 * 60 * 1000;
@@ -109,16 +111,8 @@ async fn forget(
             specs.push(spec);
         }
     }
-    let cleared = stream::iter(left)
-        .map(Ok)
-        .try_for_each_concurrent(BATCHES_MAX, async |(entries, partition)| {
-            Writer::open(entries, partition).await?.clear().await
-        });
-    match tokio::time::timeout(freshness::WAIT.min(timeout / 2), cleared).await {
-        Err(_) | Ok(Err(ClientError::Conflict { .. })) => {
-            return Ok(IndexResponse::Behind { freshness: wanted, is_building: true });
-        }
-        Ok(cleared) => cleared?,
+    if !clear(&service.context.handle, left, freshness::WAIT.min(timeout / 2)).await? {
+        return Ok(IndexResponse::Behind { freshness: wanted, is_building: true });
     }
     for spec in specs {
         let request =
@@ -126,6 +120,40 @@ async fn forget(
         service.ask(request, ERASE_TIMEOUT_MS).await?;
     }
     Ok(IndexResponse::Done)
+}
+
+/// Deletes the entries in these partitions of indexes, for about as long as `wait`. Returns whether
+/// none are left.
+///
+/// The time counts only after a first batch, and no batch is cancelled. Otherwise a node that needs
+/// longer than `wait` for one batch would never get further.
+async fn clear(
+    handle: &Handle,
+    partitions: Vec<(starling_client::Keyspace, u32)>,
+    wait: Duration,
+) -> Result<bool, ClientError> {
+    let due = handle.mono().plus_ms(json::milliseconds(wait));
+    let is_overdue = Cell::new(false);
+    let is_all_clear = Cell::new(true);
+    let clear_one = async |(entries, partition)| {
+        if !is_overdue.get() {
+            let mut writer = Writer::open(entries, partition).await?;
+            while !writer.is_clear() && !is_overdue.get() {
+                writer.clear_some().await?;
+                is_overdue.set(due <= handle.mono());
+            }
+            if writer.is_clear() {
+                return Ok(());
+            }
+        }
+        is_all_clear.set(false);
+        Ok(())
+    };
+    match stream::iter(partitions).map(Ok).try_for_each_concurrent(BATCHES_MAX, clear_one).await {
+        Ok(()) => Ok(is_all_clear.get()),
+        Err(ClientError::Conflict { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 fn unknown(thing: &str, name: &str) -> ClientError {

@@ -68,32 +68,33 @@ impl Writer {
         Ok(Self { entries, keys, state, version: stored.map(|it| it.stamp) })
     }
 
-    /// Deletes all entries, by running a sweep in which no key has a value. That makes it safe to
-    /// interrupt: an indexer then builds the entries again.
-    pub(super) async fn clear(mut self) -> Result<(), ClientError> {
+    /// Whether the partition has no entries.
+    pub(super) fn is_clear(&self) -> bool {
+        self.state.progress.indexed == 0
+    }
+
+    /// Deletes a batch of entries, as a step of a sweep in which no key has a value. That makes it
+    /// safe to stop after any step: an indexer then builds the entries again.
+    pub(super) async fn clear_some(&mut self) -> Result<(), ClientError> {
         if self.state.progress.stage != Stage::Sweeping {
             self.state.progress.stage = Stage::Sweeping;
             self.state.after = None;
         }
-        while 0 < self.state.progress.indexed {
-            let cursor =
-                Cursor { partition: self.keys.0, after: self.state.after.take().map(Into::into) };
-            let scan = self.entries.scan(self.keys.reverse(b"")).from("").resume(cursor);
-            let mut pages = scan.level(Level::Quorum).page_size(KEYS_MAX).pages();
-            let mut batch = Batch::default();
-            let rows = pages.next().await?.unwrap_or_default();
-            self.state.after =
-                pages.cursor().and_then(|it| it.after.as_ref()).map(|key| key.to_vec());
-            for row in rows {
-                batch.add(&layout::key_of(self.keys, &row), None);
-                if batch.is_full() {
-                    self.state.after = Some(row.key.to_vec());
-                    break;
-                }
+        let cursor =
+            Cursor { partition: self.keys.0, after: self.state.after.take().map(Into::into) };
+        let scan = self.entries.scan(self.keys.reverse(b"")).from("").resume(cursor);
+        let mut pages = scan.level(Level::Quorum).page_size(KEYS_MAX).pages();
+        let mut batch = Batch::default();
+        let rows = pages.next().await?.unwrap_or_default();
+        self.state.after = pages.cursor().and_then(|it| it.after.as_ref()).map(|key| key.to_vec());
+        for row in rows {
+            batch.add(&layout::key_of(self.keys, &row), None);
+            if batch.is_full() {
+                self.state.after = Some(row.key.to_vec());
+                break;
             }
-            self.commit(batch).await?;
         }
-        Ok(())
+        self.commit(batch).await
     }
 
     /// Writes the entries that have changed for the keys of a batch, together with the state, and

@@ -87,9 +87,13 @@ impl Cluster {
     }
 
     pub(crate) async fn client_with(&self, files: &TlsFiles) -> Client {
+        in_time(Client::connect(self.client_config(files))).await.unwrap()
+    }
+
+    pub(crate) fn client_config(&self, files: &TlsFiles) -> ClientConfig {
         let mut config = ClientConfig::new([self.seed()], Credentials::from_files(files).unwrap());
         config.request_timeout = Duration::from_secs(30);
-        in_time(Client::connect(config)).await.unwrap()
+        config
     }
 
     /// Waits until a node ends by itself; returns its exit code.

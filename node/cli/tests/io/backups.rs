@@ -146,10 +146,10 @@ async fn a_partition_whose_log_has_expired_is_taken_whole_and_keeps_its_offsets(
     old.succeeds("del -k orders 39");
     let first = json(&old, &format!("backup create {target}"));
     assert_eq!(json(&old, &format!("backup create {target}"))["events"], 0, "nothing is new");
-    until(async || {
+    Box::pin(until(async || {
         put(&client, 0..30, 20_000).await;
         log(&client, "orders", Start::Earliest).await.0.keys().all(|(_, offset)| 60 < *offset)
-    })
+    }))
     .await;
     let taken = old.run(&format!("backup create {target}"));
     assert!(

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use starling_client::transport::FrameKind;
+use starling_wire::{ALPN_CLIENT, CLIENT_PROTOCOLS, Header, Request, Response};
 
 use crate::harness::{Node, in_time};
 use crate::http_data::{Answer, ask, refused};
 use crate::http_semantics::start;
+use crate::support::{Stream, connect, frame, header};
 
 const SHOP: &str = "/v1/keyspaces/shop";
 
@@ -107,4 +110,32 @@ async fn a_cluster_of_the_same_name_refuses_the_requests_of_another() {
         );
     }
     assert_eq!(ask(&stranger, "GET /v1/keyspaces/default/keys/a", &[], "").await.0, 404);
+}
+
+#[tokio::test]
+async fn a_first_attempt_that_is_sent_twice_happens_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    let put = "PUT /v1/keyspaces/default/keys/a";
+    let first = ["Idempotency-Key: once", "Starling-Attempt: 0"];
+    let written = succeed(&node, put, &first, "paid").await;
+    succeed(&node, put, &[], "shipped").await;
+    assert_eq!(succeed(&node, put, &first, "paid").await, written);
+    assert_eq!(succeed(&node, "GET /v1/keyspaces/default/keys/a", &[], "").await, "shipped");
+}
+
+#[tokio::test]
+async fn only_the_limits_of_new_rust_clients_bound_a_change_of_keyspaces() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    hello(&node).await;
+    let late = Header { until: 1, ..header(1) };
+    let drop = Request::KeyspaceDrop { name: "default".into(), id: None };
+    for (protocol, is_refused) in [(CLIENT_PROTOCOLS[0], true), (ALPN_CLIENT, false)] {
+        let connection = connect(node.address, &node.credentials(), protocol).await.unwrap();
+        let mut stream = Stream::open(&connection).await;
+        stream.send(&frame(FrameKind::Request, 1, &(late, drop.clone()))).await;
+        let (_, response) = stream.answer().await;
+        assert_eq!(matches!(response, Response::Error(_)), is_refused, "{response:?}");
+    }
 }

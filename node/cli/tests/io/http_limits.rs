@@ -51,6 +51,22 @@ async fn a_batch_is_refused_in_little_memory_whatever_it_holds() {
     }
 }
 
+/// Opens a stream. A node on a busy machine may ask its client to try again, as any client would.
+async fn subscribe(node: &Node, request: &str, buffer_bytes: Option<u32>) -> Answer {
+    loop {
+        let socket = TcpSocket::new_v4().unwrap();
+        if let Some(bytes) = buffer_bytes {
+            socket.set_recv_buffer_size(bytes).unwrap();
+        }
+        let answer = Answer::over(socket, node.address, request, &[], "").await;
+        match answer.status {
+            200 => return answer,
+            503 => eprintln!("trying again after {}", answer.text().await),
+            status => panic!("{status}: {}", answer.text().await),
+        }
+    }
+}
+
 #[tokio::test]
 async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
     const EVENTS: usize = 3000;
@@ -69,23 +85,20 @@ async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
     let changes = format!("GET {DEFAULT}/changes?follow=false");
     for _ in 0..447 {
         // The node spends most of this test on filling the buffers of sockets, so keep them small.
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_recv_buffer_size(4096).unwrap();
-        stalled.push(Answer::over(socket, node.address, &changes, &[], "").await);
+        stalled.push(in_time(subscribe(&node, &changes, Some(4096))).await);
     }
     // These are read later.
     for _ in 0..3 {
-        stalled.push(Answer::to(node.address, &changes, &[], "").await);
+        stalled.push(in_time(subscribe(&node, &changes, None)).await);
     }
     // Once the last one has an event, all others have had their turn.
-    assert!(stalled.iter().all(|answer| answer.status == 200));
     let mut last = stalled.pop().unwrap();
     // While it waits for that, it gets only its cursor.
     while !in_time(last.lines.next_line()).await.unwrap().expect("an event").contains("\"key\"") {}
 
     // The first ones may have been cut off by now, after a minute without reading.
     let latest = stalled.split_off(stalled.len() - 2);
-    let answers = latest.into_iter().chain([Answer::to(node.address, &changes, &[], "").await]);
+    let answers = latest.into_iter().chain([in_time(subscribe(&node, &changes, None)).await]);
     // All at once, so that none is cut off while a slow machine serves another.
     for text in answers.map(read_lines).collect::<JoinSet<_>>().join_all().await {
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());

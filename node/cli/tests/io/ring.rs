@@ -45,7 +45,10 @@ async fn read(changes: &mut ChangeStream, count: usize) -> BTreeMap<Vec<u8>, (u3
 #[tokio::test]
 async fn one_node_grows_to_three_with_two_joins_and_one_command() {
     let mut cluster = Cluster::start(&[]);
-    let client = cluster.client().await;
+    let files = TlsFiles::of_client(&cluster.data_dir(1).join("tls"));
+    let mut config = cluster.client_config(&files);
+    config.topology_refresh = Duration::from_hours(1);
+    let client = in_time(Client::connect(config)).await.unwrap();
     create_orders(&client).await;
     put(&client, 0..50).await;
     cluster.join(2);
@@ -64,9 +67,14 @@ async fn one_node_grows_to_three_with_two_joins_and_one_command() {
     );
     assert!(cluster.succeeds("keyspace show orders").contains("3 replicas"));
     assert!(metrics(&cluster.nodes[&3]).await["starling_ring_copied_bytes_total"] > 0.0);
-    // Its next request tells a client of the new nodes. An idle one would ask only every 10 s.
+    // Its next request tells a client of the new nodes. This one would not ask by itself.
     assert!(client.keyspace("orders").get("0").await.unwrap().is_some());
-    assert_eq!(client.nodes(), [1, 2, 3].map(NodeId));
+    in_time(async {
+        while client.nodes() != [1, 2, 3].map(NodeId) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
 
     // Neither needs to be told about the others again.
     for (id, flags) in [(2, &[][..]), (1, &["--cluster", "shop", "--set", "cluster.partitions=64"])]

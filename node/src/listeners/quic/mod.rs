@@ -242,7 +242,10 @@ impl Client<'_> {
         let submissions = decoded.into_iter().filter_map(|(id, decoded)| {
             let reply = self.link.reply(id);
             match decoded {
-                Ok((header, request)) => Some(Submission { header, request, reply }),
+                Ok((header, request)) => {
+                    let header = with_usable_limit(header, &request, self.link.protocol);
+                    Some(Submission { header, request, reply })
+                }
                 Err(error) => {
                     self.session.refuse(reply, error);
                     None
@@ -270,6 +273,14 @@ impl Client<'_> {
 
 /// A decoded request, or the error for a malformed one.
 type Decoded = Result<(Header, Request), WireError>;
+
+/// Removes a limit that the client could never meet. Before protocol 4, clients gave every attempt
+/// at a long change, such as an erasure, the same second.
+fn with_usable_limit(header: Header, request: &Request, protocol: u16) -> Header {
+    let is_of_keys =
+        matches!(request, Request::Write { .. } | Request::Append { .. } | Request::Update { .. });
+    if protocol < 4 && !is_of_keys { Header { until: 0, ..header } } else { header }
+}
 
 /// The layout of the first request of a client of release 0.1, whose protocol had the same name: a
 /// header without `until`, then the number of a request that has no fields.

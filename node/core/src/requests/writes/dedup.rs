@@ -79,6 +79,17 @@ pub(super) struct Dedup {
 }
 
 impl Dedup {
+    /// Whether this very write has begun here before.
+    pub(super) fn has_begun(
+        &self,
+        request: RequestId,
+        subject: Subject,
+        content: Option<u64>,
+    ) -> bool {
+        let is_same = |entry: &Entry| entry.subject == subject && entry.content == content;
+        request.is_named() && self.entries.get(&request).is_some_and(is_same)
+    }
+
     /// A client repeats a request.
     pub(super) fn repeat(
         &mut self,
