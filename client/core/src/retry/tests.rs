@@ -154,7 +154,11 @@ impl Rig {
     fn hedged(condition: Option<Condition>, deadline_ms: u64) -> Self {
         let mut rig = Self::new(&put(condition), |options| options.deadline = at(deadline_ms));
         assert_eq!(rig.round(), "connect 1, send attempt 0, stamped 0 to 81; wake at 80");
-        assert_eq!(rig.at(80, SILENT), "hedge at 2: attempt 1, stamped 81 to 161; avoid 1");
+        let until = deadline_ms.min(160) + 1;
+        assert_eq!(
+            rig.at(80, SILENT),
+            format!("hedge at 2: attempt 1, stamped 81 to {until}; avoid 1")
+        );
         rig
     }
 

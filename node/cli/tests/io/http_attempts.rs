@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use starling_client::transport::FrameKind;
-use starling_wire::{ALPN_CLIENT, CLIENT_PROTOCOLS, Header, Request, Response};
+use starling_wire::{ALPN_CLIENT, CLIENT_PROTOCOLS, Header, KeyspaceSettings, Request, Response};
 
 use crate::harness::{Node, in_time};
 use crate::http_data::{Answer, ask, refused};
@@ -130,11 +130,12 @@ async fn only_the_limits_of_new_rust_clients_bound_a_change_of_keyspaces() {
     let node = start(&dir, &[]);
     hello(&node).await;
     let late = Header { until: 1, ..header(1) };
-    let drop = Request::KeyspaceDrop { name: "default".into(), id: None };
+    let settings = KeyspaceSettings { name: "shop".into(), ..KeyspaceSettings::default() };
+    let create = Request::KeyspaceCreate { settings };
     for (protocol, is_refused) in [(CLIENT_PROTOCOLS[0], true), (ALPN_CLIENT, false)] {
         let connection = connect(node.address, &node.credentials(), protocol).await.unwrap();
         let mut stream = Stream::open(&connection).await;
-        stream.send(&frame(FrameKind::Request, 1, &(late, drop.clone()))).await;
+        stream.send(&frame(FrameKind::Request, 1, &(late, create.clone()))).await;
         let (_, response) = stream.answer().await;
         assert_eq!(matches!(response, Response::Error(_)), is_refused, "{response:?}");
     }

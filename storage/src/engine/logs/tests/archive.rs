@@ -187,9 +187,8 @@ fn a_full_disk_does_not_stop_retention() {
     fill(&mut storage, 1..201);
     drop(storage);
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
-    // These changes are not archived yet when the disk is full. They are smaller than their request
-    // ids, for which the change log would wait.
-    let config = Config { reserve_bytes: 8 << 10, request_age_ms: 0, ..small() };
+    // These changes are not archived yet when the disk is full.
+    let config = Config { reserve_bytes: 8 << 10, ..small() };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
     fill(&mut storage, 201..301);
     let (before, _) = storage.change_range();

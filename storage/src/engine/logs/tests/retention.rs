@@ -616,7 +616,9 @@ fn a_copy_of_what_only_the_log_still_has_is_a_duplicate() {
 fn a_copy_that_only_one_replica_has_not_recognized_is_withdrawn() {
     let disk = SimDisk::new(1);
     drop(with_versions_only_in_the_log(&disk));
-    let mut proposer = open_with(&disk, small(), LogPolicy::default());
+    // The time for which it keeps request ids has passed.
+    let forgetful = Config { request_age_ms: 0, ..small() };
+    let mut proposer = open_with(&disk, forgetful, LogPolicy::default());
     copy(&mut proposer, "k", 12);
     copy(&mut proposer, "k", 15);
     assert_eq!(proposer.logs.late(LOG), Some(vec![stamp(12), stamp(15)]));
