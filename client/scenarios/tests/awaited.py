@@ -6,6 +6,8 @@ import threading
 
 import starling
 
+from support import background
+
 LOOP = asyncio.new_event_loop()
 threading.Thread(target=LOOP.run_forever, daemon=True).start()
 WRAPPED = (starling.AsyncKeyspace, starling.AsyncMember, starling.AsyncLease)
@@ -35,6 +37,12 @@ class Awaited:
                 yield item
         finally:
             run(items.aclose)
+
+    def run(self, handler):
+        run(self.inner.run, lambda change: asyncio.wrap_future(background(handler, change)))
+
+    def run_batches(self, handler, **options):
+        run(self.inner.run_batches, lambda changes: asyncio.wrap_future(background(handler, changes)), **options)
 
     def __enter__(self):
         return run(self.inner.__aenter__)

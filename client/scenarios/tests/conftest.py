@@ -1,10 +1,11 @@
 import uuid
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 import starling
 
 from awaited import Awaited
+from relay import Relay
 from remote import Host
 from support import Cluster
 
@@ -38,13 +39,20 @@ def client(connect, cluster):
 
 
 @pytest.fixture
+def relay(cluster):
+    """Makes relays that last for one scenario. By default they lead to the first node."""
+    with ExitStack() as stack:
+        yield lambda target=None: stack.enter_context(closing(Relay(target or cluster.url())))
+
+
+@pytest.fixture
 def create(cluster):
     """Creates keyspaces that last for one scenario."""
     names = []
 
     def create(client, **settings):
-        names.append(uuid.uuid4().hex)
-        return client.create_keyspace(names[-1], **{"partitions": 2, **settings})
+        names.append(name := uuid.uuid4().hex)
+        return client.create_keyspace(name, **{"partitions": 2, **settings})
 
     yield create
     with starling.Client(cluster.url()) as client:

@@ -10,12 +10,30 @@ import subprocess
 import threading
 import time
 from concurrent.futures import Future
+from decimal import Decimal
 
 import starling
+
+from support import background
 
 
 class Fields(dict):
     __getattr__ = dict.get
+
+
+class Handler:
+    """A callback whose caller waits for it, and fails if it does."""
+
+    def __init__(self, function):
+        self.function = function
+
+
+def with_bigints(it):
+    if isinstance(it, dict):
+        return {name: with_bigints(value) for name, value in it.items()}
+    if isinstance(it, list | tuple):
+        return list(map(with_bigints, it))
+    return {"$": "integer", "digits": str(it)} if isinstance(it, int) and abs(it) >= 2**53 else it
 
 
 class Host:
@@ -36,12 +54,16 @@ class Host:
         self.waiting[number := next(self.ids)] = waiter
         return number
 
-    def ask(self, **message):
-        answer = Future()
-        self.process.stdin.write(
-            json.dumps({"id": self.register(answer), **message}, default=self.encode).encode() + b"\n"
-        )
+    def tell(self, **message):
+        self.process.stdin.write(json.dumps(with_bigints(message), default=self.encode).encode() + b"\n")
         self.process.stdin.flush()
+
+    def handle(self, message):
+        failure = background(self.waiting[message.callback], *message.args).exception()
+        self.tell(call=message.call, failure=failure and str(failure))
+
+    def ask(self, **message):
+        self.tell(id=self.register(answer := Future()), **message)
         if (answer := answer.result(180)).error:
             raise answer.error
         return answer.result
@@ -49,7 +71,9 @@ class Host:
     def listen(self):
         for line in self.process.stdout:
             message = json.loads(line, object_hook=self.decode)
-            if "callback" in message:
+            if "call" in message:
+                background(self.handle, message)
+            elif "callback" in message:
                 self.waiting[message.callback](*message.args)
             else:
                 self.waiting.pop(message.id).set_result(message)
@@ -57,6 +81,10 @@ class Host:
     def encode(self, it):
         if isinstance(it, bytes):
             return {"$": "bytes", "data": base64.b64encode(it).decode()}
+        if isinstance(it, Decimal):
+            return {"$": "decimal", "digits": str(it)}
+        if isinstance(it, Handler):
+            return {"$": "handler", "id": self.register(it.function)}
         if isinstance(it, Remote):
             return {"$": "handle", "id": it.handle}
         if dataclasses.is_dataclass(it):
@@ -69,6 +97,8 @@ class Host:
                 return base64.b64decode(it["data"])
             case "integer":
                 return int(it["digits"])
+            case "decimal":
+                return Decimal(it["digits"])
             case "handle":
                 return Remote(self, it["id"], it["fields"])
             case "error":
@@ -76,6 +106,8 @@ class Host:
                 error = getattr(starling, it["name"], other)(f"{it['name']}: {it['message']}")
                 vars(error).update(it["fields"])
                 return error
+        if "rows" in it:
+            it["records"] = it.pop("rows")
         return Fields({re.sub("[A-Z]", lambda x: "_" + x[0].lower(), name): value for name, value in it.items()})
 
 
@@ -97,6 +129,15 @@ class Remote:
                 yield step.value
         finally:
             items.call("return")
+
+    def run(self, handler):
+        self.call("run", Handler(handler))
+
+    def run_batches(self, handler, **options):
+        self.call("run_batches", Handler(handler), **options)
+
+    def erase(self, *keys, **options):
+        return self.call("erase", keys, **options)
 
     def __enter__(self):
         return self

@@ -34,6 +34,10 @@ def background(function, *args):
     return future
 
 
+def for_all(function, items):
+    return [it.result(120) for it in [background(function, item) for item in items]]
+
+
 class Worker:
     def __init__(self, member):
         self.member, self.keys = member, []
@@ -111,6 +115,10 @@ def client_at(connect, cluster, node, **options):
     def attempt():
         client = connect(cluster.url(node), **options)
         client.keyspaces()
+        # A client moves to the node of its choice when that has answered, which nothing else shows.
+        for _ in range(10):
+            if client.nodes[0] == cluster.url(node):
+                client.keyspaces()
         return client.nodes[0] == cluster.url(node) and len(client.nodes) == cluster.size and client
 
     return until(attempt)

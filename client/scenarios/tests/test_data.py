@@ -1,9 +1,12 @@
 """Keys and keyspaces on a healthy cluster."""
 
+from decimal import Decimal
+
 import pytest
+import starling
 from starling import BatchError, Conflict, Delete, Event, Get, Part, Put, Refused, Rejected, Tombstone
 
-from support import until
+from support import for_all, until
 
 
 def keys(rows):
@@ -104,6 +107,79 @@ def test_queries_and_erasures(client, create):
     assert [it["field"] for it in table.indexes()] == ["size"]
     table.drop_index("by-size")
     assert table.indexes() == []
+
+
+def test_another_client_continues_at_the_cursor_of_a_page(clients, cluster, create):
+    table = create(starling.Client(cluster.url()))
+    table.create_index("by-size", "size")
+    table.batch([Put(f"k{at}", {"size": at}) for at in range(5)])
+    for value in "01234":
+        table.put("log", value)
+    readers = [connect(cluster.url()).keyspace(table.name) for connect in clients.values()]
+    for name, subject, bounds in [("scan", "k", {}), ("history", "log", {}), ("query", "by-size", {"gte": 0})]:
+        expected = [it.text for it in getattr(table, name)(subject, **bounds)]
+        for first, other in zip(readers, reversed(readers), strict=True):
+            page = getattr(first, f"{name}_page")(subject, page_size=2, **bounds)
+            rest = getattr(other, name)(subject, cursor=page.cursor, **bounds)
+            assert 1 <= len(page.records) <= 2 and [it.text for it in [*page.records, *rest]] == expected
+            texts = [it.text for it in page.records]
+            while page.cursor is not None:
+                page = getattr(other, f"{name}_page")(subject, page_size=2, cursor=page.cursor, **bounds)
+                texts += [it.text for it in page.records]
+            assert texts == expected and len(texts) == 5
+
+
+def test_large_integers_and_decimals_keep_their_digits(client, create):
+    table = create(client)
+    value = {"id": 2**63 + 1, "price": Decimal("0.10000000000000000001"), "more": [-7, Decimal("1.50"), '1.5 "2.5\\']}
+    table.put("a", value)
+    row = table.get("a")
+    assert row.text == r'{"id":9223372036854775809,"price":0.10000000000000000001,"more":[-7,1.50,"1.5 \"2.5\\"]}'
+    assert (row.json(exact=True), row.json()["price"]) == (value, 0.1)
+    updated = table.update("a", add={"id": 2**63, "price": Decimal("0.2")}, merge={"more": Decimal("1E+400")})
+    assert updated.json(exact=True) == {
+        "id": 2**64 + 1,
+        "price": Decimal("0.30000000000000000001"),
+        "more": Decimal("1E+400"),
+    }
+    table.create_index("by-price", "price")
+    assert keys(table.query("by-price", Decimal("0.30000000000000000001"))) == ["a"]
+
+
+def test_one_call_erases_more_keys_than_a_request_holds(clients, cluster, create):
+    def scenario(connect):
+        table = create(connect(cluster.url(), timeout=60))
+        wanted = [f"{at}".ljust(2000, "x") for at in range(60)] + [f"short-{at}" for at in range(600)]
+        table.batch([Put(key, "") for key in [*wanted[::20], wanted[-1], "kept"]])
+        with pytest.raises(starling.OutcomeUnknown, match="only the first 22 keys"):
+            table.erase(*wanted[:22], "x" * 5000)
+        assert table.erase(*wanted, wanted[0]) == 660
+        assert keys(table.scan()) == ["kept"]
+
+    for_all(scenario, clients.values())
+
+
+def test_a_different_write_under_a_used_id_is_reported(connect, cluster, create, caplog, request):
+    warnings = []
+    options = {"warn": warnings.append} if request.node.callspec.id in ("node", "browser") else {}
+    lenient = create(connect(cluster.url(), **options))
+    strict = connect(cluster.url(), strict_ids=True).keyspace(lenient.name)
+    for write in [
+        lambda table, n: table.update("update", add={"n": n}, request_id="one"),
+        lambda table, n: table.put("put", {"n": n}, request_id="one"),
+        lambda table, n: table.append("append", [{"n": n}], request_id="one"),
+    ]:
+        assert write(strict, 1).stamp == write(strict, 1).stamp == write(lenient, 2).stamp
+        with pytest.raises(starling.RequestDiffers) as caught:
+            write(strict, 2)
+        assert isinstance(caught.value, Refused)
+    strict.batch([Put("batch", {"n": 1})], request_id="one")
+    lenient.batch([Put("batch", {"n": 2})], request_id="one")
+    with pytest.raises(BatchError) as caught:
+        strict.batch([Put("batch", {"n": 2}), Put("other", {"n": 1})], request_id="one")
+    assert isinstance(caught.value.results[0], starling.RequestDiffers) and caught.value.results[1].stamp
+    assert [it.json() for it in strict.scan()] == [{"n": 1}] * 5
+    assert sum("a different write" in it for it in warnings + caplog.messages) == 4
 
 
 def test_keyspaces_are_altered_protected_and_brought_back(client, create):

@@ -13,11 +13,7 @@ import pytest
 import starling
 from starling import BatchError, OutcomeUnknown, Put, Unavailable, Unreachable
 
-from support import Worker, background, client_at, until
-
-
-def for_all(function, items):
-    return [it.result(120) for it in [background(function, item) for item in items]]
+from support import Worker, background, client_at, for_all, until
 
 
 class Service:

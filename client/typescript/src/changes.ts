@@ -1,12 +1,14 @@
 // Reads a stream of changes, and resumes it at another node after a failure.
 
-import { type Cluster, SILENCE_MS } from "./cluster.js";
+import type { Cluster } from "./cluster.js";
 import type { Query } from "./encoding.js";
 import { Gap, type Problem, Unavailable, errorOf, isOutage } from "./errors.js";
 import type { ChangeFields } from "./rows.js";
 import { later, now, onAbort, pause } from "./waiting.js";
 
 const HEARTBEAT_MS = 400;
+/** A node whose stream is silent for this long is considered frozen. */
+const SILENCE_MS = 1500;
 
 export type OnGap = (gap: Gap) => unknown;
 
@@ -54,13 +56,14 @@ async function* linesOf({ body }: Response, signal?: AbortSignal): AsyncGenerato
  * Yields arrays of lines as they arrive, and an empty array after each failure. With `follow`, the stream keeps
  * reconnecting however long an outage lasts.
  */
-export async function* read(cluster: Cluster, keyspace: string, wanted: Query, signal?: AbortSignal): AsyncGenerator<Line[]> {
-  const query: Query = { ...wanted, marks: true, heartbeat_ms: HEARTBEAT_MS };
+export async function* read(cluster: Cluster, keyspace: string, wanted: Query, { once, signal }: { once?: boolean; signal?: AbortSignal }): AsyncGenerator<Line[]> {
+  // The first event of a write may be a hidden one. Nodes of release 0.4 cannot leave out the others themselves.
+  const query: Query = { ...wanted, marks: true, heartbeat_ms: HEARTBEAT_MS, ...(once && { hidden: true }) };
   for (let deadline: number | undefined; ; ) {
     let node = "";
     let error: Error = new Unavailable("the stream of changes broke off");
     try {
-      const answer = await cluster.requestNow({ path: `${keyspace}/changes`, query, isStream: true, signal });
+      const answer = await cluster.requestNow({ path: `${keyspace}/changes`, query, answer: "stream", signal });
       node = answer.node;
       for await (const lines of linesOf(answer.response, signal)) {
         const cursor = lines.findLast((line) => line.cursor)?.cursor ?? query.from;
@@ -69,7 +72,7 @@ export async function* read(cluster: Cluster, keyspace: string, wanted: Query, s
           deadline = undefined;
         }
         cluster.refresh();
-        yield lines;
+        yield once ? lines.map((line) => (line.again ? { cursor: line.cursor } : line)) : lines;
         for (const { end, problem, lost } of lines) {
           if (end) return;
           if (problem) throw errorOf(problem);
@@ -78,7 +81,7 @@ export async function* read(cluster: Cluster, keyspace: string, wanted: Query, s
         }
       }
     } catch (cause) {
-      if (!isOutage(cause) || !cluster.hasConnected || !(node || query.follow)) throw cause;
+      if (!isOutage(cause) || !cluster.link.hasConnected || !(node || query.follow)) throw cause;
       error = cause;
       cluster.warn(`waiting for the changes of ${keyspace}: ${cause.message}`);
     }

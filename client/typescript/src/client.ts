@@ -1,9 +1,11 @@
 // A client of a cluster, and the requests that manage its keyspaces.
 
-import { type Call, type ClientOptions, Cluster, type RequestOptions, named } from "./cluster.js";
-import { segment, stringify } from "./encoding.js";
+import { type Call, type RequestOptions, named } from "./call.js";
+import { type ClientOptions, Cluster } from "./cluster.js";
+import { segment } from "./encoding.js";
 import { Conflict, OutcomeUnknown, Refused } from "./errors.js";
 import { Keyspace } from "./keyspace.js";
+import { stringify } from "./numbers.js";
 
 /** The settings of a keyspace, as /v1/openapi.json describes them. */
 export interface Settings {
@@ -42,7 +44,7 @@ export class Client {
 
   /** The addresses of the known nodes, in the order in which the client tries them. */
   get nodes(): string[] {
-    return [...this.#cluster.nodes.order];
+    return [...this.#cluster.nodes.order, ...this.#cluster.nodes.candidates];
   }
 
   /** Returns a handle to a keyspace. This sends no request, so the keyspace need not exist yet. */
@@ -88,6 +90,6 @@ export class Client {
   }
 
   #change(method: string, path: string, call?: Partial<Call>): Promise<unknown> {
-    return this.#cluster.request({ ...call, method, path: `keyspaces/${path}`, requestId: named() });
+    return this.#cluster.request(named({ ...call, method, path: `keyspaces/${path}`, answer: "slow" }));
   }
 }

@@ -1,9 +1,11 @@
 // How keys, values and options are written in requests and answers.
 
+import { stringify } from "./numbers.js";
+
 /** A key: text, which is stored as UTF-8, or bytes. */
 export type Key = string | Uint8Array;
 /** A value to write. Bytes and text are stored as they are, and everything else as JSON. */
-export type Value = Key | object | number | boolean | null;
+export type Value = Key | object | number | bigint | boolean | null;
 /** The headers of an event, as an object or as pairs of name and value. */
 export type EventHeaders = Record<string, Key | null> | Iterable<readonly [string, Key | null]>;
 /** A consistency level: how many replicas must answer. "any" is for writes only. */
@@ -23,9 +25,11 @@ const LONE_SURROGATE = /\p{Surrogate}/u;
 const ESCAPED = 0xdc00;
 /** Bytes are converted in pieces of this size, because a function accepts only a limited number of arguments. */
 const PIECE = 8192;
+const HEX = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
 
 export const text = (bytes: Uint8Array): string => decoder.decode(bytes);
-export const hex = (bytes: Uint8Array, before = ""): string => bytes.reduce((all, byte) => all + before + byte.toString(16).padStart(2, "0"), "");
+export const hex = (bytes: Uint8Array, before = ""): string => bytes.reduce((all, byte) => all + before + HEX[byte], "");
+export const checkedKey = (key: Key): Key => (typeof key === "string" ? key : keyBytes(key));
 
 export function keyBytes(key: Key): Bytes {
   // Copy the bytes, so that every attempt sends the same data even if the caller changes the buffer.
@@ -48,17 +52,6 @@ export function keyText(key: JsonBytes): string {
   } catch {
     return String.fromCharCode(...Array.from(bytes, (byte) => (byte < 0x80 ? byte : ESCAPED + byte)));
   }
-}
-
-/** Refuses what `JSON.stringify` would silently turn into `null` or `{}`. */
-export function stringify(value: unknown): string {
-  const json: string | undefined = JSON.stringify(value, (_, it: unknown) => {
-    const isLost = typeof it === "number" ? !Number.isFinite(it) : it instanceof Map || it instanceof Set || it instanceof Promise || it instanceof Blob;
-    if (isLost) throw new TypeError(`JSON cannot express ${String(it)}`);
-    return it;
-  });
-  if (json === undefined) throw new TypeError(`JSON cannot express ${typeof value}`);
-  return json;
 }
 
 export function valueBytes(value: Value): Bytes {
@@ -98,9 +91,10 @@ export function segment(name: string): string {
 /** Encodes a query. Omits parameters that are undefined, and repeats a parameter for each item of an array. */
 export function queryString(query: Query = {}): string {
   const pairs: string[] = [];
-  for (const [name, values] of Object.entries(query)) {
+  for (const name in query) {
+    const values = query[name];
+    if (values === undefined) continue;
     for (const value of Array.isArray(values) ? values : [values]) {
-      if (value === undefined) continue;
       const it = value instanceof Date ? value.toISOString() : ArrayBuffer.isView(value) ? value : String(value);
       pairs.push(`${name}=${typeof it === "string" && !LONE_SURROGATE.test(it) ? encodeURIComponent(it) : hex(keyBytes(it), "%")}`);
     }

@@ -13,6 +13,10 @@ export interface Problem {
   key?: JsonBytes;
   newest?: string;
   revision?: number;
+  /** The id of a write that may have happened. */
+  unknown?: string;
+  /** The keys that an unfinished erasure has erased. */
+  keys?: number;
 }
 
 const REJECTIONS = ["NotJson", "NotObject", "NotNumber", "Overflow", "BelowMinimum", "AboveMaximum", "TooLarge"];
@@ -41,8 +45,8 @@ export class Unreachable extends StarlingError {
 }
 
 /**
- * The write may have taken effect, or may still do so. Repeat the write with this error's `requestId`, and it is
- * applied only once.
+ * The write may have taken effect, or may still do so, but not after a later write of this client. Repeat the write with
+ * this error's `requestId`, and it is applied only once.
  */
 export class OutcomeUnknown extends StarlingError {
   readonly kind = "unknown";
@@ -78,6 +82,12 @@ export class Conflict extends Refused {
 export class Rejected extends Refused {}
 
 /**
+ * The `requestId` was already used for a different write, so this one has not happened. Only a client with `strictIds`
+ * throws this. Others warn, and return the result of the first write.
+ */
+export class RequestDiffers extends Refused {}
+
+/**
  * The events of `partition` from offset `first` up to, but excluding, `end` are no longer available. To continue
  * without them, start a new stream at `cursor`.
  */
@@ -102,20 +112,15 @@ export class BatchError extends StarlingError {
 }
 
 /** A 503 or 507 means that nothing happened only if it comes from a node. A proxy's answer has no code. */
-export const mayHaveHappened = ({ status, code }: { status: number; code?: string }): boolean => status >= 500 && !(code && [503, 507].includes(status));
+export const mayHaveHappened = ({ status, code, keys }: Omit<Problem, "detail">): boolean => status >= 500 && !(code && [503, 507].includes(status) && !keys);
+export const isLate = ({ status, code }: Omit<Problem, "detail">): boolean => status === 504 || code === "TooLate";
+export const isTransient = (status: number): boolean => status >= 500 || status === 408 || status === 429;
 export const isOutage = (error: unknown): error is Unavailable | Unreachable => error instanceof Unavailable || error instanceof Unreachable;
 export const isAbsent = (code = ""): boolean => ["KeyUnknown", "KeyDeleted", "KeyExpired"].includes(code);
 
 /** Returns the error for a single attempt, without regard to whether the attempt may have taken effect. */
 export function errorOf(problem: Problem): Refused | Unavailable {
   const { status, detail, code } = problem;
-  if (status >= 500 || status === 408 || status === 429) return new Unavailable(detail, code);
+  if (isTransient(status)) return new Unavailable(detail, code);
   return status === 412 ? new Conflict(problem) : new (REJECTIONS.includes(code ?? "") ? Rejected : Refused)(detail, code);
 }
-
-/**
- * Returns the final error of a request. `openRequest` is its id if some attempt may have taken effect. A conflict or a
- * rejection is definite even then, because a node looks for earlier attempts before it reports one.
- */
-export const settle = (error: StarlingError, openRequest?: string): StarlingError =>
-  openRequest === undefined || error instanceof Conflict || error instanceof Rejected ? error : new OutcomeUnknown(error, openRequest);

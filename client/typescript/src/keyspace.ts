@@ -1,25 +1,25 @@
 // The requests to one keyspace.
 
 import { type Operation, type Result, runBatch } from "./batch.js";
+import { type Call, type RequestOptions, named } from "./call.js";
 import { isChange, read, reportGap } from "./changes.js";
-import { type Call, type Cluster, type RequestOptions, named } from "./cluster.js";
-import { type Key, type Query, type Value, ascii, checkOptions, headersJson, keyBytes, segment, stringify, tag, toJson, ttlText, valueBytes } from "./encoding.js";
+import type { Cluster } from "./cluster.js";
+import { type Key, type Query, type Value, ascii, checkOptions, checkedKey, headersJson, segment, tag, ttlText, valueBytes } from "./encoding.js";
+import { eraseKeys, erasePrefix } from "./erasing.js";
 import { Refused, Unavailable, isAbsent } from "./errors.js";
 import { type Part, encodePart } from "./events.js";
 import { type GroupOptions, Member } from "./group.js";
 import { Lease, type LeaseOptions } from "./lease.js";
+import { stringify } from "./numbers.js";
 import type * as options from "./options.js";
-import { type Appended, Change, type Fields, type Index, Row, Updated, type Written } from "./rows.js";
+import * as pages from "./pages.js";
+import { type Appended, Change, type Index, type Page, Row, Updated, type Written } from "./rows.js";
 import { now, pause } from "./waiting.js";
 
 /** The longest wait for a group in one request. */
 const POLL_MS = 10_000;
 
-type Page = { keys?: Fields[]; versions?: Fields[]; cursor: string | null };
-
-const checked = (key: Key): Key => (typeof key === "string" ? key : keyBytes(key));
 const amounts = (all: options.Amounts = {}): string[] => Object.entries(all).map(([field, number]) => `${field}=${number}`);
-const scalar = (value?: options.Scalar): string | undefined => (value === undefined || typeof value === "bigint" ? value?.toString() : stringify(value));
 
 /** Reads and writes the keys of one keyspace. Get one from `Client.keyspace`. All durations are in milliseconds. */
 export class Keyspace {
@@ -34,7 +34,7 @@ export class Keyspace {
   /** Returns the value of a key, or undefined if it has no value. With `at`, returns the value that it had then. */
   async get(key: Key, { at, level, ...rest }: options.GetOptions = {}): Promise<Row | undefined> {
     try {
-      return new Row(await this.#cluster.json(this.#read("keys", { key: checked(key), row: true, at, level }, rest)));
+      return new Row(await this.#cluster.json(this.#read("keys", { key: checkedKey(key), row: true, at, level }, rest)));
     } catch (error) {
       if (!(error instanceof Refused && isAbsent(error.code))) throw error;
     }
@@ -45,7 +45,7 @@ export class Keyspace {
    * `ifAbsent` or `ifVersion` does not hold.
    */
   async put(key: Key, value: Value, { headers, ttl, ifAbsent, ifVersion, level, durability, ...rest }: options.PutOptions = {}): Promise<Written> {
-    const call = this.#write("PUT", "keys", { key: checked(key), level, durability }, rest, valueBytes(value));
+    const call = this.#write("PUT", "keys", { key: checkedKey(key), level, durability }, rest, valueBytes(value));
     call.headers = {
       "if-match": tag(ifVersion),
       "if-none-match": ifAbsent ? "*" : undefined,
@@ -57,7 +57,7 @@ export class Keyspace {
 
   /** Deletes a key, and keeps its history. Throws `Conflict` if `ifVersion` does not hold. */
   async delete(key: Key, { ifVersion, level, durability, ...rest }: options.DeleteOptions = {}): Promise<Written> {
-    return this.#cluster.json({ ...this.#write("DELETE", "keys", { key: checked(key), level, durability }, rest), headers: { "if-match": tag(ifVersion) } });
+    return this.#cluster.json({ ...this.#write("DELETE", "keys", { key: checkedKey(key), level, durability }, rest), headers: { "if-match": tag(ifVersion) } });
   }
 
   /**
@@ -77,7 +77,7 @@ export class Keyspace {
    */
   async update(key: Key, { merge, add, min, max, ttl, ifExists, ifVersion, ...rest }: options.UpdateOptions): Promise<Updated> {
     if (ifExists && ifVersion !== undefined) throw new TypeError("expected either ifExists or ifVersion");
-    const query = { key: checked(key), add: amounts(add), min: amounts(min), max: amounts(max) };
+    const query = { key: checkedKey(key), add: amounts(add), min: amounts(min), max: amounts(max) };
     const call = this.#write("PATCH", "keys", query, rest, merge && stringify(merge));
     call.headers = { "if-match": ifExists ? "*" : tag(ifVersion), "starling-ttl": ttlText(ttl) };
     const { response, text } = await this.#cluster.request(call);
@@ -90,50 +90,63 @@ export class Keyspace {
    */
   async batch<const T extends readonly Operation[]>(operations: T, { level, durability, ...rest }: options.BatchOptions = {}): Promise<{ [At in keyof T]: Result<T[At]> }> {
     const call = this.#write("POST", "batch", { level, durability }, rest);
-    if (operations.every((it) => it.action === "get")) call.requestId = undefined;
+    if (operations.every((it) => it.action === "get")) call.requestId = call.scope = undefined;
     return (await runBatch(this.#cluster, call, operations)) as { [At in keyof T]: Result<T[At]> };
   }
 
-  /** Permanently erases keys together with all their earlier values. Returns the number of keys erased. */
+  /**
+   * Permanently erases keys together with all their earlier values. Returns the number of keys erased. Any number of keys
+   * may be given. They are erased some hundred at a time, and `timeout` applies to each part.
+   */
   async erase(keys: Key | Key[], rest: options.WriteOptions = {}): Promise<number> {
-    return this.#erase({ keys: [keys].flat().map(toJson) }, rest);
+    return eraseKeys(this.#cluster, this.#path, [keys].flat(), rest);
   }
 
   /** Like `erase`, for all keys with this prefix. Pass a longer `timeout` if there are very many. */
   async erasePrefix(prefix: Key, rest: options.WriteOptions = {}): Promise<number> {
-    return this.#erase({ prefix: toJson(prefix) }, rest);
+    return erasePrefix(this.#cluster, this.#path, prefix, rest);
   }
 
   /** Yields the events of a key, including deletes, oldest first unless `descending` is set. */
-  history(key: Key, { after, since, until, fromRevision, descending, level, ...rest }: options.HistoryOptions = {}): AsyncGenerator<Row> {
-    const query = { key: checked(key), after, from: since, to: until, from_revision: fromRevision, reverse: descending, level };
-    return this.#pages("history", query, rest, { key: toJson(key) });
+  history(key: Key, settings?: options.HistoryOptions): AsyncGenerator<Row> {
+    return pages.rows(this.#cluster, this.#path, pages.history(key, settings));
+  }
+
+  /** Returns one page of `history`, with the cursor of the next. */
+  async historyPage(key: Key, settings?: options.HistoryOptions): Promise<Page> {
+    return pages.page(this.#cluster, this.#path, pages.history(key, settings));
   }
 
   /**
    * Yields the current value of each key with this prefix. The keys come in key order if they share a partition key, or
    * with a bound or `descending`. Otherwise they may come partition by partition.
    */
-  scan(prefix: Key = "", { gte, lt, descending, level, ...rest }: options.ScanOptions = {}): AsyncGenerator<Row> {
-    return this.#pages("keys", { prefix: checked(prefix), from: gte, before: lt, descending, level }, rest);
+  scan(prefix: Key = "", settings?: options.ScanOptions): AsyncGenerator<Row> {
+    return pages.rows(this.#cluster, this.#path, pages.scan(prefix, settings));
+  }
+
+  /** Returns one page of `scan`, with the cursor of the next. */
+  async scanPage(prefix: Key = "", settings?: options.ScanOptions): Promise<Page> {
+    return pages.page(this.#cluster, this.#path, pages.scan(prefix, settings));
   }
 
   /** Yields the rows whose indexed field equals a value or lies within bounds, in the order of that field. */
-  query(index: string, wanted: options.Scalar | options.QueryOptions, more: options.QueryOptions = {}): AsyncGenerator<Row> {
-    // A value that is undefined by mistake must not select everything.
-    if (wanted === undefined || wanted === null || Array.isArray(wanted) || wanted instanceof Date) throw new TypeError("expected a value to look for, or bounds");
-    const { gte, gt, lte, lt, descending, wait, ...rest } = { ...(typeof wanted === "object" ? wanted : { gte: wanted, lte: wanted }), ...more };
-    const query = { from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt), descending, wait };
-    return this.#pages(`indexes/${segment(index)}/keys`, query, rest);
+  query(index: string, wanted: options.Scalar | options.QueryOptions, more?: options.QueryOptions): AsyncGenerator<Row> {
+    return pages.rows(this.#cluster, this.#path, pages.query(index, wanted, more));
+  }
+
+  /** Returns one page of `query`, with the cursor of the next. */
+  async queryPage(index: string, wanted: options.Scalar | options.QueryOptions, more?: options.QueryOptions): Promise<Page> {
+    return pages.page(this.#cluster, this.#path, pages.query(index, wanted, more));
   }
 
   /**
    * Yields the events of all keys, each once, in the order of its partition's log. Throws `Gap` if some events are no
    * longer kept, unless `onGap` is given.
    */
-  async *changes({ start, follow = true, prefix, partitions, only, hidden, onCaughtUp, onGap, signal, ...rest }: options.ChangesOptions = {}): AsyncGenerator<Change> {
+  async *changes({ start, follow = true, prefix, partitions, only, hidden, once, onCaughtUp, onGap, signal, ...rest }: options.ChangesOptions = {}): AsyncGenerator<Change> {
     checkOptions(rest);
-    for await (const lines of read(this.#cluster, this.#path, { from: start, follow, prefix, partition: partitions?.join(), only, hidden }, signal)) {
+    for await (const lines of read(this.#cluster, this.#path, { from: start, follow, prefix, partition: partitions?.join(), only, hidden }, { once, signal })) {
       for (const line of lines) {
         signal?.throwIfAborted();
         if (line.gap) await reportGap(line.gap, line.cursor, onGap);
@@ -146,7 +159,7 @@ export class Keyspace {
     }
   }
 
-  /** Returns a member of the consumer group `name`. The member joins when you begin to iterate over it. */
+  /** Returns a member of the consumer group `name`. The member joins when you call its `run`. */
   group(name: string, settings: GroupOptions = {}): Member {
     return new Member(this.#cluster, this.name, name, settings);
   }
@@ -160,7 +173,7 @@ export class Keyspace {
     for (const deadline = now() + timeout; ; ) {
       const wait = Math.ceil(Math.max(0, Math.min(POLL_MS, deadline - now())));
       const query = { keyspace: this.name, timeout_ms: wait, ...goal };
-      const { text } = await this.#cluster.requestNow({ path: `groups/${segment(name)}/wait`, query, timeout: 2 * wait + this.#cluster.timeout, signal });
+      const { text } = await this.#cluster.requestNow({ path: `groups/${segment(name)}/wait`, query, answer: "slow", extra: 2 * wait, timeout: 2 * wait + this.#cluster.timeout, signal });
       const { reached, cursor } = JSON.parse(text);
       if (reached) return;
       if (deadline <= now()) throw new Unavailable(`the group "${name}" is behind: wait longer, or check its members`, "GroupBehind");
@@ -173,13 +186,13 @@ export class Keyspace {
    * then throws `Conflict`.
    */
   async lease(key: Key, settings: LeaseOptions = {}): Promise<Lease> {
-    return Lease.take(this.#cluster, `${this.#path}/keys`, checked(key), settings);
+    return Lease.take(this.#cluster, `${this.#path}/keys`, checkedKey(key), settings);
   }
 
   /** Creates an index on a JSON field unless it exists. Waits until it is built, unless `wait` is false. */
   async createIndex(name: string, field: string, { wait = true, ...rest }: { wait?: boolean } & RequestOptions = {}): Promise<void> {
     const path = `indexes/${segment(name)}`;
-    let index = await this.#cluster.json<Index>(this.#write("PUT", path, {}, rest, JSON.stringify({ field })));
+    let index = await this.#cluster.json<Index>({ ...this.#write("PUT", path, {}, rest, JSON.stringify({ field })), answer: "slow" });
     while (wait && !index.ready) {
       await pause(rest.signal);
       index = await this.#cluster.json(this.#read(path, {}, rest));
@@ -188,7 +201,7 @@ export class Keyspace {
 
   /** Drops an index. The keys and values of the keyspace are not affected. */
   async dropIndex(name: string, rest: RequestOptions = {}): Promise<void> {
-    await this.#cluster.request(this.#write("DELETE", `indexes/${segment(name)}`, {}, rest));
+    await this.#cluster.request({ ...this.#write("DELETE", `indexes/${segment(name)}`, {}, rest), answer: "slow" });
   }
 
   /** Returns the indexes of the keyspace, with their progress. */
@@ -201,19 +214,8 @@ export class Keyspace {
     return { path: `${this.#path}/${path}`, query, timeout: rest.timeout, signal: rest.signal };
   }
 
-  #write(method: string, path: string, query: Query, { requestId, ...rest }: options.WriteOptions, body?: Call["body"]): Call {
-    return { ...this.#read(path, query, rest), method, body, requestId: named(requestId) };
-  }
-
-  async #erase(wanted: object, rest: options.WriteOptions): Promise<number> {
-    return (await this.#cluster.json<{ keys: number }>(this.#write("POST", "erase", {}, rest, JSON.stringify(wanted)))).keys;
-  }
-
-  async *#pages(path: string, query: Query, { pageSize, ...rest }: options.PageOptions, shared?: Partial<Fields>): AsyncGenerator<Row> {
-    for (let cursor: string | null | undefined; cursor !== null; ) {
-      const page: Page = await this.#cluster.json(this.#read(path, { ...query, limit: pageSize, cursor }, rest));
-      for (const row of page.keys ?? page.versions ?? []) yield new Row(Object.assign(row, shared));
-      cursor = page.cursor;
-    }
+  #write(method: string, path: string, query: Query, rest: options.WriteOptions, body?: Call["body"]): Call {
+    checkOptions(rest, "timeout", "signal", "requestId");
+    return named({ method, path: `${this.#path}/${path}`, query, body, timeout: rest.timeout, signal: rest.signal }, rest.requestId);
   }
 }

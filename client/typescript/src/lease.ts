@@ -1,6 +1,7 @@
 // A lease: a key that has one holder at a time, and expires unless that holder renews it.
 
-import { type Call, type Cluster, named } from "./cluster.js";
+import { type Call, named } from "./call.js";
+import type { Cluster } from "./cluster.js";
 import { type Key, type Value, checkOptions, tag, ttlText, valueBytes } from "./encoding.js";
 import { Conflict, LeaseLost } from "./errors.js";
 import { now, pause, within } from "./waiting.js";
@@ -82,7 +83,7 @@ export class Lease implements AsyncDisposable {
     await this.#renewing;
     const headers = { "if-match": tag(this.#stamp) };
     // If the delete fails, the lease simply expires.
-    await this.#cluster.requestNow({ ...this.#call, method: "DELETE", body: undefined, headers, requestId: named() }).catch(() => {});
+    await this.#cluster.requestNow(named({ ...this.#call, method: "DELETE", body: undefined, headers })).catch(() => {});
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -97,7 +98,7 @@ export class Lease implements AsyncDisposable {
   async #write(condition: Call["headers"], signal?: AbortSignal, timeout?: number): Promise<void> {
     const sentAt = now();
     const headers = { ...condition, "starling-ttl": ttlText(this.#ttl) };
-    const { text } = await this.#cluster.requestNow({ ...this.#call, method: "PUT", headers, requestId: named(), signal, timeout });
+    const { text } = await this.#cluster.requestNow(named({ ...this.#call, method: "PUT", headers, signal, timeout }));
     this.#stamp = JSON.parse(text).stamp;
     this.#sentAt = sentAt;
   }

@@ -1,14 +1,15 @@
 // The options of requests to a keyspace.
 
+import type { RequestOptions } from "./call.js";
 import type { OnGap } from "./changes.js";
-import type { RequestOptions } from "./cluster.js";
 import type { Key, Level, Ttl, When } from "./encoding.js";
 import type { EventOptions, Part } from "./events.js";
+import type { Decimal } from "./numbers.js";
 
 /** A value of an indexed field. */
-export type Scalar = string | number | bigint | boolean;
-/** Numbers by field name. Pass a number as a string to keep all of its digits. */
-export type Amounts = Record<string, number | bigint | string>;
+export type Scalar = string | number | bigint | Decimal | boolean;
+/** Numbers by field name. Pass a number as a `Decimal` or a string to keep all of its digits. */
+export type Amounts = Record<string, number | bigint | Decimal | string>;
 
 export interface WriteOptions extends RequestOptions {
   /**
@@ -71,6 +72,8 @@ export interface UpdateOptions extends WriteOptions {
 export interface PageOptions extends RequestOptions {
   descending?: boolean;
   pageSize?: number;
+  /** Continues after the `Page` that had this cursor. All other arguments must be the same. */
+  cursor?: string;
 }
 
 export interface HistoryOptions extends PageOptions {
@@ -112,6 +115,8 @@ export interface ChangesOptions {
   only?: "put" | "delete";
   /** Whether to include events that arrived after a newer event of their key. */
   hidden?: boolean;
+  /** Includes those too, and leaves out the further events of a write that was retried: each write comes exactly once. */
+  once?: boolean;
   /** Called once, when the stream first reaches the end of the logs. */
   onCaughtUp?: () => unknown;
   /** Called if some events are no longer kept, after which the loop continues. Without it, the loop throws `Gap`. */

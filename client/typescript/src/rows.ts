@@ -1,6 +1,7 @@
 // What requests return.
 
 import { type JsonBytes, fromJson, keyBytes, keyText, text } from "./encoding.js";
+import { type JsonOptions, parse } from "./numbers.js";
 
 /** An event as a node sends it. */
 export interface Fields {
@@ -18,6 +19,7 @@ export interface Fields {
 
 export interface ChangeFields extends Fields {
   cursor: string;
+  id?: string;
   partition?: number;
   offset?: number;
   again?: boolean;
@@ -52,9 +54,9 @@ export class Row {
     return typeof this.#fields.payload === "string" ? this.#fields.payload : text(this.value);
   }
 
-  /** Parses the value as JSON. */
-  json<T = unknown>(): T {
-    return JSON.parse(this.text);
+  /** Parses the value as JSON. Without `exact`, each number is rounded to the nearest `number`. */
+  json<T = unknown>(options?: JsonOptions): T {
+    return parse(this.text, options);
   }
 
   /** The exact bytes of the key. */
@@ -90,6 +92,11 @@ export class Row {
 
 /** An event in the log of its partition, or a value of a snapshot. */
 export class Change extends Row {
+  /**
+   * Identifies the write: if a retry has made several events of it, they have different stamps but one id. Use it as the
+   * `requestId` of whatever the change causes. Nodes of release 0.4 send none, so it is the stamp.
+   */
+  readonly id: string;
   /** The position after this change. Pass it to `changes` as `start` to continue from there. */
   readonly cursor: string;
   /** The partition whose log has the event, or undefined for a value of a snapshot. */
@@ -101,11 +108,21 @@ export class Change extends Row {
 
   constructor(fields: ChangeFields) {
     super(fields);
+    this.id = fields.id ?? fields.stamp;
     this.cursor = fields.cursor;
     this.partition = fields.partition;
     this.offset = fields.offset;
     this.again = fields.again ?? false;
   }
+}
+
+/**
+ * One page of a scan, a history or a query. To continue, in any process, repeat the call with this `cursor`. It is
+ * undefined after the last page.
+ */
+export interface Page {
+  rows: Row[];
+  cursor?: string;
 }
 
 /**
@@ -136,9 +153,9 @@ export interface Appended {
 export class Updated {
   constructor(readonly stamp: string, readonly text?: string) {}
 
-  /** Parses the new value as JSON. */
-  json<T = unknown>(): T | undefined {
-    return this.text === undefined ? undefined : JSON.parse(this.text);
+  /** Parses the new value as JSON, as `Row.json` does. */
+  json<T = unknown>(options?: JsonOptions): T | undefined {
+    return this.text === undefined ? undefined : parse(this.text, options);
   }
 }
 

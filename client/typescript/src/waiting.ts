@@ -49,27 +49,30 @@ export class Semaphore {
     this.#free = count;
   }
 
-  async run<T>(work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
-    if (this.#free > 0) this.#free--;
-    else await this.#turn(signal);
-    try {
-      return await work();
-    } finally {
-      const [next] = this.#waiting;
-      if (next) next();
-      else this.#free++;
-    }
+  tryTake(): boolean {
+    return this.#free > 0 && this.#free-- > 0;
   }
 
-  #turn(signal?: AbortSignal): Promise<void> {
+  /** Waits for a turn, and returns whether it came before the deadline. */
+  async take(deadline: number, signal?: AbortSignal): Promise<boolean> {
+    if (this.tryTake()) return true;
     return new Promise((resolve, reject) => {
-      const begin = (): void => {
+      const end = (settle: () => void): void => {
         this.#waiting.delete(begin);
+        clearTimeout(timer);
         forget();
-        resolve();
+        settle();
       };
-      const forget = onAbort(signal, () => this.#waiting.delete(begin) && reject(signal?.reason));
+      const begin = (): void => end(() => resolve(true));
+      const timer = later(() => end(() => resolve(false)), deadline - now());
+      const forget = onAbort(signal, () => end(() => reject(signal?.reason)));
       this.#waiting.add(begin);
     });
+  }
+
+  give(): void {
+    const [next] = this.#waiting;
+    if (next) next();
+    else this.#free++;
   }
 }

@@ -11,13 +11,14 @@ from ._errors import (
     OutcomeUnknown,
     Refused,
     Rejected,
+    RequestDiffers,
     Unavailable,
     Unreachable,
 )
 from ._group import AsyncMember
 from ._keyspace import AsyncKeyspace
 from ._lease import AsyncLease
-from ._records import Appended, Change, Index, Record, Settings, Updated, Written
+from ._records import Appended, Change, Index, Page, Record, Settings, Updated, Written
 from ._writes import Delete, Event, Get, Part, Put, Tombstone
 
 __all__ = [
@@ -41,11 +42,13 @@ __all__ = [
     "LeaseLost",
     "Member",
     "OutcomeUnknown",
+    "Page",
     "Part",
     "Put",
     "Record",
     "Refused",
     "Rejected",
+    "RequestDiffers",
     "Settings",
     "Tombstone",
     "Unavailable",

@@ -58,13 +58,17 @@ def iterate_and_close(items: AsyncGenerator[T, None]) -> Generator[T, None, None
 
 
 class Member(Wrapper[AsyncMember]):
-    """A member of a consumer group. Iterate over it to get the events of its partitions.
+    """A member of a consumer group. `run` calls a handler with the events of its partitions.
 
-    An event counts as processed when the loop asks for the next one, or when a `with` block around the member ends
-    without an exception. Processed events are committed about once a second. After a failure, the events that were not
-    committed are delivered again.
+    An event counts as processed when its handler has returned. Processed events are committed about once a second.
+    After a failure, the events that were not committed are delivered again.
+
+    A member can also be iterated over. An event then counts as processed when the loop asks for the next one, or when a
+    `with` block around the member ends without an exception, even if the block has caught one.
     """
 
+    run = blocking(AsyncMember.run)
+    run_batches = blocking(AsyncMember.run_batches)
     commit = blocking(AsyncMember.commit)
     stop = adapted(AsyncMember.stop, lambda _: None)
 
@@ -82,7 +86,7 @@ class Member(Wrapper[AsyncMember]):
 
     def __iter__(self) -> Iterator[Change]:
         # Inside a `with` block, `__exit__` closes the generator, because only it knows whether the last event failed.
-        return iterate(self._inner._loop) if self._inner._loop else iterate_and_close(self._inner._run())
+        return iterate(self._inner._loop) if self._inner._loop else iterate_and_close(self._inner._changes())
 
 
 class Lease(Wrapper[AsyncLease]):
@@ -131,6 +135,9 @@ class Keyspace(Wrapper[AsyncKeyspace]):
     create_index = blocking(AsyncKeyspace.create_index)
     drop_index = blocking(AsyncKeyspace.drop_index)
     indexes = blocking(AsyncKeyspace.indexes)
+    history_page = blocking(AsyncKeyspace.history_page)
+    scan_page = blocking(AsyncKeyspace.scan_page)
+    query_page = blocking(AsyncKeyspace.query_page)
     history = iterating(AsyncKeyspace.history)
     scan = iterating(AsyncKeyspace.scan)
     query = iterating(AsyncKeyspace.query)
@@ -149,7 +156,7 @@ class ThreadedClient(AsyncClient):
 
 
 class Client(Wrapper[AsyncClient]):
-    """A blocking client of a cluster. All threads of a process can share one."""
+    """A blocking client of a cluster. All threads and forked processes can share one."""
 
     def __init__(self, addresses: str | Iterable[str] = DEFAULT_ADDRESS, **options: Unpack[Options]) -> None:
         """Creates a client, which connects on its first request. See `AsyncClient` for the options."""

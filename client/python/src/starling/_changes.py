@@ -2,12 +2,14 @@
 
 import inspect
 import json
+import os
 from collections.abc import AsyncGenerator, Callable
 from time import monotonic
 
 import httpx
 
-from ._cluster import Call, Cluster, log
+from ._call import Call
+from ._cluster import Cluster, log
 from ._encoding import Json
 from ._errors import Error, Gap, Unavailable, Unreachable, of_problem
 
@@ -47,20 +49,24 @@ def parse(pending: bytearray, chunk: bytes) -> list[Json]:
     return lines
 
 
-async def read(cluster: Cluster, keyspace: str, query: Json) -> AsyncGenerator[list[Json], None]:
+async def read(cluster: Cluster, keyspace: str, query: Json, once: bool) -> AsyncGenerator[list[Json], None]:
     """Yields lists of lines as they arrive, and an empty list after each failure.
 
     With `follow`, the stream keeps reconnecting however long an outage lasts.
     """
     query = query | {"marks": True, "heartbeat_ms": HEARTBEAT_MS}
+    if once:
+        # The first event of a write may be a hidden one. Nodes of release 0.4 cannot leave out the others themselves.
+        query["hidden"] = True
     deadline = None
     while True:
         call = Call("GET", f"{keyspace}/changes", query, answer="stream")
         response = None
+        pid = os.getpid()
         pending = bytearray()
         error: Error = Unavailable("the stream of changes broke off")
         try:
-            response = await cluster.request(call)
+            response = await cluster.request_now(call)
             async for chunk in cluster.runtime.chunks(response):
                 lines = parse(pending, chunk)
                 cursor = next((line["cursor"] for line in reversed(lines) if "cursor" in line), query["from"])
@@ -68,7 +74,7 @@ async def read(cluster: Cluster, keyspace: str, query: Json) -> AsyncGenerator[l
                     query["from"] = cursor
                     deadline = None
                 cluster.refresh()
-                yield lines
+                yield [{"cursor": it["cursor"]} if it.get("again") else it for it in lines] if once else lines
                 for line in (line for line in lines if "key" not in line):
                     if "end" in line:
                         return
@@ -77,15 +83,18 @@ async def read(cluster: Cluster, keyspace: str, query: Json) -> AsyncGenerator[l
                     if "lost" in line:
                         # Try another node: this one may be the node that is cut off from the rest.
                         raise Unavailable(f"no node serves the partitions {line['lost']}", "PartitionsLost")
+                if pid != os.getpid():
+                    # After a fork, the connection belongs to the parent.
+                    break
         except (Unavailable, Unreachable) as cause:
-            if not cluster.has_connected or not (response or query["follow"]):
+            if not cluster.link.has_connected or not (response or query["follow"]):
                 raise
             error = cause
             log.warning("waiting for the changes of %s: %s", keyspace, cause)
         except httpx.TransportError as cause:
             log.debug("the changes from %s broke off: %r", call.node, cause)
         finally:
-            if response:
+            if response and pid == os.getpid():
                 await cluster.runtime.discard(response)
         deadline = deadline or cluster.deadline(None)
         if not query["follow"] and deadline < monotonic():

@@ -8,7 +8,8 @@ from typing import ClassVar, Self, TypedDict, Unpack
 
 import httpx
 
-from ._cluster import Call, Cluster, named
+from ._call import Call
+from ._cluster import Cluster
 from ._encoding import dumps, segment
 from ._errors import Conflict, OutcomeUnknown, Refused
 from ._keyspace import AsyncKeyspace
@@ -28,10 +29,11 @@ class Options(TypedDict, total=False):
     ca: str | os.PathLike[str] | ssl.SSLContext | None
     timeout: float
     discover: bool
+    strict_ids: bool
 
 
 class AsyncClient:
-    """A client of a cluster, for asyncio. All tasks of an event loop can share one."""
+    """A client of a cluster, for asyncio. All tasks, event loops and forked processes can share one."""
 
     _runtime: ClassVar[type[Runtime]] = Asyncio
 
@@ -45,13 +47,17 @@ class AsyncClient:
         ca: str | os.PathLike[str] | ssl.SSLContext | None = None,
         timeout: float = 15,
         discover: bool = True,
+        strict_ids: bool = False,
     ) -> None:
         """Creates a client, which connects on its first request.
 
         `addresses` are the URLs of one or more nodes. The client finds the other nodes by itself, unless `discover` is
         false. It authenticates with `token` if that is given, and otherwise with `user` and `password`. `ca` is the
         certificate file of the authority that signed the nodes' certificates, or an SSL context. `timeout` is the
-        default time limit of a request including its retries, in seconds.
+        default time limit of a request including its retries and the wait for its turn, in seconds.
+
+        A write whose `request_id` was used for a different write does not happen. With `strict_ids` it raises
+        `RequestDiffers`. Otherwise it logs a warning, and returns the result of the first write.
         """
         nodes = Nodes([addresses] if isinstance(addresses, str) else addresses)
         headers = {}
@@ -61,12 +67,12 @@ class AsyncClient:
             headers["authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
         if not isinstance(ca, ssl.SSLContext):
             ca = httpx.create_ssl_context() if ca is None else ssl.create_default_context(cafile=ca)
-        self._cluster = Cluster(self._runtime(ca), nodes, headers, timeout, discover)
+        self._cluster = Cluster(self._runtime(ca), nodes, headers, timeout, discover, strict_ids)
 
     @property
     def nodes(self) -> list[str]:
         """The addresses of the known nodes, in the order in which the client tries them."""
-        return list(self._cluster.nodes.order)
+        return list(dict.fromkeys(self._cluster.nodes.order + self._cluster.nodes.candidates))
 
     def keyspace(self, name: str = "default") -> AsyncKeyspace:
         """Returns a handle to a keyspace. This sends no request, so the keyspace need not exist yet."""
@@ -118,5 +124,5 @@ class AsyncClient:
 
     async def _change(self, method: str, path: str, body: bytes = b"", if_match: str | None = None) -> None:
         await self._cluster.request(
-            Call(method, f"keyspaces/{path}", {}, body, {"if-match": if_match}, named(), answer="slow")
+            Call(method, f"keyspaces/{path}", {}, body, {"if-match": if_match}, answer="slow").named()
         )

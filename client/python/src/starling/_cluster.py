@@ -1,107 +1,105 @@
-"""Sends a request, and retries it at other nodes until one answers or the timeout passes."""
+"""Gives a request its turn, and retries it at other nodes until one answers or the timeout passes."""
 
 import logging
 import math
-import os
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
-from functools import partial
 from time import monotonic
-from typing import Literal
 
 import httpx
 
-from ._encoding import Json, key_bytes, query_string
-from ._errors import Error, Refused, Unavailable, Unreachable, may_have_happened, of_problem, settle
+from ._call import Call
+from ._errors import Error, Refused, RequestDiffers, Unavailable, Unreachable
+from ._link import Link, Silent
 from ._nodes import Nodes
 from ._runtime import Runtime
 
 log = logging.getLogger("starling")
 
-# A node that is silent for this many seconds is considered frozen. The limit doubles after each timeout, in case all
-# nodes are merely slow.
-SILENCE = 1.5
 PAUSE = 0.2
 DISCOVERY_INTERVAL = 10
-# The slowest rate at which a node is expected to store a body, in bytes per second.
-PACE = 1 << 20
-# The most requests in flight. Further ones wait: a node accepts few connections, and httpx slows down with many.
-REQUESTS_MAX = 16
+# A node waits this long for the others before it lists them.
+DISCOVERY_EXTRA = 1
+PROBE_INTERVAL = 0.5
+PROBE_TIMEOUT = 3
 
 
-def named(request_id: str | None = None) -> str:
-    if request_id == "":
-        raise ValueError("request_id is empty")
-    return request_id or os.urandom(16).hex()
-
-
-@dataclass(slots=True)
-class Call:
-    method: str
-    path: str
-    query: Mapping[str, object] = field(default_factory=dict)
-    body: bytes = b""
-    headers: Mapping[str, str | None] = field(default_factory=dict)
-    # Only writes have a request id.
-    request_id: str | None = None
-    timeout: float | None = None
-    # A slow request may take all its time, as long as its node answers health checks.
-    answer: Literal["quick", "slow", "stream"] = "quick"
-    # Updated while the call runs: the last node that was tried, and whether an attempt may have taken effect without
-    # confirming it.
-    node: str = ""
-    is_open: bool = False
-
-
-def problem_of(response: httpx.Response) -> Json:
-    if response.headers.get("content-type") == "application/problem+json":
-        return dict(response.json())
-    return {"status": response.status_code, "detail": f"HTTP {response.status_code} {response.reason_phrase}"}
+def weight(error: Error) -> int:
+    """Ranks the errors of a call's attempts by how much they say about the cause."""
+    if isinstance(error, Unavailable):
+        return 2 if error.code in ("NoAnswer", "TooLate") else 3
+    return int(error.code == "OtherCluster")
 
 
 class Cluster:
-    def __init__(self, runtime: Runtime, nodes: Nodes, headers: dict[str, str], timeout: float, discover: bool) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        nodes: Nodes,
+        credentials: dict[str, str],
+        timeout: float,
+        discover: bool,
+        strict_ids: bool,
+    ) -> None:
         self.runtime = runtime
         self.nodes = nodes
-        self.headers = headers
+        self.link = Link(runtime, nodes, credentials)
         self.timeout = timeout
+        self.strict_ids = strict_ids
         self.discover_at = -math.inf if discover else math.inf
-        self.has_connected = False
-        self.turns = runtime.Semaphore(REQUESTS_MAX)
-        # For each group member, a function that makes it leave its group. `close` calls them, because after a `break`
-        # asyncio finalizes the member's generator only some time later.
-        self.farewells: set[Callable[[], Awaitable[None]]] = set()
+        self.probed_at: dict[str, float] = {}
 
     async def close(self) -> None:
-        for farewell in list(self.farewells):
+        for farewell in list(self.runtime.local().farewells):
             await farewell()
         await self.runtime.close()
 
     async def request(self, call: Call) -> httpx.Response:
-        if call.answer != "quick":
-            return await self.request_now(call)
-        async with self.turns:
-            return await self.request_now(call)
-
-    async def request_now(self, call: Call) -> httpx.Response:
-        """Sends the request at once, even if `REQUESTS_MAX` others are in flight."""
+        """Sends the request in its turn. Each kind has its own turns, so that slow requests hold up no quick ones."""
         deadline = self.deadline(call.timeout)
+        kind = "quick" if call.answer == "quick" else "pages" if call.scope is None else "slow changes"
+        turns = self.runtime.local().turns[kind]
+        if not await turns.take(deadline):
+            raise call.settle(Unavailable("the timeout has passed behind other requests of this client", "Busy"))
+        try:
+            return await self.request_now(call, deadline)
+        finally:
+            turns.give()
+
+    async def request_now(self, call: Call, deadline: float | None = None) -> httpx.Response:
+        """Sends the request at once, however many others are in flight."""
+        deadline = deadline or self.deadline(call.timeout)
         if self.discover_at == -math.inf:
             await self.discover(deadline)
         self.refresh()
-        return await self.retry(call, deadline)
+        try:
+            response = await self.retry(call, deadline)
+        finally:
+            self.link.limits.end(call)
+        # Only an id that the program chose can have been used for another request.
+        if call.is_id_chosen and "starling-request-differs" in response.headers and (error := self.differs(call)):
+            raise error
+        return response
+
+    def differs(self, call: Call) -> RequestDiffers | None:
+        """Warns that the call got the answer of another request with its id, or returns that as an error."""
+        message = f"request_id={call.request_id!r} was used for a different write, so this one has not happened"
+        if self.strict_ids:
+            return RequestDiffers(message, "RequestDiffers")
+        log.warning("%s", message)
+        return None
 
     def deadline(self, timeout: float | None) -> float:
         return monotonic() + (self.timeout if timeout is None else timeout)
 
     async def discover(self, deadline: float) -> None:
-        call = Call("GET", "nodes")
+        call = Call("GET", "nodes", extra=DISCOVERY_EXTRA)
         # A proxy may refuse just this route. Any other cause of a refusal will recur with the actual request.
         with suppress(Refused):
             answer = (await self.retry(call, deadline)).json()
             self.nodes.learn(call.node, answer)
+            self.probe(self.nodes.candidates)
         self.discover_at = monotonic() + DISCOVERY_INTERVAL
 
     def refresh(self) -> None:
@@ -113,75 +111,49 @@ class Cluster:
             self.discover_at = monotonic() + DISCOVERY_INTERVAL
             self.runtime.spawn(discover())
 
+    def probe(self, nodes: Iterable[str]) -> None:
+        """Greets nodes in the background, so that no request has to wait for an address that cannot be reached."""
+
+        async def greet(node: str) -> None:
+            with suppress(Error, httpx.TransportError):
+                await self.link.greet(Call("GET", "", node=node, patience=2), self.deadline(PROBE_TIMEOUT))
+                self.nodes.admit(node)
+
+        for node in nodes:
+            if monotonic() - self.probed_at.get(node, -math.inf) > PROBE_INTERVAL:
+                self.probed_at[node] = monotonic()
+                self.runtime.spawn(greet(node))
+
     async def retry(self, call: Call, deadline: float) -> httpx.Response:
-        silence = SILENCE + len(call.body) / PACE
-        attempts = 0
-        error: Error | None = None
-        while (left := deadline - monotonic()) > 0:
-            if self.runtime.http.is_closed:
-                error = Refused("the client is closed", "Closed")
-                break
-            call.node = self.nodes.order[0]
+        errors: list[Error] = []
+        silent: set[str] = set()
+        while (now := monotonic()) < deadline:
+            if not (node := self.nodes.choose(call.not_before, now)):
+                await self.runtime.sleep(min(PAUSE / 2, deadline - now))
+                continue
+            call.node = node
             try:
-                response = await self.attempt(call, silence, left)
-            except httpx.TransportError as cause:
-                call.is_open |= not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout)
-                silence *= 2 if isinstance(cause, httpx.TimeoutException) else 1
-                # Keep an earlier error from a node, which is more informative.
-                if not isinstance(error, Unavailable):
-                    error = Unreachable(f"{call.node} does not answer ({cause!r}): check the address and the node")
-            else:
-                self.has_connected = True
-                if response.is_success:
-                    return response
-                problem = problem_of(response)
-                call.is_open |= may_have_happened(problem)
-                if isinstance(error := of_problem(problem), Refused):
+                return await self.link.attempt(call, deadline)
+            except Refused as refusal:
+                raise call.settle(refusal) from None
+            except Error as error:
+                errors.append(error)
+            except Silent:
+                errors.append(Unreachable(f"{node} does not answer in time: check the address and the node"))
+                silent.add(node)
+                self.probe([node])
+            log.debug("%s %s failed at %s: %s", call.method, call.path, node, errors[-1])
+            self.nodes.fail(node)
+            if len(errors) % len(self.nodes.order) == 0:
+                if not self.link.has_connected and not call.has_reached:
                     break
-            log.debug("%s %s failed at %s: %s", call.method, call.path, call.node, error)
-            self.nodes.fail(call.node)
-            attempts += 1
-            if attempts % len(self.nodes.order) == 0:
-                if not self.has_connected and not call.is_open:
-                    break
-                await self.pause()
-        raise settle(error or Unavailable("the timeout has passed"), call.request_id if call.is_open else None)
+                self.probe(self.nodes.candidates)
+                await self.pause(deadline)
+        began = deadline - (self.timeout if call.timeout is None else call.timeout)
+        for node in silent:
+            if self.nodes.alive_at.get(node, began) > began:
+                errors.append(Unavailable(f"{node} is alive, but has not finished the request in time", "NoAnswer"))
+        raise call.settle(max(reversed(errors), key=weight, default=Unavailable("the timeout has passed")))
 
-    async def pause(self) -> None:
-        await self.runtime.sleep(random.uniform(PAUSE / 2, PAUSE))
-
-    async def attempt(self, call: Call, silence: float, left: float) -> httpx.Response:
-        headers = self.headers | {name: value for name, value in call.headers.items() if value is not None}
-        if call.request_id is not None:
-            # Hex-encoded, because a header cannot hold arbitrary text. DO NOT CHANGE the encoding: a retry may come
-            # from another release, or from the client of another language.
-            headers["idempotency-key"] = key_bytes(call.request_id).hex()
-        wait = min(silence, left)
-        timeouts = {
-            "connect": wait,
-            "write": wait,
-            "read": {"quick": wait, "slow": left, "stream": silence}[call.answer],
-        }
-        try:
-            url = f"{call.node}/v1/{call.path}?{query_string(call.query)}"
-            request = httpx.Request(
-                call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts}
-            )
-            if call.answer == "slow":
-                return await self.runtime.send_watched(request, partial(self.check_health, call.node, wait))
-            return await self.runtime.send(request, stream=call.answer == "stream")
-        except httpx.InvalidURL as error:
-            raise Refused(f"a key or an option is too long: {error}", "Malformed") from None
-        except httpx.LocalProtocolError:
-            # Hide the original error, whose text may quote the token.
-            raise Refused(
-                "a token, a stamp or a time to live has a character that it cannot have", "Malformed"
-            ) from None
-
-    async def check_health(self, node: str, wait: float) -> None:
-        timeouts = httpx.Timeout(wait).as_dict()
-        try:
-            await self.runtime.send(httpx.Request("GET", f"{node}/health/live", extensions={"timeout": timeouts}))
-        except httpx.TransportError as error:
-            # Report a read error rather than a connect error, because the request itself was sent.
-            raise httpx.ReadTimeout("it fails its health check") from error
+    async def pause(self, deadline: float = math.inf) -> None:
+        await self.runtime.sleep(max(0, min(random.uniform(PAUSE / 2, PAUSE), deadline - monotonic())))

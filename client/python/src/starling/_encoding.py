@@ -3,15 +3,18 @@
 import base64
 import json
 import math
+import os
+import re
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from typing import Any, Literal
 from urllib.parse import quote
 
 Json = dict[str, Any]
 Key = str | bytes
 # Bytes and text are stored as they are, and everything else as JSON.
-Value = bytes | bytearray | memoryview | str | Mapping[str, Any] | Sequence[Any] | float | None
+Value = bytes | bytearray | memoryview | str | Mapping[str, Any] | Sequence[Any] | float | Decimal | None
 Headers = Mapping[str, Key | None] | Sequence[tuple[str, Key | None]]
 Level = Literal["any", "one", "two", "quorum", "all"] | int
 Durability = Literal["sync", "interval"]
@@ -19,9 +22,29 @@ Ttl = float | timedelta | Literal["forever"]
 # A stamp, a time, or an age such as "5m".
 When = str | datetime
 
+# The module `json` cannot write the digits of a `Decimal`, so they pass through it as text with this mark.
+MARK = os.urandom(16).hex()
+MARKED = re.compile(f'"{MARK}([^"]*)"')
+
+
+def mark_decimal(value: object) -> str:
+    if not isinstance(value, Decimal):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    if not value.is_finite():
+        raise ValueError(f"JSON cannot express {value}")
+    return f"{MARK}{value}"
+
+
+ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=mark_decimal)
+
 
 def dumps(value: object) -> bytes:
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    text = ENCODER.encode(value)
+    return (MARKED.sub(r"\1", text) if MARK in text else text).encode()
+
+
+def loads(data: bytes, exact: bool, options: Json) -> Any:
+    return json.loads(data, **({"parse_float": Decimal} | options if exact else options))
 
 
 def key_bytes(key: Key) -> bytes:
@@ -77,6 +100,8 @@ def query_string(query: Mapping[str, object]) -> str:
     """Encodes a query. Omits parameters that are None, and repeats a parameter for each item of a list."""
     pairs = []
     for name, values in query.items():
+        if values is None:
+            continue
         for value in values if isinstance(values, list) else [values]:
             if isinstance(value, datetime):
                 value = value.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -35,7 +35,7 @@ class Unreachable(Error):
 
 
 class OutcomeUnknown(Error):
-    """The write may have taken effect, or may still do so.
+    """The write may have taken effect, or may still do so, but not after a later write of this client.
 
     Repeat the write with this error's `request_id`, and it is applied only once.
     """
@@ -68,6 +68,13 @@ class Rejected(Refused):
     """An update cannot be applied to the current value, for example because it would violate `min` or `max`."""
 
 
+class RequestDiffers(Refused):
+    """The `request_id` was already used for a different write, so this one has not happened.
+
+    Only a client with `strict_ids` raises this. Others log a warning, and return the result of the first write.
+    """
+
+
 class Gap(Refused):
     """The events of `partition` from offset `first` up to, but excluding, `end` are no longer available.
 
@@ -98,7 +105,15 @@ def unknown(cause: Error, request_id: str) -> OutcomeUnknown:
 def may_have_happened(problem: Json) -> bool:
     # A 503 or 507 means that nothing happened only if it comes from a node. A proxy's answer has no code.
     status: int = problem["status"]
-    return status >= 500 and (status not in (503, 507) or "code" not in problem)
+    return status >= 500 and (status not in (503, 507) or "code" not in problem or bool(problem.get("keys")))
+
+
+def is_late(problem: Json) -> bool:
+    return bool(problem["status"] == 504 or problem.get("code") == "TooLate")
+
+
+def is_transient(status: int) -> bool:
+    return status >= 500 or status in (408, 429)
 
 
 def of_problem(problem: Json) -> Refused | Unavailable:
@@ -106,7 +121,7 @@ def of_problem(problem: Json) -> Refused | Unavailable:
     status = problem["status"]
     detail = problem["detail"]
     code = problem.get("code")
-    if status >= 500 or status in (408, 429):
+    if is_transient(status):
         return Unavailable(detail, code)
     if status != 412:
         return (Rejected if code in REJECTIONS else Refused)(detail, code)
@@ -115,11 +130,3 @@ def of_problem(problem: Json) -> Refused | Unavailable:
     conflict.newest = problem.get("newest")
     conflict.revision = problem.get("revision")
     return conflict
-
-
-def settle(error: Error, open_request: str | None) -> Error:
-    """Returns the final error of a request. `open_request` is its id if some attempt may have taken effect.
-
-    A conflict or a rejection is definite even then, because a node looks for earlier attempts before it reports one.
-    """
-    return error if open_request is None or isinstance(error, Conflict | Rejected) else unknown(error, open_request)

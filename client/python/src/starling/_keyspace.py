@@ -5,10 +5,11 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import aclosing
 from decimal import Decimal
 from time import monotonic
-from typing import Any, Literal
+from typing import Any, Literal, Unpack
 
-from . import _batch, _changes
-from ._cluster import Call, Cluster, named
+from . import _batch, _changes, _erasing, _pages
+from ._call import Call
+from ._cluster import Cluster
 from ._encoding import (
     Durability,
     Headers,
@@ -23,18 +24,17 @@ from ._encoding import (
     key_bytes,
     milliseconds,
     segment,
-    to_json,
     ttl_text,
     value_bytes,
 )
 from ._errors import Refused, Unavailable
-from ._group import AsyncMember
+from ._group import AsyncMember, Consuming
 from ._lease import AsyncLease
-from ._records import Appended, Change, Index, Record, Updated, Written
+from ._pages import HistoryOptions, QueryOptions, Scalar, ScanOptions
+from ._records import Appended, Change, Index, Page, Record, Updated, Written
 from ._writes import Delete, Events, Get, Part, Put
 
 Amounts = Mapping[str, float | Decimal]
-Scalar = str | float | Decimal
 
 # The longest wait for a group in one request, in seconds.
 POLL = 10
@@ -99,7 +99,7 @@ class AsyncKeyspace:
             "starling-ttl": ttl_text(ttl),
             "starling-headers": json.dumps(headers_json(headers)) if headers else None,
         }
-        call = Call("PUT", f"{self._path}/keys", query, value_bytes(value), head, named(request_id), timeout)
+        call = Call("PUT", f"{self._path}/keys", query, value_bytes(value), head, timeout).named(request_id)
         return Written.of(await self._json(call))
 
     async def delete(
@@ -119,7 +119,7 @@ class AsyncKeyspace:
         query = {"key": key_bytes(key), "level": level, "durability": durability}
         head = {"if-match": tag(if_version)}
         return Written.of(
-            await self._json(Call("DELETE", f"{self._path}/keys", query, b"", head, named(request_id), timeout))
+            await self._json(Call("DELETE", f"{self._path}/keys", query, b"", head, timeout).named(request_id))
         )
 
     async def append(
@@ -142,7 +142,7 @@ class AsyncKeyspace:
         body = Part(key, events, if_absent=if_absent, if_version=if_version, if_revision=if_revision).encode()
         for part in map(Part.encode, also):
             body.setdefault("more_keys" if "events" in part else "checks", []).append(part)
-        call = Call("POST", f"{self._path}/append", body=dumps(body), request_id=named(request_id), timeout=timeout)
+        call = Call("POST", f"{self._path}/append", body=dumps(body), timeout=timeout).named(request_id)
         done = await self._json(call)
         return Appended(done["stamp"], done["revision"], done["partition"], done["offsets"])
 
@@ -173,7 +173,7 @@ class AsyncKeyspace:
             query[name] = [f"{field}={number}" for field, number in (amounts or {}).items()]
         head = {"if-match": "*" if if_exists else tag(if_version), "starling-ttl": ttl_text(ttl)}
         body = b"" if merge is None else dumps(merge)
-        call = Call("PATCH", f"{self._path}/keys", query, body, head, named(request_id), timeout)
+        call = Call("PATCH", f"{self._path}/keys", query, body, head, timeout).named(request_id)
         response = await self._cluster.request(call)
         return Updated(response.headers["etag"].split('"')[1], response.content or None)
 
@@ -193,17 +193,21 @@ class AsyncKeyspace:
         """
         encoded = [it.encode() for it in operations]
         query = {"level": level, "durability": durability}
-        request_id = named(request_id) if any(it["action"] != "get" for it in encoded) else None
-        call = Call("POST", f"{self._path}/batch", query, request_id=request_id, timeout=timeout)
+        call = Call("POST", f"{self._path}/batch", query, timeout=timeout)
+        if any(it["action"] != "get" for it in encoded):
+            call.named(request_id)
         return await _batch.run(self._cluster, call, encoded)
 
     async def erase(self, *keys: Key, request_id: str | None = None, timeout: float | None = None) -> int:
-        """Permanently erases keys together with all their earlier values. Returns the number of keys erased."""
-        return await self._erase({"keys": [to_json(key) for key in keys]}, request_id, timeout)
+        """Permanently erases keys together with all their earlier values. Returns the number of keys erased.
+
+        Any number of keys may be given. They are erased some hundred at a time, and `timeout` applies to each part.
+        """
+        return await _erasing.erase_keys(self._cluster, self._path, keys, request_id, timeout)
 
     async def erase_prefix(self, prefix: Key, *, request_id: str | None = None, timeout: float | None = None) -> int:
         """Like `erase`, for all keys with this prefix. Pass a longer `timeout` if there are very many."""
-        return await self._erase({"prefix": to_json(prefix)}, request_id, timeout)
+        return await _erasing.erase_prefix(self._cluster, self._path, prefix, request_id, timeout)
 
     def history(
         self,
@@ -216,15 +220,20 @@ class AsyncKeyspace:
         descending: bool = False,
         level: Level | None = None,
         page_size: int | None = None,
+        cursor: str | None = None,
+        timeout: float | None = None,
     ) -> AsyncGenerator[Record, None]:
         """Yields the events of a key, including deletes, oldest first unless `descending` is set.
 
         `after` starts after the event with that stamp. `since` and `until` are inclusive, and each may be a stamp, a
-        time, or an age such as "5m".
+        time, or an age such as "5m". `cursor` continues after a page of `history_page`. `timeout` is for each page.
         """
-        bounds = {"after": after, "from": since, "to": until, "from_revision": from_revision, "reverse": descending}
-        query = {"key": key_bytes(key), **bounds, "level": level, "limit": page_size}
-        return self._pages("history", query, "versions", {"key": to_json(key)})
+        listing = _pages.history(key, after, since, until, from_revision, descending, level, page_size, cursor, timeout)
+        return listing.records(self._cluster, self._path)
+
+    async def history_page(self, key: Key, **options: Unpack[HistoryOptions]) -> Page:
+        """Returns one page of `history`, with the cursor of the next."""
+        return await _pages.history(key, **options).page(self._cluster, self._path)
 
     def scan(
         self,
@@ -235,14 +244,21 @@ class AsyncKeyspace:
         descending: bool = False,
         level: Level | None = None,
         page_size: int | None = None,
+        cursor: str | None = None,
+        timeout: float | None = None,
     ) -> AsyncGenerator[Record, None]:
         """Yields the current value of each key with this prefix.
 
         `gte` is an inclusive lower bound on the keys, and `lt` an exclusive upper bound. The keys come in key order if
         they share a partition key, or with a bound or `descending`. Otherwise they may come partition by partition.
+        `cursor` continues after a page of `scan_page`. `timeout` is for each page.
         """
-        bounds = {"prefix": key_bytes(prefix), "from": gte, "before": lt, "descending": descending}
-        return self._pages("keys", {**bounds, "level": level, "limit": page_size}, "keys", {})
+        listing = _pages.scan(prefix, gte, lt, descending, level, page_size, cursor, timeout)
+        return listing.records(self._cluster, self._path)
+
+    async def scan_page(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Page:
+        """Returns one page of `scan`, with the cursor of the next."""
+        return await _pages.scan(prefix, **options).page(self._cluster, self._path)
 
     def query(
         self,
@@ -255,18 +271,20 @@ class AsyncKeyspace:
         descending: bool = False,
         wait: bool = True,
         page_size: int | None = None,
+        cursor: str | None = None,
+        timeout: float | None = None,
     ) -> AsyncGenerator[Record, None]:
         """Yields the records whose indexed field equals a value or lies within bounds, in the order of that field.
 
         The query first waits until the index has all earlier writes. With `wait=False`, recent records may be missing.
+        `cursor` continues after a page of `query_page`. `timeout` is for each page.
         """
-        # A value that is None by mistake must not select everything.
-        if len(equal_to) > 1 or None in equal_to:
-            raise TypeError("expected one text, number or boolean to look for")
-        bounds = {"value": next(iter(equal_to), None), "from": gte, "after": gt, "to": lte, "before": lt}
-        query: Json = {name: it if it is None or isinstance(it, Decimal) else dumps(it) for name, it in bounds.items()}
-        query |= {"descending": descending, "wait": wait, "limit": page_size}
-        return self._pages(f"indexes/{segment(index)}/keys", query, "keys", {})
+        listing = _pages.query(index, equal_to, gte, gt, lte, lt, descending, wait, page_size, cursor, timeout)
+        return listing.records(self._cluster, self._path)
+
+    async def query_page(self, index: str, *equal_to: Scalar, **options: Unpack[QueryOptions]) -> Page:
+        """Returns one page of `query`, with the cursor of the next."""
+        return await _pages.query(index, equal_to, **options).page(self._cluster, self._path)
 
     async def changes(
         self,
@@ -277,6 +295,7 @@ class AsyncKeyspace:
         partitions: Iterable[int] | None = None,
         only: Literal["put", "delete"] | None = None,
         hidden: bool = False,
+        once: bool = False,
         on_caught_up: Callable[[], object] | None = None,
         on_gap: _changes.OnGap | None = None,
     ) -> AsyncGenerator[Change, None]:
@@ -285,13 +304,15 @@ class AsyncKeyspace:
         `start` is "earliest", "latest", "snapshot", a time, or the `cursor` of a change. With `follow=False`, the
         stream ends at the end of the logs instead of waiting for new events. `on_caught_up` is called once, when the
         stream first reaches that end. `hidden` includes events that arrived after a newer event of their key.
+        `once` includes those too, and leaves out the further events of a write that was retried, so that each write
+        comes exactly once.
 
         Raises `Gap` if some events are no longer kept. If `on_gap` is given, it is called with the `Gap` instead, and
         the stream continues.
         """
         chosen = None if partitions is None else ",".join(map(str, partitions))
         query = {"from": start, "follow": follow, "prefix": prefix, "partition": chosen, "only": only, "hidden": hidden}
-        async with aclosing(_changes.read(self._cluster, self._path, query)) as stream:
+        async with aclosing(_changes.read(self._cluster, self._path, query, once)) as stream:
             async for lines in stream:
                 for line in lines:
                     if "key" in line:
@@ -310,18 +331,26 @@ class AsyncKeyspace:
         instance: str | None = None,
         session: float = 10,
         rebalance: float = 60,
+        event_timeout: float | None = None,
+        auto_commit: bool = True,
+        once: bool = False,
         on_gap: _changes.OnGap | None = None,
     ) -> AsyncMember:
-        """Returns a member of the consumer group `name`. The member joins when you begin to iterate over it.
+        """Returns a member of the consumer group `name`. The member joins when you call its `run`.
 
         `start` applies to partitions in which the group has no committed offset. A member with an `instance` name takes
         its old place after a restart. The group removes a member that is silent for `session` seconds. While members
         join or leave, it waits up to `rebalance` seconds for a member to finish its current event.
+
+        A member whose handler takes more than `event_timeout` seconds gives up its partitions, and joins again when the
+        handler returns. Without `auto_commit`, only `commit` commits. With `once`, each write comes as exactly one
+        event, even if it arrived after a newer write of its key.
         """
         times = {"session_ms": milliseconds(session), "rebalance_ms": milliseconds(rebalance)}
-        return AsyncMember(
-            self._cluster, name, {"keyspace": self.name, "from": start, "instance": instance, **times}, on_gap
-        )
+        if event_timeout is not None and event_timeout <= 0:
+            raise ValueError("event_timeout must be positive")
+        settings = {"keyspace": self.name, "from": start, "instance": instance, **times}
+        return AsyncMember(self._cluster, name, settings, Consuming(event_timeout, auto_commit, once, on_gap))
 
     async def wait_for_group(self, name: str, *, until: Appended | None = None, timeout: float | None = None) -> None:
         """Waits until a group has committed the append `until`, or by default everything written so far.
@@ -333,10 +362,9 @@ class AsyncKeyspace:
         while True:
             wait = max(0, min(POLL, deadline - monotonic()))
             query = {"keyspace": self.name, "timeout_ms": milliseconds(wait), **goal}
-            call = Call(
-                "GET", f"groups/{segment(name)}/wait", query, timeout=2 * wait + self._cluster.timeout, answer="slow"
-            )
-            answer = await self._json(call)
+            limit = 2 * wait + self._cluster.timeout
+            call = Call("GET", f"groups/{segment(name)}/wait", query, timeout=limit, answer="slow", extra=2 * wait)
+            answer = (await self._cluster.request_now(call)).json()
             if answer["reached"]:
                 return
             if deadline <= monotonic():
@@ -364,33 +392,18 @@ class AsyncKeyspace:
         """Creates an index on a JSON field unless it exists. Waits until it is built, unless `wait` is false."""
         path = f"{self._path}/indexes/{segment(name)}"
         body = dumps({"field": field})
-        index = await self._json(Call("PUT", path, body=body, request_id=named(), answer="slow"))
+        index = await self._json(Call("PUT", path, body=body, answer="slow").named())
         while wait and not index["ready"]:
             await self._cluster.pause()
             index = await self._json(Call("GET", path))
 
     async def drop_index(self, name: str) -> None:
         """Drops an index. The keys and values of the keyspace are not affected."""
-        await self._cluster.request(
-            Call("DELETE", f"{self._path}/indexes/{segment(name)}", request_id=named(), answer="slow")
-        )
+        await self._cluster.request(Call("DELETE", f"{self._path}/indexes/{segment(name)}", answer="slow").named())
 
     async def indexes(self) -> list[Index]:
         """Returns the indexes of the keyspace, with their progress."""
         return list((await self._json(Call("GET", f"{self._path}/indexes")))["indexes"])
 
-    async def _erase(self, wanted: Json, request_id: str | None, timeout: float | None) -> int:
-        call = Call("POST", f"{self._path}/erase", {}, dumps(wanted), {}, named(request_id), timeout, "slow")
-        return int((await self._json(call))["keys"])
-
     async def _json(self, call: Call) -> Any:
         return (await self._cluster.request(call)).json()
-
-    async def _pages(self, path: str, query: Json, rows: str, shared: Json) -> AsyncGenerator[Record, None]:
-        while True:
-            page = await self._json(Call("GET", f"{self._path}/{path}", query))
-            for row in page[rows]:
-                yield Record(row | shared)
-            if page["cursor"] is None:
-                return
-            query["cursor"] = page["cursor"]

@@ -1,13 +1,15 @@
 """A lease: a key that has one holder at a time, and expires unless that holder renews it."""
 
 import math
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
 from typing import Self
 
+from ._call import Call
 from ._changes import notify
-from ._cluster import Call, Cluster, named
+from ._cluster import Cluster
 from ._encoding import ttl_text
 from ._errors import Conflict, Error, LeaseLost
 
@@ -19,7 +21,8 @@ class AsyncLease:
     """A lease on a key, used as an asynchronous context manager.
 
     Entering the `async with` block acquires the lease, which is then renewed in the background. Leaving the block
-    releases the lease, or raises `LeaseLost` if it was lost in the meantime.
+    releases the lease, or raises `LeaseLost` if it was lost in the meantime. A process that is forked within the block
+    does not hold the lease, and does not release it.
     """
 
     def __init__(
@@ -41,6 +44,7 @@ class AsyncLease:
         self._on_lost = on_lost
         self._stamp = ""
         self._token = 0
+        self._pid: int | None = None
         self._until = -math.inf
         self._released = cluster.runtime.Flag()
         self._lost = cluster.runtime.Flag()
@@ -49,7 +53,8 @@ class AsyncLease:
     @property
     def held(self) -> bool:
         """Whether this process still holds the lease."""
-        return monotonic() < self._until and not self._lost.is_set() and not self._released.is_set()
+        is_over = self._lost.is_set() or self._released.is_set() or self._is_inherited()
+        return monotonic() < self._until and not is_over
 
     @property
     def token(self) -> int:
@@ -58,11 +63,12 @@ class AsyncLease:
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lease is lost and returns True, or returns False after `timeout` seconds."""
-        return await self._lost.within(timeout)
+        return self._is_inherited() or await self._lost.within(timeout)
 
     async def __aenter__(self) -> Self:
         if self._stamp:
             raise RuntimeError("a lease is taken once: call lease() again")
+        self._pid = os.getpid()
         deadline = monotonic() + self._wait
         while not self._stamp:
             try:
@@ -80,16 +86,21 @@ class AsyncLease:
         return self
 
     async def __aexit__(self, error: object, *_: object) -> None:
+        if self._is_inherited():
+            return
         was_held = self.held
         self._released.set()
         if was_held:
             async with self._writing:
-                call = Call("DELETE", self._path, {"key": self._key}, headers=self._unchanged(), request_id=named())
+                call = Call("DELETE", self._path, {"key": self._key}, headers=self._unchanged()).named()
                 # If the delete fails, the lease simply expires.
                 with suppress(Error):
                     await self._cluster.request_now(call)
         elif error is None:
             raise LeaseLost("the lease was lost before its work ended: somebody else may have done that too")
+
+    def _is_inherited(self) -> bool:
+        return self._pid not in (None, os.getpid())
 
     def _unchanged(self) -> dict[str, str]:
         return {"if-match": f'"{self._stamp}"'}
@@ -97,7 +108,7 @@ class AsyncLease:
     async def _write(self, condition: dict[str, str], timeout: float | None) -> None:
         sent_at = monotonic()
         headers = {**condition, "starling-ttl": ttl_text(self._ttl)}
-        call = Call("PUT", self._path, {"key": self._key}, self._holder, headers, named(), timeout)
+        call = Call("PUT", self._path, {"key": self._key}, self._holder, headers, timeout).named()
         self._stamp = (await self._cluster.request_now(call)).json()["stamp"]
         self._until = sent_at + TRUSTED * self._ttl
 

@@ -1,11 +1,10 @@
 """What requests return."""
 
-import json
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, TypedDict
 
-from ._encoding import Durability, Json, from_json, key_bytes, key_text
+from ._encoding import Durability, Json, from_json, key_bytes, key_text, loads
 
 
 class Record:
@@ -27,9 +26,9 @@ class Record:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.stamp} {self.action} {self.key!r} {self.value[:60]!r}>"
 
-    def json(self, **options: Any) -> Any:
-        """Parses the value as JSON. The options are passed to `json.loads`."""
-        return json.loads(self.value, **options)
+    def json(self, *, exact: bool = False, **options: Any) -> Any:
+        """Parses the value as JSON. With `exact`, a fraction is a `Decimal`. Other options go to `json.loads`."""
+        return loads(self.value, exact, options)
 
     @property
     def text(self) -> str:
@@ -78,6 +77,14 @@ class Change(Record):
     __slots__ = ()
 
     @property
+    def id(self) -> str:
+        """Identifies the write: if a retry has made several events of it, they have different stamps but one id.
+
+        Use it as the `request_id` of whatever the change causes. Nodes of release 0.4 send none, so it is the stamp.
+        """
+        return str(self._fields.get("id", self.stamp))
+
+    @property
     def cursor(self) -> str:
         """The position after this change. Pass it to `changes` as `start` to continue from there."""
         return str(self._fields["cursor"])
@@ -96,6 +103,17 @@ class Change(Record):
     def again(self) -> bool:
         """Whether the log has an earlier event of the same write, because a plain put or delete was retried."""
         return bool(self._fields.get("again"))
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """One page of a scan, a history or a query.
+
+    To continue, in any process, repeat the call with this `cursor`. It is None after the last page.
+    """
+
+    records: list[Record]
+    cursor: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,9 +157,9 @@ class Updated:
     stamp: str
     value: bytes | None
 
-    def json(self, **options: Any) -> Any:
-        """Parses the new value as JSON. The options are passed to `json.loads`."""
-        return None if self.value is None else json.loads(self.value, **options)
+    def json(self, *, exact: bool = False, **options: Any) -> Any:
+        """Parses the new value as JSON, as `Record.json` does."""
+        return None if self.value is None else loads(self.value, exact, options)
 
 
 class Index(TypedDict):

@@ -1,0 +1,186 @@
+"""The network holds a request up, and delivers it after the client has gone on. The request must have no effect."""
+
+import asyncio
+import itertools
+from contextlib import closing, suppress
+
+import pytest
+import starling
+from starling import BatchError, Conflict, OutcomeUnknown, Put, Rejected, Unavailable
+
+from support import Worker, background, for_all, until
+
+
+@pytest.fixture
+def each(clients, cluster, create, relay):
+    """Runs scenarios with all clients at once. Each gets a client whose first address is a relay, and a keyspace."""
+
+    def each(*scenarios, has_second_address=True):
+        with starling.Client(cluster.url(2), discover=False, timeout=60) as direct:
+            pairs = list(itertools.product(scenarios, clients.values()))
+            names = [create(direct, partitions=1).name for _ in pairs]
+
+            def run(job):
+                (scenario, connect), name = job
+                link = relay()
+                client = connect([link.url, cluster.url(2)][: 1 + has_second_address], discover=False, timeout=60)
+                scenario(link, client, client.keyspace(name), direct.keyspace(name))
+
+            for_all(run, zip(pairs, names, strict=True))
+
+    return each
+
+
+def given_up(method, write):
+    def scenario(link, _, table, direct):
+        direct.put("order", {"state": "placed"})
+        link.stall_at(method)
+        while not link.held:
+            with pytest.raises((OutcomeUnknown, BatchError, Unavailable, starling.Unreachable)) as caught:
+                write(table, timeout=1)
+        assert caught.value.kind == "unknown"
+        link.reopen()
+        table.put("order", {"state": "shipped"})
+        link.deliver()
+        assert direct.get("order").json() == {"state": "shipped"}
+
+    return scenario
+
+
+def test_a_write_that_was_given_up_does_not_overwrite_the_next(each):
+    paid = {"state": "paid"}
+    each(
+        given_up("PUT", lambda table, **options: table.put("order", paid, **options)),
+        given_up("DELETE", lambda table, **options: table.delete("order", **options)),
+        given_up("PATCH", lambda table, **options: table.update("order", merge=paid, **options)),
+        given_up("POST", lambda table, **options: table.append("order", [paid], **options)),
+        given_up("POST", lambda table, **options: table.batch([Put("order", paid)], **options)),
+        given_up("POST", lambda table, **options: table.erase("order", **options)),
+        has_second_address=False,
+    )
+
+
+def test_a_write_that_was_refused_does_not_happen_later(each):
+    def sale(link, _, table, direct):
+        direct.put("lamp", {"stock": 0})
+        link.stall_at("PATCH")
+        with pytest.raises(Rejected):
+            table.update("lamp", add={"stock": -1}, min={"stock": 0})
+        direct.update("lamp", add={"stock": 10})
+        link.deliver()
+        assert direct.get("lamp").json() == {"stock": 10}
+
+    def taken(method, error, write):
+        def scenario(link, _, table, direct):
+            direct.put("seat", "ann")
+            link.stall_at(method)
+            with pytest.raises(error) as caught:
+                write(table)
+            assert caught.value.kind == "change_request"
+            direct.delete("seat")
+            link.deliver()
+            assert direct.get("seat") is None
+
+        return scenario
+
+    each(
+        sale,
+        taken("PUT", Conflict, lambda table: table.put("seat", "bob", if_absent=True)),
+        taken("POST", Conflict, lambda table: table.append("seat", ["bob"], if_absent=True)),
+        taken("POST", BatchError, lambda table: table.batch([Put("seat", "bob", if_absent=True)])),
+        taken("PUT", Conflict, lambda table: table.lease("seat", wait=0).__enter__()),
+    )
+
+
+def test_a_change_that_was_repeated_elsewhere_does_not_happen_again(each):
+    def erasure(erase):
+        def scenario(link, _, table, direct):
+            direct.put("customer", "old address")
+            link.stall_at("POST")
+            assert erase(table) == 1
+            direct.put("customer", "new address")
+            link.deliver()
+            assert direct.get("customer").text == "new address"
+
+        return scenario
+
+    def drop(link, client, table, direct):
+        link.stall_at("DELETE")
+        client.drop_keyspace(table.name)
+        client.create_keyspace(table.name, partitions=1)
+        link.deliver()
+        assert direct.put("a", "").stamp
+
+    def alter(link, client, table, _):
+        link.stall_at("PUT")
+        client.alter_keyspace(table.name, history_versions_max=1)
+        client.alter_keyspace(table.name, history_versions_max=9)
+        link.deliver()
+        assert client.keyspaces()[table.name]["history_versions_max"] == 9
+
+    def index(link, _, table, direct):
+        link.stall_at("PUT")
+        table.create_index("by-size", "size", wait=False)
+        table.drop_index("by-size")
+        link.deliver()
+        assert direct.indexes() == []
+
+    each(erasure(lambda it: it.erase("customer")), erasure(lambda it: it.erase_prefix("cust")), drop, alter, index)
+
+
+def test_a_late_commit_or_join_does_not_disturb_a_group(each):
+    def commit(link, _, table, direct):
+        direct.batch([Put(f"order-{at}", "") for at in range(10)])
+        member = table.group(table.name, session=30)
+        with closing(iter(member)) as loop:
+            next(loop)
+            link.stall_at(r"POST \S+/commit")
+            member.commit()
+            assert len(list(itertools.islice(loop, 9))) == 9
+            member.commit()
+            link.deliver()
+            direct.wait_for_group(table.name, timeout=0)
+
+    def join(link, _, table, direct):
+        direct.put("first", "")
+        link.stall_at(r"POST \S+/join")
+        worker = Worker(table.group(table.name, instance="only"))
+        until(lambda: worker.keys)
+        link.deliver()
+        direct.wait_for_group(table.name, until=direct.append("second", [""]), timeout=20)
+        assert worker.stop() == ["first", "second"]
+
+    each(commit, join)
+
+
+def test_a_write_that_was_cancelled_does_not_overwrite_the_next(clients, cluster, create, relay):
+    direct = create(starling.Client(cluster.url()))
+
+    async def cancel(link):
+        async with starling.AsyncClient(link.url) as client:
+            table = client.keyspace(direct.name)
+            paid = asyncio.create_task(table.put("asyncio", "paid"))
+            while not link.held:
+                await asyncio.sleep(0.01)
+            paid.cancel()
+            with suppress(asyncio.CancelledError):
+                await paid
+            link.reopen()
+            await table.put("asyncio", "shipped")
+            link.deliver()
+
+    def abort(link):
+        table = clients["node"](link.url).keyspace(direct.name)
+        signal = (controller := table.host.root.abort_controller()).signal
+        paid = background(lambda: table.put("node", "paid", signal=signal))
+        until(lambda: link.held)
+        controller.abort()
+        assert "AbortError" in str(paid.exception(60))
+        link.reopen()
+        table.put("node", "shipped")
+        link.deliver()
+
+    for scenario in [lambda link: asyncio.run(cancel(link)), abort]:
+        (link := relay()).stall_at("PUT")
+        scenario(link)
+    assert {it.key: it.text for it in direct.scan()} == {"asyncio": "shipped", "node": "shipped"}

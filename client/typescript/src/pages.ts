@@ -1,0 +1,74 @@
+// Reads scans, histories and queries page by page.
+
+import type { RequestOptions } from "./call.js";
+import type { Cluster } from "./cluster.js";
+import { type Key, type Query, checkOptions, checkedKey, segment, toJson } from "./encoding.js";
+import { Unavailable } from "./errors.js";
+import { Decimal, stringify } from "./numbers.js";
+import type { HistoryOptions, PageOptions, QueryOptions, Scalar, ScanOptions } from "./options.js";
+import { type Fields, type Index, type Page, Row } from "./rows.js";
+
+/** How long a query spends after its timeout on finding the cause. */
+const DIAGNOSIS_MS = 500;
+
+export interface Listing {
+  path: string;
+  query: Query;
+  options: PageOptions;
+  /** The fields that all rows have, and that the node therefore leaves out. */
+  shared?: Partial<Fields>;
+  index?: string;
+}
+
+const scalar = (value?: Scalar): string | undefined => (value === undefined || typeof value === "bigint" ? value?.toString() : stringify(value));
+
+export function history(key: Key, { after, since, until, fromRevision, descending, level, ...options }: HistoryOptions = {}): Listing {
+  const query = { key: checkedKey(key), after, from: since, to: until, from_revision: fromRevision, reverse: descending, level };
+  return { path: "history", query, options, shared: { key: toJson(key) } };
+}
+
+export function scan(prefix: Key, { gte, lt, descending, level, ...options }: ScanOptions = {}): Listing {
+  return { path: "keys", query: { prefix: checkedKey(prefix), from: gte, before: lt, descending, level }, options };
+}
+
+export function query(index: string, wanted: Scalar | QueryOptions, more?: QueryOptions): Listing {
+  // A value that is undefined by mistake must not select everything.
+  if (wanted === undefined || wanted === null || Array.isArray(wanted) || wanted instanceof Date) throw new TypeError("expected a value to look for, or bounds");
+  const bounds: QueryOptions = typeof wanted === "object" && !(wanted instanceof Decimal) ? wanted : { gte: wanted, lte: wanted };
+  const { gte, gt, lte, lt, descending, wait, ...options } = { ...bounds, ...more };
+  return { path: `indexes/${segment(index)}/keys`, query: { from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt), descending, wait }, options, index };
+}
+
+/** A node says nothing while a query waits for its index, so this asks whether the index was the cause. */
+async function explain(cluster: Cluster, keyspace: string, { index, query }: Listing, error: unknown, { signal }: RequestOptions): Promise<unknown> {
+  if (!index || !(error instanceof Unavailable && ["NoAnswer", "Busy"].includes(error.code ?? ""))) return error;
+  const answer = await cluster.requestNow({ path: `${keyspace}/indexes/${segment(index)}`, timeout: DIAGNOSIS_MS, signal }).catch(() => {});
+  if (!answer) return error;
+  const { ready, lag }: Index = JSON.parse(answer.text);
+  if (!ready) return new Unavailable(`the index "${index}" is still being built`, "IndexBuilding");
+  return lag && query.wait !== false ? new Unavailable(`the index "${index}" is behind: try again, or do not wait`, "IndexBehind") : error;
+}
+
+/** Reads the first page from `cursor` on that has rows, or else the last one. */
+export async function page(cluster: Cluster, keyspace: string, listing: Listing, cursor = listing.options.cursor): Promise<Page> {
+  const { pageSize, timeout, signal, ...rest } = listing.options;
+  checkOptions(rest, "cursor");
+  for (;;) {
+    const query = { ...listing.query, limit: pageSize, cursor: cursor ?? undefined };
+    const answer = await cluster.json<{ keys?: Fields[]; versions?: Fields[]; cursor: string | null }>({ path: `${keyspace}/${listing.path}`, query, answer: "slow", timeout, signal }).catch(async (error) => {
+      throw await explain(cluster, keyspace, listing, error, { signal });
+    });
+    const rows = (answer.keys ?? answer.versions ?? []).map((row) => new Row(Object.assign(row, listing.shared)));
+    cursor = answer.cursor ?? undefined;
+    if (rows.length > 0 || cursor === undefined) return { rows, cursor };
+  }
+}
+
+export async function* rows(cluster: Cluster, keyspace: string, listing: Listing): AsyncGenerator<Row> {
+  let cursor = listing.options.cursor;
+  do {
+    const next = await page(cluster, keyspace, listing, cursor);
+    for (const row of next.rows) yield row;
+    cursor = next.cursor;
+  } while (cursor !== undefined);
+}
