@@ -11,7 +11,7 @@ import starling
 CUSTOMERS = [("ada", "Oslo"), ("bob", "Oslo"), ("cy", "Rome"), ("di", "Lima")]
 lamps = int(sys.argv[2]) if len(sys.argv) > 2 else 40
 
-client = starling.Client(sys.argv[1])
+client = starling.Client(sys.argv[1], strict_ids=True)
 products = client.create_keyspace("shop-products", conditional_only=True)
 orders = client.create_keyspace("shop-orders", conditional_only=True)
 
@@ -21,18 +21,17 @@ def sell(number: int, customer: str, city: str) -> None:
     orders.append(f"{customer}/{number}", [{"product": "lamp", "city": city}], if_absent=True)
 
 
-def ship(worker: starling.Member) -> None:
-    for order in worker:
-        if order.action == "put":
-            # After a crash an event may come again. Under the same id, it still counts once.
-            products.update(order.json()["product"], add={"shipped": 1}, request_id=order.stamp)
+def ship(order: starling.Change) -> None:
+    if order.action == "put":
+        # After a crash an event may come again. Under the same id, it still counts once.
+        products.update(order.json()["product"], add={"shipped": 1}, request_id=order.id)
 
 
 orders.create_index("by-city", "city")
 products.update("lamp", add={"stock": lamps})
 workers = [orders.group("shop-shipping") for _ in range(2)]
 with ThreadPoolExecutor() as pool:
-    shipping = pool.map(ship, workers)
+    shipping = pool.map(lambda worker: worker.run(ship), workers)
     try:
         for number in range(lamps):
             sell(number, *CUSTOMERS[number % len(CUSTOMERS)])

@@ -7,7 +7,7 @@ import starling
 from awaited import Awaited
 from relay import Relay
 from remote import Host
-from support import Cluster
+from support import Cluster, for_all
 
 
 @pytest.fixture(scope="session")
@@ -56,5 +56,4 @@ def create(cluster):
 
     yield create
     with starling.Client(cluster.url()) as client:
-        for name in client.keyspaces().keys() & names:
-            client.drop_keyspace(name)
+        for_all(client.drop_keyspace, client.keyspaces().keys() & names)

@@ -13,6 +13,8 @@ from relay import answer
 from remote import Host
 from support import Cluster, background, for_all, until
 
+GET = r"GET \S+/keys\?"
+
 
 @pytest.fixture(scope="module")
 def stranger(tmp_path_factory):
@@ -52,9 +54,9 @@ def test_a_stranger_at_a_discovered_address_gets_neither_credentials_nor_request
     def scenario(connect):
         given = front(other := relay())
         table = connect(given.url, token="secret").keyspace()
-        given.on(r"GET \S+/keys", lambda: answer(503))
-        assert table.get("none") is None and other.requests(r"GET \S+/keys")
-        other.on(r"GET \S+/keys", lambda: answer(503))
+        given.on(GET, lambda: answer(503, retry_after=60))
+        assert table.get("none") is None and other.requests(GET)
+        other.on(GET, lambda: answer(503, retry_after=60))
         with pytest.raises(Unavailable):
             table.get("none", timeout=1)
         other.lead_to(stranger.url())
@@ -86,7 +88,7 @@ def test_a_client_stays_with_its_address_if_the_others_are_behind_a_firewall(cli
 def test_a_discovered_node_is_behind_the_proxy_only_if_the_given_one_is(clients, front, relay, monkeypatch):
     (proxy := relay()).on("", lambda: answer(403))
     given = front(relay())
-    given.on(r"GET \S+/keys", lambda: answer(503))
+    given.on(GET, lambda: answer(503))
     address = given.url.replace("127.0.0.1", "localhost")
     for name, value in {"http_proxy": proxy.url, "no_proxy": "example.com, localhost"}.items():
         monkeypatch.setenv(name, value)
@@ -106,10 +108,10 @@ def test_retry_after_is_obeyed_for_the_address_that_sent_it(clients, cluster, re
     def scenario(connect):
         link, times = relay(), []
         refusals = [answer(429, retry_after=1), answer(503, retry_after=formatdate(1001), date=formatdate(1000)), None]
-        link.on(r"GET \S+/keys", lambda: times.append(time.monotonic()) or refusals.pop(0))
+        link.on(GET, lambda: times.append(time.monotonic()) or refusals.pop(0))
         assert connect(link.url).keyspace().get("none") is None
         assert times[1] - times[0] >= 1 and times[2] - times[1] >= 1
-        link.on(r"GET \S+/keys", lambda: answer(503, retry_after=3600))
+        link.on(GET, lambda: answer(503, retry_after=3600))
         assert connect([link.url, cluster.url()], discover=False).keyspace().get("none") is None
 
     for_all(scenario, clients.values())

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import uuid
 from contextlib import closing, suppress
 
 import pytest
@@ -13,36 +14,40 @@ from support import Worker, background, for_all, until
 
 @pytest.fixture
 def each(clients, cluster, create, relay):
-    """Runs scenarios with all clients at once. Each gets a client whose first address is a relay, and a keyspace."""
+    """Runs scenarios with all clients at once. Each client has a relay as its first address.
 
-    def each(*scenarios, has_second_address=True):
-        with starling.Client(cluster.url(2), discover=False, timeout=60) as direct:
-            pairs = list(itertools.product(scenarios, clients.values()))
-            names = [create(direct, partitions=1).name for _ in pairs]
+    A scenario gets the relay, the keyspace of that client, the same without the relay, and a key that no other has. In a
+    keyspace of its own it gets the client instead of a key.
+    """
+
+    def each(*scenarios, has_second_address=True, has_own_keyspace=False):
+        with starling.Client(cluster.url(2), discover=False, timeout=60) as other:
+            shared = create(other, partitions=1)
 
             def run(job):
-                (scenario, connect), name = job
-                link = relay()
+                scenario, connect = job
+                link, direct = relay(), create(other, partitions=1) if has_own_keyspace else shared
                 client = connect([link.url, cluster.url(2)][: 1 + has_second_address], discover=False, timeout=60)
-                scenario(link, client, client.keyspace(name), direct.keyspace(name))
+                subject = client if has_own_keyspace else uuid.uuid4().hex
+                scenario(link, client.keyspace(direct.name), direct, subject)
 
-            for_all(run, zip(pairs, names, strict=True))
+            for_all(run, itertools.product(scenarios, clients.values()))
 
     return each
 
 
 def given_up(method, write):
-    def scenario(link, _, table, direct):
-        direct.put("order", {"state": "placed"})
+    def scenario(link, table, direct, key):
+        direct.put(key, {"state": "placed"})
         link.stall_at(method)
         while not link.held:
             with pytest.raises((OutcomeUnknown, BatchError, Unavailable, starling.Unreachable)) as caught:
-                write(table, timeout=1)
+                write(table, key, timeout=1)
         assert caught.value.kind == "unknown"
         link.reopen()
-        table.put("order", {"state": "shipped"})
+        table.put(key, {"state": "shipped"})
         link.deliver()
-        assert direct.get("order").json() == {"state": "shipped"}
+        assert direct.get(key).json() == {"state": "shipped"}
 
     return scenario
 
@@ -50,86 +55,89 @@ def given_up(method, write):
 def test_a_write_that_was_given_up_does_not_overwrite_the_next(each):
     paid = {"state": "paid"}
     each(
-        given_up("PUT", lambda table, **options: table.put("order", paid, **options)),
-        given_up("DELETE", lambda table, **options: table.delete("order", **options)),
-        given_up("PATCH", lambda table, **options: table.update("order", merge=paid, **options)),
-        given_up("POST", lambda table, **options: table.append("order", [paid], **options)),
-        given_up("POST", lambda table, **options: table.batch([Put("order", paid)], **options)),
-        given_up("POST", lambda table, **options: table.erase("order", **options)),
+        given_up("PUT", lambda table, key, **options: table.put(key, paid, **options)),
+        given_up("DELETE", lambda table, key, **options: table.delete(key, **options)),
+        given_up("PATCH", lambda table, key, **options: table.update(key, merge=paid, **options)),
+        given_up("POST", lambda table, key, **options: table.append(key, [paid], **options)),
+        given_up("POST", lambda table, key, **options: table.batch([Put(key, paid)], **options)),
+        given_up("POST", lambda table, key, **options: table.erase(key, **options)),
         has_second_address=False,
     )
 
 
 def test_a_write_that_was_refused_does_not_happen_later(each):
-    def sale(link, _, table, direct):
-        direct.put("lamp", {"stock": 0})
+    def sale(link, table, direct, key):
+        direct.put(key, {"stock": 0})
         link.stall_at("PATCH")
         with pytest.raises(Rejected):
-            table.update("lamp", add={"stock": -1}, min={"stock": 0})
-        direct.update("lamp", add={"stock": 10})
+            table.update(key, add={"stock": -1}, min={"stock": 0})
+        direct.update(key, add={"stock": 10})
         link.deliver()
-        assert direct.get("lamp").json() == {"stock": 10}
+        assert direct.get(key).json() == {"stock": 10}
 
     def taken(method, error, write):
-        def scenario(link, _, table, direct):
-            direct.put("seat", "ann")
+        def scenario(link, table, direct, key):
+            direct.put(key, "ann")
             link.stall_at(method)
             with pytest.raises(error) as caught:
-                write(table)
+                write(table, key)
             assert caught.value.kind == "change_request"
-            direct.delete("seat")
+            direct.delete(key)
             link.deliver()
-            assert direct.get("seat") is None
+            assert direct.get(key) is None
 
         return scenario
 
     each(
         sale,
-        taken("PUT", Conflict, lambda table: table.put("seat", "bob", if_absent=True)),
-        taken("POST", Conflict, lambda table: table.append("seat", ["bob"], if_absent=True)),
-        taken("POST", BatchError, lambda table: table.batch([Put("seat", "bob", if_absent=True)])),
-        taken("PUT", Conflict, lambda table: table.lease("seat", wait=0).__enter__()),
+        taken("PUT", Conflict, lambda table, key: table.put(key, "bob", if_absent=True)),
+        taken("POST", Conflict, lambda table, key: table.append(key, ["bob"], if_absent=True)),
+        taken("POST", BatchError, lambda table, key: table.batch([Put(key, "bob", if_absent=True)])),
+        taken("PUT", Conflict, lambda table, key: table.lease(key, wait=0).__enter__()),
     )
 
 
 def test_a_change_that_was_repeated_elsewhere_does_not_happen_again(each):
     def erasure(erase):
-        def scenario(link, _, table, direct):
-            direct.put("customer", "old address")
+        def scenario(link, table, direct, key):
+            direct.put(key, "old address")
             link.stall_at("POST")
-            assert erase(table) == 1
-            direct.put("customer", "new address")
+            assert erase(table, key) == 1
+            direct.put(key, "new address")
             link.deliver()
-            assert direct.get("customer").text == "new address"
+            assert direct.get(key).text == "new address"
 
         return scenario
 
-    def drop(link, client, table, direct):
+    def drop(link, table, direct, client):
         link.stall_at("DELETE")
         client.drop_keyspace(table.name)
         client.create_keyspace(table.name, partitions=1)
         link.deliver()
         assert direct.put("a", "").stamp
 
-    def alter(link, client, table, _):
+    def alter(link, table, _, client):
         link.stall_at("PUT")
         client.alter_keyspace(table.name, history_versions_max=1)
         client.alter_keyspace(table.name, history_versions_max=9)
         link.deliver()
         assert client.keyspaces()[table.name]["history_versions_max"] == 9
 
-    def index(link, _, table, direct):
+    def index(link, table, direct, _):
         link.stall_at("PUT")
         table.create_index("by-size", "size", wait=False)
         table.drop_index("by-size")
         link.deliver()
         assert direct.indexes() == []
 
-    each(erasure(lambda it: it.erase("customer")), erasure(lambda it: it.erase_prefix("cust")), drop, alter, index)
+    erasures = [erasure(lambda table, key: table.erase(key)), erasure(lambda table, key: table.erase_prefix(key))]
+    erasing = background(each, *erasures)
+    each(drop, alter, index, has_own_keyspace=True)
+    erasing.result(120)
 
 
 def test_a_late_commit_or_join_does_not_disturb_a_group(each):
-    def commit(link, _, table, direct):
+    def commit(link, table, direct, _):
         direct.batch([Put(f"order-{at}", "") for at in range(10)])
         member = table.group(table.name, session=30)
         with closing(iter(member)) as loop:
@@ -141,7 +149,7 @@ def test_a_late_commit_or_join_does_not_disturb_a_group(each):
             link.deliver()
             direct.wait_for_group(table.name, timeout=0)
 
-    def join(link, _, table, direct):
+    def join(link, table, direct, _):
         direct.put("first", "")
         link.stall_at(r"POST \S+/join")
         worker = Worker(table.group(table.name, instance="only"))
@@ -150,7 +158,7 @@ def test_a_late_commit_or_join_does_not_disturb_a_group(each):
         direct.wait_for_group(table.name, until=direct.append("second", [""]), timeout=20)
         assert worker.stop() == ["first", "second"]
 
-    each(commit, join)
+    each(commit, join, has_own_keyspace=True)
 
 
 def test_a_write_that_was_cancelled_does_not_overwrite_the_next(clients, cluster, create, relay):

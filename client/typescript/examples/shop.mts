@@ -1,12 +1,12 @@
 // The tutorial's shop: it sells lamps, ships them with two workers, finds orders by city, and forgets a customer.
 // Run it while a node is up: npx tsx shop.mts http://127.0.0.1:7400 [LAMPS]
 
-import { Client, type Member } from "starling-client";
+import { type Change, Client } from "starling-client";
 
 const CUSTOMERS = [["ada", "Oslo"], ["bob", "Oslo"], ["cy", "Rome"], ["di", "Lima"]];
 const lamps = Number(process.argv[3] ?? 40);
 
-const client = new Client(process.argv[2]);
+const client = new Client(process.argv[2], { strictIds: true });
 const products = await client.createKeyspace("shop-products", { conditionalOnly: true });
 const orders = await client.createKeyspace("shop-orders", { conditionalOnly: true });
 
@@ -15,12 +15,10 @@ async function sell(number: number, [customer, city]: string[]): Promise<void> {
   await orders.append(`${customer}/${number}`, [{ product: "lamp", city }], { ifAbsent: true });
 }
 
-async function ship(worker: Member): Promise<void> {
-  for await (const order of worker) {
-    if (order.action !== "put") continue;
-    // After a crash an event may come again. Under the same id, it still counts once.
-    await products.update(order.json<{ product: string }>().product, { add: { shipped: 1 }, requestId: order.stamp });
-  }
+async function ship(order: Change): Promise<void> {
+  if (order.action !== "put") return;
+  // After a crash an event may come again. Under the same id, it still counts once.
+  await products.update(order.json<{ product: string }>().product, { add: { shipped: 1 }, requestId: order.id });
 }
 
 async function ordersIn(city: string): Promise<string[]> {
@@ -32,7 +30,7 @@ async function ordersIn(city: string): Promise<string[]> {
 await orders.createIndex("by-city", "city");
 await products.update("lamp", { add: { stock: lamps } });
 const workers = [orders.group("shop-shipping"), orders.group("shop-shipping")];
-const shipping = Promise.all(workers.map(ship));
+const shipping = Promise.all(workers.map((worker) => worker.run(ship)));
 for (let number = 0; number < lamps; number++) await sell(number, CUSTOMERS[number % CUSTOMERS.length]);
 await orders.waitForGroup("shop-shipping", { timeout: 120_000 });
 for (const worker of workers) worker.stop();
