@@ -16,8 +16,8 @@ from support import Worker, background, for_all, until
 def each(clients, cluster, create, relay):
     """Runs scenarios with all clients at once. Each client has a relay as its first address.
 
-    A scenario gets the relay, the keyspace of that client, the same without the relay, and a key that no other has. In a
-    keyspace of its own it gets the client instead of a key.
+    A scenario gets the relay, the keyspace of that client, the same without the relay, and a key that no other has. In
+    a keyspace of its own it gets the client instead of a key.
     """
 
     def each(*scenarios, has_second_address=True, has_own_keyspace=False):

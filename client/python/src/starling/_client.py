@@ -65,7 +65,10 @@ class AsyncClient:
             headers["authorization"] = f"Bearer {token.strip()}"
         elif user is not None:
             headers["authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
-        if not isinstance(ca, ssl.SSLContext):
+        if ca is None and all(it.startswith("http:") for it in nodes.seeds):
+            # Discovered nodes have the same scheme, and loading the usual authorities takes longer than many requests.
+            ca = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        elif not isinstance(ca, ssl.SSLContext):
             ca = httpx.create_ssl_context() if ca is None else ssl.create_default_context(cafile=ca)
         self._cluster = Cluster(self._runtime(ca), nodes, headers, timeout, discover, strict_ids)
 
