@@ -5,7 +5,7 @@ import { stringify } from "./numbers.js";
 /** A key: text, which is stored as UTF-8, or bytes. */
 export type Key = string | Uint8Array;
 /** A value to write. Bytes and text are stored as they are, and everything else as JSON. */
-export type Value = Key | object | number | bigint | boolean | null;
+export type Value = Key | object | number | boolean | null;
 /** The headers of an event, as an object or as pairs of name and value. */
 export type EventHeaders = Record<string, Key | null> | Iterable<readonly [string, Key | null]>;
 /** A consistency level: how many replicas must answer. "any" is for writes only. */
@@ -54,7 +54,7 @@ export function keyText(key: JsonBytes): string {
   }
 }
 
-export function valueBytes(value: Value): Bytes {
+export function valueBytes(value: Value | bigint): Bytes {
   if (value instanceof ArrayBuffer) return new Uint8Array(value).slice();
   return keyBytes(typeof value === "string" || ArrayBuffer.isView(value) ? (value as Key) : stringify(value));
 }

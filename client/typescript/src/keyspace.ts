@@ -44,7 +44,7 @@ export class Keyspace {
    * Sets the value of a key. Bytes and text are stored as they are, and other values as JSON. Throws `Conflict` if
    * `ifAbsent` or `ifVersion` does not hold.
    */
-  async put(key: Key, value: Value, { headers, ttl, ifAbsent, ifVersion, level, durability, ...rest }: options.PutOptions = {}): Promise<Written> {
+  async put(key: Key, value: Value | bigint, { headers, ttl, ifAbsent, ifVersion, level, durability, ...rest }: options.PutOptions = {}): Promise<Written> {
     const call = this.#write("PUT", "keys", { key: checkedKey(key), level, durability }, rest, valueBytes(value));
     call.headers = {
       "if-match": tag(ifVersion),

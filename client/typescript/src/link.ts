@@ -129,7 +129,9 @@ export class Link {
     const forget = call.signal && onAbort(call.signal, () => flight.controller.abort());
     // Only with "error" and no window does Node.js send a body without first copying it, but it then hides some answers.
     const redirect = this.#nodes.isFamiliar(node, FAMILIAR_MS) ? "error" : "manual";
-    const options: RequestInit = { method: call.method, headers, body: call.body, signal: flight.controller.signal, redirect, window: null, cache: "no-store" };
+    const options: RequestInit = { method: call.method, headers, body: call.body, signal: flight.controller.signal, redirect, window: null };
+    // No cache answers other methods.
+    if (!call.method) options.cache = "no-store";
     if (!hasCredentials) options.credentials = "omit";
     try {
       const response = await this.#fetch(url, options);
