@@ -5,8 +5,9 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from operator import itemgetter
 from time import monotonic
-from typing import Self
+from typing import Self, TypeVar
 
 from . import _changes
 from ._call import Call
@@ -15,6 +16,8 @@ from ._encoding import Json, milliseconds, segment
 from ._errors import Unavailable, Unreachable
 from ._generation import Generation, leave
 from ._records import Change
+
+T = TypeVar("T")
 
 # The longest rebalance time that a node accepts, in seconds.
 REBALANCE_MAX = 1800
@@ -75,9 +78,9 @@ class AsyncMember:
             raise ValueError("size must be at least 1")
         self._has_handler = True
         try:
-            async with aclosing(self._batches(size)) as batches:
+            async with aclosing(self._consume(size, list)) as batches:
                 async for batch in batches:
-                    await _changes.notify(handler, list(batch))
+                    await _changes.notify(handler, batch)
         finally:
             self._has_handler = self._wants_commit = False
 
@@ -112,13 +115,11 @@ class AsyncMember:
     def __aiter__(self) -> AsyncIterator[Change]:
         return self._loop or self._changes()
 
-    async def _changes(self) -> AsyncGenerator[Change, None]:
-        async with aclosing(self._batches(1)) as batches:
-            async for (change,) in batches:
-                yield change
+    def _changes(self) -> AsyncGenerator[Change, None]:
+        return self._consume(1, itemgetter(0))
 
-    async def _batches(self, size: int) -> AsyncGenerator[list[Change], None]:
-        """Yields lists of events. A list counts as processed when the next one is asked for."""
+    async def _consume(self, size: int, shape: Callable[[list[Change]], T]) -> AsyncGenerator[T, None]:
+        """Yields up to `size` events at a time, in this shape. They count as processed when the next are asked for."""
         if self._pid != os.getpid():
             self._pid, self._id, self._generation = os.getpid(), None, None
         pid = self._pid
@@ -132,7 +133,7 @@ class AsyncMember:
                     async with aclosing(self._read(generation, size)) as batches:
                         async for batch in batches:
                             began = generation.begin_work(self._limit(batch))
-                            yield batch
+                            yield shape(batch)
                             await self._finish(generation, batch, began)
                 finally:
                     await generation.end()
