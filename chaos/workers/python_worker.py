@@ -25,6 +25,12 @@ def version(record: starling.Record) -> Json:
     return {"stamp": record.stamp, "action": record.action, "value": record.text}
 
 
+def receipt(written: starling.Written) -> Json:
+    # The released client does not tell whether a write was late.
+    late = {"late": written.late} if hasattr(written, "late") else {}
+    return {"stamp": written.stamp, "acks": written.acks, "superseded": written.superseded, **late}
+
+
 class Session:
     """One client, with one call at a time. Each public method is a call."""
 
@@ -37,12 +43,10 @@ class Session:
         self._client = starling.Client(addresses, discover=False)
 
     def put(self, keyspace: str, key: str, value: str, if_absent: bool = False, if_version: str | None = None) -> Json:
-        written = self._client.keyspace(keyspace).put(key, value, if_absent=if_absent, if_version=if_version)
-        return {"stamp": written.stamp, "acks": written.acks, "superseded": written.superseded}
+        return receipt(self._client.keyspace(keyspace).put(key, value, if_absent=if_absent, if_version=if_version))
 
     def delete(self, keyspace: str, key: str) -> Json:
-        written = self._client.keyspace(keyspace).delete(key)
-        return {"stamp": written.stamp, "acks": written.acks, "superseded": written.superseded}
+        return receipt(self._client.keyspace(keyspace).delete(key))
 
     def append(self, keyspace: str, key: str, values: list[str], if_revision: int | None = None) -> Json:
         appended = self._client.keyspace(keyspace).append(key, [*values], if_revision=if_revision)

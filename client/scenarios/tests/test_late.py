@@ -161,6 +161,24 @@ def test_a_late_commit_or_join_does_not_disturb_a_group(each):
     each(commit, join, has_own_keyspace=True)
 
 
+def test_a_commit_without_an_answer_has_an_unknown_outcome(clients, cluster, create, relay):
+    direct = create(starling.Client(cluster.url()), partitions=1)
+    direct.put("first", "")
+
+    def run(name):
+        link = relay()
+        table = clients[name](link.url, discover=False, timeout=3).keyspace(direct.name)
+        member = table.group(f"{direct.name}-{name}", session=30, auto_commit=False)
+        with closing(iter(member)) as loop:
+            next(loop)
+            link.swallow(r"POST \S+/commit")
+            with pytest.raises(OutcomeUnknown):
+                member.commit()
+            link.rules.clear()
+
+    for_all(run, clients)
+
+
 def test_a_write_that_was_cancelled_does_not_overwrite_the_next(clients, cluster, create, relay):
     direct = create(starling.Client(cluster.url()))
 

@@ -1,10 +1,10 @@
 // The state of a group's member from one join to the next: its heartbeats, and what it may commit.
 
-import type { Answer, Call } from "./call.js";
+import { type Answer, type Call, newId } from "./call.js";
 import type { Line } from "./changes.js";
 import type { Cluster } from "./cluster.js";
 import type { Query } from "./encoding.js";
-import { Refused, isOutage } from "./errors.js";
+import { OutcomeUnknown, Refused, StarlingError, isOutage } from "./errors.js";
 import { Semaphore, now, within } from "./waiting.js";
 
 /** The interval between heartbeats, and between commits. */
@@ -72,7 +72,7 @@ export class Generation {
         this.#heardAt = sentAt;
         await this.commit();
       } catch (error) {
-        if (isOutage(error)) cluster.warn(`waiting for ${path}: ${error.message}`);
+        if (isOutage(error) || error instanceof OutcomeUnknown) cluster.warn(`waiting for ${path}: ${error.message}`);
         if (!(error instanceof Refused)) continue;
         this.refusal = error;
         if (error.code !== "Rebalancing") return;
@@ -93,7 +93,8 @@ export class Generation {
     try {
       const cursor = this.#due;
       if (!this.partitions.length || cursor === this.#committed) return;
-      await post(this.group, "commit", { ...this.#who, keyspace: this.group.keyspace, cursor });
+      // With an id, a commit that may have happened ends with `OutcomeUnknown`.
+      await post(this.group, "commit", { ...this.#who, keyspace: this.group.keyspace, cursor }, { requestId: newId() });
       this.#committed = cursor;
     } finally {
       this.#committing.give();
@@ -105,7 +106,9 @@ export class Generation {
       await this.commit();
     } catch (error) {
       this.group.cluster.warn(`${this.group.path} will get some events again, because a commit failed: ${error}`);
-      if (error instanceof Refused && error.code === "NoMember" && !this.isOut()) this.refusal = error;
+      if (error instanceof StarlingError && error.code === "NoMember" && !this.isOut()) {
+        this.refusal = new Refused(error.message, error.code);
+      }
     }
   }
 

@@ -58,7 +58,7 @@ export class Limits {
     if (attempts.until <= after) throw new Unavailable("the timeout is too short to wait out an earlier attempt that got no answer", "NoAnswer");
     headers.push(["starling-until", String(attempts.until)]);
     if (after) headers.push(["starling-after", String(after)]);
-    if (call.requestId) headers.push(["starling-attempt", String(attempts.open + Number(call.isIdChosen))]);
+    if (call.requestId) headers.push(["starling-attempt", String(attempts.open + Number(call.isIdChosen ?? false))]);
     return start - estimate;
   }
 

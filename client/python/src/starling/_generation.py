@@ -8,7 +8,7 @@ from time import monotonic
 from ._call import Call
 from ._cluster import Cluster, log
 from ._encoding import Json
-from ._errors import Error, Refused
+from ._errors import Error, OutcomeUnknown, Refused
 
 # The interval between heartbeats, and between commits, in seconds.
 INTERVAL = 1.0
@@ -75,7 +75,14 @@ class Generation:
         async with self.committing:
             if self.partitions and (cursor := self.due) != self.committed:
                 query = self.who | {"keyspace": self.keyspace, "cursor": cursor}
-                await self.cluster.request_now(Call("POST", f"{self.path}/commit", query, scope=self.path))
+                call = Call("POST", f"{self.path}/commit", query, scope=self.path)
+                try:
+                    await self.cluster.request_now(call)
+                except Error as error:
+                    if call.open:
+                        message = f"the commit may have happened. Its last error: {error}"
+                        raise OutcomeUnknown(message, error.code) from None
+                    raise
                 self.committed = cursor
 
     async def try_commit(self) -> None:
@@ -83,8 +90,8 @@ class Generation:
             await self.commit()
         except Error as error:
             log.warning("%s will get some events again, because a commit failed: %s", self.path, error)
-            if isinstance(error, Refused) and error.code == "NoMember" and not self.is_out():
-                self.refusal = error
+            if error.code == "NoMember" and not self.is_out():
+                self.refusal = Refused(str(error), error.code)
 
     def deliver(self, line: Json) -> None:
         self.delivered = line.get("cursor", self.delivered)

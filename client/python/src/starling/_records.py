@@ -121,16 +121,17 @@ class Written:
     """The result of a put or a delete.
 
     `stamp` identifies the new event, and `acks` is the number of replicas that confirmed it. `superseded` means that
-    the key already has a newer event.
+    the key already has a newer event, and `late` that the event may be out of stamp order in the log.
     """
 
     stamp: str
     acks: int
     superseded: bool
+    late: bool = False
 
     @classmethod
     def of(cls, fields: Json) -> "Written":
-        return cls(fields["stamp"], fields["acks"], fields["superseded"])
+        return cls(fields["stamp"], fields["acks"], fields["superseded"], fields["late"])
 
 
 @dataclass(frozen=True, slots=True)
