@@ -65,6 +65,7 @@ tier_soak() {
   rounds $share "$seed" property_round
   rounds $share "$seed" simulation_round
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
+  step "five nodes" cargo test --locked --workspace --test system soak::
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s
   rounds $share "$seed" life_round
   PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds

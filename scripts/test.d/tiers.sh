@@ -90,7 +90,7 @@ build_starling() {
 tier_system() {
   build_tests --workspace --lib --bins --test={commands,system,tripwire}
   run_tests 3 '^(bench |node/cli commands)'
-  run_tests 2 '^chaos '
+  skipping=soak:: run_tests 2 '^chaos '
   # Cargo has built starling-chaos for the tests of its package. The run mostly waits, so the manual is checked meanwhile.
   lane step "chaos of clients" chaos/workers/run --seed 1 --duration 20s
   step manual scripts/checks/docs

@@ -12,9 +12,12 @@ use starling_chaos::real::workload::WorkloadKind;
 use starling_chaos::real::{Settings, Verdict, run};
 use starling_sim::check::judge;
 
-#[test]
-fn every_guarantee_is_kept_for_a_minute_on_five_nodes() {
-    every_guarantee_is_kept_for_a_minute(1, 5);
+/// The tier `system` leaves these to the tier `soak`.
+mod soak {
+    #[test]
+    fn every_guarantee_is_kept_for_a_minute_on_five_nodes() {
+        super::every_guarantee_is_kept_for_a_minute(1, 5);
+    }
 }
 
 #[test]

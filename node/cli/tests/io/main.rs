@@ -14,6 +14,7 @@ mod doubles;
 mod erasing;
 mod expiry;
 mod frames;
+mod groups;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod hot;
