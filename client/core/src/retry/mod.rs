@@ -34,7 +34,7 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, WireError};
 
 use crate::standing::Standing;
-use policy::RetryPolicy;
+use policy::{RetryPolicy, WRITE_HEDGE_DELAY_MIN};
 pub use policy::{connect_timeout, timeout_ms};
 use round::{Next, Outcome, Round};
 pub use types::{
@@ -233,6 +233,8 @@ impl Retry {
             // waits until the stamp limit.
             until = policy.limit(context, observed, policy.window(delay, self.late, self.slowest));
             delay = if until == 0 { silence } else { session.time_until(now, until) };
+            // A deadline or a caller may leave almost no time, which does not make the node silent.
+            delay = delay.max(WRITE_HEDGE_DELAY_MIN);
         }
         let delay = delay.min(silence);
         let header = Header {

@@ -15,7 +15,7 @@ use crate::time::Instant;
 const USUAL_TIMES: u32 = 8;
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(40);
 /// The same for writes: one that arrives later than this at its node does not happen there.
-const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
+pub(super) const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
 /// The same for connecting to a node.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// How many times refusals double the hedge delay.

@@ -26,6 +26,13 @@ fn no_attempt_outlasts_the_limit_of_the_caller() {
 }
 
 #[test]
+fn an_attempt_just_before_the_limit_still_waits_for_its_answer() {
+    let mut rig = for_caller(None, Caller { until: packed(2), is_first: true });
+    assert_eq!(rig.round(), "connect 1, send attempt 0, stamped 0 to 2; wake at 80");
+    assert_eq!(rig.at(80, SILENT), "wait until 160; avoid 1");
+}
+
+#[test]
 fn a_node_that_wakes_up_after_the_limit_sends_no_hedge() {
     let mut rig = for_caller(None, Caller { until: packed(400), is_first: true });
     rig.round();
