@@ -92,7 +92,7 @@ tier_system() {
   run_tests 3 '^(bench |node/cli commands)'
   skipping=soak:: run_tests 2 '^chaos '
   # Cargo has built starling-chaos for the tests of its package. The run mostly waits, so the manual is checked meanwhile.
-  lane step "chaos of clients" chaos/workers/run --seed 1 --duration 20s
+  lane step "chaos of clients" chaos/workers/run --seed 1 --duration 28s
   step manual scripts/checks/docs
   wait
   step "doc tests" cargo test --locked --workspace --doc

@@ -72,6 +72,8 @@ const HEAL: Duration = Duration::from_mins(2);
 const RING_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the nodes idle, to see what they do without requests.
 const REST: Duration = Duration::from_secs(5);
+/// The same after the workers of the HTTP clients. It outlasts the default session of their group members.
+const REST_AFTER_WORKERS: Duration = Duration::from_secs(14);
 /// When a disk is replaced, replicas may lack events newer than this many samples.
 const MARKS: usize = 3;
 
@@ -329,7 +331,8 @@ impl Run {
         // Nodes note that their sessions have ended while they rest, not while they are stopped.
         self.members.abort_all();
         self.rest_us = self.recorder.clock.now_us();
-        while self.recorder.clock.now_us() < self.rest_us + micros(REST) {
+        let rest = if self.workers.is_some() { REST_AFTER_WORKERS } else { REST };
+        while self.recorder.clock.now_us() < self.rest_us + micros(rest) {
             self.look()?;
             tokio::time::sleep(TICK).await;
         }
