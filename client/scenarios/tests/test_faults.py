@@ -73,24 +73,25 @@ def test_errors_and_levels_without_a_majority(clients, cluster, create):
         assert table.put("a", "alone", level="one").acks == 1 and table.get("a", level="one").text == "alone"
         read = background(lambda: table.get("a", timeout=14))
         batch = background(lambda: table.batch([Put("b", "")], timeout=14))
-        with pytest.raises(OutcomeUnknown) as caught:
+        # A node that has already noticed the deaths can tell that a new write has not happened.
+        with pytest.raises((OutcomeUnknown, Unavailable)) as caught:
             table.update("counter", add={"n": 1}, timeout=14)
         assert isinstance(read.exception(), Unavailable) and isinstance(batch.exception(), BatchError)
-        assert [it.kind for it in (read.exception(), batch.exception(), caught.value)] == [
-            "nothing_happened",
-            "unknown",
-            "unknown",
-        ]
-        return caught.value.request_id
+        assert read.exception().kind == "nothing_happened"
+        request_id = caught.value.request_id if caught.value.kind == "unknown" else "first"
+        return request_id, batch.exception().kind
 
     with suppress(starling.LeaseLost), ExitStack() as stack:
         leases = [stack.enter_context(table.lease("leader", ttl=5)) for table in tables]
         with cluster.killed(2, 3):
-            ids = for_all(without, tables)
+            outcomes = background(lambda: for_all(without, tables))
+            # Wait without raising, because the lost leases would replace the error with their own.
+            outcomes.exception()
             lost = [lease.wait_lost(0) for lease in leases]
-    assert all(lost)
-    for table, request_id in zip(tables * 2, ids * 2, strict=True):
+    for table, (request_id, batch_kind) in zip(tables * 2, outcomes.result() * 2, strict=True):
         assert table.update("counter", add={"n": 1}, request_id=request_id).json() == {"n": 1}
+        assert batch_kind == "unknown" or (batch_kind == "nothing_happened" and table.get("b", level="all") is None)
+    assert all(lost)
 
 
 def test_a_wrong_address_is_named(connect):
