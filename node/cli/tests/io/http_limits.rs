@@ -61,7 +61,7 @@ async fn subscribe(node: &Node, request: &str, buffer_bytes: Option<u32>) -> Ans
         let answer = Answer::over(socket, node.address, request, &[], "").await;
         match answer.status {
             200 => return answer,
-            503 => eprintln!("trying again after {}", answer.text().await),
+            503 => {}
             status => panic!("{status}: {}", answer.text().await),
         }
     }
