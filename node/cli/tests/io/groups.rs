@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use starling_client::{Change, ChangesEvent, Client, GroupStream, Keyspace, KeyspaceSettings};
+use starling_client::{
+    Change, ChangesEvent, Client, ClientConfig, Credentials, GroupStream, Keyspace,
+    KeyspaceSettings, TlsFiles,
+};
 use tokio::task::JoinSet;
 
 use crate::harness::founders::Founders;
@@ -89,7 +92,11 @@ async fn contended_puts_come_once_and_keep_their_ids() {
     const PUTS: usize = 90;
     let dir = tempfile::tempdir().unwrap();
     let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
-    let client = client(&nodes[0]).await;
+    let files = TlsFiles::of_client(&dir.path().join("tls-1"));
+    let config =
+        ClientConfig::new([nodes[0].address.to_string()], Credentials::from_files(&files).unwrap());
+    let client = in_time(Client::connect(config)).await.unwrap();
+    until(async || client.nodes().len() == 3).await;
     let jobs = create_jobs(&client).await;
     let coordinators = client.nodes();
     for round in 0..PUTS / 3 {

@@ -199,6 +199,12 @@ fn a_full_disk_does_not_stop_retention() {
     }
     assert!(before + 100 < storage.change_range().0);
     assert_eq!(stamps(&storage).len(), 300);
+    // These tiny changes free less than their request ids take, until the ids expire.
+    let later_ms = 2 * storage.config.request_age_ms;
+    for _ in 0..1000 {
+        drop(storage.upkeep(later_ms));
+    }
+    assert_eq!(stamps(&storage).len(), 300);
     assert!(storage.reserve.is_whole());
 }
 

@@ -584,7 +584,10 @@ fn a_second_attempt_is_marked_after_a_busy_neighbour_has_turned_the_change_log()
 
 /// The log has the events of one key at 10, at 20 and, late, at 15. The tree has only the newest, and the change log none.
 fn with_versions_only_in_the_log(disk: &SimDisk) -> Storage {
-    let mut storage = open_with(disk, small(), LogPolicy::default());
+    keep_versions_only_in_the_log(open_with(disk, small(), LogPolicy::default()))
+}
+
+fn keep_versions_only_in_the_log(mut storage: Storage) -> Storage {
     let all = crate::HistoryRetention::default();
     let newest = crate::HistoryRetention { versions_max: Some(1), ..all };
     storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, all)].into());
@@ -615,10 +618,10 @@ fn a_copy_of_what_only_the_log_still_has_is_a_duplicate() {
 #[test]
 fn a_copy_that_only_one_replica_has_not_recognized_is_withdrawn() {
     let disk = SimDisk::new(1);
-    drop(with_versions_only_in_the_log(&disk));
-    // The time for which it keeps request ids has passed.
-    let forgetful = Config { request_age_ms: 0, ..small() };
-    let mut proposer = open_with(&disk, forgetful, LogPolicy::default());
+    // The time for which the proposer keeps request ids has passed.
+    let open = || open_with(&disk, Config { request_age_ms: 0, ..small() }, LogPolicy::default());
+    drop(keep_versions_only_in_the_log(open()));
+    let mut proposer = open();
     copy(&mut proposer, "k", 12);
     copy(&mut proposer, "k", 15);
     assert_eq!(proposer.logs.late(LOG), Some(vec![stamp(12), stamp(15)]));
