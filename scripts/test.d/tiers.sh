@@ -91,10 +91,9 @@ tier_system() {
   build_tests --workspace --lib --bins --test={commands,system,tripwire}
   run_tests 3 '^(bench |node/cli commands)'
   skipping=soak:: run_tests 2 '^chaos '
-  # Cargo has built starling-chaos for the tests of its package. The run mostly waits, so the manual is checked meanwhile.
-  lane step "chaos of clients" chaos/workers/run --seed 1 --duration 28s
   step manual scripts/checks/docs
-  wait
+  # Cargo has built starling-chaos for the tests of its package.
+  step "chaos of clients" chaos/workers/run --seed 1 --duration 28s
   step "doc tests" cargo test --locked --workspace --doc
 }
 
