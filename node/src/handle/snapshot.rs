@@ -213,8 +213,9 @@ impl Publisher {
         self.time.clone()
     }
 
-    /// Publishes the time, and a snapshot if something has changed. This runs after every batch of inputs, so all
-    /// members are compared only if the inputs were `about_members`, or the [`Revision`] is new.
+    /// Publishes the time, and a snapshot if something has changed. This runs after every batch of
+    /// inputs, so all members are compared only if the inputs were `about_members`, or the
+    /// [`Revision`] is new.
     pub(crate) fn update(&mut self, core: &Core, about_members: bool) {
         if let Some((time_ms, at)) = core.time_reading() {
             self.time.publish(time_ms, at);

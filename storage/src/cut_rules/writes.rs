@@ -170,7 +170,8 @@ impl CutBuilder<'_> {
     }
 
     /// Compares each repeated write with its first attempt, and looks up the offset and the revision
-    /// of each repeated append, so that a retry gets the same answer as the first attempt. `taken` holds the events that this cut's writes create.
+    /// of each repeated append, so that a retry gets the same answer as the first attempt.
+    /// `taken` holds the events that this cut's writes create.
     pub(super) fn locate_repeated(
         &mut self,
         writes: &[StampedWrite],

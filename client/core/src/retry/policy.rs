@@ -92,8 +92,8 @@ impl RetryPolicy {
         delay.max(slowest) * 2_u32.pow(refused.min(DOUBLINGS_MAX))
     }
 
-    /// How long an attempt of a write may take to get its stamp. `late` attempts have failed after
-    /// their limits. The other arguments are those of [`Self::hedge_delay`].
+    /// How long an attempt of a write may take to get its stamp. `late` counts the earlier
+    /// attempts that failed after their limits, and `slowest` is the duration of the longest round.
     pub(super) fn window(&self, hedge_delay: Duration, late: u32, slowest: Duration) -> Duration {
         if self.options.scope != Scope::Key {
             // Erasures and changes of the ring have steps before the one that the limit is about.
