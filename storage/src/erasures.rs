@@ -28,6 +28,8 @@ struct KeyspaceErasures {
     latest: Stamp,
     /// The greatest stamp among the erasures whose values may still be on the disk.
     unpurged: Stamp,
+    /// The greatest stamp among the erasures that are only [hidden](Erasures::hide) so far.
+    hidden: Stamp,
 }
 
 impl KeyspaceErasures {
@@ -51,7 +53,28 @@ struct Shared {
 pub(crate) struct Erasures(Arc<Shared>);
 
 impl Erasures {
+    /// Adds erasures that the writer has taken, and will purge.
     pub(crate) fn add(&self, erasures: &[Erasure]) {
+        self.insert(erasures, |known, before| {
+            known.unpurged = known.unpurged.max(before);
+            if known.hidden <= known.unpurged {
+                known.hidden = Stamp::ZERO;
+            }
+        });
+    }
+
+    /// Adds erasures of values before the writer has taken them.
+    pub(crate) fn hide(&self, erasures: &[Erasure]) {
+        let of_values = erasures.iter().filter(|it| it.scope != Scope::Obsolete);
+        self.insert(of_values, |known, before| known.hidden = known.hidden.max(before));
+    }
+
+    /// Calls `note` with the stamp of each erasure of values.
+    fn insert<'a>(
+        &self,
+        erasures: impl IntoIterator<Item = &'a Erasure>,
+        note: impl Fn(&mut KeyspaceErasures, Stamp),
+    ) {
         let mut all = self.0.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
         for &Erasure { keyspace, scope, before, .. } in erasures {
             self.0.has_any.store(true, Ordering::Release);
@@ -66,9 +89,9 @@ impl Erasures {
                     continue;
                 }
             };
-            for stamp in [stamp, &mut known.latest, &mut known.unpurged] {
-                *stamp = before.max(*stamp);
-            }
+            *stamp = before.max(*stamp);
+            known.latest = known.latest.max(before);
+            note(known, before);
         }
     }
 
@@ -114,7 +137,7 @@ impl Erasures {
 
     /// From this stamp on, no event of the keyspace on this disk has an erased value.
     pub(crate) fn unpurged(&self, keyspace: KeyspaceId) -> Stamp {
-        self.look(keyspace, |known| known.unpurged)
+        self.look(keyspace, |known| known.unpurged.max(known.hidden))
     }
 
     /// The stamp of the keyspace's latest erasure of [`Scope::Obsolete`].

@@ -45,6 +45,12 @@ impl View {
         &self.tree
     }
 
+    /// Removes the values that these erasures cover from all reads, at once and without the disk.
+    /// This lasts only until a restart, so [`Storage::erase`](crate::Storage::erase) must follow.
+    pub fn hide(&self, erasures: &[crate::Erasure]) {
+        self.logs.erasures().hide(erasures);
+    }
+
     /// The key's newest event at or before `at`, deletes included. [`Stamp::MAX`] for the newest of
     /// all.
     ///

@@ -325,6 +325,16 @@ mutations! {
         "a replica that leaves drops a log before the switch";
     DropHintsOfLeaver: "durability", "hint_for_the_dead",
         "hints for a node that is no replica any more are dropped";
+    StalledKeepsValues: "erasure", "erased_beside_stalled_disk",
+        "a node whose disk has stalled confirms an erasure, and goes on serving the values";
+    WaitForSilent: "progress", "silent_node",
+        "a node keeps its duties until gossip has declared it dead";
+    WaitForStalled: "progress", "stalled_disk",
+        "a node whose disk has stalled keeps its duties";
+    WaitForThird: "progress", "stalled_disk",
+        "a put that one replica has refused as late waits for the third replica";
+    HoleMisplaced: "progress", "purged_index_moves",
+        "a page of a log is refused if a purge has left a hole in it";
 }
 
 /// Whether mutations are compiled in.

@@ -322,6 +322,7 @@ fn draw_world(
     let node_settings = node::Settings {
         epoch,
         limits: Limits { move_poll_ms: settings.move_poll_ms(), ..limits },
+        gossip: node::gossip(),
         storage,
         formats: node::FORMATS,
     };

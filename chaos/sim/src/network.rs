@@ -40,6 +40,8 @@ pub(super) struct Network {
     bytes_per_ms: u64,
     /// When each link has sent everything in its queue.
     free_at_us: Vec<u64>,
+    /// What the distance between two nodes adds to each message, in microseconds.
+    pub(super) distance_us: u64,
 }
 
 impl Network {
@@ -53,6 +55,7 @@ impl Network {
             rough: None,
             bytes_per_ms: BYTES_PER_MS,
             free_at_us: vec![0; nodes * nodes],
+            distance_us: 0,
         }
     }
 

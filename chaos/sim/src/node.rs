@@ -44,6 +44,7 @@ const CLUSTER: &str = "simulated";
 pub(super) struct Settings {
     pub(super) epoch: Epoch,
     pub(super) limits: Limits,
+    pub(super) gossip: GossipConfig,
     pub(super) storage: Config,
     /// Those of a node that has not been upgraded.
     pub(super) formats: NodeFormats,
@@ -68,6 +69,11 @@ pub(super) fn limits() -> Limits {
         scan_deletes_many: 1,
         ..Limits::default()
     }
+}
+
+/// Gossip that is as much faster as [`limits`] are shorter.
+pub(super) fn gossip() -> GossipConfig {
+    GossipConfig::scaled(200_000)
 }
 
 /// As [`limits`], with rounds about tombstones as rare as on real nodes.
@@ -367,7 +373,7 @@ impl Node {
                 Entry::Listed | Entry::Joins => None,
             },
             kafka: String::new(),
-            gossip: GossipConfig::scaled(200_000),
+            gossip: settings.gossip.clone(),
             clock: ClockConfig::default(),
             limits: settings.limits.clone(),
         };

@@ -224,6 +224,7 @@ impl World {
         let to = self.index_of(to);
         let Some(connection) = self.network.connection(node, to) else { return };
         let slow = self.nodes[node].slow.max(self.nodes[to].slow);
+        let after_us = after_us + self.network.distance_us;
         let repeats = matches!(input, Input::Peer { .. });
         let [first, again] = self.network.ways(node, to, repeats);
         let input = Box::new(input);

@@ -57,6 +57,11 @@ pub enum Output {
         /// The new status.
         to: Status,
     },
+    /// A node has answered a probe or a [ping](Gossip::ping), so messages pass in both directions.
+    Answered {
+        /// The node.
+        node: NodeId,
+    },
     /// A known node published a new state. Not emitted for a node that becomes known.
     StateChanged {
         /// The node.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use starling_clock::NodeId;
 
 use super::merge::Heard;
-use super::{Gossip, Timer};
+use super::{Gossip, Output, Timer};
 use crate::limits::{PULL_NAMES_MAX, RELAYS_MAX};
 use crate::wire::message::{self, Header, Message};
 use crate::wire::rumour::Rumour;
@@ -65,6 +65,14 @@ impl Gossip {
         Ok(())
     }
 
+    /// Asks a node for an answer, which comes as [`Output::Answered`]. Unlike a probe, a ping without
+    /// an answer raises no suspicion. It carries no rumours, which would be wasted on a dead node.
+    pub fn ping(&mut self, to: NodeId) {
+        let sequence = self.take_sequence();
+        let bytes = message::encode(self.header(), Message::Probe { sequence });
+        self.outputs.push_back(Output::Datagram { to, bytes });
+    }
+
     pub(super) fn check_sender(&self, from: NodeId, header: Header) -> Result<(), DecodeError> {
         if header.sender != from {
             return Err(DecodeError::Sender { from, claimed: header.sender });
@@ -83,7 +91,10 @@ impl Gossip {
                 self.send(from, Message::Ack { sequence }, is_behind);
             }
             Message::ProbeFor { sequence, target } => self.relay(from, sequence, target),
-            Message::Ack { sequence } => self.on_ack(from, sequence),
+            Message::Ack { sequence } => {
+                self.outputs.push_back(Output::Answered { node: from });
+                self.on_ack(from, sequence);
+            }
             Message::Nack { sequence } => {
                 if let Some(probe) = &mut self.probe
                     && probe.sequence == sequence

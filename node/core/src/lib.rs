@@ -58,7 +58,7 @@ use runtime::kernel::{Kernel, Phase};
 pub use topology::cluster::Cluster;
 use topology::disks::Disks;
 use topology::format::NodeFormats;
-pub use topology::moves::RingProgress;
+pub use topology::moves::{RingProgress, Standstill};
 pub use topology::{cluster, disks, format, membership, process, ring};
 
 impl Core {
@@ -103,7 +103,7 @@ impl Core {
 
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.kernel.outputs.pop_front()
+        self.kernel.poll_output()
     }
 
     /// This node.
@@ -230,6 +230,27 @@ impl Core {
     /// Whether a node is connected and not considered dead.
     pub fn is_reachable(&self, node: NodeId) -> bool {
         self.kernel.membership.is_reachable(node)
+    }
+
+    /// Whether a member has fallen silent, or its disk has stalled. Such a member gets a duty only
+    /// if no other member can take it.
+    pub fn is_ailing(&self, node: NodeId) -> bool {
+        self.kernel.is_ailing(node)
+    }
+
+    /// Whether a member says that its disk has stalled.
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        self.kernel.membership.is_stalled(node)
+    }
+
+    /// Whether this node's disk has stalled, and the other members can do without this node.
+    pub fn has_given_up_duties(&self) -> bool {
+        self.kernel.has_given_up_duties
+    }
+
+    /// The partition for which a change of the ring has long been waiting on this node, if any.
+    pub fn ring_standstill(&self) -> Option<Standstill> {
+        self.moves.standstill(&self.kernel)
     }
 
     /// Client requests without an answer yet.

@@ -197,7 +197,11 @@ async fn datagrams(driver: Driver, peer: NodeId, connection: quinn::Connection) 
     // An error means that the connection has ended, which its stream reports too.
     while let Ok(bytes) = connection.read_datagram().await {
         driver.peer_talks();
-        driver.feed(Input::Gossip { from: peer, bytes });
+        // A stalled disk may fill the storage queue, and then no requests of peers are read. They
+        // must see this node as frozen, or an erasure would wait for it.
+        if driver.storage_has_room() || !driver.core().has_given_up_duties() {
+            driver.feed(Input::Gossip { from: peer, bytes });
+        }
     }
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct Snapshot {
     pub(crate) knows_all_keyspaces: bool,
     /// See [`Core::is_confirmed`].
     pub(crate) is_confirmed: bool,
+    /// See [`Core::has_given_up_duties`].
+    pub(crate) has_given_up_duties: bool,
     /// The data format that the cluster uses.
     pub(crate) format: u32,
     /// The same, unless it may be about to rise.
@@ -64,6 +66,8 @@ pub(crate) struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberState {
     pub(crate) is_reachable: bool,
+    /// See [`Core::is_ailing`].
+    pub(crate) is_ailing: bool,
     /// Its disk has everything that it should have.
     pub(crate) is_complete: bool,
     /// Its disk is not its first one.
@@ -76,6 +80,7 @@ impl MemberState {
         let disk = core.disks().table().get(node);
         Self {
             is_reachable: core.is_reachable(node),
+            is_ailing: core.is_ailing(node),
             is_complete: disk.is_some_and(|disk| disk.stage == Stage::Complete),
             is_replaced: disk.is_some_and(|disk| 1 < disk.generation),
             disk: disk.map(|installed| installed.disk),
@@ -110,6 +115,7 @@ impl Snapshot {
             has_learned_keyspaces: core.has_learned_keyspaces(),
             knows_all_keyspaces: core.knows_all_keyspaces(),
             is_confirmed: core.is_confirmed(),
+            has_given_up_duties: core.has_given_up_duties(),
             format: core.formats().cluster,
             settled_format: settled_format(core),
             ring_digest: cluster.digest(),
@@ -130,6 +136,7 @@ impl Snapshot {
             && self.has_learned_keyspaces == core.has_learned_keyspaces()
             && self.knows_all_keyspaces == core.knows_all_keyspaces()
             && self.is_confirmed == core.is_confirmed()
+            && self.has_given_up_duties == core.has_given_up_duties()
             && self.members.iter().all(is_current)
             && self.keyspaces.iter().eq(core.keyspaces().iter())
     }

@@ -1,4 +1,4 @@
-//! Runs an indexer for each index and each partition of which this node is the first available
+//! Runs an indexer for each index and each partition of which this node is the first fit
 //! replica. If nodes disagree about which one is first, two indexers run, which only wastes some
 //! work.
 
@@ -46,6 +46,6 @@ pub(super) async fn run(service: Rc<Service>) {
 
 fn is_first(snapshot: &Snapshot, source: &Keyspace, partition: u32) -> bool {
     let homes = snapshot.homes(source, partition).iter().filter_map(|node| snapshot.member(*node));
-    let first = homes.filter(|it| it.state.is_reachable).min_by_key(|it| !it.state.is_complete);
+    let first = homes.filter(|it| it.state.is_reachable).min_by_key(|it| (!it.state.is_complete, it.state.is_ailing));
     first.is_some_and(|it| it.node == snapshot.node)
 }

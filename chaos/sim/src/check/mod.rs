@@ -36,6 +36,7 @@ mod membership;
 pub mod mutations;
 mod one_log;
 mod placement;
+mod progress;
 mod protocol;
 mod reads;
 mod resurrection;
@@ -111,6 +112,8 @@ pub enum Guarantee {
     Retention,
     /// G25: erased values are gone.
     Erasure,
+    /// G26: requests succeed soon while a majority is sound.
+    Progress,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -143,6 +146,7 @@ impl Guarantee {
             Self::Expiry => "G21 Expiry",
             Self::Retention => "G22 Retention",
             Self::Erasure => "G25 Erasure",
+            Self::Progress => "G26 Progress",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -182,7 +186,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 28] = [
+pub const CHECKERS: [(&str, Checker); 29] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -209,6 +213,7 @@ pub const CHECKERS: [(&str, Checker); 28] = [
     ("ring", ring::check),
     ("retention", retention::check),
     ("erasure", erasure::check),
+    ("progress", progress::check),
     ("ring protocol", protocol::check),
     ("convergence", convergence::check),
 ];

@@ -11,8 +11,8 @@ use super::CHECKERS;
 const EXCUSED_MANY: u64 = 1_000;
 /// Only clients of real processes record what this checker needs.
 const NOT_SIMULATED: &str = "consumers";
-/// These checkers have subjects only in runs with their keyspaces.
-const OPTIONAL: [&str; 3] = ["topics", "expiry", "erasure"];
+/// These checkers have subjects only in trials, or in runs with their keyspaces.
+const OPTIONAL: [&str; 4] = ["topics", "expiry", "erasure", "progress"];
 
 /// Why the contract does not hold a node to something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -20,6 +20,7 @@ mod incidents;
 mod keyspace;
 mod ledger;
 mod operations;
+mod progress;
 mod protocol;
 mod replica;
 mod retention;
@@ -39,6 +40,7 @@ pub use incidents::{Incident, IncidentKind};
 pub use keyspace::{KeyspaceFacts, LogPromise};
 pub use ledger::{Ledger, Posting, Statement, Transfer};
 pub use operations::{Ask, Operation, Place, Reply, Seen};
+pub use progress::Wait;
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
 pub use replica::Replica;
 pub use retention::{Inspected, Inspection};
@@ -95,6 +97,8 @@ pub struct History {
     pub inspections: Vec<Inspection>,
     /// Erasures, and the values that were seen around them. Trials only.
     pub erasing: Erasing,
+    /// How long clients waited while a majority was sound. Trials only.
+    pub waits: Vec<Wait>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all
     /// settings after it.
     pub altered: Vec<(u64, KeyspaceSettings)>,

@@ -33,7 +33,7 @@ use starling_wire::{ChangesItem, ChangesRequest, Header, LogItem, LogRequest, Re
 
 use super::clients::Clients;
 use super::event::Event;
-use super::node::{FORMATS, Running, Settings, limits};
+use super::node::{FORMATS, Running, Settings, gossip, limits};
 use super::plan::{Fault, FaultKind, Plan, Shape};
 use super::trace::Trace;
 use super::world::{BEGIN_US, WALL_MS, World};
@@ -146,7 +146,7 @@ impl Script {
             ..History::default()
         };
         let settings =
-            Settings { epoch, limits: limits(), storage: Config::default(), formats: FORMATS };
+            Settings { epoch, limits: limits(), gossip: gossip(), storage: Config::default(), formats: FORMATS };
         let workload = Workload::new(random.next_u64(), Mix::draw(&mut random));
         let nobody = (count, 0, 0);
         let clients = Clients::new(random.next_u64(), workload, (keyspaces, None), nobody, 0);
@@ -237,6 +237,11 @@ impl Script {
         }
     }
 
+    /// The answer to a request, if it has arrived.
+    pub(crate) fn answer(&self, pending: Pending) -> Option<&Response> {
+        self.inbox().answers.get(&pending.0)
+    }
+
     /// Sends a new request and waits for its answer.
     pub fn ask(&mut self, id: u64, request: Request) -> Response {
         let pending = self.send(id, self.header(TIMEOUT_MS), request);
@@ -290,6 +295,11 @@ impl Script {
 
     fn inbox(&self) -> &Inbox {
         self.world.inbox.as_ref().expect("a script has one")
+    }
+
+    /// Moves the nodes so far apart that a round trip between two of them takes this much longer.
+    pub fn set_round_trip_ms(&mut self, ms: u64) {
+        self.world.network.distance_us = ms * 1000 / 2;
     }
 
     // Faults.

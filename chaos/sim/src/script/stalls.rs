@@ -1,5 +1,5 @@
-//! [`Stalls`]: messages that a script holds up by their content, as a network may by chance, and reads
-//! that it holds up as a busy disk may.
+//! [`Stalls`]: messages that a script holds up by their content, as a network may by chance, and
+//! work of storage that it holds up as a busy or failing disk may.
 
 use std::collections::BTreeMap;
 
@@ -68,6 +68,13 @@ impl Script {
         self.world.stalls.add(Box::new(move |node, event| {
             let Event::Read(_, request) = event else { return false };
             node == id && matches!(**request, StorageRequest::Get { .. })
+        }))
+    }
+
+    /// Stalls a node's disk: its next commit does not end, nor does any background work.
+    pub fn stall_disk(&mut self, id: u64) -> Stall {
+        self.world.stalls.add(Box::new(move |node, event| {
+            node == id && matches!(event, Event::Committed(_) | Event::Step | Event::Sync)
         }))
     }
 

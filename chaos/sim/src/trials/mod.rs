@@ -15,6 +15,7 @@ mod expiry;
 mod handovers;
 mod learners;
 mod offers;
+mod progress;
 mod retention;
 mod scripts;
 mod storms;
@@ -135,4 +136,8 @@ pub const TRIALS: &[Trial] = trials![
     erasing::power_after_erasure,
     erasing::copy_after_purge,
     erasing::erasures_amid_faults,
+    erasing::erased_beside_stalled_disk,
+    progress::silent_node,
+    progress::stalled_disk,
+    progress::purged_index_moves,
 ];

@@ -12,6 +12,7 @@ mod groups;
 mod keyspaces;
 mod logs;
 mod producers;
+mod progress;
 mod repetitions;
 mod replication;
 mod ring;

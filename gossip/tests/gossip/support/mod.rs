@@ -274,6 +274,7 @@ impl World {
                 Output::StateChanged { node: of } => {
                     self.tell(&format!("{node}: {of} has a new state"));
                 }
+                Output::Answered { .. } => {}
                 Output::RegisterChanged { name } => {
                     self.tell(&format!("{node}: register {name} changed"));
                 }

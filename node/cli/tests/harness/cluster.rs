@@ -8,7 +8,7 @@ use std::time::Duration;
 use starling_client::{Client, ClientConfig, Credentials, TlsFiles};
 use tempfile::TempDir;
 
-use super::{DEADLINE, FAST, Node, command, exit_code, in_time};
+use super::{DEADLINE, Node, command, exit_code, in_time};
 
 /// A cluster that began as node 1 alone, with development certificates.
 pub(crate) struct Cluster {
@@ -20,10 +20,10 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn start(flags: &[&'static str]) -> Self {
-        let (dir, flags) = (tempfile::tempdir().unwrap(), [flags, &FAST].concat());
+        let dir = tempfile::tempdir().unwrap();
         let own = ["--id", "1", "--cluster", "shop", "--set", "cluster.partitions=64"];
-        let first = Node::start(&dir.path().join("1"), &[&flags, &own[..]].concat());
-        Self { nodes: [(1, first)].into(), flags, dir }
+        let first = Node::start(&dir.path().join("1"), &[flags, &own[..]].concat());
+        Self { nodes: [(1, first)].into(), flags: flags.to_vec(), dir }
     }
 
     pub(crate) fn data_dir(&self, id: u64) -> PathBuf {

@@ -8,7 +8,7 @@ use starling_node::io::time::Clock;
 use starling_node::tls::{self, Authority};
 use starling_wire::DiskStage;
 
-use super::{FAST, Node, in_time};
+use super::{Node, in_time};
 
 /// When the certificates are issued, in seconds since the Unix epoch.
 const ISSUED_S: u64 = 1_767_225_600;
@@ -33,7 +33,6 @@ impl Founders {
             let mut flags = vec!["--id".to_owned(), id.to_string()];
             flags.extend(["--listen".to_owned(), format!("127.0.0.1:{port}")]);
             flags.extend(["--tls-dir".to_owned(), tls_dir.display().to_string()]);
-            flags.extend(FAST.map(str::to_owned));
             for (id, port) in (1..).zip(ports) {
                 flags.extend(["--member".to_owned(), format!("{id}@127.0.0.1:{port}")]);
             }

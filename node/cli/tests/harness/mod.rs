@@ -19,10 +19,6 @@ use starling_client::{Credentials, TlsFiles};
 
 pub(crate) use child::Process;
 
-/// Flags with which the nodes of a cluster notice each other's failures quickly.
-const FAST: [&str; 4] =
-    ["--set", "gossip.probe_interval_ms=200", "--set", "gossip.probe_timeout_ms=100"];
-
 /// Timeout of every wait.
 pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
 

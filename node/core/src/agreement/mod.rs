@@ -245,8 +245,11 @@ impl Agreement {
         let (now, own) = (kernel.now.mono, kernel.node());
 
         let quorum = kernel.cluster.voters().clone();
-        let proposal =
+        let mut proposal =
             Proposal::new(now, own, kernel.reachable_members().collect(), quorum, deadline);
+        for &node in kernel.ailing.iter().filter(|&&it| it != own || kernel.has_given_up_duties) {
+            proposal.handle_ailing(node);
+        }
         let work =
             ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
         self.flights.launch(Task::Proposal(Box::new(work)));
@@ -376,6 +379,7 @@ impl Agreement {
 /// Checks that this node may propose.
 pub(crate) fn check_ready(kernel: &Kernel) -> Result<(), Refusal> {
     kernel.check_disk()?;
+    kernel.check_duties()?;
     if kernel.disks.is_complete() { Ok(()) } else { Err(Refusal::Starting) }
 }
 

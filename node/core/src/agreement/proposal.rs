@@ -158,6 +158,8 @@ enum State {
 pub struct Proposal {
     own: NodeId,
     reachable: BTreeSet<NodeId>,
+    /// The members that are sent the decided value like the others, but are not waited for.
+    ailing: BTreeSet<NodeId>,
     /// A majority of the voters.
     quorum: Quorum,
     state: State,
@@ -191,6 +193,7 @@ impl Proposal {
         let mut proposal = Self {
             own,
             reachable,
+            ailing: BTreeSet::new(),
             quorum,
             state: State::Pausing { until: now },
             ballot: Stamp::ZERO,
@@ -309,9 +312,27 @@ impl Proposal {
             && waiting.remove(&from)
         {
             told.insert(from);
-            if waiting.is_empty() {
-                self.answer_told();
-            }
+            self.answer_unless_waiting();
+        }
+    }
+
+    /// A member may never answer. If it is this node, the proposal fails, because a success says
+    /// that this node has the value on disk.
+    pub fn handle_ailing(&mut self, node: NodeId) {
+        if node != self.own {
+            self.ailing.insert(node);
+            self.answer_unless_waiting();
+        } else if !self.is_done() {
+            self.give_up();
+        }
+    }
+
+    /// Answers once every member that is worth waiting for has the decided value.
+    fn answer_unless_waiting(&mut self) {
+        if let State::Telling { waiting, .. } = &self.state
+            && (waiting.is_empty() || waiting.is_subset(&self.ailing) && self.is_told())
+        {
+            self.answer_told();
         }
     }
 
@@ -322,9 +343,7 @@ impl Proposal {
         match &mut self.state {
             State::Telling { waiting, .. } => {
                 waiting.remove(&node);
-                if waiting.is_empty() {
-                    self.answer_told();
-                }
+                self.answer_unless_waiting();
             }
             State::Done => {}
             _ if is_hopeless => self.give_up(),

@@ -129,6 +129,12 @@ impl Work for Task {
         true
     }
 
+    fn handle_ailing(&mut self, _: &Kernel, node: NodeId) -> bool {
+        let Self::Proposal(work) = self else { return false };
+        work.proposal.handle_ailing(node);
+        true
+    }
+
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         let Self::Proposal(work) = self else { return false };
         let voters = kernel.cluster.voters().clone();

@@ -123,6 +123,9 @@ pub enum Refusal {
     #[error("this node's disk does not have everything yet: use another node")]
     Incomplete,
     /// Nothing happened.
+    #[error("this node's disk does not answer in time: use another node")]
+    DiskStalled,
+    /// Nothing happened.
     #[error("the keyspace was dropped")]
     KeyspaceDropped,
     /// Nothing happened.
@@ -315,6 +318,7 @@ impl Refusal {
             | Self::Leaving
             | Self::Outdated
             | Self::NewDisk
+            | Self::DiskStalled
             | Self::Incomplete => ErrorCode::NotReady,
             Self::KeyspaceDropped => ErrorCode::KeyspaceDropped,
             Self::ConditionalOnly { .. } => ErrorCode::ConditionalOnly,

@@ -161,6 +161,9 @@ impl Stamps {
         if stamp.is_none() || time.clock.poll_bound(now_ms).is_some() {
             self.renew_bound(kernel);
         }
+        if stamp.is_none() {
+            kernel.check_duties()?;
+        }
         Ok(stamp)
     }
 
@@ -182,6 +185,11 @@ impl Stamps {
         {
             self.renew_bound(kernel);
         }
+    }
+
+    /// Lets the flights that wait for a stamp ask again.
+    pub(crate) fn wake_waiting(&mut self) {
+        self.serve_waiting(None);
     }
 
     pub(crate) fn has_woken(&self) -> bool {

@@ -7,6 +7,7 @@
 //! - An owner calls only those in lower layers. What others must learn is an output, which is
 //!   carried to them here before the input ends.
 
+mod ailments;
 mod epochs;
 mod owners;
 mod peers;
@@ -105,6 +106,7 @@ impl Core {
     }
 
     fn handle_storage(&mut self, ticket: Ticket, answer: StorageAnswer) {
+        self.kernel.health.note_answer(ticket.0);
         let has_failed = matches!(answer, StorageAnswer::Failed(_));
         if let StorageAnswer::Failed(failure) = answer {
             let is_of_log = self.link.flights.owns(flight_of(ticket.0));
@@ -143,6 +145,7 @@ impl Core {
         }
         let now = kernel.now.mono;
         kernel.membership.gossip.handle_timeout(gossip_now(now));
+        self.check_ailments();
         self.time_out_owners();
         let kernel = &mut self.kernel;
         kernel.formats.handle_timeout(now);

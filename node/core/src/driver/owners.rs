@@ -159,6 +159,7 @@ owners! {
             core.drain_gossip();
             core.drain_disks();
         },
+        timer: Some(core.kernel.check_ailments_at),
         check: core.kernel.invariants(),
     }
     groups: Groups = Groups::new(seed) => {

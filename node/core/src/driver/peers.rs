@@ -71,6 +71,7 @@ impl Core {
             | PeerMessage::DisksKept { .. } => return self.serve_cluster(from, message),
         };
         if from != kernel.node() {
+            kernel.membership.handle_answer(from);
             self.deliver(op, from, reply);
         }
     }
@@ -259,6 +260,9 @@ impl Core {
                         self.lose(node);
                     }
                     self.comparisons.handle_peer(&self.kernel, node);
+                }
+                starling_gossip::Output::Answered { node } => {
+                    self.kernel.membership.handle_answer(node);
                 }
                 starling_gossip::Output::StateChanged { .. } => {}
                 starling_gossip::Output::RegisterChanged { name } => {

@@ -293,6 +293,8 @@ pub enum StorageRequest {
     },
     /// Write lane: a page of the erasures after so many. Answer: `Erasures`.
     Erasures(u64),
+    /// Read lane: see [`starling_storage::View::hide`]. Answer: `Done`.
+    Hide(Vec<Erasure>),
 }
 
 /// Requests in the same lane wait for each other.
@@ -332,7 +334,7 @@ impl StorageRequest {
             | Self::Erasures(_)
             | Self::Logs { .. }
             | Self::Status => Lane::Write,
-            Self::Get { .. } | Self::GetAcross(..) => Lane::Point,
+            Self::Get { .. } | Self::GetAcross(..) | Self::Hide(_) => Lane::Point,
             Self::Versions { .. }
             | Self::Scan { .. }
             | Self::Range(_)

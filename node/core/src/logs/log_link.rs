@@ -268,6 +268,12 @@ impl Work for Message {
         is_lost
     }
 
+    /// An attempt may be waiting for events that only this peer has reported. Once the request has
+    /// failed, the attempt makes its cut from the other reports.
+    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
+        node != kernel.node() && self.handle_peer(kernel.now.mono, node, PeerEvent::Unreachable)
+    }
+
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         // A peer that is already in the new epoch will not answer.
         let is_void = self.to != kernel.node();

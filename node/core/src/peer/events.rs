@@ -1,6 +1,7 @@
 //! Events as nodes send them to each other: in the engine's encoding.
 
 use bytes::Bytes;
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Event, Expected, KeyspaceId};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
@@ -87,5 +88,6 @@ pub fn decode_event(
 ) -> Option<Event> {
     let (event, used) = Event::decode(&bytes.0).ok()?;
     let placed = place(event.keyspace, &event.key).is_none_or(|it| it == event.partition);
-    (used == bytes.len() && (placed || event.is_hole())).then_some(event)
+    let is_hole = event.is_hole() && !mutation::is(Mutation::HoleMisplaced);
+    (used == bytes.len() && (placed || is_hole)).then_some(event)
 }

@@ -137,7 +137,7 @@ impl Expiries {
             self.left.insert(log, (now.plus_ms(wait_ms), first));
             return false;
         };
-        if kernel.is_first_available(&homes) {
+        if kernel.is_on_duty(&homes) {
             return true;
         }
         let before = self.left.insert(log, (now.plus_ms(PATIENCE_MS), first));

@@ -1,5 +1,6 @@
-//! [`StorageHealth`]: what the recent failures of this node's storage say about it.
+//! [`StorageHealth`]: what the recent failures and delays of this node's storage say about it.
 
+use super::stall::StallWatch;
 use crate::clock::instant::Instant;
 use crate::local::storage::{StorageAnswer, StorageFailure};
 
@@ -18,6 +19,7 @@ pub(crate) struct StorageHealth {
     is_full: bool,
     no_room_until: Instant,
     out_of_files_until: Instant,
+    stalls: StallWatch,
 }
 
 impl StorageHealth {
@@ -34,6 +36,34 @@ impl StorageHealth {
             }
             _ => {}
         }
+    }
+
+    /// A request has gone to the write lane.
+    pub(crate) fn note_request(&mut self, ticket: u64) {
+        self.stalls.note_request(ticket);
+    }
+
+    pub(crate) fn note_answer(&mut self, ticket: u64) {
+        self.stalls.note_answer(ticket);
+    }
+
+    /// Checks how long the requests have waited, and logs when a stall begins or ends.
+    pub(crate) fn tick(&mut self) {
+        let was_stalled = self.is_stalled();
+        self.stalls.tick();
+        match (was_stalled, self.is_stalled()) {
+            (false, true) => tracing::warn!(
+                target: LOG_TARGET,
+                "the disk has not answered for a second: this node leaves its duties to the others, if they can take them"
+            ),
+            (true, false) => tracing::info!(target: LOG_TARGET, "the disk answers in time again"),
+            _ => {}
+        }
+    }
+
+    /// Whether the disk has left a write unanswered for a second, now or within the last few.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalls.is_stalled()
     }
 
     /// Storage was asked to store the clock's bound.

@@ -11,7 +11,7 @@
 //! It knows no owner of work. What only one kind of work needs belongs to that owner (`writes`,
 //! `stamps`, `agreement`, ..), which is passed the kernel.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -48,6 +48,9 @@ const UNTRACKED: Ticket = Ticket(1);
 const NAME_TOLD_MAX: usize = 80;
 /// How often a peer of another epoch is told so, in milliseconds.
 const COMPARE_EPOCHS_MS: u64 = 100;
+/// Most requests of one peer that wait for a stalled disk. Further ones are refused, because a node
+/// whose storage queue is full reads no messages at all.
+const SERVED_IN_STALL_MAX: usize = 256;
 
 /// Whether requests are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +101,12 @@ pub(crate) struct Kernel {
     /// The number of requests of each peer that are being served.
     served: BTreeMap<NodeId, usize>,
     pub(crate) health: StorageHealth,
+    /// See [`Self::is_ailing`].
+    pub(crate) ailing: BTreeSet<NodeId>,
+    /// This node's disk has stalled, and a majority of the members is fit.
+    pub(crate) has_given_up_duties: bool,
+    /// When those two are next updated.
+    pub(crate) check_ailments_at: Instant,
     pub(crate) counters: Counters,
     pub(crate) outputs: VecDeque<Output>,
     /// Answers to requests that this node has made itself.
@@ -157,6 +166,9 @@ impl Kernel {
             in_flight: 0,
             served: BTreeMap::new(),
             health: StorageHealth::default(),
+            ailing: BTreeSet::new(),
+            has_given_up_duties: false,
+            check_ailments_at: now.mono,
             counters: Counters::default(),
             outputs: VecDeque::new(),
             own_answers: VecDeque::new(),
@@ -262,6 +274,18 @@ impl Kernel {
     /// why not.
     pub(crate) fn take_stamp(&mut self, stamp: Stamp) -> Result<(), WriteOutcome> {
         self.time.take(self.now, stamp)
+    }
+
+    /// The next output. Requests to the write lane are timed from here on.
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
+        let output = self.outputs.pop_front()?;
+        if let Output::Storage { ticket, request } = &output
+            && request.is_write_lane()
+            && ![HINT, UNTRACKED].contains(ticket)
+        {
+            self.health.note_request(ticket.0);
+        }
+        Some(output)
     }
 
     pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
@@ -393,9 +417,10 @@ impl Kernel {
     }
 
     /// Whether no keyspace is missing here, as far as this node can tell: others may have created
-    /// some while it was away or cut off.
+    /// some while it was away or cut off, or while its disk was stalled.
     pub(crate) fn knows_all_keyspaces(&self) -> bool {
         self.disks.is_complete()
+            && !self.has_given_up_duties
             && self.has_reported_keyspaces()
             && self.cluster.voters().is_met(|node| self.membership.is_reachable(node))
     }
@@ -420,9 +445,42 @@ impl Kernel {
         self.membership.is_reachable(node) && self.disks.table().is_complete(node)
     }
 
-    /// Whether this node is the first of these that is available.
-    pub(crate) fn is_first_available(&self, nodes: &Homes) -> bool {
-        nodes.iter().find(|&node| self.is_available(node)) == Some(self.node())
+    /// Whether a member has fallen silent, or its disk has stalled. Such a member comes last for
+    /// every duty, and nothing waits for it that can do without it. It is never left out, because the
+    /// verdict is quick and may be wrong.
+    pub(crate) fn is_ailing(&self, node: NodeId) -> bool {
+        self.ailing.contains(&node)
+    }
+
+    /// Whether a member is available, and not ailing.
+    pub(crate) fn is_fit(&self, node: NodeId) -> bool {
+        self.is_available(node) && !self.is_ailing(node)
+    }
+
+    /// Whether the other nodes that are fit meet a quorum.
+    pub(crate) fn can_be_spared(&self, quorum: &Quorum) -> bool {
+        quorum.is_met(|node| node != self.node() && self.is_fit(node))
+    }
+
+    /// Whether this node's disk has stalled, and a log with these home replicas can do without it.
+    pub(crate) fn leaves_to_others(&self, homes: Homes) -> bool {
+        self.is_ailing(self.node()) && self.can_be_spared(&Quorum::majority(homes))
+    }
+
+    /// Refuses a request that would wait for this node's stalled disk, if other nodes can serve it.
+    pub(crate) fn check_duties(&self) -> Result<(), Refusal> {
+        if self.has_given_up_duties { Err(Refusal::DiskStalled) } else { Ok(()) }
+    }
+
+    /// The node that has a duty which any of these can take: the first fit one, or else the first
+    /// available one.
+    pub(crate) fn on_duty(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        nodes.filter(|&node| self.is_available(node)).min_by_key(|&node| self.is_ailing(node))
+    }
+
+    /// Whether this node has a duty which any of these can take.
+    pub(crate) fn is_on_duty(&self, nodes: &Homes) -> bool {
+        self.on_duty(nodes.iter()) == Some(self.node())
     }
 
     /// Checks that this node may give stamps.
@@ -521,7 +579,10 @@ impl Kernel {
 
     /// Counts another request of `from` as being served, unless there are too many.
     pub(crate) fn serve(&mut self, from: NodeId) -> bool {
-        let limit = self.limits.served_per_peer_max;
+        let mut limit = self.limits.served_per_peer_max;
+        if self.has_given_up_duties {
+            limit = limit.min(SERVED_IN_STALL_MAX);
+        }
         let count = self.served.get(&from).copied().unwrap_or(0);
         if count < limit {
             self.served.insert(from, count + 1);

@@ -96,6 +96,12 @@ pub(crate) trait Work {
         false
     }
 
+    /// A peer has begun to [ail](Kernel::is_ailing), or `node` is this node and has given up its
+    /// duties. Returns whether that affects the machine. Only then is it driven.
+    fn handle_ailing(&mut self, _kernel: &Kernel, _node: NodeId) -> bool {
+        false
+    }
+
     /// Another epoch has been installed. Returns whether the machine restarts: then its open
     /// questions are forgotten, and it is driven.
     fn handle_epoch(&mut self, _kernel: &Kernel) -> bool {
@@ -141,6 +147,8 @@ pub(crate) trait Table {
     fn wake(&mut self, kernel: &Kernel);
     /// See [`Work::handle_peer`].
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent);
+    /// See [`Work::handle_ailing`].
+    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId);
     /// See [`Work::handle_epoch`].
     fn handle_epoch(&mut self, kernel: &Kernel);
     /// See [`Work::handle_stamps`].
@@ -173,6 +181,10 @@ impl<W: Work> Table for Flights<W> {
             }
             is_affected
         });
+    }
+
+    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) {
+        self.tell_all(|flight| flight.work.handle_ailing(kernel, node));
     }
 
     fn handle_epoch(&mut self, kernel: &Kernel) {

@@ -5,6 +5,7 @@
 //!
 //! - A member is reachable if it is connected and gossip does not consider it dead; this node
 //!   always is.
+//! - Whether this node's disk has stalled is part of the state that it gossips.
 //! - Every member of the ring without a connection is being dialled, or will be. The delay doubles
 //!   up to a limit, less a random part of up to a quarter; a connection that lasts resets it.
 //! - One dial per member at a time.
@@ -18,11 +19,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::instant::Instant;
 use crate::topology::cluster::Cluster;
+use crate::topology::silence::Silence;
 
 /// Timeout of a dial, in milliseconds.
 const DIAL_LOST_AFTER_MS: u64 = 10_000;
 /// A connection that ends sooner counts as a failed dial, in milliseconds.
 const SHORT_MS: u64 = 500;
+/// The load that a node gossips while its disk is stalled. Otherwise it gossips 0, as the releases
+/// before 0.5 always do. DO NOT CHANGE: it is sent.
+const STALLED_LOAD: u32 = u32::MAX;
 
 #[derive(Debug)]
 struct Dial {
@@ -53,6 +58,7 @@ pub struct Membership {
     /// The gossip machine; the driver drains its outputs.
     pub gossip: Gossip,
     connected: BTreeSet<NodeId>,
+    silence: Silence,
     /// The dials of all other members.
     dials: BTreeMap<NodeId, Dial>,
     /// The earliest dial of a member without a connection. Cached, because every input asks for it
@@ -103,6 +109,7 @@ impl Membership {
             own,
             gossip,
             connected,
+            silence: Silence::default(),
             dials: BTreeMap::new(),
             dial_at: None,
             comparable_at: now,
@@ -135,6 +142,34 @@ impl Membership {
         node == self.own
             || (self.connected.contains(&node)
                 && self.gossip.status(node).is_none_or(Status::is_up))
+    }
+
+    /// Whether a connected peer has stopped answering this node, which gossip may not have noticed.
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.silence.is_silent(node)
+    }
+
+    /// Whether a member, which may be this node, says that its disk has stalled.
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        self.gossip.member(node).is_some_and(|it| it.state.load == STALLED_LOAD)
+    }
+
+    /// A peer has answered a ping or a request.
+    pub fn handle_answer(&mut self, node: NodeId) {
+        self.silence.handle_answer(node);
+    }
+
+    /// Pings the peers that have been quiet, and publishes whether this node's disk is stalled.
+    pub fn tick(&mut self, now: Instant, is_stalled: bool) {
+        self.silence.tick(|node| self.gossip.ping(node));
+        if self.is_stalled(self.own) != is_stalled
+            && let Some(own) = self.gossip.member(self.own)
+        {
+            let load = if is_stalled { STALLED_LOAD } else { 0 };
+            let state = NodeState { load, ..NodeState::clone(&own.state) };
+            // This fails only once the node has left, and then it has no duties anyway.
+            _ = self.gossip.update_state(gossip_now(now), state);
+        }
     }
 
     /// The nodes that there is a connection to, members or not.
@@ -173,6 +208,7 @@ impl Membership {
         if node == self.own {
             return;
         }
+        self.silence.handle_connected(node);
         if self.connected.insert(node) {
             self.gossip.handle_peer_found(gossip_now(now), node);
             if let Some(dial) = self.dials.get_mut(&node) {
@@ -186,6 +222,7 @@ impl Membership {
     /// The last connection to `node` is lost.
     pub fn handle_disconnected(&mut self, now: Instant, node: NodeId) {
         self.connected.remove(&node);
+        self.silence.handle_disconnected(node);
         let chance = self.draw();
         if let Some(dial) = self.dials.get_mut(&node) {
             if now.since_ms(dial.connected_at) < SHORT_MS {

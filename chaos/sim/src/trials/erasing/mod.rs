@@ -89,6 +89,17 @@ pub(super) fn erased_slowly(seed: u64) -> History {
     rig.finish()
 }
 
+/// A node whose disk has stalled goes on serving reads.
+pub(super) fn erased_beside_stalled_disk(seed: u64) -> History {
+    let mut rig = written(seed);
+    rig.script.stall_disk(3);
+    rig.erase(1, KEYS[0]);
+    rig.read_all();
+    rig.script.deliver_stalled();
+    rig.script.run_ms(SETTLED_MS);
+    rig.finish()
+}
+
 /// A node that was down is asked while the erasure is on its way.
 pub(super) fn away_at_erasure(seed: u64) -> History {
     let mut rig = written(seed);

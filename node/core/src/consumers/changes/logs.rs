@@ -5,6 +5,7 @@
 //!
 //! - A node serves only partitions of which it is a home replica, and only while its disk is
 //!   complete. For any other partition, the consumer is told which nodes have it.
+//! - A node whose disk has stalled sends its consumers to the other replicas, if those are fit.
 //! - The cost of a log's growth depends only on the subscribers of that log, and hardly at all on
 //!   those that filter by another key prefix: see `filters.rs`.
 
@@ -307,6 +308,10 @@ impl Subscriptions {
                 refused.push((partition, Refusal::NotHome { partition, homes }.into()));
             }
         }
+        let logs = served.iter().map(|&(_, partition, _)| LogId { keyspace: id, partition });
+        if is_left_to_others(kernel, logs) {
+            return Err(Refusal::DiskStalled);
+        }
         // A consumer that asks only for the ends of the logs does not wait for earlier writes.
         let is_read = served.iter().any(|(.., from)| *from != LogFrom::Latest);
         // Also use the cluster time: the clock of an isolated node has not seen the latest writes.
@@ -349,6 +354,20 @@ impl Subscriptions {
             };
             machine.handle_dropped(kernel.now.mono, id, refusal.into());
             true
+        });
+    }
+
+    /// Ends the subscriptions to logs that no longer grow here, because this node's disk has stalled.
+    pub(crate) fn handle_stall(&mut self, kernel: &Kernel) {
+        self.logs.tell_all(|flight| {
+            let LogSubscriptionWork { reader, machine, .. } = &mut flight.work;
+            let ends =
+                matches!(reader, LogReader::Client(_)) && is_left_to_others(kernel, machine.logs());
+            if ends {
+                let (keyspace, _) = machine.filter();
+                machine.handle_dropped(kernel.now.mono, keyspace, Refusal::DiskStalled.into());
+            }
+            ends
         });
     }
 
@@ -448,6 +467,13 @@ impl Subscriptions {
         }
         Next::new(done, machine.poll_timeout().into_iter().chain(tell_at).min())
     }
+}
+
+/// Whether this node has given up its duties, and other replicas can serve each of these logs.
+fn is_left_to_others(kernel: &Kernel, logs: impl Iterator<Item = LogId>) -> bool {
+    let is_left = |log| kernel.homes_of(log).is_some_and(|homes| kernel.leaves_to_others(homes));
+    let mut logs = logs.peekable();
+    kernel.has_given_up_duties && logs.peek().is_some() && logs.all(is_left)
 }
 
 /// Whether the reader wants producers' batches as they are stored, as backups and Kafka's consumers

@@ -19,8 +19,7 @@ const TERMS_SEARCHED: u64 = 4;
 pub(crate) fn coordinator(kernel: &Kernel, group: &str) -> Option<NodeId> {
     let Some(keyspace) = kernel.keyspaces.get(GROUPS) else { return Some(kernel.node()) };
     let partition = keyspace.settings.partition_of(&records::term_key(group));
-    let can = |node: &NodeId| kernel.is_available(*node);
-    kernel.cluster.homes_of(keyspace, partition).iter().copied().find(can)
+    kernel.on_duty(kernel.cluster.homes_of(keyspace, partition).iter().copied())
 }
 
 impl Groups {

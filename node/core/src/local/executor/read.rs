@@ -58,6 +58,10 @@ pub(super) fn read(view: &View, request: StorageRequest) -> Result<StorageAnswer
         StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::Digests { .. }
         | StorageRequest::PartitionEvents { .. } => compare(view, request),
+        StorageRequest::Hide(erasures) => {
+            view.hide(&erasures);
+            Ok(StorageAnswer::Done)
+        }
         StorageRequest::Range(_)
         | StorageRequest::RangeAcross(_)
         | StorageRequest::Apply { .. }
@@ -237,6 +241,10 @@ fn compare(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error>
 
 /// Executes a read of a key's newest event if that takes no time to speak of.
 pub(super) fn read_cached(view: &View, request: &StorageRequest) -> Option<StorageAnswer> {
+    if let StorageRequest::Hide(erasures) = request {
+        view.hide(erasures);
+        return Some(StorageAnswer::Done);
+    }
     if let StorageRequest::Log { log, from, limit, bytes_max } = *request {
         let LogSlice { first, events, end } = view.log_cached(log, from, limit, bytes_max).ok()?;
         return Some(StorageAnswer::Log { first, events, end });

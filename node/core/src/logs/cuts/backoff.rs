@@ -1,6 +1,6 @@
 //! [`Backoff`]: when it is this replica's turn to propose a cut of a log.
 //!
-//! Any home replica may propose. The first reachable one does; the others step in when events wait
+//! Any home replica may propose. The first fit one does; the others step in when events wait
 //! for too long.
 
 use starling_clock::Stamp;

@@ -35,7 +35,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::{LogAnswer, LogId, LogPosition, LogReport, LogRequest, StampedWrite};
 
 use crate::base::limits::{FOLLOWED_LOGS_MAX, Limits};
-use crate::base::quorum::Quorum;
+use crate::base::quorum::{Homes, Quorum};
 use crate::clock::instant::{Instant, earlier};
 use crate::clock::stamps::Stamps;
 use crate::logs::log_link::{Answered, Ask, Requester};
@@ -224,7 +224,7 @@ impl Cuts {
         self.leads.require_reports();
     }
 
-    /// Handles a node that is reachable again.
+    /// Handles a node that is reachable again, or a change in the order of proposers.
     pub(crate) fn handle_reachable(&mut self) {
         self.logs
             .values_mut()
@@ -484,13 +484,23 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
         kernel.own_homes_of(log).filter(|_| !kernel.keyspaces.is_restoring(log.keyspace))?;
     let own = kernel.node();
     let is_there = |node: &NodeId| *node != own && kernel.membership.is_reachable(*node);
-    let before = homes.iter().take_while(|&node| node != own);
-    let turn = before.filter(|&node| kernel.is_available(node)).count() as u64;
+    let turn = proposers_before(kernel, &homes);
     let others = homes.iter().filter(is_there).collect();
     let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
     // Comparing with a majority is enough: each cut was accepted by at least one of its members.
     let is_compared = comparisons.meets(kernel, &quorum);
     Some(Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) })
+}
+
+/// How many available home replicas come before this node in the order of proposers. That is the
+/// order of the replicas, except that the ailing ones come last.
+fn proposers_before(kernel: &Kernel, homes: &Homes) -> u64 {
+    let own = kernel.node();
+    let own_rank = (kernel.is_ailing(own), homes.iter().position(|node| node == own));
+    let is_before = |&(at, node): &(usize, NodeId)| {
+        kernel.is_available(node) && (kernel.is_ailing(node), Some(at)) < own_rank
+    };
+    homes.iter().enumerate().filter(is_before).count() as u64
 }
 
 /// The lowest ballot of the current ring epoch. Each epoch has its own range of ballots, because a

@@ -7,7 +7,7 @@ use starling_storage::{Event, LogId, Mode};
 
 use super::attempt::OfferPlan;
 use super::log::Activity;
-use super::{Cuts, least_ballot, replicas_of};
+use super::{Cuts, least_ballot, proposers_before, replicas_of};
 use crate::clock::stamps::Stamps;
 use crate::local::storage::StorageRequest;
 use crate::repair::anti_entropy::comparing::Comparisons;
@@ -97,9 +97,7 @@ impl Cuts {
     }
 }
 
-/// Whether this node is the first reachable home replica of a log.
+/// Whether this node comes first among the proposers of a log.
 fn is_proposer(kernel: &Kernel, log: LogId) -> bool {
-    let Some(homes) = kernel.own_homes_of(log) else { return false };
-    let own = kernel.node();
-    homes.iter().take_while(|&node| node != own).all(|node| !kernel.membership.is_reachable(node))
+    kernel.own_homes_of(log).is_some_and(|homes| proposers_before(kernel, &homes) == 0)
 }

@@ -6,18 +6,21 @@
 //! request  takes a plan through its deletes and rounds
 //! round    one question to all members that can be reached
 //! spread   brings the erasures to the others, before they serve reads
+//! backlog  the erasures that wait for a stalled disk
 //! ```
 //!
 //! Invariants:
 //!
 //! - A cluster without erasures sends no message about them.
 
+mod backlog;
 mod plan;
 mod request;
 mod round;
 mod spread;
 
 use starling_clock::NodeId;
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Erasure, ErasureReport, PurgeStage};
 use starling_wire::{EraseRequest, EraseResponse, ErasuresRequest, Header, Response};
 
@@ -33,6 +36,7 @@ use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
 use crate::topology::format::Features;
+use backlog::{Backlog, BatchId};
 use plan::ErasurePlan;
 use request::Request;
 use spread::Spread;
@@ -46,7 +50,10 @@ const LOOK_MS: u64 = 500;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
     Peer(NodeId, u64),
+    /// A peer that is sent this report once the erased values are hidden in memory.
+    PeerInStall(NodeId, u64, ErasureReport),
     Client(Client),
+    Backlog(BatchId),
     Own,
 }
 
@@ -56,6 +63,7 @@ pub(crate) struct Erasing {
     pub(crate) requests: Flights<Request>,
     pub(crate) calls: Flights<StorageCall<(Caller, StorageRequest)>>,
     pub(crate) spread: Spread,
+    backlog: Backlog,
     /// While storage hurries: when to ask it next. Any timeout will do.
     look_at: Option<Instant>,
 }
@@ -66,6 +74,7 @@ impl Erasing {
             requests: Flights::new(ids),
             calls: Flights::new(ids),
             spread: Spread::new(own, ids),
+            backlog: Backlog::default(),
             look_at: None,
         }
     }
@@ -81,6 +90,7 @@ impl Erasing {
     ) -> Result<(), Refusal> {
         kernel.check_ring()?;
         kernel.check_disk()?;
+        kernel.check_duties()?;
         // The other kinds name the stamps that they erase up to, so a late attempt does no harm.
         let limit = match request {
             EraseRequest::Keys(_) => Limit::admit(kernel, header)?,
@@ -101,6 +111,7 @@ impl Erasing {
         header: &Header,
         request: ErasuresRequest,
     ) -> Result<(), Refusal> {
+        kernel.check_duties()?;
         if let ErasuresRequest::List(from) = request {
             if !kernel.knows_all_keyspaces() {
                 return Err(Refusal::Incomplete);
@@ -134,20 +145,45 @@ impl Erasing {
         kernel: &mut Kernel,
         from: NodeId,
         op: u64,
-        erasures: &[u8],
+        encoded: &[u8],
         hurry: bool,
     ) {
-        let Some(erasures) = Erasure::decode_all(erasures) else {
+        let Some(erasures) = Erasure::decode_all(encoded) else {
             kernel.counters.malformed += 1;
             return;
         };
-        if Features::of(kernel.formats.own().directory).has_erasures()
-            && kernel.cluster.is_member(from)
-            && kernel.serve(from)
+        if !Features::of(kernel.formats.own().directory).has_erasures()
+            || !kernel.cluster.is_member(from)
         {
+            return;
+        }
+        if kernel.has_given_up_duties {
+            let report = self.add_to_backlog(kernel, BatchId::of(encoded), &erasures, hurry);
+            let hidden = if mutation::is(Mutation::StalledKeepsValues) { Vec::new() } else { erasures };
+            self.call(Caller::PeerInStall(from, op, report), StorageRequest::Hide(hidden));
+        } else if kernel.serve(from) {
             self.look_at = self.look_at.or(hurry.then_some(kernel.now.mono));
             self.call(Caller::Peer(from, op), round::apply(kernel, erasures, hurry));
         }
+    }
+
+    /// Queues erasures for the stalled disk. Returns what to report meanwhile, in which they count
+    /// as known but not as stored.
+    fn add_to_backlog(
+        &mut self,
+        kernel: &mut Kernel,
+        batch: BatchId,
+        erasures: &[Erasure],
+        hurry: bool,
+    ) -> ErasureReport {
+        let own = self.spread.own();
+        if erasures.is_empty() || self.backlog.is_stored(batch) {
+            return own;
+        }
+        if self.backlog.add(batch) {
+            self.call(Caller::Backlog(batch), round::apply(kernel, erasures.to_vec(), hurry));
+        }
+        ErasureReport { count: own.count + erasures.len() as u64, ..own }
     }
 
     fn call(&mut self, caller: Caller, request: StorageRequest) {
@@ -205,12 +241,19 @@ impl Erasing {
         match (call.state.0, answer) {
             (Caller::Peer(node, op), answer) => {
                 if let StorageAnswer::Erasures(_, report) = answer {
-                    kernel.send(
-                        node,
-                        PeerMessage::Erased { op, report, time: kernel.time.clock.last().packed() },
-                    );
+                    send_report(kernel, node, op, report);
                 }
                 kernel.served(node);
+            }
+            (Caller::PeerInStall(node, op, report), answer) => {
+                if answer.is_done() {
+                    send_report(kernel, node, op, report);
+                }
+            }
+            (Caller::Backlog(batch), answer) => {
+                let is_stored =
+                    matches!(answer, StorageAnswer::Erasures(_, it) if it.stored == it.count);
+                self.backlog.handle_answer(batch, is_stored);
             }
             (Caller::Client(client), StorageAnswer::Erasures(page, report)) => {
                 kernel.answer(
@@ -243,4 +286,9 @@ impl Erasing {
         }
         Next::Done
     }
+}
+
+fn send_report(kernel: &mut Kernel, to: NodeId, op: u64, report: ErasureReport) {
+    let time = kernel.time.clock.last().packed();
+    kernel.send(to, PeerMessage::Erased { op, report, time });
 }

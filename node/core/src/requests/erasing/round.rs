@@ -70,7 +70,8 @@ impl Round {
         self.reports.get(&node).is_some_and(|it| it.stored == it.count)
     }
 
-    /// Asks, if it is time. Returns whether all that can be reached have answered.
+    /// Asks, if it is time. Returns whether all members have answered, except those that are cut
+    /// off or frozen. A member whose disk has stalled answers without it: see `backlog.rs`.
     pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> bool {
         let now = asker.kernel.now.mono;
         if self.ask_at <= now {
@@ -89,7 +90,9 @@ impl Round {
                 }
             }
         }
-        asker.kernel.reachable_members().all(|node| self.reports.contains_key(&node))
+        let kernel = &*asker.kernel;
+        let is_silent = |node| kernel.is_ailing(node) && kernel.membership.is_silent(node);
+        kernel.reachable_members().all(|node| self.reports.contains_key(&node) || is_silent(node))
             || mutation::is(Mutation::ErasureAtMajority) && !self.erasures.is_empty()
     }
 }

@@ -92,6 +92,11 @@ impl Spread {
         peer.needed.is_some() && !mutation::is(Mutation::VouchBeforeErasures)
     }
 
+    /// What storage reported when it last got new erasures.
+    pub(super) fn own(&self) -> ErasureReport {
+        self.own
+    }
+
     /// Handles storage's report of the erasures that this node has.
     pub(super) fn handle_report(&mut self, kernel: &Kernel, own: ErasureReport) {
         if self.own.count < own.count {

@@ -229,6 +229,20 @@ impl<P: Plan> Gather<P> {
         self.invariants();
     }
 
+    /// `node` may never answer. Gives up on its open question, if the other replicas suffice. Hedging
+    /// does not cover that: the question may be for a value that the node alone has named.
+    pub fn handle_ailing(&mut self, node: NodeId) {
+        let may_count = |other| {
+            let is_asked = self.replicas.get(&other).is_some_and(|it| it.standing != Standing::Failed);
+            other != node && (is_asked || self.waiting.contains(&other))
+        };
+        let can_spare = self.plan.quorums().iter().all(|quorum| quorum.is_met(may_count));
+        if !self.answered && can_spare && self.asks.forget(node) {
+            self.fail(node, Trouble::Unreachable);
+        }
+        self.invariants();
+    }
+
     /// `node` has another disk: answers of the previous one do not count.
     pub fn handle_replaced(&mut self, node: NodeId) {
         let standing = self.replicas.get(&node).map(|replica| replica.standing);

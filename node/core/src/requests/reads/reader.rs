@@ -81,6 +81,11 @@ impl<T: Receiver> Work for Reading<T> {
         }
         true
     }
+
+    fn handle_ailing(&mut self, _: &Kernel, node: NodeId) -> bool {
+        self.reader.handle_ailing(node);
+        true
+    }
 }
 
 /// A read of one key or of a page.
@@ -170,6 +175,15 @@ impl Reader {
             Self::Spread(spread) => {
                 spread.readers().for_each(|reader| reader.handle_unreachable(node));
             }
+        }
+    }
+
+    fn handle_ailing(&mut self, node: NodeId) {
+        match self {
+            Self::Read(read) => read.handle_ailing(node),
+            Self::Scan(scan) => scan.handle_ailing(node),
+            Self::Range(range) => range.handle_ailing(node),
+            Self::Spread(spread) => spread.readers().for_each(|reader| reader.handle_ailing(node)),
         }
     }
 

@@ -40,14 +40,20 @@ impl Retry {
         let reachable = plan.replicas.iter().filter(|(_, reachable)| *reachable);
         let mut candidates: Vec<_> = reachable.map(|(node, _)| *node).collect();
         let own = kernel.node();
-        candidates.sort_by_key(|&node| node != own);
+        candidates.sort_by_key(|&node| (kernel.is_ailing(node), node != own));
         if candidates.is_empty() {
             return None;
         }
         let (question, quorum) = if self.dropped.is_some() {
             (Question::Newest { at: Stamp::MAX }, plan.needed.quorum().clone())
         } else {
-            let crossing = plan.needed.quorum().crossing(|node| candidates.contains(&node));
+            // Below a majority, the search would need every replica. Such levels choose
+            // availability, so it does not wait for an ailing replica if there is a fit one.
+            let quorum = plan.needed.quorum();
+            let skips_ailing = !quorum.is_majority() && !kernel.is_ailing(candidates[0]);
+            let is_awaited =
+                |node| candidates.contains(&node) && !(skips_ailing && kernel.is_ailing(node));
+            let crossing = quorum.crossing(is_awaited);
             (Question::Attempt { request: plan.event.request }, crossing)
         };
         let read = ReadPlan::new(plan.event.keyspace, plan.event.key.clone(), question, quorum);

@@ -304,7 +304,7 @@ impl Writes {
                 return self.drive_put(asker, work, stamps, handoff, cuts);
             }
         }
-        Next::new(done, work.put.poll_timeout())
+        Next::new(done, work.poll_timeout())
     }
 
     fn finish(&mut self, kernel: &mut Kernel, job: WriteJob, result: &Result<Written, Refusal>) {

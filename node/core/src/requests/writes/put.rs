@@ -15,7 +15,7 @@
 //!   that it is too late.
 //! - A replica that has *closed* the event's time, in order to extend the partition's log, refuses
 //!   the event, and gets it as a copy after the answer. The event is restamped only if the level
-//!   cannot be met without such replicas.
+//!   cannot be met without such replicas, or if the remaining replicas are slow to answer.
 //! - An event is `repeated` if its request may have created another event, because the request was
 //!   sent before or the event was restamped.
 //! - An ack stops counting when the replica's disk is replaced or the ring's epoch changes. The
@@ -387,6 +387,27 @@ impl Put {
         } else {
             assert!(self.needed.is_any());
             self.hint_rest();
+        }
+        self.invariants();
+    }
+
+    /// Whether the write waits for a slow replica only because others have closed the event's time.
+    /// With a greater stamp, the replicas that have answered would meet the level.
+    pub fn is_held_up_by_closed(&self) -> bool {
+        let would_ack = |it: &Replica| {
+            matches!(it.state, State::Acked | State::Refused(WriteOutcome::Closed(_)))
+        };
+        let has_answered = |node| self.replicas.iter().any(|it| it.node == node && would_ack(it));
+        !self.answered
+            && !self.stamping
+            && self.closed().is_some()
+            && self.needed.quorum().is_met(has_answered)
+    }
+
+    /// Stops waiting for the slow replicas of a write that [is held up](Self::is_held_up_by_closed).
+    pub fn bypass_slow_replicas(&mut self) {
+        if let Some(closed) = self.closed().filter(|_| self.is_held_up_by_closed()) {
+            self.handle_closed(closed);
         }
         self.invariants();
     }

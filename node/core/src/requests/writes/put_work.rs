@@ -9,6 +9,7 @@ use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
 use crate::base::error::Refusal;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
+use crate::clock::instant::earlier;
 use crate::clock::stamps::Stamps;
 use crate::keyspaces::settings;
 use crate::local::storage::StorageRequest;
@@ -35,6 +36,8 @@ pub(crate) struct PutWork {
     pub(super) job: WriteJob,
     /// The encoded event with the number of its dispatch, so that it is encoded once for all peers.
     encoded: Option<(u32, Blob)>,
+    /// When to stop waiting for slow replicas, while [`Put::is_held_up_by_closed`].
+    bypass_at: Option<Instant>,
 }
 
 /// The client of a write, and its options.
@@ -61,7 +64,12 @@ pub(super) struct WriteJob {
 
 impl PutWork {
     pub(super) fn new(job: WriteJob, plan: PutPlan, start: Start) -> Self {
-        Self { put: Put::new(plan, start), job, encoded: None }
+        Self { put: Put::new(plan, start), job, encoded: None, bypass_at: None }
+    }
+
+    /// When the write must be driven next; `None` once it is done.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        earlier(self.put.poll_timeout(), self.bypass_at)
     }
 
     /// Carries out what the machine asks for. Returns the client's answer, once it is due.
@@ -97,6 +105,10 @@ impl PutWork {
         if !self.put.is_stamping() {
             stamps.forget(asker.id);
         }
+        let is_held_up = self.put.is_held_up_by_closed() && !mutation::is(Mutation::WaitForThird);
+        let Kernel { now, limits, .. } = &*asker.kernel;
+        self.bypass_at = is_held_up
+            .then(|| self.bypass_at.unwrap_or_else(|| now.mono.plus_ms(limits.hedge_after_ms)));
         answer
     }
 
@@ -165,6 +177,9 @@ impl Work for PutWork {
 
     fn handle_timeout(&mut self, kernel: &Kernel) {
         self.put.handle_timeout(kernel.now.mono);
+        if self.bypass_at.take_if(|at| *at <= kernel.now.mono).is_some() {
+            self.put.bypass_slow_replicas();
+        }
     }
 
     fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {

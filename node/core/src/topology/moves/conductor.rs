@@ -1,7 +1,7 @@
 //! [`Conductor`]: drives a change of the ring. It asks all members how far they are with a duty, goes
 //! on to the next one once all have confirmed it, and after the last proposes the next epoch.
 //!
-//! Any voter may do that, and the lowest reachable one does. It keeps no state that another would
+//! Any voter may do that, and the lowest fit one does. It keeps no state that another would
 //! need.
 //!
 //! Invariants:
@@ -131,7 +131,7 @@ impl Conductor {
         {
             return None;
         }
-        let is_first = kernel.is_first_available(kernel.cluster.voters().homes());
+        let is_first = kernel.is_on_duty(kernel.cluster.voters().homes());
         let step = match phase {
             _ if is_first => self.advance(kernel),
             // The first voter may be unable to.

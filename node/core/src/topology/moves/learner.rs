@@ -11,6 +11,7 @@ use starling_clock::NodeId;
 use starling_storage::LogId;
 
 use super::holdings::Holdings;
+use super::standstill::Obstacle;
 use super::throttle::{self, Throttle};
 use super::transfer::{Event, Transfer};
 use crate::clock::instant::Instant;
@@ -43,6 +44,8 @@ pub(crate) struct Learner {
     limit: Option<u64>,
     check_at: Instant,
     is_short_of_room: bool,
+    /// Since when this node's own disk has kept it from copying anything.
+    blocked_since: Option<Instant>,
 }
 
 /// What a learner has in flight.
@@ -85,6 +88,7 @@ impl Learner {
             limit: None,
             check_at: Instant::default(),
             is_short_of_room: false,
+            blocked_since: None,
         }
     }
 
@@ -107,6 +111,25 @@ impl Learner {
         self.is_short_of_room
     }
 
+    /// What keeps logs from being copied. A pause that the operator has ordered is no obstacle.
+    pub(super) fn obstacles(&self, kernel: &Kernel) -> impl Iterator<Item = Obstacle> {
+        let reason = if self.is_short_of_room {
+            "this node's disk is nearly full"
+        } else if kernel.health.is_stalled() {
+            "this node's disk does not answer"
+        } else {
+            "this node's disk is not ready to take it"
+        };
+        let blocked = self.blocked_since.zip(self.left().next());
+        let blocked = blocked.map(|(since, log)| Obstacle { log, since, reason: reason.to_owned() });
+        let stuck = self.flights.iter().filter_map(|task| match task {
+            Task::Transfer(transfer) => transfer.obstacle(),
+            Task::Check(_) => None,
+        });
+        let is_paused = self.limit == Some(0);
+        blocked.into_iter().chain(stuck).filter(move |_| !is_paused)
+    }
+
     /// Whether writes are slow at some member.
     pub(super) fn note_strain(&mut self, is_strained: bool) {
         self.throttle.is_strained = is_strained;
@@ -114,6 +137,7 @@ impl Learner {
 
     /// The holdings have been reviewed; `epoch_changed`: not just for a change of the keyspaces.
     pub(super) fn review(&mut self, holdings: &Holdings, epoch_changed: bool) {
+        self.blocked_since = None;
         self.done.retain(|log| holdings.copied().contains(log));
         self.broken.retain(|log| holdings.gained().contains(log));
         let mut before = std::mem::take(&mut self.left);
@@ -144,6 +168,8 @@ impl Learner {
             }
         }
         self.start(kernel, holdings);
+        let is_blocked = !self.left.is_empty() && (self.is_short_of_room || self.running == 0);
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
     }
 
     /// Starts transfers while there is room for them.

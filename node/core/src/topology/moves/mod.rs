@@ -5,6 +5,7 @@
 //! | `holdings` | which logs this disk holds, and how far it has copied those that it gains |
 //! | `learner`, `transfer`, `throttle` | copies them, a few at a time and at a bounded rate |
 //! | `sweep` | keeps the logs that move close to their ends, and drains them |
+//! | `standstill` | which partition the change waits for, if it makes no progress |
 //! | `conductor` | on one voter: asks all members how far they are, and proposes the next epoch |
 //!
 //! This file answers the conductor.
@@ -18,11 +19,13 @@ mod conductor;
 pub(crate) mod holdings;
 pub(crate) mod learner;
 mod record;
+mod standstill;
 mod sweep;
 mod throttle;
 mod transfer;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{Discriminant, discriminant};
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
@@ -43,6 +46,8 @@ use crate::runtime::kernel::Kernel;
 use conductor::Conductor;
 use holdings::Holdings;
 use learner::Learner;
+use standstill::Obstacle;
+pub use standstill::Standstill;
 use sweep::{Goal, Sweep};
 
 /// How often a member looks at the logs that move, in milliseconds.
@@ -51,6 +56,8 @@ const TICK_MS: u64 = 50;
 const FOLLOW_PAUSE_MS: u64 = 400;
 /// A learner is close to the ends if it reaches them within this many milliseconds.
 const CLOSE_MS: u64 = 1000;
+/// How often a standstill is logged, in milliseconds.
+const WARN_MS: u64 = 30_000;
 
 /// The change of the ring as this node sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,6 +97,11 @@ pub(crate) struct Moves {
     moving: BTreeSet<LogId>,
     sweep: Option<Sweep>,
     sweeps: u32,
+    /// Since when each log has been missing each kind of goal. This outlasts the epochs of a change,
+    /// because a handover that gets nowhere falls back to copying, and begins again.
+    unswept_since: BTreeMap<LogId, Vec<(Discriminant<Goal>, Instant)>>,
+    /// When to look for a standstill to log.
+    warn_at: Instant,
     /// How long the last sweep of a learner took, in milliseconds, and whether that is close enough.
     followed: Option<(u64, bool)>,
     tick_at: Option<Instant>,
@@ -106,6 +118,8 @@ impl Moves {
             moving: BTreeSet::new(),
             sweep: None,
             sweeps: 0,
+            unswept_since: BTreeMap::new(),
+            warn_at: Instant::default(),
             followed: None,
             tick_at: None,
         }
@@ -136,6 +150,7 @@ impl Moves {
         let moving =
             kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.has(own) && it.differ());
         self.moving = moving.map(|it| it.log).collect();
+        self.unswept_since.retain(|log, _| self.moving.contains(log));
         self.holdings.review(kernel);
         self.learner.review(&self.holdings, epoch_changed);
         (self.sweep, self.followed) = (None, None);
@@ -169,6 +184,7 @@ impl Moves {
             if let Some(sweep) = &mut self.sweep {
                 sweep.ask(kernel, link);
             }
+            self.warn_of_standstill(kernel);
         }
         if let Some((duty, is_strained)) = self.conductor.handle_timeout(kernel, agreement) {
             let standing = self.poll(kernel, duty, is_strained, others);
@@ -189,7 +205,11 @@ impl Moves {
         else {
             return;
         };
+        let log = answered.request.log().unwrap_or_default();
         sweep.handle_answer(kernel, cuts, answered);
+        if let Some(goals) = self.unswept_since.get_mut(&log).filter(|_| !sweep.is_open(log)) {
+            goals.retain(|(goal, _)| *goal != discriminant(&sweep.goal));
+        }
         match sweep.goal {
             _ if 0 < sweep.left() => {}
             Goal::Follow => {
@@ -230,6 +250,30 @@ impl Moves {
             partitions_left: self.learner.left().count() as u64,
             bytes_copied: kernel.counters.bytes_copied,
             is_leaving: kernel.transition.is_removed() || kernel.is_leaving(),
+        }
+    }
+
+    /// The partition for which the change has long been waiting on this node, if any.
+    pub(crate) fn standstill(&self, kernel: &Kernel) -> Option<Standstill> {
+        let unswept = self.sweep.iter().flat_map(|sweep| {
+            sweep.reasons().filter_map(|(log, reason)| {
+                let mut goals = self.unswept_since.get(&log)?.iter();
+                let &(_, since) = goals.find(|(goal, _)| *goal == discriminant(&sweep.goal))?;
+                Some(Obstacle { log, since, reason })
+            })
+        });
+        Standstill::of(kernel, self.learner.obstacles(kernel).chain(unswept))
+    }
+
+    fn warn_of_standstill(&mut self, kernel: &Kernel) {
+        if kernel.now.mono < self.warn_at {
+            return;
+        }
+        let standstill = self.standstill(kernel);
+        self.warn_at = kernel.now.mono.plus_ms(if standstill.is_some() { WARN_MS } else { 1000 });
+        if let Some(Standstill { keyspace, partition, reason, waited_ms }) = standstill {
+            let waited_s = waited_ms / 1000;
+            tracing::warn!(keyspace, partition, waited_s, "the ring change makes no progress: {reason}");
         }
     }
 
@@ -349,6 +393,12 @@ impl Moves {
     }
 
     fn begin_sweep(&mut self, kernel: &Kernel, goal: Goal, logs: BTreeSet<LogId>) {
+        for &log in &logs {
+            let goals = self.unswept_since.entry(log).or_default();
+            if goals.iter().all(|(known, _)| *known != discriminant(&goal)) {
+                goals.push((discriminant(&goal), kernel.now.mono));
+            }
+        }
         self.sweeps = self.sweeps.wrapping_add(1);
         self.sweep = Some(Sweep::new(kernel, self.sweeps, goal, logs));
     }

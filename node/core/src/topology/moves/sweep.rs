@@ -40,6 +40,8 @@ struct Open {
     /// How many questions are open, and until when they are waited for.
     asked: usize,
     until: Instant,
+    /// This replica's last report said that the log lacks records.
+    is_lacking: bool,
 }
 
 /// A set of logs that are polled until each has reached a goal.
@@ -67,6 +69,23 @@ impl Sweep {
     /// How many logs have not reached the goal.
     pub(super) fn left(&self) -> usize {
         self.open.len()
+    }
+
+    pub(super) fn is_open(&self, log: LogId) -> bool {
+        self.open.contains_key(&log)
+    }
+
+    /// The logs that have not reached the goal, each with the reason as a clause.
+    pub(super) fn reasons(&self) -> impl Iterator<Item = (LogId, String)> {
+        let reason = |open: &Open| match (open.unheard.first(), self.goal, open.mark) {
+            (Some(node), ..) => format!("node {node} does not say where its log ends"),
+            _ if open.is_lacking => "the log lacks records that no replica has sent yet".to_owned(),
+            (_, Goal::Drain(_), _) | (.., None) => {
+                "the replicas do not agree on the log's last events".to_owned()
+            }
+            (.., Some((_, source))) => format!("the log does not catch up with node {source}"),
+        };
+        self.open.iter().map(move |(log, open)| (*log, reason(open)))
     }
 
     /// Asks about each log that is left.
@@ -102,6 +121,7 @@ impl Sweep {
             _ => return,
         };
         let position = report.position;
+        open.is_lacking = report.is_lacking;
         match (self.goal, open.mark) {
             (Goal::Drain(fence), _) if !is_drained(&report, fence) => {
                 cuts.advance(kernel, log, &position, position.cuts + 1);

@@ -26,6 +26,7 @@ use starling_storage::{
 use starling_wire::{KEY_SIZE_MAX, RingPhase};
 
 use super::record::Place;
+use super::standstill::Obstacle;
 use crate::base::limits::{LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX};
 use crate::clock::instant::Instant;
 use crate::local::replica::ReplicaAnswer;
@@ -77,6 +78,17 @@ enum Step {
     Raise(Vec<TombstoneFloor>),
 }
 
+/// A question that has failed.
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    /// No source was reachable with a complete disk.
+    NoSource,
+    /// This source has not sent this, or what it sent was of no use.
+    Source(NodeId, &'static str),
+    /// This node's storage has not taken the data.
+    Storage,
+}
+
 /// The copying of one log to this learner.
 #[derive(Debug)]
 pub(crate) struct Transfer {
@@ -88,6 +100,8 @@ pub(crate) struct Transfer {
     after: Option<Place>,
     /// Failures in a row.
     failures: u32,
+    /// When the first question failed since the copy last got further, and the latest failure.
+    stuck: Option<(Instant, Failure)>,
     /// Who is being asked.
     asked: Option<NodeId>,
     /// When that fails, or else when to ask.
@@ -112,6 +126,7 @@ impl Transfer {
             has_vote: false,
             after: None,
             failures: 0,
+            stuck: None,
             asked: None,
             timer: Instant::default(),
             events: VecDeque::new(),
@@ -130,8 +145,36 @@ impl Transfer {
         self.asked == Some(node)
     }
 
+    /// What keeps the copy from getting further, if a question has failed since it last did.
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        let (since, failure) = self.stuck?;
+        let reason = match failure {
+            Failure::NoSource => "no replica that has it is reachable and complete".to_owned(),
+            Failure::Source(node, what) => format!("node {node} sends no usable {what}"),
+            Failure::Storage => "this node's storage does not take what was copied".to_owned(),
+        };
+        Some(Obstacle { log: self.log(), since, reason })
+    }
+
+    fn note_failure(&mut self, now: Instant) {
+        let failure = match (self.asked, &self.step) {
+            (None, _) => match self.stuck {
+                // This says less than the failure of a source that could be asked.
+                Some((_, known)) => known,
+                None => Failure::NoSource,
+            },
+            (Some(node), Step::Read) => Failure::Source(node, "page of its log"),
+            (Some(node), Step::Fetch) => Failure::Source(node, "page of its events"),
+            (Some(node), Step::Digest(_, None)) => Failure::Source(node, "digest"),
+            (Some(node), Step::ListFloors) => Failure::Source(node, "list of its floors"),
+            (Some(_), _) => Failure::Storage,
+        };
+        self.stuck = Some((self.stuck.map_or(now, |(since, _)| since), failure));
+    }
+
     /// The question has no answer that is of use.
     pub(super) fn fail(&mut self, now: Instant) {
+        self.note_failure(now);
         (self.asked, self.timer) = (None, now.plus_ms(RETRY_MS));
         self.failures += 1;
         self.follower.change_source();
@@ -285,6 +328,7 @@ impl Transfer {
             }
             (Step::Read, LogAnswer::Page(page)) => return self.handle_page(kernel, from, page),
             (Step::Store(page), LogAnswer::At(position)) if page.next() <= position.next => {
+                self.stuck.take_if(|_| self.follower.next() < position.next);
                 self.follower.go_on_at(position.next);
                 match &page.end {
                     None => Step::Read,
@@ -365,6 +409,7 @@ impl Transfer {
         // The key may be a small part of a large buffer.
         let place = (Bytes::copy_from_slice(&last.key), last.stamp);
         self.after = Some(place.clone());
+        self.stuck = None;
         self.events.push_back(Event::Reached(place));
         Some(if *is_last { Step::ListFloors } else { Step::Fetch })
     }

@@ -5,8 +5,8 @@
 //! Invariants:
 //!
 //! - The write is answered exactly once, at its deadline at the latest.
-//! - The next home replica is asked if one takes too long, or says that it cannot decide because
-//!   its disk is new or full. Only the answer of the replica that was asked last counts.
+//! - The next home replica is asked if one falls silent, takes too long, or says that it cannot
+//!   decide because its disk is new, full or stalled. Only the answer of the replica that was asked last counts.
 //! - Once an earlier try may have entered a cut, the event is marked `repeated`, so that the
 //!   proposer looks for it before evaluating the write again.
 //! - A node to which the write is forwarded may stamp it only up to a time limit. Later tries have
@@ -62,6 +62,8 @@ pub(super) struct View {
     /// The last reading of this node's hybrid clock.
     pub(super) clock: HybridTime,
     pub(super) lacks_room: bool,
+    /// This node's disk has stalled, and the other home replicas can do without it.
+    pub(super) is_stalled: bool,
     /// `None` if the keyspace was dropped.
     pub(super) homes: Option<Homes>,
     /// The reachable home replicas, in the order in which they are asked.
@@ -105,9 +107,11 @@ pub(super) struct Coordinator {
     stamp_window_ms: u64,
     /// When the stamp limit of the last forwarded try will be at most [`PUSH_MS_MAX`] away.
     near_limit_at: Instant,
-    /// How many home replicas could not decide, or took too long.
-    refusals: usize,
-    /// How many of those took too long.
+    /// The proposer of the latest try.
+    proposer: NodeId,
+    /// The proposer of each try that it could not decide, or that took too long.
+    failed: Vec<NodeId>,
+    /// How many of those tries took too long.
     timeouts: usize,
     /// How many tries failed because another event fell between the write's stamps.
     pub(super) interleaved: u8,
@@ -140,7 +144,8 @@ impl Coordinator {
             seen: bounds.seen,
             until: bounds.until,
             near_limit_at: Instant::default(),
-            refusals: 0,
+            proposer: NodeId::default(),
+            failed: Vec::new(),
             timeouts: 0,
             interleaved: 0,
             proposer_deadline: deadline,
@@ -162,7 +167,7 @@ impl Coordinator {
             let refusal = if is_under_way || self.may_happen { unknown } else { Refusal::NotAsked };
             self.result.get_or_insert(Err(refusal));
         } else if is_under_way && self.proposer_deadline <= now {
-            self.refusals += 1;
+            self.failed.push(self.proposer);
             self.timeouts += 1;
             self.move_on(now);
         }
@@ -175,12 +180,13 @@ impl Coordinator {
 
     /// Picks the proposer for the next try. Returns `None` if the write has failed or has to wait.
     pub(super) fn begin(&mut self, now: Instant, view: View) -> Option<Route> {
-        let View { own, known_ms, clock, lacks_room, homes, mut proposers, has_revisions } = view;
+        let View { own, known_ms, clock, lacks_room, is_stalled, has_revisions, .. } = view;
+        let View { homes, mut proposers, .. } = view;
         // If the stamp limit has passed and a replica has refused, the limit was probably the
         // reason. Asking another replica would only use up the time that the client has for a
         // retry.
         let time = HybridTime::new(known_ms, 0).max(clock);
-        if self.until <= self.seen || (0 < self.refusals && self.until < time) {
+        if self.until <= self.seen || (!self.failed.is_empty() && self.until < time) {
             self.give_up(Refusal::NoStamp);
             return None;
         }
@@ -207,7 +213,11 @@ impl Coordinator {
             }
             proposers.sort_by_key(|node| *node == own);
         }
-        if 2 * proposers.len() <= self.refusals && !self.may_happen {
+        if is_stalled && !self.is_own {
+            self.give_up(Refusal::DiskStalled);
+            return None;
+        }
+        if 2 * proposers.len() <= self.failed.len() && !self.may_happen {
             self.refuse(Refusal::NotAsked);
             return None;
         }
@@ -215,7 +225,10 @@ impl Coordinator {
             let wait_ms = PROPOSER_TIMEOUT_MS + extra_ms(&self.write);
             self.proposer_deadline = now.plus_ms(wait_ms << self.timeouts.min(DOUBLINGS_MAX));
         }
-        let proposer = proposers[self.refusals % proposers.len()];
+        // The order may have changed since the last try, so an index into it could skip a proposer.
+        let failures = |node: &NodeId| self.failed.iter().filter(|it| *it == node).count();
+        let proposer = proposers.into_iter().min_by_key(failures).expect("a majority is reachable");
+        self.proposer = proposer;
         let is_local = proposer == own || (!self.is_own && homes.contains(own));
         Some(if is_local { Route::Local } else { self.forward(now, known_ms, proposer) })
     }
@@ -272,7 +285,7 @@ impl Coordinator {
                 self.stage = Stage::New(Instant::default());
             }
             Verdict::Failed if self.is_own => {
-                self.refusals += 1;
+                self.failed.push(self.proposer);
                 self.move_on(now);
             }
             Verdict::Failed => self.refuse(LOST),
@@ -307,17 +320,17 @@ impl Coordinator {
             }
             ConditionAnswer::Rejected(rejected) => self.finish(Settled::Rejected(rejected)),
             ConditionAnswer::Refused => {
-                self.refusals += 1;
+                self.failed.push(self.proposer);
                 self.stage = Stage::New(now.plus_ms(RETRY_MS));
             }
             ConditionAnswer::Unknown => {
-                self.refusals += 1;
+                self.failed.push(self.proposer);
                 self.move_on(now);
             }
         }
     }
 
-    /// Handles a node that is unreachable, or whose disk was replaced. Returns whether the write
+    /// Handles a node that is unreachable or ailing, or has another disk. Returns whether the write
     /// had been forwarded to that node.
     pub(super) fn handle_lost(&mut self, now: Instant, node: NodeId) -> bool {
         let had_write = matches!(self.stage, Stage::Forwarded(to, _) if to == node);

@@ -99,6 +99,10 @@ impl Work for OrderedWork {
         event != PeerEvent::Reachable && self.machine.handle_lost(now, node)
     }
 
+    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
+        self.machine.handle_lost(kernel.now.mono, node)
+    }
+
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         let log = self.machine.write.log();
         let is_home = kernel.own_homes_of(log).is_some();
@@ -171,12 +175,13 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
     let mut proposers: Vec<NodeId> = homes.iter().flat_map(Homes::iter).collect();
     proposers.retain(|&node| kernel.membership.is_reachable(node));
-    proposers.sort_by_key(|&node| !kernel.disks.table().is_complete(node));
+    proposers.sort_by_key(|&node| (!kernel.disks.table().is_complete(node), kernel.is_ailing(node)));
     View {
         own: kernel.node(),
         known_ms: kernel.time.known_ms(kernel.now),
         clock: kernel.time.clock.last(),
         lacks_room: kernel.health.lacks_room(kernel.now.mono),
+        is_stalled: homes.clone().is_some_and(|homes| kernel.leaves_to_others(homes)),
         homes,
         proposers,
         // Revisions can be counted only where all events pass through cuts.

@@ -36,6 +36,7 @@ fn view(own: u64) -> View {
         known_ms: 0,
         clock: HybridTime::ZERO,
         lacks_room: false,
+        is_stalled: false,
         homes: Some(Homes::new(homes)),
         proposers: homes.to_vec(),
         has_revisions: false,
@@ -167,6 +168,23 @@ fn a_node_without_disk_space_leaves_the_write_to_others() {
     let mut forwarded = put_if_absent(BOUNDS, false);
     assert_eq!(forwarded.begin(at(0), full()), None);
     assert_eq!(forwarded.poll_result(), Some(Err(Refusal::DiskFull)));
+}
+
+#[test]
+fn the_next_try_goes_to_the_new_first_proposer_if_the_slow_one_has_moved_to_the_end() {
+    let mut machine = put_if_absent(BOUNDS, true);
+    assert_eq!(forward(&mut machine, 0), 1);
+    machine.handle_timeout(at(1_000));
+    let proposers = [2, 3, 1].map(NodeId).to_vec();
+    let route = machine.begin(at(1_050), View { known_ms: 1_050, proposers, ..view(4) });
+    assert!(matches!(route, Some(Route::Forward { to: NodeId(2), .. })), "{route:?}");
+}
+
+#[test]
+fn a_node_with_a_stalled_disk_refuses_a_forwarded_write() {
+    let mut machine = put_if_absent(BOUNDS, false);
+    assert_eq!(machine.begin(at(0), View { is_stalled: true, ..view(1) }), None);
+    assert_eq!(machine.poll_result(), Some(Err(Refusal::DiskStalled)));
 }
 
 #[test]

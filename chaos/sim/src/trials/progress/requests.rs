@@ -1,0 +1,202 @@
+//! [`Kind`]: the kinds of requests whose progress is checked, and the keyspaces that they use.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_core::producers::{Batch, Record};
+use starling_storage::batch::{Head, NewRecord, Writer};
+use starling_wire::codec::Blob;
+use starling_wire::{
+    Action, Condition, EraseRequest, Expectation, KeyspaceSetting, KeyspaceSettings, Layout, Level,
+    LogFrom, LogRequest, Operator, Request, Response, Topic, UpdateRequest, UpdateStep,
+    WireAttributes,
+};
+
+use crate::Script;
+use crate::clients::wire;
+use crate::history::Ask;
+
+const KEYSPACE: &str = "orders";
+const TOPIC: &str = "clicks";
+const PARTITIONS: u32 = 4;
+/// Few keys, so that reads meet writes in flight, and have to repair replicas.
+const KEYS: u32 = 8;
+const GROUPS: u32 = 4;
+/// A read gets a value of this size from only one replica.
+const LARGE_BYTES: usize = 20_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Put,
+    PutAtOne,
+    LargePut,
+    Get,
+    LargeGet,
+    History,
+    Scan,
+    Conditional,
+    Append,
+    Update,
+    Produce,
+    /// Reading a log up to the present, which needs every earlier write to be in a cut.
+    Consume,
+    Commit,
+    Erase,
+    Alter,
+}
+
+/// What a client sends.
+pub(super) enum Message {
+    Request(Request),
+    Batch(Batch),
+    Subscription(LogRequest),
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 15] = [
+        Self::Put,
+        Self::PutAtOne,
+        Self::LargePut,
+        Self::Get,
+        Self::LargeGet,
+        Self::History,
+        Self::Scan,
+        Self::Conditional,
+        Self::Append,
+        Self::Update,
+        Self::Produce,
+        Self::Consume,
+        Self::Commit,
+        Self::Erase,
+        Self::Alter,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Put => "a put",
+            Self::PutAtOne => "a put at ONE",
+            Self::LargePut => "a large put",
+            Self::Get => "a get",
+            Self::LargeGet => "a large get",
+            Self::History => "a history",
+            Self::Scan => "a scan",
+            Self::Conditional => "a conditional write",
+            Self::Append => "an append",
+            Self::Update => "an update",
+            Self::Produce => "a producer's batch",
+            Self::Consume => "a read of a log",
+            Self::Commit => "a commit",
+            Self::Erase => "an erasure",
+            Self::Alter => "a change of a keyspace",
+        }
+    }
+
+    /// How long a client pauses between two requests, in milliseconds.
+    pub(super) fn pause_ms(self) -> Range<u64> {
+        match self {
+            Self::Put | Self::Get => 5..60,
+            // All clients of these compete for the same turn.
+            Self::Alter | Self::Erase => 300..1_500,
+            _ => 50..300,
+        }
+    }
+}
+
+/// Creates the keyspaces, including that of the groups.
+pub(super) fn prepare(script: &mut Script) {
+    for (name, topic) in [(KEYSPACE, None), (TOPIC, Some(Topic::new(PARTITIONS)))] {
+        let settings = KeyspaceSettings {
+            name: name.into(),
+            replication: 3,
+            partitions: PARTITIONS,
+            ..KeyspaceSettings::default()
+        };
+        let layout = Layout { topic, separator: None };
+        let answer = script.ask(1, Request::KeyspaceCreateWith { settings, layout });
+        assert!(matches!(answer, Response::KeyspaceCreated { .. }), "{answer:?}");
+    }
+    script.ask(1, wire(KEYSPACE, &Ask::Commit { group: 0, offset: 0 }));
+    script.run_ms(100);
+}
+
+/// The request of a kind with this number. All its attempts are the same.
+pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
+    let key = |prefix: &str| Bytes::from(format!("{prefix}-{}", number % KEYS));
+    let level = Some(Level::Quorum);
+    let put = |key, size, level, condition| Ask::Write {
+        key,
+        action: Action::Put,
+        payload: vec![b'v'; size].into(),
+        level,
+        durability: None,
+        condition,
+    };
+    let ask = match kind {
+        Kind::Put => put(key("small"), 10, level, None),
+        Kind::PutAtOne => put(key("single"), 10, Some(Level::One), None),
+        Kind::LargePut => put(key("large"), LARGE_BYTES, level, None),
+        Kind::Conditional => put(format!("new-{number}").into(), 10, level, Some(Condition::Absent)),
+        Kind::Get => Ask::Get { key: key("small"), at: None, level },
+        Kind::LargeGet => Ask::Get { key: key("large"), at: None, level },
+        Kind::History => Ask::Versions { key: key("stream"), from: Stamp::ZERO, limit: 50, level },
+        Kind::Scan => Ask::Scan { prefix: "small".into(), after: None, limit: 20, level },
+        Kind::Append => {
+            let events = vec![(Action::Put, Bytes::from_static(b"event")); 2];
+            Ask::Append { key: key("stream"), expected: Expectation::Any, events }
+        }
+        Kind::Commit => Ask::Commit { group: (number % GROUPS).into(), offset: number.into() },
+        Kind::Update => return Message::Request(count(key("counter"))),
+        Kind::Produce => return Message::Batch(batch(script, number)),
+        Kind::Consume => return Message::Subscription(read_of_log(script, number)),
+        Kind::Erase => {
+            let request = EraseRequest::Keys(vec![Blob(key("person"))].into());
+            return Message::Request(Request::Erase { keyspace: KEYSPACE.into(), request });
+        }
+        Kind::Alter => {
+            let settings = vec![KeyspaceSetting::HistoryVersionsMax(Some(number | 1))].into();
+            return Message::Request(Request::KeyspaceAlter { name: "default".into(), settings });
+        }
+    };
+    Message::Request(wire(KEYSPACE, &ask))
+}
+
+fn count(key: Bytes) -> Request {
+    let operand = b"1".to_vec().into();
+    let steps = vec![UpdateStep { operator: Operator::Add, field: "n".into(), operand }].into();
+    let update = UpdateRequest { steps, attributes: WireAttributes::default(), version: None };
+    Request::Update { keyspace: KEYSPACE.into(), key: Blob(key), update }
+}
+
+fn id_of(script: &Script, name: &str) -> starling_storage::KeyspaceId {
+    let node = script.nodes().find(|&id| script.is_up(id)).expect("only one node fails");
+    script.core(node).keyspaces().get(name).expect("it was created").id
+}
+
+fn batch(script: &Script, number: u32) -> Batch {
+    let time_ms = script.wall_ms().cast_signed();
+    let mut writer = Writer::new(0, time_ms);
+    writer.push(NewRecord { offset: 0, time_ms, key: None, value: Some(b"click"), headers: &[] });
+    let bytes = writer.finish();
+    let head = Head::of(&bytes).expect("it was just written");
+    Batch {
+        keyspace: id_of(script, TOPIC),
+        partition: Some(number % PARTITIONS),
+        source: None,
+        records: vec![Record::of_batch(u64::from(number) + 1, &head, bytes)],
+        timeout_ms: 5_000,
+    }
+}
+
+fn read_of_log(script: &Script, number: u32) -> LogRequest {
+    let recently = Stamp::new(HybridTime::new(script.wall_ms() - 100, 0), NodeId(0));
+    LogRequest {
+        keyspace: id_of(script, KEYSPACE).0,
+        partitions: vec![(number % PARTITIONS, LogFrom::Stamp(recently.into()))].into(),
+        prefix: Blob::default(),
+        action: None,
+        hidden: false,
+        watermarks: false,
+        follow: false,
+    }
+}
