@@ -57,7 +57,7 @@ pub use damage::{
     ScrubStatus,
 };
 pub use damaged_files::DamagedFiles;
-pub use disk::{CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk};
+pub use disk::{CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk, SyncTimes};
 pub use engine::{Due, Earlier, Job, KeyspaceUsage, LogBytes, Storage, Usage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
@@ -78,7 +78,7 @@ pub use starling_event::{
 };
 pub use tree::Writes;
 pub use types::{
-    CLUSTER_NAME_SIZE_MAX, Change, Digest, HintPage, Horizon, Identity, KeyspaceDigest,
+    CLUSTER_NAME_SIZE_MAX, Change, Deadline, Digest, HintPage, Horizon, Identity, KeyspaceDigest,
     META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order, Outcome, PartitionCursor,
     Progress, Scan, ScanBudget, ScanPage, SpanPage, Status, Sync, Write,
 };

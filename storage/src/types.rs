@@ -220,6 +220,12 @@ pub enum Order {
     Descending,
 }
 
+/// The time by which a page should end. Storage reads no clock, so the caller provides this.
+pub trait Deadline: std::fmt::Debug {
+    /// Whether that time has come.
+    fn has_passed(&self) -> bool;
+}
+
 /// A query of [`crate::View::scan_page`]: one version of each key in
 /// a range.
 #[derive(Clone, Copy, Debug)]
@@ -249,6 +255,9 @@ pub struct Scan<'a> {
     /// Stop after skipping this many events: this bounds the time of a page that meets many deletes
     /// or versions.
     pub steps_max: usize,
+    /// Stop soon after this has passed, though not before a few events: this bounds the time of a
+    /// page on a slow disk.
+    pub deadline: Option<&'a dyn Deadline>,
     /// Omit deletes below the tombstone floor, as if they were dropped already. A run of them takes
     /// steps only the first time. Applies to ascending scans of the newest events.
     pub skips_dead: bool,
@@ -270,6 +279,7 @@ impl<'a> Scan<'a> {
             budget: ScanBudget::ALL,
             bytes_max: usize::MAX,
             steps_max: usize::MAX,
+            deadline: None,
             skips_dead: false,
         }
     }

@@ -24,7 +24,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, LogId, Progress, Scrub};
+use starling_storage::{
+    DamageLog, Deadline, Error, ErrorKind, FoundBy, Job, LogId, Progress, Scrub,
+};
 use tokio::sync::Notify;
 
 use super::mailbox::{Mailbox, Taken};
@@ -33,6 +35,7 @@ use super::storage_queue::weight;
 use crate::io::repeats::Repeats;
 use crate::io::time::Clock;
 use starling_core::executor::{Reader, Writer};
+use starling_core::limits::PAGE_MS;
 use starling_core::storage::{Lane, StorageAnswer, StorageRequest};
 use starling_core::types::{Instant, Ticket};
 
@@ -451,12 +454,23 @@ fn scrub_lane(mut scrub: Scrub, bytes_per_second: u64, log: &DamageLog, end: &Ma
     }
 }
 
+/// The time at which a page that begins now should end.
+#[derive(Debug)]
+struct PageDeadline(Clock);
+
+impl Deadline for PageDeadline {
+    fn has_passed(&self) -> bool {
+        Instant(0).plus_ms(PAGE_MS) <= self.0.mono()
+    }
+}
+
 fn read_lane(reader: &Reader, mailbox: &Mailbox<Ticketed>, back: &Events) {
     let mut requests = Vec::new();
     let mut events = Vec::new();
     while mailbox.take(&mut requests, None) == Taken::Items {
         for (ticket, request) in requests.drain(..) {
-            events.push(StorageEvent::Done(ticket, reader.execute(request)));
+            let deadline = PageDeadline(Clock::start());
+            events.push(StorageEvent::Done(ticket, reader.execute_by(request, Some(&deadline))));
         }
         back.send(&mut events);
     }

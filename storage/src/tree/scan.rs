@@ -3,8 +3,8 @@
 //! Invariants:
 //!
 //! - Each key appears once, in order, with its newest event at or before the scan's stamp.
-//! - A scan ends at its limits of events, bytes and steps, and returns the key it reached: a page
-//!   over millions of tombstones costs no more than any other.
+//! - A scan ends at its limits of events, bytes, steps and time, and returns the key it reached: a
+//!   page over millions of tombstones costs no more than any other.
 //! - Skipped events are not retained, and their payloads are not copied.
 
 use bytes::Bytes;
@@ -18,13 +18,15 @@ use super::page::{PageBuilder, SMALL_PAYLOAD_MAX};
 use super::view::{Limits, TreeView, event, no_internal_key};
 use super::words;
 use crate::error::Error;
-use crate::types::{Order, Scan, ScanBudget, ScanPage};
+use crate::types::{Deadline, Order, Scan, ScanBudget, ScanPage};
 use starling_event::{Action, Event, EventRef, KEY_SIZE_MAX};
 
 /// Versions of a key to step over before searching for the wanted one.
 const STEPS_BEFORE_SEEK: usize = 8;
 /// Shorter runs of dead keys are not worth remembering.
 const DEAD_KEYS_MIN: usize = 16;
+/// The deadline is checked once for this many events, since reading a clock costs as much as a step.
+const EVENTS_PER_CHECK: usize = 16;
 
 impl TreeView {
     /// Returns a page of the scan.
@@ -179,6 +181,9 @@ impl<'a> Walk<'a> {
         self.limits.reached(events, bytes)
             || (live_enough <= live && bytes_enough <= bytes)
             || (self.scan.steps_max <= self.steps && 0 < self.steps)
+            || (0 < events
+                && events.is_multiple_of(EVENTS_PER_CHECK)
+                && self.scan.deadline.is_some_and(Deadline::has_passed))
     }
 
     /// The last key examined, and its partition.

@@ -333,6 +333,7 @@ impl Retry {
             }
             Outcome::NoAnswer => {
                 self.cause.problem = format!("node {node} stopped responding");
+                self.policy.unanswered += 1;
                 self.refresh = true;
                 self.try_again(context, node)
             }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_wire::{Request, Response};
+use starling_wire::{IndexRequest, Request, Response};
 
 use super::types::{Context, Nodes, Options, Scope};
 use crate::standing::Standing;
@@ -16,9 +16,11 @@ const USUAL_TIMES: u32 = 8;
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(40);
 /// The same for writes: one that arrives later than this at its node does not happen there.
 pub(super) const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
+/// The same for a page that any node can read. Nodes end a page after about half this time.
+const PAGE_HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// The same for connecting to a node.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// How many times refusals double the hedge delay.
+/// How many times refusals double the hedge delay, and silences the time for a page.
 const DOUBLINGS_MAX: u32 = 5;
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
 const PACE: u32 = 4 << 20;
@@ -41,6 +43,10 @@ pub(super) struct RetryPolicy {
     upload_time: Duration,
     /// It is a put or a delete without a condition.
     pub(super) is_plain_write: bool,
+    /// It reads a page of a scan, a history or a query.
+    is_page: bool,
+    /// The number of rounds that have ended without an answer.
+    pub(super) unanswered: u32,
 }
 
 impl RetryPolicy {
@@ -50,6 +56,14 @@ impl RetryPolicy {
             options,
             upload_time: Duration::from_secs(1) * size / PACE,
             is_plain_write: matches!(request, Request::Write { condition: None, .. }),
+            is_page: matches!(
+                request,
+                Request::Scan { .. }
+                    | Request::Range { .. }
+                    | Request::History { .. }
+                    | Request::Index { request: IndexRequest::Query(_), .. }
+            ),
+            unanswered: 0,
         }
     }
 
@@ -68,7 +82,9 @@ impl RetryPolicy {
 
     /// How long a node may be silent before it is given up.
     pub(super) fn silence(&self) -> Duration {
-        self.options.silence_timeout + self.upload_time
+        // A page may simply need longer, and would then fail at every node in turn.
+        let doublings = if self.is_page { self.unanswered.min(DOUBLINGS_MAX) } else { 0 };
+        self.options.silence_timeout.saturating_mul(1 << doublings) + self.upload_time
     }
 
     /// How long a node may be silent before another one is asked as well. `refused` attempts came
@@ -79,6 +95,9 @@ impl RetryPolicy {
         refused: u32,
         slowest: Duration,
     ) -> Duration {
+        if self.is_page && self.options.scope == Scope::Any {
+            return PAGE_HEDGE_DELAY;
+        }
         // Other requests are answered when there is something to say.
         if self.options.scope != Scope::Key {
             return self.silence();

@@ -241,6 +241,28 @@ fn a_read_ends_with_the_first_good_answer() {
 }
 
 #[test]
+fn a_slow_page_is_hedged_and_gets_more_time_in_each_round() {
+    let scan = Request::Scan {
+        keyspace: "default".into(),
+        prefix: Vec::new().into(),
+        cursor: None,
+        limit: 1000,
+        deletes: false,
+        level: None,
+    };
+    let mut rig = Rig::new(&scan, |options| options.scope = Scope::Any);
+    assert_eq!(rig.round(), "connect 1, send attempt 0, stamped 0 to 0; wake at 500");
+    assert_eq!(rig.at(500, SILENT), "hedge at 2: attempt 0, stamped 0 to 0; avoid 1");
+    assert!(matches!(rig.action, Action::Hedge { wake_at, .. } if wake_at == at(1_500)));
+    assert_eq!(rig.at(1_500, SILENT), "pause; avoid 1; refresh");
+    rig.round();
+    assert!(rig.at(2_002, SILENT).starts_with("hedge at 3"));
+    assert!(matches!(rig.action, Action::Hedge { wake_at, .. } if wake_at == at(4_002)));
+    let page = Response::Page { rows: Vec::new().into(), cursor: None };
+    assert_eq!(rig.at(3_900, Event::Answered(Role::First, page)), "answer from First");
+}
+
+#[test]
 fn a_node_is_given_up_only_if_nothing_moves_and_another_is_there() {
     let mut rig = Rig::new(&put(None), |_| ());
     rig.round();

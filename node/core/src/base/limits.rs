@@ -71,6 +71,11 @@ pub const SCAN_STEPS_MAX: usize = 32 << 10;
 /// has them, however few rows are requested: where replicas differ, a page ends where the shortest
 /// answer does.
 pub const SCAN_BYTES_MIN: usize = 2 << 10;
+/// A page of a scan, a history or a query ends after about this long, in milliseconds. Clients take
+/// a node that is silent for a second for dead.
+pub const PAGE_MS: u64 = 250;
+/// The longest payload that a get on the connection `SHORT_GETS` returns, in bytes.
+pub const SHORT_PAYLOAD_SIZE_MAX: u32 = 32 << 10;
 /// Most requests about logs in one message between peers.
 pub const LOG_REQUESTS_MAX: usize = 1024;
 /// An attempt to make a cut, or a step of catching up, fails after this long, in milliseconds.

@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    DamageLog, DamageStatus, Earlier, Error, Event, FoundBy, HintPage, Horizon, KeyspaceId, LogId,
-    LogRequest, Mode, Outcome, RequestId, Storage, Sync, View, Write,
+    DamageLog, DamageStatus, Deadline, Earlier, Error, Event, FoundBy, HintPage, Horizon,
+    KeyspaceId, LogId, LogRequest, Mode, Outcome, RequestId, Storage, Sync, View, Write,
 };
 use starling_wire::{self as wire, StorageStatus};
 
@@ -507,12 +507,23 @@ impl Reader {
 
     /// Executes one request of the read lanes.
     pub fn execute(&self, request: StorageRequest) -> StorageAnswer {
+        self.execute_by(request, None)
+    }
+
+    /// Like [`Self::execute`], but a page of keys or versions ends early once `deadline` has passed.
+    pub fn execute_by(
+        &self,
+        request: StorageRequest,
+        deadline: Option<&dyn Deadline>,
+    ) -> StorageAnswer {
         let newest = || lock(&self.view).clone();
         let view = newest();
         let answer = match request {
-            StorageRequest::Range(query) => range::read(&query, &view, newest),
-            StorageRequest::RangeAcross(query) => range::read_across(&query, &view, newest),
-            request => read(&view, request),
+            StorageRequest::Range(query) => range::read(&query, &view, newest, deadline),
+            StorageRequest::RangeAcross(query) => {
+                range::read_across(&query, &view, newest, deadline)
+            }
+            request => read(&view, request, deadline),
         };
         answer.unwrap_or_else(|error| StorageAnswer::Failed(failure(&self.damage, &error)))
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::batch::{self, KEYLESS_MARKER, RecordKeys};
 use starling_storage::{
-    Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanBudget, ScanPage, View,
+    Deadline, Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanBudget, ScanPage, View,
 };
 
 use crate::base::limits::{
@@ -26,12 +26,16 @@ pub(super) fn read(
     query: &RangeQuery,
     view: &View,
     newest: impl FnOnce() -> View,
+    deadline: Option<&dyn Deadline>,
 ) -> Result<StorageAnswer, Error> {
     let log = LogId { keyspace: KeyspaceId(query.keyspace), partition: query.partition };
     let logged = vec![view.log_end(log).up_to];
     let view = &newest();
-    let (events, covered) =
-        if query.is_keyless { keyless(view, log, query)? } else { keyed(view, log, query)? };
+    let (events, covered) = if query.is_keyless {
+        keyless(view, log, query)?
+    } else {
+        keyed(view, log, query, deadline)?
+    };
     Ok(StorageAnswer::Ranged { events, covered, logged })
 }
 
@@ -40,19 +44,27 @@ pub(super) fn read_across(
     query: &RangeAcross,
     view: &View,
     newest: impl FnOnce() -> View,
+    deadline: Option<&dyn Deadline>,
 ) -> Result<StorageAnswer, Error> {
     let log = |partition| LogId { keyspace: KeyspaceId(query.keyspace), partition };
     let logged = query.partitions.iter().map(|it| view.log_end(log(*it)).up_to).collect();
     let scan = Scan {
         bytes_max: (query.bytes as usize).min(PEER_READ_BYTES_MAX),
+        deadline,
         ..scan_of(log(0), &query.keys, query.rows, query.all_deletes)
     };
     let ScanPage { events, resume, .. } = newest().scan_interleaved(&scan, &query.partitions)?;
     Ok(StorageAnswer::Ranged { events, covered: resume, logged })
 }
 
-fn keyed(view: &View, log: LogId, query: &RangeQuery) -> Result<Found, Error> {
-    let page = view.scan_page(&scan_of(log, &query.keys, query.rows, query.all_deletes))?;
+fn keyed(
+    view: &View,
+    log: LogId,
+    query: &RangeQuery,
+    deadline: Option<&dyn Deadline>,
+) -> Result<Found, Error> {
+    let scan = Scan { deadline, ..scan_of(log, &query.keys, query.rows, query.all_deletes) };
+    let page = view.scan_page(&scan)?;
     Ok((page.events, page.resume))
 }
 

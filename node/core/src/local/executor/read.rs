@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{
-    Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor, Scan,
-    ScanBudget, View,
+    Deadline, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor,
+    Scan, ScanBudget, View,
 };
 
 use crate::base::limits::{
@@ -18,9 +18,15 @@ use starling_storage::Role;
 
 /// How much of the versions of a key is read to count them.
 const COUNTED_BYTES_MAX: usize = 16 << 10;
+/// How many versions are read before the deadline is first checked.
+const FIRST_VERSIONS: usize = 64;
 
 /// Executes one request.
-pub(super) fn read(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
+pub(super) fn read(
+    view: &View,
+    request: StorageRequest,
+    deadline: Option<&dyn Deadline>,
+) -> Result<StorageAnswer, Error> {
     match request {
         StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } => {
             let (event, horizon) = get(view, (partition, keyspace, &key), at, inherited)?;
@@ -30,8 +36,8 @@ pub(super) fn read(view: &View, request: StorageRequest) -> Result<StorageAnswer
             let (event, horizon) = get_across(view, &query, inherited)?;
             Ok(event_answer(event, query.payload_size_max as usize, horizon))
         }
-        StorageRequest::Versions { .. } => versions(view, request),
-        StorageRequest::Scan { .. } => scan(view, request),
+        StorageRequest::Versions { .. } => versions(view, request, deadline),
+        StorageRequest::Scan { .. } => scan(view, request, deadline),
         StorageRequest::Changes { from, limit, bytes_max } => {
             // The end is read first: the log may grow meanwhile, and nothing before the end may
             // seem to be missing.
@@ -125,7 +131,11 @@ fn get_across(
 }
 
 /// Executes a read of a key's versions. The page goes on to the end of an append.
-fn versions(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
+fn versions(
+    view: &View,
+    request: StorageRequest,
+    deadline: Option<&dyn Deadline>,
+) -> Result<StorageAnswer, Error> {
     let StorageRequest::Versions {
         partition,
         keyspace,
@@ -146,7 +156,10 @@ fn versions(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error
     let read = |from, to, limit, bytes_max| {
         view.versions(partition, keyspace, &key, from, to, order, limit, bytes_max)
     };
-    let Page { mut events, more } = read(from, to, limit, bytes_max)?;
+    let Page { mut events, more } = match deadline {
+        Some(deadline) => versions_by(deadline, (from, to), order, (limit, bytes_max), read)?,
+        None => read(from, to, limit, bytes_max)?,
+    };
     let ends = events.last().map(|last| last.stamp).zip(whole::page_end(&events, descending));
     if let Some((last, end)) = ends.filter(|(last, end)| more && last != end) {
         let (from, to) = if descending {
@@ -167,6 +180,34 @@ fn versions(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error
     }
     events.retain(|event| horizon.is_none_or(|it| it.gone < event.stamp));
     Ok(StorageAnswer::Events { events, more, horizon })
+}
+
+/// Reads versions in pieces that double the page, until it is full or the deadline has passed.
+fn versions_by(
+    deadline: &dyn Deadline,
+    (from, to): (Stamp, Stamp),
+    order: Order,
+    (limit, bytes_max): (usize, usize),
+    read: impl Fn(Stamp, Stamp, usize, usize) -> Result<Page, Error>,
+) -> Result<Page, Error> {
+    let mut page = read(from, to, limit.min(FIRST_VERSIONS), bytes_max)?;
+    while page.more
+        && let Some(last) = page.events.last().map(|event| event.stamp)
+    {
+        let count = page.events.len();
+        let bytes: usize = page.events.iter().map(Event::data_size).sum();
+        if limit <= count || bytes_max <= bytes || deadline.has_passed() {
+            break;
+        }
+        let (from, to) = match order {
+            Order::Ascending => (successor(last), to),
+            Order::Descending => (from, predecessor(last)),
+        };
+        let piece = read(from, to, count.min(limit - count), bytes_max - bytes)?;
+        page.events.extend(piece.events);
+        page.more = piece.more;
+    }
+    Ok(page)
 }
 
 /// Whether the event `missing`, which is right before `next` in their append, will never come:
@@ -272,7 +313,11 @@ fn event_answer(
     StorageAnswer::Event { event, cut, horizon }
 }
 
-fn scan(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
+fn scan(
+    view: &View,
+    request: StorageRequest,
+    deadline: Option<&dyn Deadline>,
+) -> Result<StorageAnswer, Error> {
     let StorageRequest::Scan {
         first,
         last,
@@ -293,6 +338,7 @@ fn scan(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
         budget: ScanBudget { live: rows, bytes: SCAN_BYTES_MIN },
         bytes_max,
         steps_max: SCAN_STEPS_MAX,
+        deadline,
         skips_dead: !all_deletes,
         ..Scan::new(first, keyspace, &prefix)
     };

@@ -427,3 +427,65 @@ fn a_promise_fails_with_its_sync() {
         [(_, StorageAnswer::Failed(StorageFailure::Poisoned))]
     ));
 }
+
+/// A deadline that has passed from the start, or never does.
+#[derive(Debug)]
+struct Passed(bool);
+
+impl Deadline for Passed {
+    fn has_passed(&self) -> bool {
+        self.0
+    }
+}
+
+#[test]
+fn a_page_of_keys_ends_at_its_deadline_and_says_where_to_go_on() {
+    let disk = SimDisk::new(1);
+    let mut writer = writer(&disk, Config::default());
+    let events = (0..100).map(|number| event(&format!("k{number:03}"), 5, 1));
+    execute(&mut writer, vec![apply(events.collect())]);
+    let query = crate::peer::RangeQuery {
+        keyspace: 7,
+        partition: 0,
+        keys: crate::peer::KeyRange::default(),
+        rows: 1000,
+        all_deletes: false,
+        is_keyless: false,
+    };
+    let page = |has_passed| {
+        let request = StorageRequest::Range(Box::new(query.clone()));
+        let answer = writer.reader().execute_by(request, Some(&Passed(has_passed)));
+        let StorageAnswer::Ranged { events, covered, .. } = answer else { panic!("{answer:?}") };
+        (events.len(), covered)
+    };
+    assert_eq!(page(false), (100, None));
+    assert_eq!(page(true), (16, Some(Bytes::from_static(b"k015"))));
+}
+
+#[test]
+fn a_page_of_versions_ends_at_its_deadline_but_is_never_empty() {
+    let disk = SimDisk::new(1);
+    let mut writer = writer(&disk, Config::default());
+    let version =
+        |ms| Event { request: RequestId { client: 1, sequence: ms }, ..event("k", ms, 1) };
+    execute(&mut writer, vec![apply((1..=300).map(version).collect())]);
+    let page = |descending, limit, has_passed| {
+        let request = StorageRequest::Versions {
+            partition: 0,
+            keyspace: KeyspaceId(7),
+            key: Bytes::from_static(b"k"),
+            from: Stamp::ZERO,
+            to: Stamp::MAX,
+            descending,
+            limit,
+            bytes_max: 1 << 20,
+            inherited: None,
+        };
+        let answer = writer.reader().execute_by(request, Some(&Passed(has_passed)));
+        let StorageAnswer::Events { events, more, .. } = answer else { panic!("{answer:?}") };
+        (events.iter().map(|it| it.stamp.time.physical_ms()).collect::<Vec<_>>(), more)
+    };
+    assert_eq!(page(false, 1000, false), ((1..=300).collect::<Vec<u64>>(), false));
+    assert_eq!(page(true, 200, false), ((101..=300).rev().collect::<Vec<u64>>(), true));
+    assert_eq!(page(false, 1000, true), ((1..=64).collect::<Vec<u64>>(), true));
+}

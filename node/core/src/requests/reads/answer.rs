@@ -64,6 +64,9 @@ pub enum ReadFailure {
         "the replicas that answered have only a part of an append, without its event {0}: try again when more of them are up"
     )]
     PartOfAppend(Stamp),
+    /// A get of a short value has met a payload that the replicas left out.
+    #[error("the value is too long to be read together with many others")]
+    NotShort,
 }
 
 /// Why a replica does not count.
@@ -116,6 +119,7 @@ impl ReadFailure {
     pub fn code(self) -> ErrorCode {
         match self {
             Self::Timeout { .. } | Self::PartOfAppend(_) => ErrorCode::ReadTimeout,
+            Self::NotShort => ErrorCode::PayloadTooLarge,
             Self::TooFew { reason, .. } => match reason {
                 Trouble::Unreachable
                 | Trouble::NotRepaired

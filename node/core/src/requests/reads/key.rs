@@ -23,12 +23,13 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Event, Horizon, KeyspaceId, RequestId};
 use starling_wire::codec::{Blob, WireStamp};
 
+use crate::base::limits::SHORT_PAYLOAD_SIZE_MAX;
 use crate::base::quorum::Quorum;
 use crate::base::small_map::SmallMap;
 use crate::base::whole;
 use crate::local::replica::{ReplicaAnswer, predecessor, successor};
 use crate::peer::{ReadQuery, WriteOutcome};
-use crate::requests::reads::answer::{ReadValue, Trouble};
+use crate::requests::reads::answer::{ReadFailure, ReadValue, Trouble};
 use crate::requests::reads::gather::{Gather, Plan};
 
 /// Longest payload that replicas other than the first return, in bytes: fetching a longer one when
@@ -74,6 +75,24 @@ impl Question {
     }
 }
 
+/// The payloads that a read of the newest version returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Payloads {
+    All,
+    /// No replica sends more than [`SHORT_PAYLOAD_SIZE_MAX`] bytes. If the newest payload was left
+    /// out, the read fails with [`ReadFailure::NotShort`].
+    Short,
+}
+
+impl Payloads {
+    fn size_max(self) -> u32 {
+        match self {
+            Self::All => u32::MAX,
+            Self::Short => SHORT_PAYLOAD_SIZE_MAX,
+        }
+    }
+}
+
 /// The parameters of the read of a key.
 #[derive(Clone, Debug)]
 pub struct ReadPlan {
@@ -81,6 +100,7 @@ pub struct ReadPlan {
     key: Bytes,
     question: Question,
     quorum: Quorum,
+    payloads: Payloads,
     /// Events that do not count: some replica has a later one of their request.
     replaced: BTreeSet<Stamp>,
 }
@@ -117,7 +137,11 @@ impl ReadPlan {
         } else {
             quorum
         };
-        Self { keyspace, key, question, quorum, replaced: BTreeSet::new() }
+        Self { keyspace, key, question, quorum, payloads: Payloads::All, replaced: BTreeSet::new() }
+    }
+
+    pub(super) fn of_payloads(self, payloads: Payloads) -> Self {
+        Self { payloads, ..self }
     }
 
     fn is_of_key(&self, event: &Event) -> bool {
@@ -215,6 +239,7 @@ impl Read {
         let (keyspace, key) = (plan.keyspace.0, Blob(plan.key.clone()));
         match plan.question {
             Question::Newest { at } => {
+                let payload_size_max = payload_size_max.min(plan.payloads.size_max());
                 ReadQuery::Get { keyspace, key, at: WireStamp(at), payload_size_max }
             }
             Question::Attempt { request: RequestId { client, sequence } } => {
@@ -269,7 +294,12 @@ impl Read {
         };
         let Some(event) = self.counting().find_map(with_payload) else {
             // Only its stamp is known.
-            self.fetch(self.query(u32::MAX), |found| found.cut.contains(&newest));
+            match self.plan().payloads {
+                Payloads::All => {
+                    self.fetch(self.query(u32::MAX), |found| found.cut.contains(&newest))
+                }
+                Payloads::Short => self.answer(Err(ReadFailure::NotShort)),
+            }
             return;
         };
         if let Some(missing) = whole::missing_after(&event, at) {
@@ -287,13 +317,13 @@ impl Read {
 
     /// Asks those whose newest version does not count for an earlier one.
     fn ask_before_replaced(&mut self) {
-        let ReadPlan { keyspace, key, replaced, .. } = self.plan();
+        let ReadPlan { keyspace, key, payloads, replaced, .. } = self.plan();
         let first = replaced.first().expect("there is one");
         let earlier = ReadQuery::Get {
             keyspace: keyspace.0,
             key: Blob(key.clone()),
             at: WireStamp(predecessor(*first)),
-            payload_size_max: u32::MAX,
+            payload_size_max: payloads.size_max(),
         };
         self.ask_again(&earlier, |plan, found| {
             found.events.last().is_some_and(|(stamp, _)| plan.replaced.contains(stamp))

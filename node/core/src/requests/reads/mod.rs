@@ -23,7 +23,7 @@ use self::answer::ReadValue;
 use self::route::{Ranged, ReadParams};
 use self::rows::Wanted;
 use crate::base::error::Refusal;
-use crate::base::types::{Client, Instant};
+use crate::base::types::{Client, ConnectionId, Instant};
 use crate::keyspaces::{Keyspace, Kind, settings};
 use crate::peer::KeyRange;
 use crate::requests::reads::key::Question;
@@ -33,6 +33,10 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, check_key, check_prefix};
 use crate::topology::format::Features;
+
+/// Gets on this connection fail with `PayloadTooLarge` rather than return a long value. So a listener
+/// can have many of them in flight in little memory, and then read the long values a few at a time.
+pub const SHORT_GETS: ConnectionId = ConnectionId(u64::MAX - 1);
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;

@@ -3,18 +3,21 @@
 //! Invariants:
 //!
 //! - Only home replicas of the key count, this node first if it is one. The others take turns, so
-//!   that all N share the reads of a hot key. One that was late is asked last for a while.
+//!   that all N share the reads of a hot key. One that was late is asked last for a while, and so is
+//!   one whose disk is stalled.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
+use starling_storage::batch::RecordKeys;
 use starling_storage::{KeyspaceId, LogId, Partitioning};
 use starling_wire::Level;
 
+use super::SHORT_GETS;
 use super::gather::Candidates;
-use super::key::{Question, Read, ReadPlan};
+use super::key::{Payloads, Question, Read, ReadPlan};
 use super::range::{Range, RangePlan, Source};
 use super::reader::{Reader, Receiver};
 use super::rows::Wanted;
@@ -50,11 +53,18 @@ pub(crate) struct ReadParams {
 
 impl ReadParams {
     /// Begins to read a key at the replicas of a log.
-    pub(super) fn key(self, kernel: &Kernel, log: LogId, key: Bytes, question: Question) -> Reader {
+    pub(super) fn key(
+        self,
+        kernel: &Kernel,
+        log: LogId,
+        key: Bytes,
+        question: Question,
+        payloads: Payloads,
+    ) -> Reader {
         let (quorum, candidates) = self.route(kernel, log);
         Reader::Read(Read::new(
             kernel.now.mono,
-            ReadPlan::new(log.keyspace, key, question, quorum),
+            ReadPlan::new(log.keyspace, key, question, quorum).of_payloads(payloads),
             candidates,
         ))
     }
@@ -131,6 +141,10 @@ pub(super) struct Page {
 }
 
 impl ClientRead {
+    fn payloads(&self) -> Payloads {
+        if self.client.connection == SHORT_GETS { Payloads::Short } else { Payloads::All }
+    }
+
     /// Begins the read. The replicas in `late` are asked last until then.
     pub(super) fn plan(
         &self,
@@ -146,7 +160,15 @@ impl ClientRead {
             Subject::Key(key, question)
                 if keyspace.is_topic() && !mutation::is(Mutation::ReadHomeOnly) =>
             {
-                Ok(Spread::of_key(kernel, keyspace, self.params, key, question.clone()).into())
+                if self.payloads() == Payloads::Short
+                    && RecordKeys::is_of_keyspace(key, keyspace.id)
+                {
+                    return Err(Refusal::OutOfBounds(
+                        "a record without a key is always read whole",
+                    ));
+                }
+                let spread = Spread::of_key(kernel, keyspace, self.params, key, question.clone());
+                Ok(spread.of_payloads(self.payloads()).into())
             }
             Subject::Range(range) => Ok(range.begin(kernel, keyspace, self.params)),
             Subject::Key(key, question) => {
@@ -161,7 +183,7 @@ impl ClientRead {
                     });
                 }
                 let plan = ReadPlan::new(keyspace.id, key.clone(), question.clone(), quorum);
-                Ok(Reader::Read(Read::new(now, plan, in_time(nodes))))
+                Ok(Reader::Read(Read::new(now, plan.of_payloads(self.payloads()), in_time(nodes))))
             }
             Subject::Page(page) => {
                 let Page { prefix, first, after, limit, deletes } = Page::clone(page);
@@ -175,7 +197,7 @@ impl ClientRead {
                 quorums.truncate(available.max(1));
                 let mut nodes: Vec<_> = kernel.reachable_members().collect();
                 nodes.sort_by_key(|&node| node != kernel.node());
-                put_complete_first(kernel, &mut nodes);
+                put_fit_first(kernel, &mut nodes);
                 let keyspace = keyspace.id;
                 let plan = ScanPlan {
                     keyspace,
@@ -218,13 +240,22 @@ fn candidates(kernel: &Kernel, late: &BTreeMap<NodeId, Instant>, homes: &Homes) 
         let now = kernel.now.mono;
         candidates.sort_by_key(|node| late.get(node).is_some_and(|until| now < *until));
     }
-    put_complete_first(kernel, &mut candidates);
+    put_fit_first(kernel, &mut candidates);
     candidates
 }
 
 /// Moves replicas that are not known to be complete to the end: they would most likely decline.
-fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
-    candidates.sort_by_key(|&node| !answers(kernel, node));
+/// Right before them come those with stalled disks, which could not take a repair.
+fn put_fit_first(kernel: &Kernel, candidates: &mut [NodeId]) {
+    candidates.sort_by_key(|&node| (!answers(kernel, node), is_stalled(kernel, node)));
+}
+
+fn is_stalled(kernel: &Kernel, node: NodeId) -> bool {
+    if node == kernel.node() {
+        kernel.health.is_stalled()
+    } else {
+        kernel.membership.is_stalled(node)
+    }
 }
 
 fn answers(kernel: &Kernel, node: NodeId) -> bool {

@@ -8,6 +8,7 @@
 //!   a key's past take them one by one: each has its own horizon.
 //! - At most [`READ_PARTITIONS_MAX`] such parts are read at a time, and their results are merged at
 //!   once, so memory is bounded.
+//! - Records without keys take a round for each partition, so their page ends after [`PAGE_MS`].
 
 use std::collections::VecDeque;
 
@@ -18,13 +19,13 @@ use starling_storage::{Event, LogId, Partitioning};
 use starling_wire::PAGE_BYTES_MAX;
 
 use super::answer::{ReadFailure, ReadValue};
-use super::key::Question;
+use super::key::{Payloads, Question};
 use super::range::Source;
 use super::reader::Reader;
 use super::route::ReadParams;
 use super::rows::{Rows, Wanted};
 use crate::base::asks::AskId;
-use crate::base::limits::{QUERY_PARTITIONS_MAX, READ_PARTITIONS_MAX};
+use crate::base::limits::{PAGE_MS, QUERY_PARTITIONS_MAX, READ_PARTITIONS_MAX};
 use crate::base::quorum::Homes;
 use crate::base::whole;
 use crate::clock::instant::Instant;
@@ -44,6 +45,10 @@ pub(crate) struct Spread {
     params: ReadParams,
     partitioning: Partitioning,
     is_topic: bool,
+    payloads: Payloads,
+    began: Instant,
+    /// The records without keys of at least one partition were asked for.
+    has_read_keyless: bool,
     /// The parts to read: ring partitions in ascending order.
     waiting: VecDeque<Vec<u32>>,
     /// The ring partitions whose records without keys are read after those, in the order of their keys.
@@ -135,7 +140,23 @@ impl Spread {
     fn new(kernel: &Kernel, keyspace: &Keyspace, params: ReadParams, merged: Merged) -> Self {
         let (partitioning, is_topic) = (kernel.cluster.partitioning(keyspace), keyspace.is_topic());
         let (waiting, keyless, readers) = (VecDeque::new(), VecDeque::new(), Vec::with_capacity(1));
-        Self { params, partitioning, is_topic, waiting, keyless, readers, next: 0, merged }
+        Self {
+            params,
+            partitioning,
+            is_topic,
+            payloads: Payloads::All,
+            began: kernel.now.mono,
+            has_read_keyless: false,
+            waiting,
+            keyless,
+            readers,
+            next: 0,
+            merged,
+        }
+    }
+
+    pub(super) fn of_payloads(self, payloads: Payloads) -> Self {
+        Self { payloads, ..self }
     }
 
     /// The reader that asked a question, and its own number of that.
@@ -195,12 +216,29 @@ impl Spread {
             && let Some(partition) = self.keyless.pop_front()
         {
             let Some(wanted) = self.keyless_of(partition) else { continue };
+            if self.has_read_keyless && PAGE_MS <= kernel.now.mono.since_ms(self.began) {
+                self.end_before(partition);
+                break;
+            }
+            self.has_read_keyless = true;
             let source = Source::Keyless(partition);
             self.add(
                 Vec::new(),
                 self.params.range(kernel, source, self.partitioning, wanted, false),
             );
         }
+    }
+
+    /// Ends the page right before the records without keys of a partition.
+    fn end_before(&mut self, partition: u32) {
+        let Merged::Range { wanted, rows, .. } = &mut self.merged else {
+            unreachable!("a key is among the records of only one partition")
+        };
+        let keys = RecordKeys::of_log(LogId { keyspace: self.params.keyspace, partition });
+        let mut covered = keys.prefix().to_vec();
+        covered.extend(wanted.keys.descending.then_some(u8::MAX));
+        rows.add(wanted, &[], Some(&Bytes::from(covered)));
+        self.keyless.clear();
     }
 
     fn add(&mut self, partitions: Vec<u32>, reader: Reader) {
@@ -212,7 +250,7 @@ impl Spread {
         let (wanted, is_even) = match &self.merged {
             Merged::Key { key, question, .. } => {
                 let log = LogId { keyspace: self.params.keyspace, partition: partitions[0] };
-                return self.params.key(kernel, log, key.clone(), question.clone());
+                return self.params.key(kernel, log, key.clone(), question.clone(), self.payloads);
             }
             Merged::Range { wanted, is_even, .. } => (wanted, *is_even),
         };

@@ -139,6 +139,17 @@ impl Features {
     pub const fn has_append_aliases(self) -> bool {
         5 <= self.format
     }
+
+    /// The cluster can store that it requires logins.
+    pub const fn has_login_requirement(self) -> bool {
+        5 <= self.format
+    }
+
+    /// The cursor of a query can say when the query began, so that every node can find the rows
+    /// that have moved since.
+    pub const fn has_dated_query_cursors(self) -> bool {
+        5 <= self.format
+    }
 }
 
 #[cfg(test)]

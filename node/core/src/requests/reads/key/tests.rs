@@ -11,7 +11,6 @@ use crate::base::quorum::Homes;
 use crate::clock::instant::Instant;
 use crate::local::replica::Declined;
 use crate::local::replica::testing::{KEYSPACE, Model, event, stamp};
-use crate::requests::reads::answer::ReadFailure;
 use crate::requests::reads::gather::{Candidates, ReadOutput};
 
 const KEY: &[u8] = b"key";
@@ -107,6 +106,21 @@ fn a_payload_that_was_left_out_is_fetched() {
     assert_eq!(drain(&mut read), ["repair 3 of 1: 9.0@1"]);
     read.handle_repaired(AskId(3), TAKEN);
     assert_eq!(drain(&mut read), ["answer 9.0@1 value 9"]);
+}
+
+#[test]
+fn a_get_of_a_short_value_never_asks_for_a_long_one() {
+    let nodes: Vec<NodeId> = (1..=3).map(NodeId).collect();
+    let quorum = Quorum::new(Homes::new(nodes.iter().copied()), 2);
+    let plan = ReadPlan::new(KEYSPACE, Bytes::from_static(KEY), newest(), quorum);
+    let candidates = Candidates { nodes, deadline: DEADLINE, hedge_ms: 20 };
+    let mut read = Read::new(Instant(0), plan.of_payloads(Payloads::Short), candidates);
+    assert_eq!(drain(&mut read), ["ask 0 of 1, payload to 32768", "ask 1 of 2, payload to 512"]);
+    for ask in [0, 1] {
+        let event = Some(Event { payload: Bytes::new(), ..put(9) });
+        read.handle_answer(AskId(ask), ReplicaAnswer::Event { event, cut: true, horizon: None });
+    }
+    assert_eq!(drain(&mut read), ["answer Err(NotShort)"]);
 }
 
 #[test]
