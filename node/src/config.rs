@@ -158,7 +158,7 @@ pub struct TlsConfig {
     pub key: Option<PathBuf>,
 }
 
-/// Metrics, health checks and data over HTTP, without TLS and passwords.
+/// Metrics, health checks and data over HTTP.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HttpConfig {
@@ -170,7 +170,7 @@ pub struct HttpConfig {
     /// The address that clients are told for this node, if it is not the listen address. By default, for a node
     /// that listens on all addresses, the host of the node's own address.
     pub advertise: Option<Address>,
-    /// Who may read and write data. Metrics and health checks are for everyone who connects.
+    /// Who may read and write data. Metrics and health checks do not depend on it.
     #[serde(deserialize_with = "typed::choice")]
     pub data: HttpData,
     /// Most connections at a time, besides some that are kept free for metrics and health checks.
@@ -188,6 +188,9 @@ pub struct HttpConfig {
     pub tls_cert: Option<PathBuf>,
     /// The key of `tls_cert`, in PEM.
     pub tls_key: Option<PathBuf>,
+    /// A file with a token. If it is set, `/metrics` needs `Authorization: Bearer TOKEN`. The file
+    /// is read at the start.
+    pub metrics_token_file: Option<PathBuf>,
 }
 
 impl Default for HttpConfig {
@@ -203,6 +206,7 @@ impl Default for HttpConfig {
             tls: false,
             tls_cert: None,
             tls_key: None,
+            metrics_token_file: None,
         }
     }
 }
@@ -306,7 +310,8 @@ impl Default for KafkaConfig {
 #[serde(default, deny_unknown_fields)]
 pub struct AccessConfig {
     /// Whether clients may do only what `starling user grant` allows them. Otherwise, every client
-    /// with a certificate of the cluster may do everything.
+    /// with a certificate of the cluster may do everything. Once all members have had it, a node
+    /// without it serves no clients until `starling user logins optional`.
     pub enabled: bool,
     /// Names of clients that may do everything, such as those who grant rights.
     pub admins: Names,
@@ -467,7 +472,7 @@ impl Default for ClockConfig {
     }
 }
 
-/// Logging, to standard error.
+/// Logging, to standard error. On SIGHUP, a running node reads `level` and `slow_request_ms` again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogConfig {
@@ -477,11 +482,13 @@ pub struct LogConfig {
     /// The format of log lines.
     #[serde(deserialize_with = "typed::choice")]
     pub format: LogFormat,
+    /// Reads and writes that take longer than this many milliseconds are logged; 0: none.
+    pub slow_request_ms: u64,
 }
 
 impl Default for LogConfig {
     fn default() -> Self {
-        Self { level: "info".to_owned(), format: LogFormat::Text }
+        Self { level: "info".to_owned(), format: LogFormat::Text, slow_request_ms: 1_000 }
     }
 }
 

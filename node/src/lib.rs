@@ -10,6 +10,7 @@
 //! as a cluster.
 
 pub mod access;
+mod audit;
 pub mod config;
 pub mod data_dir;
 mod driver;

@@ -3,19 +3,21 @@
 //! Prints one line on standard output, `listening on <address>`, when it accepts connections. The
 //! log goes to standard error.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::thread;
 
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use starling_client::transport::Resolver;
 use tokio::signal::unix::{Signal as Unix, SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
+use crate::node_log;
 use crate::release::COMMIT;
 use starling_node::NodeError;
-use starling_node::config::{Address, Config, ConfigError, LogConfig, LogFormat};
+use starling_node::config::{Address, Config, ConfigError};
+use starling_node::io::log;
 use starling_node::server::run;
 
 /// Lower limits of open files to try, highest first, if the system refuses the hard limit. macOS
@@ -49,7 +51,8 @@ fn survive_hangups() -> io::Result<()> {
 
 const EXIT_CODES: &str = "\
 Settings come from the configuration file, then from the environment (STARLING_<SECTION>__<FIELD>, such as STARLING_NODE__LISTEN), \
-then from flags; later ones win. --print-config shows the result.
+then from flags; later ones win. --print-config shows the result. On SIGHUP, the node reads its certificates, log.level and \
+log.slow_request_ms again.
 
 Exit codes:
   0  stopped by SIGTERM or SIGINT, or removed from the cluster
@@ -65,7 +68,7 @@ Exit codes:
 const NOT_WAITED: i32 = 1;
 
 /// The arguments of `starling node`. Common settings have their own flags; `--set` covers the rest.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
 pub struct NodeArgs {
     /// Configuration file (TOML).
@@ -125,9 +128,11 @@ pub struct NodeArgs {
 impl NodeArgs {
     /// Runs the node.
     pub fn run(self) -> ExitCode {
-        let Err(error) = self.serve() else { return ExitCode::SUCCESS };
-        // If standard error is closed, the exit code remains.
-        let _ = writeln!(io::stderr(), "starling: {error}");
+        let Err(error) = self.serve() else {
+            log::flush();
+            return ExitCode::SUCCESS;
+        };
+        log::write_last(&format!("starling: {error}"));
         ExitCode::from(error.exit_code())
     }
 
@@ -140,7 +145,13 @@ impl NodeArgs {
                 written => written.map_err(NodeError::System),
             };
         }
-        start_log(&config.log);
+        let started = node_log::start(&config.log).map_err(NodeError::System)?;
+        // The environment and the flags cannot change, and a pipe cannot be read twice.
+        if self.config.as_ref().is_some_and(|file| file.is_file()) {
+            let arguments = self.clone();
+            node_log::follow_settings(started, config.log.clone(), move || arguments.load())
+                .map_err(NodeError::System)?;
+        }
         raise_file_limit();
         loop {
             match run(&config, COMMIT, Resolver::default(), say_ready, stop_signal()) {
@@ -191,23 +202,19 @@ impl NodeArgs {
     }
 }
 
-fn start_log(config: &LogConfig) {
-    let filter = EnvFilter::builder().parse_lossy(&config.level);
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(io::stderr().is_terminal())
-        .with_writer(io::stderr);
-    match config.format {
-        LogFormat::Text => log.init(),
-        LogFormat::Json => log.json().init(),
-    }
-}
-
+/// Prints the address on a thread of its own, because standard output may be a blocked pipe.
 fn say_ready(address: SocketAddr) {
-    let mut out = io::stdout().lock();
-    let said = writeln!(out, "listening on {address}").and_then(|()| out.flush());
-    if let Err(error) = said {
-        tracing::warn!(%error, "nobody reads standard output");
+    let say = move || {
+        // Whoever waits for this line then finds the start of the node in its log.
+        log::flush();
+        let mut out = io::stdout().lock();
+        let said = writeln!(out, "listening on {address}").and_then(|()| out.flush());
+        if let Err(error) = said {
+            tracing::warn!(%error, "nobody reads standard output");
+        }
+    };
+    if let Err(error) = thread::Builder::new().name("ready".to_owned()).spawn(say) {
+        tracing::warn!(%error, "the address cannot be printed");
     }
 }
 
@@ -227,6 +234,7 @@ async fn stop_signal() {
             tokio::spawn(async move {
                 either(&mut terminate, &mut interrupt).await;
                 tracing::warn!("told twice to stop: not waiting for what is in flight");
+                log::flush();
                 std::process::exit(NOT_WAITED);
             });
         }

@@ -38,6 +38,7 @@ impl Config {
         all.http.advertise.get_or_insert_with(|| address("db-1.example.com:7400"));
         all.http.tls_cert.get_or_insert_with(|| "/etc/starling/http.pem".into());
         all.http.tls_key.get_or_insert_with(|| "/etc/starling/http.key".into());
+        all.http.metrics_token_file.get_or_insert_with(|| "/etc/starling/metrics.token".into());
         all.kafka.listen.get_or_insert_with(|| address("127.0.0.1:9092"));
         all.kafka.advertise.get_or_insert_with(|| address("192.0.2.1:9092"));
         all

@@ -58,6 +58,7 @@ impl Config {
         range("gossip.reconnect_interval_ms", gossip.reconnect_interval_ms, 10, 3_600_000)?;
         range("clock.skew_ms_max", self.clock.skew_ms_max, 1, 3_600_000)?;
         range("clock.bound_window_ms", self.clock.bound_window_ms, 1, self.clock.skew_ms_max)?;
+        range("log.slow_request_ms", self.log.slow_request_ms, 0, 3_600_000)?;
         if !is_log_filter(&self.log.level) {
             let expected = "error, warn, info, debug, trace, off, or comma-separated module=level";
             let (found, expected) = (format!("{:?}", self.log.level), expected.to_owned());

@@ -10,6 +10,7 @@
 //!
 //! - Every call that reads or changes data names its [`Principal`], whose rights are checked here.
 //!   A refused request never reaches the core.
+//! - A request that belongs in the audit trail is logged here, whether it is refused or not.
 //! - A request is answered exactly once, unless the node stops first.
 //! - The requests that one thread submits reach the core in order.
 //! - A client that has changed a keyspace, or received an item from its log, finds that state of
@@ -18,11 +19,13 @@
 //! Submitting never blocks. Backpressure is the listener's job: it limits what its clients have in
 //! flight, and reads more from them only while there is [room](Handle::room).
 
+mod audited;
 mod connections;
 mod inbox;
 pub(crate) mod metrics;
 mod missing_topics;
 mod session;
+pub(crate) mod slow;
 mod snapshot;
 mod subscription;
 #[cfg(test)]
@@ -52,6 +55,7 @@ pub(crate) use subscription::{Item, Subscription, Wanted};
 pub(crate) use time::PublishedTime;
 
 use crate::access::{Access, Need, Principal, Right};
+use crate::audit::Origin;
 use crate::io::process;
 use crate::io::time::Clock;
 use connections::Connections;
@@ -147,6 +151,7 @@ impl Handle {
     /// Like [`Self::request`], but with a callback, for a caller that must handle the answer even
     /// if it no longer waits.
     pub(crate) fn submit(&self, who: &Principal, submission: Submission) {
+        let submission = audited::submission(who, Origin::current(), submission);
         if let Some(command) = self.admit(who, SHARED_CONNECTION, submission) {
             self.inbox().push([command]);
         }
@@ -255,7 +260,7 @@ impl Handle {
     /// member.
     fn check_member(&self, who: &Principal, need: Need<'_>) -> Result<(), WireError> {
         let &Principal::Peer(node) = who else { return Ok(()) };
-        let is_free = !self.access().is_enabled() || need == Need::Nothing;
+        let is_free = self.access().is_open() || need == Need::Nothing;
         if is_free || self.snapshot().member(node).is_some() {
             return Ok(());
         }
@@ -306,10 +311,15 @@ impl Handle {
         }
         let handle = self.clone();
         let asked = Asked::of(&request, &self.snapshot().keyspaces);
+        let keyspace = slow::keyspace_of(&request, &self.snapshot().keyspaces);
         let since = self.mono();
         let reply = Box::new(move |response| {
             let outcome = metrics::outcome(&response);
             let took_us = handle.mono().0 - since.0;
+            if let Some(id) = keyspace {
+                let name = || slow::name_of(&handle.snapshot().keyspaces, id);
+                slow::note(asked, name, &response, took_us);
+            }
             handle.inbox().push([Command::Answered { asked, outcome, took_us }]);
             reply(response);
         });

@@ -6,19 +6,21 @@ use starling_core::types::ConnectionId;
 use starling_wire::{ErrorCode, Header, Request, Response, WireError};
 use tokio::sync::oneshot;
 
-use super::{Command, Handle, Reply, Submission, Subscription, Wanted, header};
+use super::{Command, Handle, Reply, Submission, Subscription, Wanted, audited, header};
 use crate::access::{Need, Principal, Right};
+use crate::audit::{Act, Origin, Pending};
 
 /// A client that is known. Dropping this tells the core that it has left.
 pub(crate) struct Session {
     handle: Handle,
     who: Principal,
+    origin: Origin,
     connection: ConnectionId,
 }
 
 impl Session {
     pub(super) fn new(handle: Handle, who: Principal) -> Self {
-        Self { connection: ConnectionId(handle.next_id()), handle, who }
+        Self { connection: ConnectionId(handle.next_id()), handle, who, origin: Origin::current() }
     }
 
     pub(crate) fn who(&self) -> &Principal {
@@ -27,7 +29,10 @@ impl Session {
 
     /// Submits requests that came together.
     pub(crate) fn submit(&self, submissions: impl IntoIterator<Item = Submission>) {
-        let admit = |submission| self.handle.admit(&self.who, self.connection, submission);
+        let admit = |submission| {
+            let submission = audited::submission(&self.who, self.origin, submission);
+            self.handle.admit(&self.who, self.connection, submission)
+        };
         let submissions = submissions.into_iter();
         let mut commands = Vec::with_capacity(submissions.size_hint().1.unwrap_or_default());
         commands.extend(submissions.filter_map(admit));
@@ -68,10 +73,18 @@ impl Session {
             );
         };
         self.handle.check(&self.who, Need::In(Right::Write, &keyspace.settings.name))?;
+        let acts = Act::all_of_records(&keyspace.settings.name, &batch.records);
+        let pending = Pending::new(&self.who, self.origin, acts);
         drop(snapshot);
         let (answer, produced) = oneshot::channel();
         self.handle.inbox().push([Command::Produce { batch: Box::new(batch), answer }]);
-        produced.await.map_err(|_| WireError::new(ErrorCode::Failed, "the node has stopped"))
+        let produced = produced
+            .await
+            .map_err(|_| WireError::new(ErrorCode::Failed, "the node has stopped"))?;
+        if let Some(pending) = pending {
+            pending.end(audited::outcome_of_batch(&produced));
+        }
+        Ok(produced)
     }
 
     /// See [`Handle::subscribe`].

@@ -1,11 +1,12 @@
-//! What all parts of the node that do I/O share: the clocks, tasks, threads, log lines that repeat, and how
-//! connections end.
+//! What all parts of the node that do I/O share: the clocks, tasks, threads, the log and its
+//! lines that repeat, and how connections end.
 //!
 //! Only `time.rs` reads clocks.
 
 pub mod allocator;
 mod close_code;
 pub(crate) mod files;
+pub mod log;
 pub(crate) mod process;
 pub(crate) mod repeats;
 pub(crate) mod runtime_thread;

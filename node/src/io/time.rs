@@ -44,7 +44,7 @@ impl Clock {
 }
 
 /// Time since the first call.
-pub(super) fn uptime() -> Duration {
+pub(crate) fn uptime() -> Duration {
     static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::start);
     CLOCK.origin.elapsed()
 }

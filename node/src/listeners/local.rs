@@ -18,10 +18,11 @@ use starling_client::transport::{
 };
 use starling_client::{Client, ClientConfig, ClientError};
 use starling_clock::NodeId;
-use starling_wire::{Header, Request, Response, WireError};
+use starling_wire::{ErrorCode, Header, Request, Response, WireError};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::access::Principal;
+use crate::audit::{self, Act, Outcome};
 use crate::handle::Submission;
 use crate::listeners::Context;
 use crate::listeners::attempt::Attempt;
@@ -136,7 +137,16 @@ impl LocalNode for Local {
     }
 
     fn authorize(&self, request: &Request) -> Result<(), WireError> {
-        self.context.handle.authorize(&self.principal(), request)
+        let who = self.principal();
+        let checked = self.context.handle.authorize(&who, request);
+        // The other node sees only this node's certificate, so the user is named here.
+        let outcome = match &checked {
+            Ok(()) => Outcome::FORWARDED,
+            Err(error) if error.code == ErrorCode::Forbidden => Outcome::FORBIDDEN,
+            Err(_) => Outcome::Refused("not_ready"),
+        };
+        audit::record(&who, Act::all_of(request), outcome);
+        checked
     }
 
     fn served(&self) -> Option<Served> {

@@ -23,9 +23,9 @@ use crate::http_semantics::{client, start};
 use crate::rotation::starling;
 use crate::support::{close_code, code, connect};
 
-const SASL_HANDSHAKE: (i16, i16) = (17, 1);
+pub(crate) const SASL_HANDSHAKE: (i16, i16) = (17, 1);
 const API_VERSIONS: (i16, i16) = (18, 0);
-const SASL_AUTHENTICATE: (i16, i16) = (36, 0);
+pub(crate) const SASL_AUTHENTICATE: (i16, i16) = (36, 0);
 
 fn start_with_kafka(dir: &tempfile::TempDir, security: &str) -> (Node, u16) {
     let [port] = free_ports();
@@ -33,7 +33,7 @@ fn start_with_kafka(dir: &tempfile::TempDir, security: &str) -> (Node, u16) {
     (start(dir, &["node.id=1", &listen, &format!("kafka.security={security}")]), port)
 }
 
-fn dial(port: u16) -> TcpStream {
+pub(crate) fn dial(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream
@@ -53,7 +53,7 @@ fn dial_with(port: u16, tls: &Path) -> StreamOwned<ClientConnection, TcpStream> 
 }
 
 /// Sends a request of Kafka's protocol; returns the body of its answer.
-fn ask(
+pub(crate) fn ask(
     stream: &mut (impl Read + Write),
     (api, version): (i16, i16),
     body: &[u8],
@@ -68,7 +68,7 @@ fn ask(
     Ok(answer.split_off(4))
 }
 
-fn sized(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn sized(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap().to_be_bytes()[..], bytes].concat()
 }
 

@@ -31,6 +31,7 @@ mod indexes;
 mod kafka_protocol;
 mod keyspaces;
 mod life;
+mod logging;
 mod logins;
 mod partition_keys;
 mod releases;

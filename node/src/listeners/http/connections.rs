@@ -11,6 +11,7 @@
 //! - HTTP/2 comes only with TLS. Its connections end when nothing was sent for [`IDLE_TIMEOUT`].
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,6 +72,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// What handlers know of a request's connection.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
+    /// The client's address; `None` if the client has left at once.
+    pub(super) address: Option<SocketAddr>,
     /// It comes over the loopback interface.
     pub(super) is_local: bool,
     /// It is one of those for metrics and health checks.
@@ -162,6 +165,7 @@ async fn converse(
 ) {
     // A socket of IPv6 sees 127.0.0.1 as ::ffff:127.0.0.1.
     let is_local = stream.local_addr().is_ok_and(|it| it.ip().to_canonical().is_loopback());
+    let address = stream.peer_addr().ok();
     let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE);
     // Without these it is only slower, takes more memory, or stays open for longer.
     let _ = stream.set_nodelay(true);
@@ -177,7 +181,7 @@ async fn converse(
         let lacks_tls = tls.is_some() && first != [HANDSHAKE];
         let stream = tcp::Connection::new(stream);
         let (presence, closing) = (stream.presence(), Arc::clone(&closing));
-        let connection = Connection { is_local, is_spare, lacks_tls, presence, closing };
+        let connection = Connection { address, is_local, is_spare, lacks_tls, presence, closing };
         let requests = Requests { routes, connection, has_asked };
         let mut stream = TimeoutStream::new(stream);
         stream.set_write_timeout(Some(WRITE_TIMEOUT));

@@ -30,6 +30,7 @@ use super::protocol::{Pieces, Wire, Writer};
 use super::sasl::Login;
 use super::{Kafka, oversized};
 use crate::access::{Need, Principal, Right};
+use crate::audit::{self, Origin};
 use crate::config::KafkaConfig;
 use crate::io::time::wall_s;
 use crate::io::trust::distrusted;
@@ -80,9 +81,15 @@ pub(super) async fn serve(
     let mut credentials = context.credentials.clone();
     let tls = credentials.borrow_and_update().tcp_server(!security.has_passwords())?;
     let accepting = TlsAcceptor::from(Arc::new(tls)).accept(stream);
-    let stream = tokio::time::timeout(LOGIN_TIMEOUT, accepting).await??;
+    let stream = tokio::time::timeout(LOGIN_TIMEOUT, accepting).await?.inspect_err(|error| {
+        // Errors of TLS have this kind, and those of the network others.
+        if !security.has_passwords() && error.kind() == io::ErrorKind::InvalidData {
+            log_certificate(error);
+        }
+    })?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let login = match chain.first().map(PeerIdentity::of_certificate).transpose()? {
+    let identity = chain.first().map(PeerIdentity::of_certificate).transpose();
+    let login = match identity.inspect_err(log_certificate)? {
         Some(PeerIdentity::Client(name)) => Login::Done(Principal::Named(name)),
         Some(PeerIdentity::Node(node)) => Login::Done(Principal::Peer(node)),
         None => Login::Expected,
@@ -96,6 +103,10 @@ pub(super) async fn serve(
         }
         ended = converse(context, config, stream, presence, login) => ended,
     }
+}
+
+fn log_certificate<E: std::error::Error>(error: &E) {
+    audit::certificate_failed(Origin::current(), &error.to_string());
 }
 
 async fn converse(

@@ -67,6 +67,7 @@ use starling_wire::WireError;
 use tokio::net::TcpListener;
 
 use crate::access::{Need, Right};
+use crate::audit::{self, Act, Listener, Origin};
 use crate::config::{Address, KafkaConfig};
 use crate::envelopes;
 use crate::handle::{Handle, Protocol, Session};
@@ -155,6 +156,17 @@ impl Kafka {
         self.handle.check(self.session.who(), Need::In(right, keyspace))
     }
 
+    /// Whether the client is an admin of a keyspace. If not, the audit trail shows `act` as refused.
+    fn check_admin(&self, act: &'static str, keyspace: &str) -> Result<(), WireError> {
+        self.check(Right::Admin, keyspace)
+            .inspect_err(|_| self.audit(act, keyspace, audit::Outcome::FORBIDDEN))
+    }
+
+    /// Logs an act that the handle does not see as this client's.
+    fn audit(&self, act: &'static str, keyspace: &str, outcome: audit::Outcome) {
+        audit::record(self.session.who(), vec![Act::in_keyspace(act, keyspace)], outcome);
+    }
+
     fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Code> {
         let snapshot = self.handle.snapshot();
         match snapshot.keyspaces.get(name) {
@@ -202,7 +214,9 @@ impl KafkaListener {
                         let (context, config) = (context.clone(), Arc::clone(&config));
                         connections.spawn(workers.serve(stream, move |stream| async move {
                             let _admitted = admitted;
-                            if let Err(error) = connection::serve(&context, config, stream).await {
+                            let origin = Origin::new(Listener::Kafka, Some(address));
+                            let served = origin.scope(connection::serve(&context, config, stream));
+                            if let Err(error) = served.await {
                                 error.log(address);
                             }
                         }));

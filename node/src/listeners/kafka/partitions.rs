@@ -20,16 +20,15 @@ use super::messages::{
 };
 use super::topics::{Outcome, refused, step};
 use super::{Kafka, offsets};
-use crate::access::Right;
 
 /// Partitions of a topic whose records are deleted at the same time.
 const PARTITIONS_AT_ONCE: usize = 32;
 /// Stands for the end of a log.
 const END: i64 = -1;
 
-/// The keyspace of a topic, if this client may change it.
-fn alterable(kafka: &Kafka, name: &str) -> Result<Arc<Keyspace>, Outcome> {
-    kafka.check(Right::Admin, name).map_err(|error| refused(&error))?;
+/// The keyspace of a topic, if this client may change it. `act` is for the audit trail.
+fn alterable(kafka: &Kafka, act: &'static str, name: &str) -> Result<Arc<Keyspace>, Outcome> {
+    kafka.check_admin(act, name).map_err(|error| refused(&error))?;
     kafka.keyspace(name).map_err(|code| (code.for_admin(), None))
 }
 
@@ -60,7 +59,7 @@ pub(super) async fn create(
 
 /// The keyspace of a topic that can grow, and how many partitions it gets.
 fn check(kafka: &Kafka, topic: &GrowTopic) -> Result<(Arc<Keyspace>, u32), Outcome> {
-    let keyspace = alterable(kafka, &topic.name)?;
+    let keyspace = alterable(kafka, "alter keyspace", &topic.name)?;
     let (now, most) = (keyspace.partitions(), kafka.handle.snapshot().partitions);
     let count = u32::try_from(topic.partitions).unwrap_or_default();
     let text = if !keyspace.is_topic() {
@@ -102,7 +101,7 @@ pub(super) async fn delete_records(
 }
 
 fn trimmable(kafka: &Kafka, name: &str) -> Result<Arc<Keyspace>, Code> {
-    let keyspace = alterable(kafka, name).map_err(|(code, _)| code)?;
+    let keyspace = alterable(kafka, "delete records", name).map_err(|(code, _)| code)?;
     let is_compacted = keyspace.settings.kind.compaction_lag_ms().is_some();
     let settings = &keyspace.settings;
     let is_unbounded =

@@ -19,6 +19,7 @@ use super::messages::{
     SaslHandshakeResponse,
 };
 use crate::access::{Access, Principal, Scram};
+use crate::audit::{self, Origin};
 
 /// The mechanisms, preferred ones first.
 const MECHANISMS: [(&str, Mechanism); 3] = [
@@ -81,10 +82,16 @@ impl Login {
         let answer = match self {
             Self::Begun(chosen) => {
                 let text = std::str::from_utf8(&request.bytes).unwrap_or_default();
-                match chosen.mechanism {
+                let name = chosen.claimed_name(text);
+                let has_users = access.has_users();
+                let answer = match chosen.mechanism {
                     Mechanism::Plain => plain(access, text).await,
                     Mechanism::Scram(scram) => chosen.scram(access, scram, text),
+                };
+                if answer.is_none() && has_users {
+                    audit::password_failed(access, Origin::current(), name.as_deref());
                 }
+                answer
             }
             _ => None,
         };
@@ -115,6 +122,14 @@ async fn plain(access: &Access, text: &str) -> Step {
 }
 
 impl Chosen {
+    /// The name under which the client tries to log in with the message `text`.
+    fn claimed_name(&self, text: &str) -> Option<String> {
+        match self.mechanism {
+            Mechanism::Plain => text.split('\0').nth(1).map(str::to_owned),
+            Mechanism::Scram(_) => self.said.as_ref().map(|(name, _)| name.clone()),
+        }
+    }
+
     fn scram(&mut self, access: &Access, scram: Scram, text: &str) -> Step {
         match self.said.take() {
             None => self.first(access, text),

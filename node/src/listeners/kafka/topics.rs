@@ -187,7 +187,7 @@ fn shape(topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
 /// What a topic would be, if it were created beside `count` others.
 fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Outcome> {
     let refusal = |refusal: Refusal| refused(&refusal.into());
-    kafka.check(Right::Admin, &topic.name).map_err(|error| refused(&error))?;
+    kafka.check_admin("create keyspace", &topic.name).map_err(|error| refused(&error))?;
     check_name(&topic.name).map_err(refusal)?;
     // Creating a keyspace that exists with these settings succeeds; creating a topic does not.
     if kafka.keyspace(&topic.name).is_ok() {

@@ -28,6 +28,7 @@ use super::Context;
 use super::relay::{Relay, quota};
 use super::window::Window;
 use crate::access::Principal;
+use crate::audit::{self, Listener, Origin};
 use crate::handle::{Protocol, Session, Submission};
 use crate::io::CloseCode;
 use crate::io::repeats::Repeats;
@@ -91,11 +92,13 @@ impl QuicListener {
 
     async fn serve_here(&self, connection: quinn::Connection) {
         let address = connection.remote_address();
+        let origin = Origin::new(Listener::Quic, Some(address));
         let id = connection.stable_id();
         let who = match PeerIdentity::of_connection(&connection) {
             Ok(PeerIdentity::Node(node)) => Principal::Peer(node),
             Ok(PeerIdentity::Client(name)) => Principal::Named(name),
             Err(error) => {
+                audit::certificate_failed(origin, &error.to_string());
                 if let Some(times) = TURNED_AWAY.note(&error.to_string()) {
                     tracing::warn!(%address, %error, times, "turned a client away");
                 }
@@ -107,7 +110,7 @@ impl QuicListener {
         };
         tracing::debug!(%address, connection = id, "client connected");
         let mut tasks = Tasks::default();
-        let ended = self.serve_streams(who, &connection, &mut tasks).await;
+        let ended = origin.scope(self.serve_streams(who, &connection, &mut tasks)).await;
         self.links().remove(&id);
         match ended {
             Ok(()) => CloseCode::Done.close(&connection),

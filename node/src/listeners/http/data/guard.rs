@@ -18,7 +18,7 @@ use std::net::IpAddr;
 
 use axum::extract::{Extension, Request, State};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -27,6 +27,7 @@ use super::Data;
 use super::identity::{CLUSTER, Identity};
 use super::problem::Problem;
 use crate::access::{Access, Principal};
+use crate::audit::{self, Act, Listener, Origin, Outcome};
 use crate::config::{HttpConfig, HttpData};
 use crate::listeners::http::connections::Connection;
 use crate::listeners::local::acting_as;
@@ -105,18 +106,52 @@ async fn serve(data: &Data, connection: &Connection, request: Request, next: Nex
         Some(Shown::Password { name, .. }) => access.has_read(name),
         Some(Shown::Token(_)) | None => access.has_users(),
     };
-    match identify(access, shown).await {
+    let origin = Origin::new(Listener::Http, connection.address);
+    match identify(access, shown.as_ref()).await {
         // It may have repeated the write elsewhere, and gone on from there.
         Some(_) if connection.presence.has_left() && !request.method().is_safe() => {
             Problem::overloaded("the client left before its request was read").into_response()
         }
-        Some(who) => acting_as(who, next.run(request)).await,
+        Some(who) => origin.scope(serve_as(who, request, next)).await,
         None if !has_users => {
             let detail = "the node has not read the users yet: try again, or use another node";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", detail).into_response()
         }
-        None => unknown_user(request.headers()),
+        None => {
+            match &shown {
+                Some(Shown::Password { name, .. }) => {
+                    audit::password_failed(access, origin, Some(name.as_str()));
+                }
+                Some(Shown::Token(_)) => audit::login_failed(origin, "token", None),
+                None if request.headers().contains_key(header::AUTHORIZATION) => {
+                    audit::login_failed(origin, "unreadable", None);
+                }
+                // Browsers first ask without credentials.
+                None => {}
+            }
+            unknown_user(request.headers())
+        }
     }
+}
+
+/// Serves a known client. Routes refuse a client that lacks a right before they make a request of
+/// the node, so the audit trail learns of that here.
+async fn serve_as(who: Principal, request: Request, next: Next) -> Response {
+    if request.method().is_safe() {
+        return acting_as(who, next.run(request)).await;
+    }
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let response = acting_as(who.clone(), next.run(request)).await;
+    if response.status() == StatusCode::FORBIDDEN {
+        let act = Act::new("request").about(&format!("{method} {}", path_without_key(&uri)));
+        audit::record(&who, vec![act], Outcome::FORBIDDEN);
+    }
+    response
+}
+
+/// At most `/v1/keyspaces/{keyspace}/{resource}`.
+fn path_without_key(uri: &Uri) -> String {
+    uri.path().split('/').take(5).collect::<Vec<_>>().join("/")
 }
 
 /// What a client shows to say who it is.
@@ -139,14 +174,14 @@ impl Shown {
 }
 
 /// The client; `None` if it has to show another password or token.
-async fn identify(access: &Access, shown: Option<Shown>) -> Option<Principal> {
+async fn identify(access: &Access, shown: Option<&Shown>) -> Option<Principal> {
     if !access.is_enabled() {
         return Some(Principal::Anonymous);
     }
     match shown? {
-        Shown::Token(token) => access.user_of(&token).map(Principal::Named),
+        Shown::Token(token) => access.user_of(token).map(Principal::Named),
         Shown::Password { name, password } => {
-            access.is_password(&name, &password).await.then_some(Principal::Named(name))
+            access.is_password(name, password).await.then(|| Principal::Named(name.clone()))
         }
     }
 }

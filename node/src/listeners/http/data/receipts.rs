@@ -23,6 +23,7 @@ use super::Data;
 use super::idempotency::IdempotencyKey;
 use super::problem::Problem;
 use crate::access::Principal;
+use crate::audit::Origin;
 use crate::listeners::attempt::Attempt;
 use crate::listeners::local::{acting_as, principal};
 
@@ -111,7 +112,8 @@ pub(super) async fn once(
     let answer = receipt.answer(content, Request::from_parts(head, Body::from(body)), next);
     let lost = |_| Problem::new(StatusCode::GATEWAY_TIMEOUT, "Failed", "the node is stopping");
     let attempt = Attempt::current().expect("`limits.rs` has begun one for every change");
-    tokio::spawn(acting_as(who, attempt.carry_out(Box::pin(answer)))).await.map_err(lost)
+    let work = acting_as(who, attempt.carry_out(Box::pin(answer)));
+    tokio::spawn(Origin::current().scope(work)).await.map_err(lost)
 }
 
 fn hash(parts: &[&[u8]]) -> u128 {

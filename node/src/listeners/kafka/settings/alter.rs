@@ -17,7 +17,7 @@ use super::{
     BROKER, Kept, Own, Retention, TOPIC, check, check_ttl, compaction_lag_ms, log_ignored, own_of,
     parse, to_keep, ttl_ms,
 };
-use crate::access::Right;
+use crate::audit;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
     AlterConfigsRequest, AlterConfigsResponse, AlteredResource, Code,
@@ -140,7 +140,7 @@ async fn edit_topic(
     edit: &Edit,
     only_checks: bool,
 ) -> Result<(), Outcome> {
-    kafka.check(Right::Admin, name).map_err(|error| refused(&error))?;
+    kafka.check_admin("alter topic", name).map_err(|error| refused(&error))?;
     for _ in 0..ATTEMPTS_MAX {
         let keyspace = kafka.keyspace(name).map_err(|code| (code.for_admin(), None))?;
         let kept = Kept::read(kafka, keyspace.id, Level::Quorum).await?;
@@ -151,7 +151,11 @@ async fn edit_topic(
         if only_checks {
             return Ok(());
         }
-        if kept.replace(kafka, keyspace.id, &to_keep(&own, spec.kind)).await? {
+        // The node stores these settings in its own name.
+        let record = |outcome| kafka.audit("alter topic", name, outcome);
+        let replaced = kept.replace(kafka, keyspace.id, &to_keep(&own, spec.kind)).await;
+        if replaced.inspect_err(|_| record(audit::Outcome::UNKNOWN))? {
+            record(audit::Outcome::OK);
             log_ignored(name, &own, spec.kind);
             alter_keyspace(kafka, &keyspace, edit, Retention::of_topic(&own, spec.kind)).await?;
             if keyspace.is_topic() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
