@@ -4,12 +4,41 @@ kind: Service
 metadata: { name: starling }
 spec:
   clusterIP: None
-  # A new node is ready only once it has found the others, by these names.
+  # A new node is ready only once it has found the others. So here and below, names resolve before that.
   publishNotReadyAddresses: true
   selector: { app: starling }
   ports:
     - { name: quic, port: 7400, protocol: UDP }
     - { name: http, port: 7400, protocol: TCP }
+---
+# A name for each node that works in any namespace and can be in a certificate. The pod's own name, such as
+# starling-1.starling, cannot: in certificates, names that end in .starling identify nodes and clients.
+apiVersion: v1
+kind: Service
+metadata: { name: starling-1 }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: starling-1 }
+  ports: [ { name: quic, port: 7400, protocol: UDP }, { name: http, port: 7400, protocol: TCP } ]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: starling-2 }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: starling-2 }
+  ports: [ { name: quic, port: 7400, protocol: UDP }, { name: http, port: 7400, protocol: TCP } ]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: starling-3 }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: starling-3 }
+  ports: [ { name: quic, port: 7400, protocol: UDP }, { name: http, port: 7400, protocol: TCP } ]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -63,12 +92,13 @@ spec:
             - { name: STARLING_TLS__DIR, value: "/tls/$(STARLING_NODE__ID)" }
             - { name: STARLING_CLUSTER__NAME, value: starling }
             - name: STARLING_CLUSTER__MEMBERS
-              value: 1@starling-1.starling:7400,2@starling-2.starling:7400,3@starling-3.starling:7400
+              value: 1@starling-1:7400,2@starling-2:7400,3@starling-3:7400
             # For probes and metrics. Data is served only over the loopback interface.
             - { name: STARLING_HTTP__LISTEN, value: "0.0.0.0:7400" }
           # There is no liveness probe, which would end a long recovery.
           readinessProbe: { httpGet: { path: /health/ready, port: 7400 }, periodSeconds: 5, timeoutSeconds: 3 }
-          resources: { requests: { cpu: "1", memory: 2Gi } }
+          # The limit leaves room for all buffers at once (docs/sizing.md). The node sizes its cache by it.
+          resources: { requests: { cpu: "1", memory: 2Gi }, limits: { memory: 3Gi } }
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ ALL ] } }
           volumeMounts:
             - { name: data, mountPath: /data }

@@ -8,8 +8,8 @@
 //! - Every command ends in an exit code ([`exit`]; those of `node` are in its help), and every
 //!   error in a text that says what to do.
 //! - A command that talks to a cluster is a client like any other: it uses `starling-client`. Only
-//!   `node` runs a node and `cert` creates keys, besides `demo`, and only `storage` accesses a data directory
-//!   otherwise.
+//!   `node` runs a node and only `cert` and `setup` create keys, besides `demo`, and only `storage`
+//!   accesses a data directory otherwise.
 
 pub mod append;
 mod backup;
@@ -36,6 +36,7 @@ pub mod input;
 pub mod keyspace;
 pub mod node;
 mod node_changes;
+mod node_log;
 pub mod output;
 #[cfg(test)]
 #[path = "../../core/src/testing/page.rs"]
@@ -46,6 +47,7 @@ mod remarks;
 pub mod resume;
 pub mod ring;
 pub mod rows;
+mod setup;
 pub mod status;
 pub mod storage;
 pub mod table;
@@ -83,7 +85,8 @@ and use it from another, in the same directory:
   starling changes --follow
 
 `starling demo` starts a cluster of three nodes with sample data. In a checkout,
-`scripts/cluster up` starts a cluster that keeps its data.";
+`scripts/cluster up` starts a cluster that keeps its data. `starling setup` prepares one for
+several machines.";
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -115,6 +118,14 @@ pub struct Cli {
 enum Command {
     /// Run a node.
     Node(Box<node::NodeArgs>),
+    /// Write the certificates and settings of a new, secured cluster.
+    ///
+    /// Creates a directory with a folder for each node, a certificate for the first admin, and the
+    /// cluster's certificate authority. From their first start, the nodes require TLS and a login
+    /// over QUIC, HTTP and Kafka's protocol. Prints the steps to follow.
+    ///
+    /// For example: `starling setup --dir orders 192.0.2.1@a 192.0.2.2@b 192.0.2.3@c`
+    Setup(Box<setup::SetupArgs>),
     /// Run a cluster of three nodes with sample data and a light load, until Ctrl-C.
     ///
     /// Prints the addresses of the web console, the HTTP API and the Kafka listener, and how to add
@@ -157,8 +168,9 @@ enum Command {
 }
 
 /// Commands that connect to nothing, with the connection options that their help omits.
-const OFFLINE: [(&str, &[&str]); 6] = [
+const OFFLINE: [(&str, &[&str]); 7] = [
     ("node", &["connect", "tls", "timeout", "json"]),
+    ("setup", &["connect", "tls", "timeout"]),
     ("demo", &["connect", "tls", "timeout"]),
     ("cert", &["connect", "tls", "timeout"]),
     ("storage", &["connect", "tls", "timeout"]),
@@ -196,6 +208,7 @@ impl Cli {
         let out = Out::new(self.connect.json);
         let done = match self.command {
             Command::Node(arguments) => return arguments.run(),
+            Command::Setup(arguments) => setup::run(&arguments, out, time::wall_s()),
             Command::Cert(arguments) => cert::run(&arguments, out, time::wall_s()),
             Command::Storage(arguments) => storage::run(arguments, out),
             Command::Completions { shell } => completions(shell, out),

@@ -1,0 +1,199 @@
+//! [`Plan`]: the nodes of a new cluster, and the text of their settings.
+
+use std::path::{Path, PathBuf};
+
+use super::host::Host;
+
+/// The file of a node's settings, in its folder.
+pub(super) const SETTINGS: &str = "node.toml";
+/// The directory of its certificates and secrets, in its folder.
+pub(super) const TLS: &str = "tls";
+/// The file with the token for `/metrics`.
+pub(super) const TOKEN: &str = "metrics.token";
+
+/// A founding member.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) id: u64,
+    pub(super) host: Host,
+    kafka_port: u16,
+}
+
+impl Node {
+    pub(super) fn folder(&self) -> String {
+        format!("node-{}", self.id)
+    }
+
+    /// For QUIC and HTTP.
+    pub(super) fn address(&self) -> String {
+        self.host.at(self.host.port)
+    }
+
+    pub(super) fn kafka_address(&self) -> String {
+        self.host.at(self.kafka_port)
+    }
+}
+
+/// Numbers the hosts, and gives each a port for Kafka's clients that is free on its machine.
+///
+/// # Errors
+/// Why these nodes could not run together, for people.
+pub(super) fn nodes(hosts: &[Host], first_kafka_port: u16) -> Result<Vec<Node>, String> {
+    if hosts.iter().any(Host::is_loopback) && !hosts.iter().all(Host::is_loopback) {
+        return Err("other machines cannot reach a loopback address: name the machine".to_owned());
+    }
+    let mut nodes = Vec::<Node>::new();
+    for (id, host) in (1..).zip(hosts) {
+        let is_neighbour = |other: &Host| other.shares_machine_with(host);
+        if nodes.iter().any(|node| node.host.name == host.name && node.host.port == host.port) {
+            let address = host.at(host.port);
+            return Err(format!("{address} is named twice: give each node its own host or port"));
+        }
+        let is_free = |port: &u16| {
+            !hosts.iter().any(|other| is_neighbour(other) && other.port == *port)
+                && !nodes.iter().any(|node| is_neighbour(&node.host) && node.kafka_port == *port)
+        };
+        let kafka_port = (first_kafka_port..=u16::MAX).find(is_free);
+        let kafka_port = kafka_port.ok_or("--kafka-port leaves no port for some nodes")?;
+        nodes.push(Node { id, host: host.clone(), kafka_port });
+    }
+    Ok(nodes)
+}
+
+/// Everything that the settings depend on.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) cluster: String,
+    pub(super) admin: String,
+    /// At least one.
+    pub(super) nodes: Vec<Node>,
+    pub(super) config_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
+}
+
+impl Plan {
+    /// Where the contents of a node's folder belong on its machine.
+    pub(super) fn config_dir_of(&self, node: &Node) -> PathBuf {
+        self.own_dir(&self.config_dir, node)
+    }
+
+    /// `dir`, or a directory below it if any nodes share a machine.
+    fn own_dir(&self, dir: &Path, node: &Node) -> PathBuf {
+        let has_neighbour = |one: &Node| {
+            self.nodes.iter().any(|it| it.id != one.id && it.host.shares_machine_with(&one.host))
+        };
+        if self.nodes.iter().any(has_neighbour) { dir.join(node.folder()) } else { dir.to_owned() }
+    }
+
+    /// All addresses of the machine, because a host may stand for an address that is translated.
+    fn listen_address(&self, node: &Node, port: u16) -> String {
+        if node.host.is_loopback() {
+            node.host.at(port)
+        } else if self.nodes.iter().any(|it| it.host.is_ipv6()) {
+            format!("[::]:{port}")
+        } else {
+            format!("0.0.0.0:{port}")
+        }
+    }
+
+    /// The configuration file of a node.
+    pub(super) fn settings(&self, node: &Node) -> String {
+        let quoted = |text: &str| toml::Value::from(text).to_string();
+        let quoted_path = |path: PathBuf| quoted(&path.to_string_lossy());
+        let mut members = String::new();
+        for member in &self.nodes {
+            let (id, address) = (member.id, member.address());
+            let zone = quoted(&member.host.zone);
+            members += &format!("  {{ id = {id}, address = \"{address}\", zone = {zone} }},\n");
+        }
+        let tls = self.config_dir_of(node).join(TLS);
+        format!(
+            r#"# `starling node --print-config` lists all settings with their defaults.
+
+[node]
+id = {id}
+data_dir = {data_dir}
+listen = "{listen}"
+
+[cluster]
+name = {cluster}
+members = [
+{members}]
+
+[tls]
+dir = {tls_dir}
+
+[access]
+enabled = true
+admins = [{admin}]
+
+[http]
+listen = "{listen}"
+advertise = "{address}"
+data = "everyone"     # with a password or a token, because access is enabled
+tls = true
+metrics_token_file = {token}
+
+[kafka]
+listen = "{kafka_listen}"
+advertise = "{kafka_address}"
+security = "sasl_ssl"
+
+[log]
+level = "info"
+"#,
+            id = node.id,
+            data_dir = quoted_path(self.own_dir(&self.data_dir, node)),
+            listen = self.listen_address(node, node.host.port),
+            cluster = quoted(&self.cluster),
+            token = quoted_path(tls.join(TOKEN)),
+            tls_dir = quoted_path(tls),
+            admin = quoted(&self.admin),
+            address = node.address(),
+            kafka_listen = self.listen_address(node, node.kafka_port),
+            kafka_address = node.kafka_address(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_node::config::{Config, KafkaSecurity};
+
+    use super::*;
+
+    fn configs(hosts: &[&str]) -> Result<Vec<Config>, String> {
+        let hosts: Vec<Host> = hosts.iter().map(|host| host.parse().unwrap()).collect();
+        let plan = Plan {
+            cluster: "a \"shop\"".to_owned(),
+            admin: "ann".to_owned(),
+            nodes: nodes(&hosts, 9092)?,
+            config_dir: "/etc/starling".into(),
+            data_dir: "/data".into(),
+        };
+        Ok(plan.nodes.iter().map(|node| toml::from_str(&plan.settings(node)).unwrap()).collect())
+    }
+
+    #[test]
+    fn every_listener_of_every_node_needs_tls_and_a_login() {
+        for config in configs(&["192.0.2.1@a", "192.0.2.2@b", "db-3.example.com@c"]).unwrap() {
+            config.validate().unwrap();
+            assert!(config.access.enabled && config.http.tls);
+            assert!(config.http.metrics_token_file.is_some());
+            assert_eq!(config.kafka.security, KafkaSecurity::SaslSsl);
+            assert_eq!(config.kafka.listen.unwrap().as_str(), "0.0.0.0:9092");
+            assert_eq!(config.node.data_dir, Path::new("/data"));
+            assert_eq!(config.cluster.members.0[2].zone, "c");
+        }
+    }
+
+    #[test]
+    fn nodes_of_one_machine_get_their_own_ports_and_directories() {
+        let second = configs(&["db:7400", "db:9093"]).unwrap().remove(1);
+        assert_eq!(second.kafka.advertise.unwrap().as_str(), "db:9094");
+        assert_eq!(second.node.data_dir, Path::new("/data/node-2"));
+        assert_eq!(second.tls.dir.unwrap(), Path::new("/etc/starling/node-2/tls"));
+        assert!(configs(&["db", "DB:7400"]).unwrap_err().contains("named twice"));
+        assert!(configs(&["db", "localhost"]).unwrap_err().contains("loopback"));
+    }
+}
