@@ -200,7 +200,8 @@ impl Routing {
     /// How likely a node is to answer; `has_failed`: it failed recently.
     pub(crate) fn standing(&self, node: NodeId, has_failed: bool) -> Standing {
         let told = self.standing.get(&node).copied().unwrap_or(Standing::Doubtful);
-        if has_failed { Standing::Bad } else { told }
+        let is_ailing = || self.local.as_ref().is_some_and(|local| local.is_ailing(node));
+        if has_failed || is_ailing() { Standing::Bad } else { told }
     }
 
     /// The best node that is not in `tried`: by standing, then the node that the client runs in,

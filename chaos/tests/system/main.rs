@@ -7,6 +7,7 @@ mod large_values;
 mod life;
 mod read_model;
 mod real;
+mod round_trips;
 mod scenarios;
 mod streams;
 mod verify;

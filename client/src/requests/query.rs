@@ -66,6 +66,9 @@ impl FromStr for QueryCursor {
 /// A read of the rows whose indexed field is in a range, ordered by the field and then by key. Read
 /// them page by page with [`Query::pages`], or all at once with [`Query::collect`]. A range matches
 /// only values of the same type as its bounds.
+///
+/// A row whose field changes within the range during the query is not missed, but may come out of
+/// order, or more than once.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read until pages are asked for"]
 pub struct Query {
@@ -138,7 +141,7 @@ impl Query {
     }
 
     /// Sets the maximum number of rows per page, at least 1. A page never has more than 1,000 rows,
-    /// which is the default, or more than about 1 MiB.
+    /// which is the default, or more than about 1 MiB. It also ends after about 250 ms.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.wanted.limit = rows;
         self

@@ -63,7 +63,7 @@ impl Scan {
     shared_options!();
 
     /// Sets the number of rows per page, 1 to 10,000. Default: 1,000. A page also ends at about 1
-    /// MiB.
+    /// MiB, or after about 250 ms.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size = rows;
         self

@@ -30,6 +30,12 @@ pub trait LocalNode: Debug + Send + Sync {
     /// Whether requests go to this node first. Otherwise they are routed as by any client.
     fn is_preferred(&self) -> bool;
 
+    /// Whether this node knows that `node`, which may be itself, is silent or has a stalled disk. It
+    /// learns that long before the client's next refresh of the topology.
+    fn is_ailing(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Checks a request before it is sent to another node, which sees only this node's certificate.
     ///
     /// # Errors

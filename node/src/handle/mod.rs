@@ -25,6 +25,7 @@ mod inbox;
 pub(crate) mod metrics;
 mod missing_topics;
 mod session;
+mod short_gets;
 pub(crate) mod slow;
 mod snapshot;
 mod subscription;

@@ -1,24 +1,32 @@
 //! Waits for an index to catch up with its keyspace.
+//!
+//! A client gets `Freshness::Offsets` to ask again with, and passes it back unread. It has the end of
+//! each partition's log, and then the time at which those were asked for.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use starling_client::{ClientError, HybridTime, NodeId, Stamp, Start};
-use starling_wire::{Freshness, IndexResponse};
+use starling_wire::codec::Blob;
+use starling_wire::{Freshness, IndexResponse, LogFrom, LogItem, LogRequest};
 
 use super::Index;
-use super::layout::Stage;
+use super::layout::{Progress, Stage};
+use crate::access::Principal;
+use crate::handle::{Item, Wanted};
 
 /// How long a node waits for an index before it answers that the index is behind. A client would
 /// treat a long silence as a failure.
-pub(super) const WAIT: Duration = Duration::from_millis(500);
+pub(super) const WAIT: Duration = Duration::from_millis(300);
 const POLL_FIRST: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(20);
+/// No event has this stamp, so a subscription from it starts at the end of each log, and waits there
+/// until all earlier writes have arrived.
+const END: Stamp = Stamp::new(HybridTime::MAX, NodeId(0));
 
 /// Waits until the index has reached `stage` in all partitions, and is as fresh as requested.
-/// Returns `None` then, or the answer `Behind` if the wait runs out.
-///
-/// `Freshness::Now` is replaced by the current ends of the logs, so that a retry waits for the same
-/// offsets.
+/// Returns `None` then, or the answer `Behind` if the wait runs out. `freshness` is [fixed](fix).
 pub(super) async fn wait(
     index: &Index,
     freshness: &mut Freshness,
@@ -28,23 +36,98 @@ pub(super) async fn wait(
     let overdue = tokio::time::sleep(WAIT.min(timeout / 2));
     let mut pause = POLL_FIRST;
     tokio::pin!(overdue);
-    if *freshness == Freshness::Now {
-        // No event has this stamp, so the subscription starts at the end of each log, and waits
-        // there until all earlier writes have arrived.
-        *freshness = Freshness::Offsets(
-            index.ends(Start::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)))).await?.into(),
-        );
-    }
-    let ends = if let Freshness::Offsets(ends) = &freshness { &ends[..] } else { &[] };
+    *freshness = fix(index, freshness).await?;
     loop {
         let progress = index.progress().await?;
-        let is_building = progress.iter().any(|it| it.is_none_or(|it| it.stage < stage));
-        if !is_building && progress.iter().flatten().zip(ends).all(|(it, end)| *end <= it.next) {
+        if has_reached(&progress, freshness, stage) {
             return Ok(None);
         }
         if tokio::time::timeout(pause, &mut overdue).await.is_ok() {
+            let is_building = !has_reached(&progress, &Freshness::Any, stage);
             return Ok(Some(IndexResponse::Behind { freshness: freshness.clone(), is_building }));
         }
         pause = (2 * pause).min(POLL_MAX);
     }
+}
+
+/// Whether all partitions have reached `stage`, and the offsets of `freshness` if it has some.
+pub(super) fn has_reached(
+    progress: &[Option<Progress>],
+    freshness: &Freshness,
+    stage: Stage,
+) -> bool {
+    let ends = if let Freshness::Offsets(ends) = freshness { &ends[..] } else { &[] };
+    progress.iter().all(|it| it.is_some_and(|it| stage <= it.stage))
+        && progress.iter().flatten().zip(ends).all(|(it, end)| *end <= it.next)
+}
+
+/// Replaces `Freshness::Now` by the current ends of the logs, so that a retry waits for the same
+/// offsets.
+pub(super) async fn fix(index: &Index, freshness: &Freshness) -> Result<Freshness, ClientError> {
+    if *freshness != Freshness::Now {
+        return Ok(freshness.clone());
+    }
+    let time = index.times().await.start;
+    let ends = ends(index).await?;
+    Ok(Freshness::Offsets(ends.into_values().chain([time.packed()]).collect()))
+}
+
+/// The stamp up to which an index has all changes, once it has reached this fixed `freshness`.
+pub(super) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
+    let Freshness::Offsets(numbers) = freshness else { return None };
+    let time = HybridTime::from_packed(*numbers.0.get(index.described.partitions() as usize)?)?;
+    Some(Stamp::new(time, NodeId(u64::MAX)))
+}
+
+/// Where each log ends, once it has all writes that were acknowledged before.
+async fn ends(index: &Index) -> Result<BTreeMap<u32, u64>, ClientError> {
+    let snapshot = index.handle.snapshot();
+    let is_here = |it: &u32| snapshot.homes(&index.described, *it).contains(&snapshot.node);
+    let (here, elsewhere): (Vec<u32>, Vec<u32>) =
+        (0..index.described.partitions()).partition(is_here);
+    let of_here = async {
+        let mut ends = ends_here(index, &here).await;
+        let left: Vec<u32> = here.iter().copied().filter(|it| !ends.contains_key(it)).collect();
+        ends.extend(index.ends(Start::Stamp(END), &left).await?);
+        Ok::<_, ClientError>(ends)
+    };
+    let (mut ends, others) = try_join(of_here, index.ends(Start::Stamp(END), &elsewhere)).await?;
+    ends.extend(others);
+    Ok(ends)
+}
+
+/// The ends that this node's own replica can have confirmed. The client library would ask any replica,
+/// and then compare it with another, which takes two more round trips.
+async fn ends_here(index: &Index, partitions: &[u32]) -> BTreeMap<u32, u64> {
+    let mut ends = BTreeMap::new();
+    if partitions.is_empty() {
+        return ends;
+    }
+    let request = LogRequest {
+        keyspace: index.described.id.0,
+        partitions: partitions.iter().map(|it| (*it, LogFrom::Stamp(END.into()))).collect(),
+        prefix: Blob::default(),
+        action: None,
+        hidden: false,
+        watermarks: false,
+        follow: false,
+    };
+    let mut refused = BTreeSet::new();
+    let mut subscription = index.handle.subscribe(&Principal::Node, Wanted::Logs(request));
+    while let Some(Item::Log(item)) = subscription.next().await {
+        match &*item {
+            LogItem::Batches(batches) => {
+                ends.extend(batches.iter().map(|it| (it.partition, it.next)))
+            }
+            LogItem::Gap { partition, .. } | LogItem::Refused { partition, .. } => {
+                refused.insert(*partition);
+            }
+            LogItem::End => {
+                ends.retain(|partition, _| !refused.contains(partition));
+                return ends;
+            }
+            LogItem::Error(_) => break,
+        }
+    }
+    BTreeMap::new()
 }

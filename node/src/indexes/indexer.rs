@@ -19,7 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use starling_client::{
-    Action, ChangeStream, ChangesEvent, ClientError, Cursor, ErrorCode, Level, Version,
+    Action, ChangeStream, Changes, ChangesEvent, ClientError, Cursor, ErrorCode, Level, NodeId,
+    Version,
 };
 use starling_core::Keyspace;
 use starling_core::keyspaces::IndexSpec;
@@ -28,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use super::layout::{self, Keys, Stage, VALUE_BYTES_MAX, Value};
 use super::writer::{Batch, KEYS_MAX, Writer};
-use super::{Index, Service, refused};
+use super::{Index, Service, ailing, refused};
 use crate::io::repeats::Repeats;
 
 /// Start partial batches this many batch durations apart. Each batch costs a cut, so this makes
@@ -39,10 +40,14 @@ const INTERVAL_MS: (u64, u64) = (20, 500);
 /// The least time to collect changes, so that a batch gets those that have queued up at their node
 /// meanwhile.
 const LINGER_MIN: Duration = Duration::from_millis(2);
-const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// The pause after an error, in milliseconds. It doubles while errors follow each other closely.
+const RETRY_PAUSE_MS: (u64, u64) = (20, 300);
+/// An indexer that has run for this long before an error takes the shortest pause, in milliseconds.
+const STEADY_MS: u64 = 2000;
 /// How often an idle indexer checks whether a stalled indexer has overwritten the published
-/// progress.
-const IDLE: Duration = Duration::from_secs(3);
+/// progress. That happens mostly when a member recovers, so the interval is short at first, and doubles.
+const IDLE_FIRST: Duration = Duration::from_millis(200);
+const IDLE_MAX: Duration = Duration::from_secs(3);
 /// How many values are read concurrently. They may be large.
 const LARGE_READS: usize = 2;
 
@@ -53,6 +58,10 @@ struct Indexer<'a> {
     index: Index,
     writer: Writer,
     changes: ChangeStream,
+    /// The members that were ailing when `changes` began.
+    ailing: Vec<NodeId>,
+    /// How long to wait for an event before the published progress is checked.
+    idle: Duration,
 }
 
 /// Indexes one partition forever, and resumes from the stored state after each error.
@@ -62,7 +71,10 @@ pub(super) async fn run(
     spec: IndexSpec,
     partition: u32,
 ) {
+    let handle = &service.context.handle;
+    let mut pause_ms = RETRY_PAUSE_MS.0;
     loop {
+        let began = handle.mono();
         let indexing = async {
             Indexer::resume(&service, service.open(&source, &spec).await?, partition)
                 .await?
@@ -77,8 +89,17 @@ pub(super) async fn run(
             let index = &spec.name;
             tracing::warn!(keyspace, index, partition, %error, times, "an index cannot follow its keyspace: it is tried again");
         }
-        sleep(RETRY_PAUSE).await;
+        if STEADY_MS <= handle.mono().since_ms(began) {
+            pause_ms = RETRY_PAUSE_MS.0;
+        }
+        sleep(Duration::from_millis(pause_ms)).await;
+        pause_ms = (2 * pause_ms).min(RETRY_PAUSE_MS.1);
     }
+}
+
+/// The changes of one partition. Hidden events are included, so that the progress advances past them.
+fn changes_of(index: &Index, partition: u32) -> Changes {
+    index.source.changes().partitions([partition]).with_hidden()
 }
 
 impl<'a> Indexer<'a> {
@@ -88,14 +109,14 @@ impl<'a> Indexer<'a> {
         partition: u32,
     ) -> Result<Self, ClientError> {
         let writer = Writer::open(index.entries.clone(), partition).await?;
-        // Include hidden events, so that the progress advances past them.
-        let mut changes = index.source.changes().partitions([partition]).with_hidden();
+        let ailing = ailing::members(&index.handle.snapshot());
+        let mut changes = changes_of(&index, partition);
         if writer.version.is_some() {
             changes =
                 changes.resume(writer.state.checkpoint.parse().map_err(|_| layout::foreign())?);
         }
         let changes = index.subscribe(changes).await?;
-        Ok(Self { service, index, writer, changes })
+        Ok(Self { service, index, writer, changes, ailing, idle: IDLE_FIRST })
     }
 
     /// Follows the log and builds the index. Returns only with an error.
@@ -106,11 +127,8 @@ impl<'a> Indexer<'a> {
         loop {
             let mut batch = Batch::default();
             if self.writer.state.progress.stage == Stage::Ready {
-                let Ok(event) = timeout(IDLE, self.changes.next()).await else {
-                    self.check_progress().await?;
-                    continue;
-                };
-                self.take(event?, &mut batch)?;
+                let event = self.next_event().await?;
+                self.take(event, &mut batch)?;
             }
             let is_ready = self.writer.state.progress.stage == Stage::Ready;
             let linger = if is_ready { handle.time_until(due) } else { Duration::ZERO };
@@ -128,6 +146,32 @@ impl<'a> Indexer<'a> {
             due = began.plus_ms(
                 (SPACING * handle.mono().since_ms(began)).clamp(INTERVAL_MS.0, INTERVAL_MS.1),
             );
+        }
+    }
+
+    /// Waits for the next event, and meanwhile looks after the subscription and the published progress.
+    /// All events so far must be committed.
+    async fn next_event(&mut self) -> Result<Option<ChangesEvent>, ClientError> {
+        loop {
+            let waited = tokio::select! {
+                biased;
+                () = ailing::changed(&self.index.handle, &self.ailing) => None,
+                waited = timeout(self.idle, self.changes.next()) => Some(waited),
+            };
+            match waited {
+                Some(Ok(event)) => return event,
+                Some(Err(_)) => {
+                    self.check_progress().await?;
+                    self.idle = (2 * self.idle).min(IDLE_MAX);
+                }
+                None => {
+                    self.ailing = ailing::members(&self.index.handle.snapshot());
+                    self.idle = IDLE_FIRST;
+                    let changes = changes_of(&self.index, self.writer.keys.0);
+                    let changes = changes.resume(self.changes.checkpoint());
+                    self.changes = self.index.subscribe(changes).await?;
+                }
+            }
         }
     }
 

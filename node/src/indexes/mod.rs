@@ -8,17 +8,30 @@
 //! supervisor  runs the indexers of the partitions whose first replica this node is
 //! requests    creates, drops and lists indexes, and erases their old entries
 //! freshness   waits for an index to catch up
-//! query       merges the entries of all partitions, and reads their rows
+//! query       answers a page of a query, with the help of the next five
+//! range       the values that a query asks for
+//! cursor      where a query continues
+//! entries     merges the entries of all partitions
+//! rows        reads the rows of entries
+//! moves       finds the rows whose entries have moved past a query
+//! ailing      keeps subscriptions away from members that fall silent or stall
 //! ```
 
+mod ailing;
+mod cursor;
+mod entries;
 mod freshness;
 mod indexer;
 mod layout;
+mod moves;
 mod query;
+mod range;
 mod requests;
+mod rows;
 mod supervisor;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,7 +40,8 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use starling_client::transport::{Caller, LargeFrameBudget};
 use starling_client::{
-    ChangeStream, Changes, Client, ClientError, ErrorCode, Keyspace, Level, WireError,
+    ChangeStream, Changes, Client, ClientError, ErrorCode, HybridTime, Keyspace, Level, Start,
+    WireError,
 };
 use starling_core::keyspaces::IndexSpec;
 use starling_storage::json::Field;
@@ -36,7 +50,7 @@ use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::task::LocalSet;
 
 use crate::access::Principal;
-use crate::handle::{Submission, header};
+use crate::handle::{Handle, Submission, header};
 use crate::io::runtime_thread::RuntimeThread;
 use crate::listeners::attempt::Attempt;
 use crate::listeners::{Context, local};
@@ -50,10 +64,14 @@ const REQUESTS_MAX: usize = 32;
 const TIMEOUT_MS_MAX: u32 = 30_000;
 /// How many indexers may read or write a batch at the same time.
 const BATCHES_MAX: usize = 8;
-/// How many queries may read rows at the same time.
+/// How many queries may read long rows at the same time.
 const READERS_MAX: usize = 4;
 /// The memory for large answers, in bytes. Changes get the same amount again.
 const LARGE_BYTES: usize = 128 << 20;
+/// How far the cluster time that the core publishes may be from the core's own, in milliseconds.
+const TIME_DOUBT_MS: u64 = 2;
+/// The error of a node that has given up its duties.
+const STALLED: &str = "the node's disk is stalled: use another node";
 
 /// What indexers and requests share.
 struct Service {
@@ -66,6 +84,7 @@ struct Service {
 
 /// An index, with handles to the two keyspaces involved.
 struct Index {
+    handle: Handle,
     client: Client,
     field: Field,
     /// The core's description of the source keyspace.
@@ -112,6 +131,7 @@ impl Service {
         let client = self.client().await?.clone();
         Ok(Index {
             field: spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?,
+            handle: self.context.handle.clone(),
             described: Arc::clone(source),
             source: client.keyspace(source.settings.name.as_str()),
             entries: client.keyspace(spec.keyspace()),
@@ -136,8 +156,15 @@ impl Service {
         let caller = Caller { until: header.until, is_first: false };
         let after = if header.attempt == 0 { 0 } else { header.observed };
         let (attempt, _waiting) = Attempt::new(self.context.handle.clone(), caller, after);
-        let answer =
-            attempt.carry_out(Box::pin(requests::answer(self, &keyspace, request, timeout)));
+        let work = async {
+            let stalled = self.context.handle.until(|it| it.has_given_up_duties);
+            tokio::select! {
+                biased;
+                answer = requests::answer(self, &keyspace, request, timeout) => answer,
+                Some(()) = stalled => Err(refused(late, STALLED)),
+            }
+        };
+        let answer = attempt.carry_out(Box::pin(work));
         reply(match tokio::time::timeout(timeout, answer).await {
             Ok(Ok(response)) => Response::Index(response),
             Ok(Err(ClientError::Refused(error))) => Response::Error(error),
@@ -166,12 +193,33 @@ impl Index {
         }
     }
 
-    /// Reads the source's logs from `from` to their ends, and returns the end offset of each
-    /// partition.
-    async fn ends(&self, from: starling_client::Start) -> Result<Vec<u64>, ClientError> {
-        let mut changes = self.subscribe(self.source.changes().from(from).follow(false)).await?;
+    /// Reads the logs of some of the source's partitions from `from` to their ends, and returns the
+    /// end offset of each.
+    async fn ends(
+        &self,
+        from: Start,
+        partitions: &[u32],
+    ) -> Result<BTreeMap<u32, u64>, ClientError> {
+        if partitions.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let wanted = self.source.changes().partitions(partitions.iter().copied());
+        let wanted = wanted.from(from).follow(false);
+        ailing::evade(&self.handle, || self.read_to_ends(wanted.clone())).await
+    }
+
+    async fn read_to_ends(&self, changes: Changes) -> Result<BTreeMap<u32, u64>, ClientError> {
+        let mut changes = self.subscribe(changes).await?;
         while changes.next().await?.is_some() {}
-        Ok(changes.cursor().offsets.into_values().collect())
+        Ok(changes.cursor().offsets)
+    }
+
+    /// Bounds on the present time, as the core takes it for a subscription that reads to the end.
+    async fn times(&self) -> std::ops::Range<HybridTime> {
+        let last = self.handle.clock_last().await.unwrap_or_default();
+        let now_ms = self.handle.time_ms().unwrap_or_default();
+        let at = |ms: u64| last.max(HybridTime::new(ms.min(HybridTime::PHYSICAL_MS_MAX), 0));
+        at(now_ms.saturating_sub(TIME_DOUBT_MS))..at(now_ms + TIME_DOUBT_MS)
     }
 
     /// The published progress of each partition; `None` where indexing has not begun.

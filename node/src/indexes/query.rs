@@ -1,33 +1,31 @@
-//! Answers one page of a query on a secondary index. A *position* is the sort key of a field value
-//! followed by the row's key, and orders the entries.
+//! Answers one page of a query on a secondary index.
 //!
 //! Invariants:
 //!
-//! - Entries only say where to look. Each row is read from the source at QUORUM, and is returned
-//!   only if its current field value is in the range and belongs at that entry's position.
-//! - A page examines no more entries than its limit of rows, so it may return fewer rows.
+//! - Entries only say where to look. Each row is read from the source at QUORUM, and is returned if
+//!   its current field value is in the range, even if its entry is outdated.
+//! - A query that waits for its index misses no row that matches throughout. Unless it saw all entries
+//!   at once, it ends with the rows whose entries may have moved past it (`moves.rs`).
+//! - A page ends by rows, by bytes or by time. So it may be short or empty, but its cursor advances.
 
-use std::collections::VecDeque;
-use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{Action, ClientError, ErrorCode, Level, ScanPages};
-use starling_wire::{
-    IndexQuery, IndexResponse, KEY_SIZE_MAX, PAGE_BYTES_MAX, Request, Response, Row, Scalar,
-};
+use futures_util::future::try_join;
+use starling_client::{Action, ClientError, NodeId, Stamp};
+use starling_core::limits::PAGE_MS;
+use starling_core::replica::predecessor;
+use starling_wire::{IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row};
 
-use super::layout::{self, Keys, Stage, VALUE_BYTES_MAX, Value};
-use super::{Index, Service, freshness, refused};
+use super::cursor::{Cursor, Span};
+use super::entries::Entries;
+use super::layout::Stage;
+use super::moves::Moves;
+use super::range::Range;
+use super::rows::{Lookup, ROUND_FIRST, ROUND_MIN, RowReader};
+use super::{Index, Service, freshness};
 
 const ROWS_MAX: u32 = 1000;
-
-/// How many partitions' entries are scanned concurrently.
-const SCANS: usize = 32;
-/// How many rows are read concurrently. They may be large.
-const GETS: usize = 4;
-const GET_TIMEOUT_MS: u32 = 2000;
 
 pub(super) async fn answer(
     service: &Service,
@@ -35,182 +33,123 @@ pub(super) async fn answer(
     mut query: IndexQuery,
     timeout: Duration,
 ) -> Result<IndexResponse, ClientError> {
-    let range = Range::of(&query)?;
-    if let Some(behind) =
-        freshness::wait(index, &mut query.freshness, Stage::Ready, timeout).await?
-    {
-        return Ok(behind);
+    let cursor = query.cursor.as_ref().map(|it| Cursor::decode(&it.0)).transpose()?;
+    let after = match &cursor {
+        Some(Cursor::Entries { after, .. }) => Some(&after[..]),
+        Some(Cursor::Moves(_)) | None => None,
+    };
+    let due = index.handle.mono().plus_ms(PAGE_MS);
+    let first_round = if cursor.is_none() { ROUND_FIRST } else { ROUND_MIN };
+    let mut page = Page {
+        reader: RowReader { service, index, due, first_round },
+        range: Range::of(&query, after)?,
+        limit: query.limit.clamp(1, ROWS_MAX),
+        rows: Vec::new(),
+        bytes: 0,
+    };
+    if let Some(Cursor::Moves(span)) = cursor {
+        let next = page.add_moved(span).await?;
+        return Ok(page.finish(next.as_ref()));
     }
-    let _turn = service.readers.acquire().await;
-    let (entries, has_more) =
-        entries(index, &range, query.descending, query.limit.clamp(1, ROWS_MAX)).await?;
-    let mut cursor = entries.last().filter(|_| has_more).map(|it| it.position.clone());
-    let mut rows = Vec::new();
-    let mut bytes = 0;
-    let mut read = stream::iter(&entries).map(|it| row(service, index, &range, it)).buffered(GETS);
-    for entry in &entries {
-        let Some(row) = read.try_next().await?.flatten() else { continue };
-        bytes += row.size();
-        rows.push(row);
-        if PAGE_BYTES_MAX <= bytes {
-            cursor = Some(entry.position.clone());
-            break;
+
+    // The ends of the logs take about as long to learn as the progress and the entries together, and
+    // an index is usually up to date.
+    let early = async {
+        let progress = index.progress().await?;
+        let is_promising = freshness::has_reached(&progress, &query.freshness, Stage::Ready);
+        let entries = if is_promising { Some(page.read_entries().await?) } else { None };
+        Ok::<_, ClientError>((progress, entries))
+    };
+    let (wanted, (progress, early)) =
+        try_join(freshness::fix(index, &query.freshness), early).await?;
+    query.freshness = wanted;
+    let entries = match early {
+        Some(entries) if freshness::has_reached(&progress, &query.freshness, Stage::Ready) => {
+            entries
         }
-    }
-    Ok(IndexResponse::Page { rows: rows.into(), cursor: cursor.map(Into::into) })
+        _ => match freshness::wait(index, &mut query.freshness, Stage::Ready, timeout).await? {
+            Some(behind) => return Ok(behind),
+            None => page.read_entries().await?,
+        },
+    };
+
+    let began = match cursor {
+        Some(Cursor::Entries { began, .. }) => began,
+        _ if page.range.is_one_value() => None,
+        _ if !index.handle.snapshot().features().has_dated_query_cursors() => None,
+        _ => freshness::stamp_of(index, &query.freshness),
+    };
+    let is_one_view = cursor.is_none() && entries.is_one_view;
+    let done = page.add(entries.found.iter().map(|it| it.key.clone())).await?;
+    let next = if entries.has_more || done < entries.found.len() {
+        Some(Cursor::Entries { after: entries.found[done - 1].position.clone(), began })
+    } else if let Some(began) = began.filter(|_| !is_one_view) {
+        page.begin_moved(began).await?
+    } else {
+        None
+    };
+    Ok(page.finish(next.as_ref()))
 }
 
-/// The range that a query asks for.
-struct Range {
-    /// The bounds on the full sort keys. Entries hold only a prefix of a long value.
-    values: (Bound<Vec<u8>>, Bound<Vec<u8>>),
-    /// The positions at which matching entries can be, from the cursor on.
-    positions: std::ops::Range<Vec<u8>>,
-}
-
-impl Range {
-    fn of(query: &IndexQuery) -> Result<Self, ClientError> {
-        let malformed = |problem| refused(ErrorCode::Malformed, problem);
-        let parse = |(scalar, is_included): &(Scalar, bool)| {
-            let value = Value::of_scalar(scalar)
-                .ok_or_else(|| malformed("a bound of the query is not a JSON number"))?;
-            let short = value.sort_key(VALUE_BYTES_MAX);
-            let whole = value.sort_key(usize::MAX);
-            Ok::<_, ClientError>((
-                short,
-                if *is_included { Bound::Included(whole) } else { Bound::Excluded(whole) },
-            ))
-        };
-        let lower = query.lower.as_ref().map(parse).transpose()?;
-        let upper = query.upper.as_ref().map(parse).transpose()?;
-        // A range with only one bound stays within the JSON type of that bound.
-        let mut positions = match [&lower, &upper].map(|it| it.as_ref().map(|(short, _)| short[0]))
-        {
-            [None, None] => vec![]..vec![u8::MAX],
-            [Some(one), Some(other)] if one != other => {
-                return Err(malformed("the bounds of the query have different types"));
-            }
-            [Some(kind), _] | [_, Some(kind)] => vec![kind]..vec![kind + 1],
-        };
-        // The entries of an excluded bound can be skipped only if the bound is short. Otherwise
-        // longer values that do match may share its truncated sort key.
-        let is_apart = |short: &[u8], bound: &Bound<Vec<u8>>| {
-            matches!(bound, Bound::Excluded(_)) && short.len() < VALUE_BYTES_MAX
-        };
-        if let Some((short, bound)) = &lower {
-            positions.start = if is_apart(short, bound) { past(short) } else { short.clone() };
-        }
-        if let Some((short, bound)) = &upper {
-            positions.end = if is_apart(short, bound) { short.clone() } else { past(short) };
-        }
-        match &query.cursor {
-            Some(cursor) if KEY_SIZE_MAX / 2 < cursor.len() => {
-                return Err(malformed("the cursor is not that of a query"));
-            }
-            Some(cursor) if query.descending => positions.end = positions.end.min(cursor.to_vec()),
-            Some(cursor) => positions.start = positions.start.max([cursor, &[0][..]].concat()),
-            None => {}
-        }
-        let [lower, upper] =
-            [lower, upper].map(|it| it.map_or(Bound::Unbounded, |(_, bound)| bound));
-        Ok(Self { values: (lower, upper), positions })
-    }
-}
-
-/// The first position after the entries of a value.
-fn past(value: &[u8]) -> Vec<u8> {
-    let last = value.iter().rposition(|byte| *byte < u8::MAX).expect("it begins with its type");
-    [&value[..last], &[value[last] + 1]].concat()
-}
-
-struct Entry {
-    position: Bytes,
-    key: Bytes,
-}
-
-/// The entries of one partition, as a sorted input to the merge.
-struct Run {
-    pages: ScanPages,
-    prefix_size: usize,
-    read: VecDeque<Entry>,
-}
-
-impl Run {
-    /// Reads pages until there is an entry, or the scan has ended.
-    async fn fill(&mut self) -> Result<(), ClientError> {
-        while self.read.is_empty()
-            && let Some(rows) = self.pages.next().await?
-        {
-            let entries = rows.into_iter().map(|it| Entry {
-                position: it.key.slice(self.prefix_size..),
-                key: it.version.payload,
-            });
-            self.read.extend(entries);
-        }
-        Ok(())
-    }
-}
-
-/// The first `limit` entries of a range, merged from all partitions, and whether there are more.
-async fn entries(
-    index: &Index,
-    range: &Range,
-    descending: bool,
+/// A page that is being filled.
+struct Page<'a> {
+    reader: RowReader<'a>,
+    range: Range,
     limit: u32,
-) -> Result<(Vec<Entry>, bool), ClientError> {
-    let partitions = if range.positions.is_empty() { 0 } else { index.described.partitions() };
-    let run = |partition| {
-        let keys = Keys(partition);
-        let positions = &range.positions;
-        let scan = index
-            .entries
-            .scan(keys.entry(b""))
-            .from(keys.entry(&positions.start))
-            .before(keys.entry(&positions.end));
-        let scan = if descending { scan.descending() } else { scan };
-        // Read twice a partition's fair share, so that it rarely needs a second page.
-        let pages = scan
-            .level(Level::Quorum)
-            .page_size((2 * limit / partitions + 4).min(limit + 1))
-            .pages();
-        Run { pages, prefix_size: keys.entry(b"").len(), read: VecDeque::new() }
-    };
-    let mut runs: Vec<Run> = (0..partitions).map(run).collect();
-    let mut entries = Vec::new();
-    stream::iter(&mut runs).map(Ok).try_for_each_concurrent(SCANS, Run::fill).await?;
-    loop {
-        let heads =
-            runs.iter().enumerate().filter_map(|(at, run)| Some((&run.read.front()?.position, at)));
-        match if descending { heads.max() } else { heads.min() } {
-            Some((_, at)) if entries.len() < limit as usize => {
-                entries.extend(runs[at].read.pop_front());
-                runs[at].fill().await?;
-            }
-            next => return Ok((entries, next.is_some())),
-        }
-    }
+    /// Each with its position.
+    rows: Vec<(Vec<u8>, Row)>,
+    bytes: usize,
 }
 
-/// Reads the row of an entry, and returns it if it still matches. This bypasses the client library,
-/// which would drop the annotation that holds the row's expiry time.
-async fn row(
-    service: &Service,
-    index: &Index,
-    range: &Range,
-    entry: &Entry,
-) -> Result<Option<Row>, ClientError> {
-    let keyspace = index.source.name().into();
-    let key = entry.key.clone().into();
-    let get = Request::Get { keyspace, key, at: None, level: Some(Level::Quorum) };
-    let Response::Value { version } = service.ask(get, GET_TIMEOUT_MS).await? else {
-        unreachable!("it asks for the newest version")
-    };
-    let version = version.filter(|it| it.action == Action::Put);
-    let matches = |value: Value| {
-        layout::position(&value.sort_key(VALUE_BYTES_MAX), &entry.key) == entry.position
-            && range.values.contains(&value.sort_key(usize::MAX))
-    };
-    let version =
-        version.filter(|it| Value::of_field(&index.field, &it.payload).is_some_and(matches));
-    Ok(version.map(|version| Row { key: entry.key.clone().into(), version }))
+impl Page<'_> {
+    async fn read_entries(&self) -> Result<Entries, ClientError> {
+        Entries::read(self.reader.index, &self.range, self.limit, self.reader.due).await
+    }
+
+    /// Reads rows for as long as the page has room and time, and adds those that match. Returns how
+    /// many keys it has dealt with.
+    async fn add(&mut self, keys: impl Iterator<Item = Bytes>) -> Result<usize, ClientError> {
+        let Self { reader, range, limit, rows, bytes } = self;
+        let room = if *bytes < PAGE_BYTES_MAX { *limit as usize - rows.len() } else { 0 };
+        let lookups: Vec<Lookup> = keys.take(room).map(|key| Lookup { key, at: None }).collect();
+        let field = &reader.index.field;
+        let take = |Lookup { key, .. }: &Lookup, answer: Response| {
+            if let Response::Value { version: Some(version) } = answer
+                && version.action == Action::Put
+                && let Some(position) = range.position_of(field, key, &version.payload.0)
+            {
+                let row = Row { key: key.clone().into(), version };
+                *bytes += row.size();
+                rows.push((position, row));
+            }
+            *bytes < PAGE_BYTES_MAX
+        };
+        reader.read(&lookups, take).await
+    }
+
+    /// Begins the search for moved rows, after the last entry was read.
+    async fn begin_moved(&mut self, began: Stamp) -> Result<Option<Cursor>, ClientError> {
+        let until = Stamp::new(self.reader.index.times().await.end, NodeId(u64::MAX));
+        let span = Span { began, after: began, until };
+        if self.reader.is_overdue() {
+            return Ok(Some(Cursor::Moves(span)));
+        }
+        self.add_moved(span).await
+    }
+
+    /// Adds the rows that moved at the beginning of `span`, and returns the cursor for the rest.
+    async fn add_moved(&mut self, span: Span) -> Result<Option<Cursor>, ClientError> {
+        let Moves { keys, reached } = Moves::find(&self.reader, &self.range, span).await?;
+        let done = self.add(keys.values().cloned()).await?;
+        let after = keys.keys().nth(done).map_or(reached, |left| predecessor(*left));
+        Ok((after < span.until).then_some(Cursor::Moves(Span { after, ..span })))
+    }
+
+    fn finish(mut self, next: Option<&Cursor>) -> IndexResponse {
+        // A row whose entry was outdated belongs elsewhere, and may have been found twice.
+        self.rows.sort_by(|one, other| self.range.order(&one.0, &other.0));
+        self.rows.dedup_by(|one, other| one.0 == other.0);
+        let rows = self.rows.into_iter().map(|(_, row)| row).collect();
+        IndexResponse::Page { rows, cursor: next.map(|it| it.encode().into()) }
+    }
 }

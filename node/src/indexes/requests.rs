@@ -17,7 +17,7 @@ use starling_wire::{
 
 use super::layout::{SEPARATOR, Stage};
 use super::writer::Writer;
-use super::{BATCHES_MAX, Service, freshness, query, refused};
+use super::{BATCHES_MAX, STALLED, Service, freshness, query, refused};
 use crate::handle::{Handle, Snapshot};
 use crate::json;
 
@@ -41,6 +41,9 @@ pub(super) async fn answer(
             ErrorCode::NotReady,
             "the node may not know all indexes: try again, or use another node",
         ));
+    }
+    if snapshot.has_given_up_duties {
+        return Err(refused(ErrorCode::NotReady, STALLED));
     }
     let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
     let mut specs = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec);
@@ -211,7 +214,8 @@ async fn list(
     let mut states = Vec::new();
     for spec in specs {
         let index = service.open(source, &spec).await?;
-        let ends = index.ends(Start::Latest).await?;
+        let partitions: Vec<u32> = (0..source.partitions()).collect();
+        let ends = index.ends(Start::Latest, &partitions).await?.into_values();
         let name = spec.name.into();
         let field = spec.field.into();
         let mut state = IndexState {

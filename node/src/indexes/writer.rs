@@ -20,7 +20,7 @@ use super::layout::{self, Keys, Progress, Stage, State, VALUE_BYTES_MAX};
 /// one.
 pub(super) const KEYS_MAX: u32 = 340;
 /// How many reverse entries are read concurrently.
-const SMALL_READS: usize = 64;
+const SMALL_READS: usize = 128;
 
 const _: () = assert!(3 * (KEYS_MAX as usize) < APPEND_EVENTS_MAX);
 

@@ -1,5 +1,5 @@
 //! [`Local`]: joins the client library, with which HTTP and indexes retry requests and follow changes, to the
-//! [`Handle`](crate::handle::Handle) of its own node.
+//! [`Handle`] of its own node.
 //!
 //! Invariants:
 //!
@@ -9,6 +9,7 @@
 //!   `http/data/changes.rs` asks the handle for the user's right, at the start and when users change.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -16,14 +17,14 @@ use futures_util::future::BoxFuture;
 use starling_client::transport::{
     FrameKind, LargeFrameBudget, LocalNode, SHARED_FRAME_SIZE_MAX, Served,
 };
-use starling_client::{Client, ClientConfig, ClientError};
+use starling_client::{Client, ClientConfig, ClientError, EventInfo, Get, Version};
 use starling_clock::NodeId;
 use starling_wire::{ErrorCode, Header, Request, Response, WireError};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::access::Principal;
 use crate::audit::{self, Act, Outcome};
-use crate::handle::Submission;
+use crate::handle::{Handle, Snapshot, Submission};
 use crate::listeners::Context;
 use crate::listeners::attempt::Attempt;
 use crate::listeners::relay::{PIECE, Relay, Sink, quota};
@@ -35,8 +36,13 @@ const PIECES_MAX: usize = 2;
 /// What all nodes may send on a stream before its client reads it, in bytes.
 const STREAM_WINDOW: u32 = 128 << 10;
 
+/// How long [`get_short`] tries, before its caller falls back on a get that may go to other nodes.
+const SHORT_GET_TIMEOUT: Duration = Duration::from_secs(1);
+
 tokio::task_local! {
     static PRINCIPAL: Principal;
+    /// Set within [`get_short`].
+    static SHORT: ();
 }
 
 /// Runs `work`, whose requests are made for `who`.
@@ -47,6 +53,32 @@ pub(super) fn acting_as<F: Future>(who: Principal, work: F) -> impl Future<Outpu
 /// The principal of the enclosing [`acting_as`].
 pub(super) fn principal() -> Principal {
     PRINCIPAL.try_with(Principal::clone).unwrap_or(Principal::Anonymous)
+}
+
+/// Sends a get of a client in this process to this node, as [`Handle::get_short`] does.
+///
+/// # Errors
+/// If the value is long, or this node cannot read it now. The caller then sends the get as usual.
+pub(super) async fn get_short(
+    handle: &Handle,
+    get: Get,
+) -> Result<Option<(Version, EventInfo)>, NotRead> {
+    let snapshot = handle.snapshot();
+    if !can_coordinate(&snapshot) {
+        return Err(NotRead);
+    }
+    let get = get.coordinator(snapshot.node).timeout(SHORT_GET_TIMEOUT);
+    SHORT.scope((), get.send_with_info()).await.map_err(|_| NotRead)
+}
+
+/// The error of [`get_short`].
+#[derive(Debug)]
+pub(super) struct NotRead;
+
+/// A node with a new disk, or cut off from the majority, would refuse what others can do. One with a
+/// stalled disk would hold it up.
+fn can_coordinate(snapshot: &Snapshot) -> bool {
+    snapshot.knows_all_keyspaces && !snapshot.has_given_up_duties
 }
 
 /// A client that acts for `who`, and keeps its certificates up to date. Its large answers take at most
@@ -102,6 +134,12 @@ impl Local {
 
     async fn carry_out(&self, header: Header, mut request: Request) -> Option<Response> {
         let handle = &self.context.handle;
+        // The window guards against long answers, which these gets never have.
+        if matches!(request, Request::Get { .. }) && SHORT.try_with(|()| ()).is_ok() {
+            handle.room().await;
+            let answer = handle.get_short(&self.principal(), header, request);
+            return answer.await.ok();
+        }
         if SHARED_FRAME_SIZE_MAX < request.payload_size() {
             handle.room_for_writes().await;
         }
@@ -131,9 +169,17 @@ impl LocalNode for Local {
         self.context.handle.snapshot().node
     }
 
-    /// A node with a new disk, or cut off from the majority, would refuse what others can do.
     fn is_preferred(&self) -> bool {
-        self.context.handle.snapshot().knows_all_keyspaces
+        can_coordinate(&self.context.handle.snapshot())
+    }
+
+    fn is_ailing(&self, node: NodeId) -> bool {
+        let snapshot = self.context.handle.snapshot();
+        if node == snapshot.node {
+            return snapshot.has_given_up_duties;
+        }
+        // To a node that is cut off, all others seem silent.
+        snapshot.knows_all_keyspaces && snapshot.member(node).is_some_and(|it| it.state.is_ailing)
     }
 
     fn authorize(&self, request: &Request) -> Result<(), WireError> {

@@ -7,6 +7,8 @@ use starling_client::{Client, ErrorCode, Keyspace, Query, Start};
 
 use crate::harness::cluster::{Cluster, fails};
 use crate::harness::until;
+use crate::http_data::ask;
+use crate::http_semantics;
 
 async fn keys(query: Query) -> Vec<String> {
     query
@@ -98,6 +100,64 @@ async fn queries_go_by_type_and_value() {
         assert!(keys(index.query().from(1).to(1).wait(false)).await.is_empty());
         assert_eq!(keys(index.query().equal_to(100 * number + 1)).await, ["d"]);
     }
+}
+
+#[tokio::test]
+async fn a_row_that_moves_within_the_range_is_not_missed() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 1");
+    let client = cluster.client().await;
+    let (table, index) = (client.keyspace("t"), client.keyspace("t").index("i"));
+    index.create("f").await.unwrap();
+    for (query, first, last, behind, rest) in [
+        (index.query().from(0), "a", "d", "0", "bcd"),
+        (index.query().from(0).descending(), "d", "a", "9", "cba"),
+    ] {
+        for (key, field) in [("a", "1"), ("b", "2"), ("c", "3"), ("d", "4")] {
+            set(&table, key, field).await;
+        }
+        let query = query.page_size(1);
+        let mut pages = query.clone().pages();
+        let row = pages.next().await.unwrap().unwrap().remove(0);
+        assert_eq!(row.key, first);
+        // Of these three, only the row that moves is owed to the query.
+        set(&table, last, behind).await;
+        set(&table, "new", behind).await;
+        table.put(row.key, row.version.payload).await.unwrap();
+        assert_eq!(keys(index.query()).await.len(), 5, "the index has caught up");
+        assert_eq!(keys(query.resume(pages.cursor().unwrap())).await.concat(), rest);
+        table.delete("new").await.unwrap();
+    }
+
+    // The indexer stands still while it cannot read its state, so the entry of `b` stays outdated.
+    assert_eq!(keys(index.query()).await.concat(), "bcda");
+    client.keyspace(entries(&client).await.remove(0).0).put("0#at", "").await.unwrap();
+    set(&table, "b", "5").await;
+    assert_eq!(keys(index.query().from(0).wait(false)).await.concat(), "cdba");
+}
+
+#[tokio::test]
+async fn long_rows_among_short_ones_are_read_by_queries_and_batches() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = http_semantics::start(&dir, &[]);
+    let table = http_semantics::client(&node).await.keyspace("default");
+    let all: Vec<String> = (100..140).map(|number| number.to_string()).collect();
+    for (at, key) in all.iter().enumerate() {
+        let padding = "x".repeat(if at % 3 == 2 { 200_000 } else { 10 });
+        set(&table, key, &format!(r#"1,"padding":"{padding}""#)).await;
+    }
+    table.index("i").create("f").await.unwrap();
+    let query = table.index("i").query().equal_to(1);
+    let first = query.clone().pages().next().await.unwrap().unwrap();
+    assert!(first.len() <= 18, "{} rows have much more than 1 MiB", first.len());
+    assert_eq!(keys(query).await, all);
+
+    let gets: Vec<_> =
+        all.iter().map(|key| format!(r#"{{"action":"get","key":"{key}"}}"#)).collect();
+    let batch = format!(r#"{{"operations":[{}]}}"#, gets.join(","));
+    let (status, text) = ask(&node, "POST /v1/keyspaces/default/batch", &[], &batch).await;
+    assert_eq!((status, text.matches("padding").count()), (200, all.len()));
+    assert!(13 * 200_000 < text.len());
 }
 
 #[tokio::test]

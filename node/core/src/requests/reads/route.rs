@@ -3,8 +3,7 @@
 //! Invariants:
 //!
 //! - Only home replicas of the key count, this node first if it is one. The others take turns, so
-//!   that all N share the reads of a hot key. One that was late is asked last for a while, and so is
-//!   one whose disk is stalled.
+//!   that all N share the reads of a hot key. One that was late is asked last for a while.
 
 use std::collections::BTreeMap;
 
@@ -197,7 +196,7 @@ impl ClientRead {
                 quorums.truncate(available.max(1));
                 let mut nodes: Vec<_> = kernel.reachable_members().collect();
                 nodes.sort_by_key(|&node| node != kernel.node());
-                put_fit_first(kernel, &mut nodes);
+                put_complete_first(kernel, &mut nodes);
                 let keyspace = keyspace.id;
                 let plan = ScanPlan {
                     keyspace,
@@ -240,22 +239,13 @@ fn candidates(kernel: &Kernel, late: &BTreeMap<NodeId, Instant>, homes: &Homes) 
         let now = kernel.now.mono;
         candidates.sort_by_key(|node| late.get(node).is_some_and(|until| now < *until));
     }
-    put_fit_first(kernel, &mut candidates);
+    put_complete_first(kernel, &mut candidates);
     candidates
 }
 
 /// Moves replicas that are not known to be complete to the end: they would most likely decline.
-/// Right before them come those with stalled disks, which could not take a repair.
-fn put_fit_first(kernel: &Kernel, candidates: &mut [NodeId]) {
-    candidates.sort_by_key(|&node| (!answers(kernel, node), is_stalled(kernel, node)));
-}
-
-fn is_stalled(kernel: &Kernel, node: NodeId) -> bool {
-    if node == kernel.node() {
-        kernel.health.is_stalled()
-    } else {
-        kernel.membership.is_stalled(node)
-    }
+fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
+    candidates.sort_by_key(|&node| !answers(kernel, node));
 }
 
 fn answers(kernel: &Kernel, node: NodeId) -> bool {

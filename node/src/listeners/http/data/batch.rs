@@ -27,13 +27,14 @@ use super::room::{Held, Room, SMALL};
 use super::{content, json_response};
 use crate::access::Right;
 use crate::json::{self, JsonStamp};
+use crate::listeners::local::{self, NotRead};
 
 /// Longest body, and most bytes of the values in the answer.
 const BYTES_MAX: usize = 16 << 20;
 /// Operations in flight at once.
-const CONCURRENCY: usize = 64;
-/// Gets among them: the size of a value is not known before it has arrived.
-const GETS_MAX: usize = 8;
+const CONCURRENCY: usize = 128;
+/// Gets of long values among them. Each get first asks only for a short value.
+const LONG_GETS_MAX: usize = 8;
 
 pub(super) async fn run(
     target: Target,
@@ -56,7 +57,7 @@ pub(super) async fn run(
     let _room = room.take(if size <= SMALL { 0 } else { size })?;
     check(&operations, &target)?;
 
-    let gets = Semaphore::new(GETS_MAX);
+    let gets = Semaphore::new(LONG_GETS_MAX);
     let (read, answered) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let name = IdempotencyKey::of(&headers);
     let writes = operations.iter().filter(|it| it.action != OperationKind::Get).count();
@@ -156,14 +157,21 @@ impl Batch<'_> {
     }
 
     async fn get(&self, key: Bytes) -> Result<(Row, EventInfo), Problem> {
-        let _turn = self.gets.acquire().await.expect("never closed");
         // Once the answer is full, no more values are fetched.
         self.count(0)?;
         let mut get = self.target.keyspace.get(key.clone()).with_deletes();
         if let Some(level) = self.options.level {
             get = get.level(level);
         }
-        let (version, info) = get.send_with_info().await?.ok_or_else(unknown_key)?;
+        let found = match local::get_short(self.target.data.handle(), get.clone()).await {
+            Ok(found) => found,
+            Err(NotRead) => {
+                let _turn = self.gets.acquire().await.expect("never closed");
+                self.count(0)?;
+                get.send_with_info().await?
+            }
+        };
+        let (version, info) = found.ok_or_else(unknown_key)?;
         if version.action == Action::Delete {
             return Err(deleted_key(version.stamp, info));
         }

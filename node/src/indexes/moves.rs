@@ -1,0 +1,152 @@
+//! [`Moves`]: the rows that may have escaped a query, because their field changed while it ran.
+//!
+//! A query passes over the entries in one direction. If a row's field changes against that direction,
+//! its entry may jump from the part that is still to be read into the part that was read already. So
+//! after its last entry, a query searches the source's log for such changes.
+//!
+//! Invariants:
+//!
+//! - Every change within the [`Span`] that moves a row backwards within the range is found.
+//! - A row that was only added, or rewritten with the same field, is not found if the source still
+//!   has its earlier version.
+//! - Each search gets further, in bounded time and memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use starling_client::{Action, ChangesEvent, ClientError, Level, Stamp, Start};
+use starling_core::replica::{predecessor, successor};
+use starling_wire::Response;
+
+use super::cursor::Span;
+use super::layout::Keys;
+use super::range::Range;
+use super::rows::{Lookup, RowReader};
+use super::{Index, ailing};
+
+/// The most changes that one search examines.
+const CHANGES_MAX: usize = 1000;
+/// How many entries are read concurrently.
+const SMALL_READS: usize = 256;
+
+/// A put whose field is within the range.
+struct Put {
+    partition: u32,
+    key: Bytes,
+    position: Vec<u8>,
+}
+
+/// The result of one search.
+pub(super) struct Moves {
+    /// The key of each row, by the stamp of its last move.
+    pub(super) keys: BTreeMap<Stamp, Bytes>,
+    /// The changes up to this stamp were searched.
+    pub(super) reached: Stamp,
+}
+
+impl Moves {
+    /// Searches the beginning of `span`.
+    pub(super) async fn find(
+        reader: &RowReader<'_>,
+        range: &Range,
+        span: Span,
+    ) -> Result<Self, ClientError> {
+        let index = reader.index;
+        let (puts, mut reached) =
+            ailing::evade(&index.handle, || read_puts(reader, range, span)).await?;
+        // Where a row was before its first put, only its earlier version tells.
+        let mut seen = BTreeSet::new();
+        let firsts: Vec<(&Stamp, &Put)> =
+            puts.iter().filter(|(_, put)| seen.insert(put.key.clone())).collect();
+        let lookups: Vec<Lookup> = firsts
+            .iter()
+            .map(|(stamp, put)| Lookup { key: put.key.clone(), at: Some(predecessor(**stamp)) })
+            .collect();
+        let mut positions = BTreeMap::new();
+        let mut forgotten = BTreeSet::new();
+        let take = |lookup: &Lookup, answer: Response| {
+            if let Response::Value { version } = answer {
+                let put = version.filter(|it| it.action == Action::Put);
+                let position =
+                    put.and_then(|it| range.position_of(&index.field, &lookup.key, &it.payload.0));
+                positions.extend(position.map(|it| (lookup.key.clone(), it)));
+            } else {
+                forgotten.insert(lookup.key.clone());
+            }
+            true
+        };
+        let done = reader.read(&lookups, take).await?;
+        if let Some((stamp, _)) = firsts.get(done) {
+            reached = predecessor(**stamp);
+        }
+        let doubtful = firsts.iter().filter(|(_, put)| forgotten.contains(&put.key));
+        let mut moved: BTreeMap<Bytes, Stamp> = stream::iter(doubtful)
+            .map(|&(stamp, put)| unless_in_place(index, span.began, *stamp, put))
+            .buffered(SMALL_READS)
+            .try_filter_map(|it| std::future::ready(Ok(it)))
+            .try_collect()
+            .await?;
+        for (stamp, put) in puts.range(..=reached) {
+            let before = positions.insert(put.key.clone(), put.position.clone());
+            if before.is_some_and(|before| range.order(&put.position, &before).is_lt()) {
+                moved.insert(put.key.clone(), *stamp);
+            }
+        }
+        Ok(Self { keys: moved.into_iter().map(|(key, stamp)| (stamp, key)).collect(), reached })
+    }
+}
+
+/// The first puts of `span` within the range, and the stamp up to which those are all.
+async fn read_puts(
+    reader: &RowReader<'_>,
+    range: &Range,
+    span: Span,
+) -> Result<(BTreeMap<Stamp, Put>, Stamp), ClientError> {
+    let index = reader.index;
+    let changes = index.source.changes().from(Start::Stamp(successor(span.after)));
+    let mut changes = index.subscribe(changes.only(Action::Put).watermarks().follow(false)).await?;
+    let mut puts = BTreeMap::new();
+    let mut end = span.until;
+    let mut reached = span.after;
+    while reached < end && (reached == span.after || !reader.is_overdue()) {
+        match changes.next().await? {
+            None => reached = end,
+            Some(ChangesEvent::Watermark(stamp)) => reached = reached.max(stamp),
+            Some(ChangesEvent::Change(change)) => {
+                let stamp = change.version.stamp;
+                if span.after < stamp
+                    && stamp <= end
+                    && let Some(position) =
+                        range.position_of(&index.field, &change.key, &change.version.payload)
+                {
+                    // Copy the key: it shares its buffer with values.
+                    let key = Bytes::copy_from_slice(&change.key);
+                    puts.insert(stamp, Put { partition: change.partition, key, position });
+                }
+                if CHANGES_MAX < puts.len()
+                    && let Some((newest, _)) = puts.pop_last()
+                {
+                    end = predecessor(newest);
+                }
+            }
+            Some(_) => {}
+        }
+    }
+    let reached = reached.min(end);
+    puts.retain(|stamp, _| *stamp <= reached);
+    Ok((puts, reached))
+}
+
+/// For a put whose earlier version is gone: counts it as a move, unless its entry has been in the same
+/// place since before the query.
+async fn unless_in_place(
+    index: &Index,
+    began: Stamp,
+    stamp: Stamp,
+    put: &Put,
+) -> Result<Option<(Bytes, Stamp)>, ClientError> {
+    let key = Keys(put.partition).entry(&put.position);
+    let entry = index.entries.get(key).level(Level::Quorum).await?;
+    Ok(entry.is_none_or(|it| began < it.stamp).then(|| (put.key.clone(), stamp)))
+}
