@@ -66,6 +66,7 @@ mod error;
 mod event;
 mod exchange;
 mod group;
+mod health;
 mod hot_keys;
 mod import;
 mod inner;
@@ -116,8 +117,9 @@ pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
     ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, KeyspaceInfo, KeyspaceSetting,
-    KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeProcess,
-    NodeStatus, NodeUsage, Provenance, PurgeStage, RejectionReason, RequestId, Topology, WireError,
+    KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeHealth,
+    NodeProcess, NodeStatus, NodeUsage, Provenance, PurgeStage, RejectionReason, RequestId,
+    Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;

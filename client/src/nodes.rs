@@ -166,6 +166,12 @@ impl Nodes {
         }
     }
 
+    /// Makes a node known until the members are next learned, unless its address is known already.
+    pub(crate) fn introduce(&self, node: NodeId, address: &str) {
+        let entry = self.entry_or_new(node);
+        entry.state().told.get_or_insert_with(|| address.to_owned());
+    }
+
     /// Whether the node failed recently.
     pub(crate) fn is_cooling(&self, node: NodeId) -> bool {
         self.entry(node).is_some_and(|entry| entry.state().is_cooling())

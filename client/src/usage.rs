@@ -14,7 +14,7 @@ impl Client {
     /// # Errors
     /// The same as for [`Self::status`].
     pub async fn usage(&self, node: NodeId) -> Result<Option<NodeUsage>, ClientError> {
-        self.ask_since_0_4(node, &Request::Usage, |response| match response {
+        self.ask_if_known(node, &Request::Usage, |response| match response {
             Response::Usage(usage) => Some(std::mem::take(usage)),
             _ => None,
         })
@@ -27,14 +27,15 @@ impl Client {
     /// # Errors
     /// The same as for [`Self::status`].
     pub async fn process(&self, node: NodeId) -> Result<Option<NodeProcess>, ClientError> {
-        self.ask_since_0_4(node, &Request::Process, |response| match response {
+        self.ask_if_known(node, &Request::Process, |response| match response {
             Response::Process(process) => Some(std::mem::take(process)),
             _ => None,
         })
         .await
     }
 
-    async fn ask_since_0_4<T>(
+    /// Returns `None` if the node's release does not know the request.
+    pub(crate) async fn ask_if_known<T>(
         &self,
         node: NodeId,
         request: &Request,

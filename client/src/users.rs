@@ -1,4 +1,5 @@
-//! [`UsersStatus`]: how up to date a node's list of users is.
+//! [`UsersStatus`]: how up to date a node's list of users is. Also the cluster's requirement of
+//! logins.
 
 use std::time::Duration;
 
@@ -28,6 +29,21 @@ pub struct UsersStatus {
 }
 
 impl Client {
+    /// Sets or lifts the requirement that every node has `access.enabled`. While it is set, a node
+    /// without that setting serves no clients. The cluster sets it by itself once all members have
+    /// the setting. Needs the `admin` right in all keyspaces, and data format 5.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out. Repeating it is safe.
+    pub async fn require_logins(&self, is_required: bool) -> Result<(), ClientError> {
+        let request = Request::RequireLogins(is_required);
+        let mut call = self.inner.call(&request, Target::Any).changes_something();
+        match call.run().await? {
+            Response::LoginsSet { .. } => Ok(()),
+            other => Err(call.unexpected_response(&other)),
+        }
+    }
+
     /// Returns how up to date the list of users is at `node`.
     ///
     /// # Errors

@@ -16,7 +16,8 @@
  * @typedef {{node: number, memory_bytes: number | null, memory_bytes_max: number | null}} Process
  * @typedef {{keyspace: string, reads_per_second: number, writes_per_second: number, refused_per_second: number}} Rates
  * @typedef {{keys: (Rates & {key: Bytes})[], partitions: (Rates & {partition: number})[], keyspaces: Rates[]}} Hot
- * @typedef {{node: number, version: string, release: {commit: string | null}, uptime_ms: number, hints: {pending: number}[],
+ * @typedef {{sync_mean_us: number, sync_pending_ms: number, certificates_until: string | null}} Health
+ * @typedef {{node: number, health?: Health | null, version: string, release: {commit: string | null}, uptime_ms: number, hints: {pending: number}[],
  *   storage: {table_bytes: number, wal_bytes: number, change_bytes: number, free_bytes: number}}} Report
  * @typedef {{node: number, serious: boolean, problem: string, advice: string}} Finding
  * @typedef {{node: number, nodes: Report[], attention: Finding[],
@@ -38,7 +39,7 @@
  * @typedef {{node: number, table_bytes: number, change_bytes: number, archive_bytes: number, oldest: string | null,
  *   age_ms_max: number | null, partition_bytes_max: number | null, node_bytes_max: number | null, unenforced_bound: boolean,
  *   lacking_logs: number, files_given_up: number}} NodeUsage
- * @typedef {{nodes: NodeUsage[], unreported: number[]}} Usage
+ * @typedef {{nodes: NodeUsage[], unreported: number[], old_versions_percent: number | null}} Usage
  *
  * A view gets the query of its address, and a signal that is aborted when the user leaves it.
  * @typedef {(query: URLSearchParams, signal: AbortSignal) => Node[]} View

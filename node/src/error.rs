@@ -57,6 +57,9 @@ pub enum NodeError {
     /// The settings or the certificate for HTTP with TLS are unusable.
     #[error("cannot serve HTTP with TLS: {0}")]
     HttpTls(String),
+    /// The token for `/metrics` is unusable.
+    #[error("cannot use http.metrics_token_file: {0}")]
+    MetricsToken(String),
     /// The node cannot serve HTTP on the address.
     #[error("cannot serve HTTP on {address}: {source}; choose another address (--http)")]
     Http {
@@ -160,7 +163,7 @@ impl NodeError {
             | Self::OtherProcess { .. }
             | Self::Abandoned { .. }
             | Self::SetBack => 3,
-            Self::Config(_) | Self::Ring(_) | Self::Core(_) => 2,
+            Self::Config(_) | Self::Ring(_) | Self::Core(_) | Self::MetricsToken(_) => 2,
             Self::Join(error) => error.exit_code(),
             Self::AddressInUse { .. }
             | Self::Listen { .. }

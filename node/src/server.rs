@@ -12,6 +12,7 @@
 mod accept;
 mod endpoint;
 mod join;
+mod logins;
 mod recovery;
 mod settings;
 mod users;
@@ -33,6 +34,7 @@ use crate::access::exposure::{self, Listeners};
 use crate::config::Config;
 use crate::data_dir::{DataDir, DataDirError, LockedDir, draw_seed};
 use crate::driver::certificates::{self, CertificateFiles};
+use crate::driver::vitals::Vitals;
 use crate::driver::{Driver, DriverConfig, healing};
 use crate::error::NodeError;
 use crate::handle::{Handle, Parts, Submission};
@@ -216,7 +218,10 @@ impl Server {
         let endpoint = endpoint::open(config, &resolver, credentials, data_dir, &workers).await?;
         let address = endpoint.local_addr().map_err(NodeError::System)?;
         let http_tls = http::Tls::load(&config.http, credentials)?;
-        let http = http::open(&config.http, http_tls, address).await;
+        let access = settings::access(config)?;
+        let vitals = Vitals::new(config, &access, http_tls.as_ref().and_then(http::Tls::own_end));
+        let metrics_token = http::MetricsToken::load(&config.http)?;
+        let http = http::open(&config.http, http_tls, metrics_token, address).await;
         let http = http.map_err(|(address, source)| NodeError::Http { address, source })?;
         let kafka = kafka::open(&config.kafka, settings::is_spread(config, data_dir)).await;
         let kafka = kafka.map_err(|(address, source)| NodeError::Kafka { address, source })?;
@@ -242,6 +247,7 @@ impl Server {
             identity: Arc::clone(data_dir.identity_file()),
             is_new: data_dir.is_new(),
             damage,
+            vitals,
             endpoint,
             peer_config: RefCell::new(certificates::dialling(credentials)?),
             credentials: watch::Sender::new(credentials.clone()),
@@ -257,7 +263,7 @@ impl Server {
             inbox: Arc::clone(driver.inbox()),
             snapshots: driver.snapshots(),
             time: driver.time(),
-            access: settings::access(config)?,
+            access,
             limits: settings::limits(config),
             http_url: settings::http_url(config, data_dir.identity().node, bound),
             clock,
@@ -286,6 +292,7 @@ impl Server {
         }
         let kafka = kafka.map(|listener| spawn_local(listener.serve(context.clone())));
         let users = spawn_local(users::refresh_forever(context.handle.clone()));
+        let logins = spawn_local(logins::watch(context.clone()));
         let timer = spawn_local(driver.clone().run_timer());
         let certificates = spawn_local(certificates.watch(driver.clone()));
         let storage = driver.clone().run_storage_answers();
@@ -317,6 +324,7 @@ impl Server {
         };
         timer.abort();
         users.abort();
+        logins.abort();
         certificates.abort();
         let stopping = CloseCode::Stopping;
         endpoint.close(stopping.number(), stopping.reason().as_bytes());

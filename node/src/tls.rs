@@ -10,6 +10,7 @@
 mod authority;
 mod development;
 mod error;
+mod expiry;
 mod files;
 mod load;
 mod revocation;
@@ -17,6 +18,7 @@ mod revocation;
 pub use authority::{Authority, write_authority_cert};
 pub use development::ensure_development;
 pub use error::TlsError;
+pub(crate) use expiry::{CertificateKind, authorities_end, chain_end};
 pub use files::{Issued, PairNames, write_pair};
 pub use load::{NodeCertificates, load_node};
 pub use revocation::{copy_revoked, revoke};

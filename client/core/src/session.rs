@@ -81,6 +81,8 @@ impl Session {
             | Response::Release(_)
             | Response::Usage(_)
             | Response::Process(_)
+            | Response::Facts(_)
+            | Response::LoginsSet { .. }
             | Response::Rejected(_)
             | Response::Index(_)
             | Response::Erase(_)

@@ -106,6 +106,13 @@ pub struct TlsPem {
     key: (String, Vec<u8>),
 }
 
+impl TlsPem {
+    /// The contents of the file of the authorities.
+    pub fn authorities(&self) -> &[u8] {
+        &self.authority.1
+    }
+}
+
 impl fmt::Debug for TlsPem {
     /// Omits the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -17,6 +17,7 @@ mod changes;
 pub mod codec;
 mod erase;
 mod error;
+mod facts;
 pub mod frame;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -49,6 +50,7 @@ pub use changes::{
 };
 pub use erase::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErasuresRequest};
 pub use error::{ErrorCode, ErrorKind, WireError};
+pub use facts::{Fact, NodeHealth};
 pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };

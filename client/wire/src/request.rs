@@ -485,6 +485,17 @@ pub enum Request {
         /// repetition.
         aliases: List<RequestId>,
     },
+    /// What this node knows of its health without asking its disk. Answered with
+    /// [`Response::Facts`].
+    Health,
+    /// What this node's disk says about a keyspace, beyond [`Self::Usage`]. Answered with
+    /// [`Response::Facts`].
+    KeyspaceFacts {
+        /// The name of the keyspace.
+        keyspace: Text,
+    },
+    /// Set or lift the requirement that every node asks its clients to log in.
+    RequireLogins(bool),
 }
 
 impl Request {
@@ -547,7 +558,10 @@ impl Request {
             | Self::Range { .. }
             | Self::Append { .. }
             | Self::Load => 2,
-            Self::AppendWithAliases { .. } => 4,
+            Self::AppendWithAliases { .. }
+            | Self::Health
+            | Self::KeyspaceFacts { .. }
+            | Self::RequireLogins(_) => 4,
         }
     }
 }

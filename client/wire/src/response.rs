@@ -198,6 +198,13 @@ pub enum Response {
         /// How this request varies from it.
         variation: crate::Variation,
     },
+    /// To [`Request::Health`] and [`Request::KeyspaceFacts`].
+    Facts(List<crate::Fact>),
+    /// To [`Request::RequireLogins`].
+    LoginsSet {
+        /// How many nodes have stored the change so far.
+        nodes: u32,
+    },
 }
 
 impl Response {

@@ -524,6 +524,12 @@ fn kept_text(kept: &Kept) -> String {
     for node in &kept.unreported {
         text += &format!("  node {node}: no report\n");
     }
+    if let Some(percent) = kept.excess_of_old_versions() {
+        text += &format!(
+            "  Old versions take about {percent} % of the tables. If you do not need them, keep fewer:\n"
+        );
+        text += "  `starling keyspace alter` with --history-versions or --history-age.\n";
+    }
     if kept.nodes.values().any(|usage| usage.has_unenforced_bound) {
         text += "  A bound from before data format 4 is not enforced. To enforce it, set it again in that format:\n";
         text += "  `starling keyspace alter` with --log-age or --log-size.\n";

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead};
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 use starling_client::{
     Client, ClientError, Cursor, ErrorCode, ErrorKind, Keyspace, KeyspaceSettings, Stamp,
@@ -71,6 +71,22 @@ pub(crate) enum Command {
         /// The name of the user.
         name: String,
     },
+    /// Say whether every node must have `access.enabled`. The cluster requires that by itself once
+    /// all members have the setting, and a node without it then serves no clients.
+    Logins {
+        /// Whether a node needs `access.enabled` to serve clients.
+        #[arg(ignore_case = true)]
+        requirement: Requirement,
+    },
+}
+
+/// Whether a node needs `access.enabled` to serve clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Requirement {
+    /// A node without the setting serves no clients.
+    Required,
+    /// A node without the setting lets every client do everything.
+    Optional,
 }
 
 /// Runs the command.
@@ -121,6 +137,7 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
             show(out, &name, &user)
         }
         Command::List => list(client, out).await,
+        Command::Logins { requirement } => require_logins(client, out, requirement).await,
         Command::Remove { name } => {
             find(&users, &name).await?;
             users.delete(name.clone()).await?;
@@ -129,6 +146,21 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
             })
         }
     }
+}
+
+async fn require_logins(
+    client: &Client,
+    out: Out,
+    requirement: Requirement,
+) -> Result<(), Failure> {
+    let are_required = requirement == Requirement::Required;
+    client.require_logins(are_required).await?;
+    let text = if are_required {
+        "logins are required: a node without access.enabled serves no clients\n"
+    } else {
+        "logins are optional: a node without access.enabled lets every client do everything\n"
+    };
+    out.value(&json!({ "requires_logins": are_required }), || text.to_owned())
 }
 
 async fn add(client: &Client, out: Out, name: &str, password: bool) -> Result<(), Failure> {

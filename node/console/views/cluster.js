@@ -1,6 +1,6 @@
 // The health of the nodes, their rates and latencies, and the hottest keys.
 
-/** @import {Catalog, Finding, Hot, NodeLoad, Process, Status, View} from "../types.js" */
+/** @import {Catalog, Finding, Health, Hot, NodeLoad, Process, Status, View} from "../types.js" */
 import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { box, h } from "../dom.js";
@@ -14,20 +14,27 @@ function advice({ serious, problem, advice }) {
   return notice(serious ? "bad" : "warn", problem[0].toUpperCase() + problem.slice(1), ...parts);
 }
 
+/** How long a node's syncs take, and when its first certificate expires. @param {Health | null} [health] */
+function vitals(health) {
+  if (!health) return ["–", "–"];
+  const syncs = health.sync_pending_ms < 1000 ? latency(health.sync_mean_us) : `one for ${duration(health.sync_pending_ms)}`;
+  return [syncs, health.certificates_until?.split("T")[0] ?? "–"];
+}
+
 /** @param {Status} status @param {Process[]} processes */
 function nodes(status, processes) {
   const rows = status.topology.members.map(({ node, address, zone }) => {
     const report = status.nodes.find((it) => it.node === node);
     const name = dotted(`Node ${node}`, colour(node));
-    if (!report) return [name, badge("Does not answer", "bad"), address, zone, "–", "–", "–", "–", "–"];
+    if (!report) return [name, badge("Does not answer", "bad"), address, zone, "–", "–", "–", "–", "–", ...vitals()];
     const health = status.attention.some((it) => it.node === node) ? badge("Needs attention", "warn") : badge("Healthy", "good");
     const { table_bytes, wal_bytes, change_bytes, free_bytes } = report.storage;
     const process = processes.find((it) => it.node === node);
     const memory = [process?.memory_bytes, process?.memory_bytes_max].flatMap((it) => (it ? [size(it)] : [])).join(" of ") || "–";
     const release = `${report.version} ${report.release.commit?.slice(0, 8) ?? ""}`;
-    return [name, health, address, zone, release, duration(report.uptime_ms), memory, size(table_bytes + wal_bytes + change_bytes), size(free_bytes)];
+    return [name, health, address, zone, release, duration(report.uptime_ms), ...vitals(report.health), memory, size(table_bytes + wal_bytes + change_bytes), size(free_bytes)];
   });
-  return card("Nodes", table(["Node", "Health", "Address", "Zone", "Release", "#Up", "#Memory", "#On disk", "#Free disk"], rows));
+  return card("Nodes", table(["Node", "Health", "Address", "Zone", "Release", "#Up", "#Syncs", "#Certified until", "#Memory", "#On disk", "#Free disk"], rows));
 }
 
 /** A backup may have left out some keyspaces. @param {Catalog} catalog @returns {[string, string]} */

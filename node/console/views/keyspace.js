@@ -66,13 +66,17 @@ function state(it) {
 /** @param {string} name */
 async function retention(name) {
   /** @type {Usage} */
-  const { nodes, unreported } = await get(`${pathOf("keyspaces", name)}/usage`);
+  const { nodes, unreported, old_versions_percent: old } = await get(`${pathOf("keyspaces", name)}/usage`);
   const rows = [
     ...nodes.map((it) => [String(it.node), state(it), size(it.table_bytes), size(it.change_bytes + it.archive_bytes), it.oldest?.replace("T", " ") ?? "–", bounds(it)]),
     ...unreported.map((node) => [String(node), badge("No report", "warn"), "–", "–", "–", "–"]),
   ].sort(([one], [other]) => Number(one) - Number(other));
   const advice = "It was set before data format 4. To enforce it, set the log's age or size again.";
   const notices = nodes.some((it) => it.unenforced_bound) ? [notice("warn", "A bound is not enforced", advice)] : [];
+  if (old) {
+    const remedy = "If you do not need them, keep fewer: change the settings “Versions kept” or “History kept” (history_versions_max, history_age_ms_max).";
+    notices.push(notice("warn", `Old versions take about ${old} % of the tables`, remedy));
+  }
   return card("Retention", ...notices, table(["Node", "State", "#Tables", "#Log", "Oldest record", "Keeps"], rows));
 }
 

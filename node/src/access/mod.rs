@@ -6,6 +6,8 @@
 //! - `handle` asks here about every request and subscription, whatever the listener.
 //! - Until a user's partition has been read, the user may do nothing, unless it is an admin of the
 //!   configuration. Other partitions make no difference.
+//! - Without `access.enabled`, clients may do nothing unless the cluster is known not to require
+//!   logins.
 //! - The certificate of a node lets it join, but not change the ring in any other way.
 //! - A right to all keyspaces does not include those of the system, except for admins.
 //! - A refused login takes the same work and shows the same kind of salt whether or not the user
@@ -14,6 +16,7 @@
 pub(crate) mod exposure;
 mod freshness;
 mod password;
+pub(crate) mod requirement;
 mod token;
 mod user;
 
@@ -34,6 +37,7 @@ use tokio::sync::watch;
 pub(crate) use freshness::Freshness;
 pub use freshness::users_trouble;
 pub use password::{Password, Scram, ScramKeys};
+pub(crate) use requirement::Requirement;
 pub use token::TokenDigest;
 pub use user::{GROUP_PREFIX, Right, User};
 
@@ -84,6 +88,7 @@ impl<'a> Need<'a> {
             | Request::History { keyspace, .. }
             | Request::Range { keyspace, .. }
             | Request::Scan { keyspace, .. }
+            | Request::KeyspaceFacts { keyspace }
             | Request::Index { keyspace, request: IndexRequest::List | IndexRequest::Query(_) }
             | Request::Backup {
                 keyspace,
@@ -118,6 +123,7 @@ impl<'a> Need<'a> {
                 | RingRequest::Recover { .. },
             )
             | Request::Erasures(ErasuresRequest::Hurry)
+            | Request::RequireLogins(_)
             | Request::BackupTaken { .. } => Self::Everywhere(Right::Admin),
             Request::Erasures(ErasuresRequest::List(_)) => Self::Anywhere(Right::Read),
             Request::Topology { .. }
@@ -131,6 +137,7 @@ impl<'a> Need<'a> {
             | Request::Release
             | Request::Usage
             | Request::Process
+            | Request::Health
             | Request::KeyspaceStates
             | Request::KeyspaceLayouts
             | Request::KeyspaceList => Self::Nothing,
@@ -177,6 +184,7 @@ pub(crate) struct Access {
     /// Users whose password was checked: checking it again would take some milliseconds each time.
     logins: Mutex<BTreeMap<String, Login>>,
     changed: watch::Sender<()>,
+    requirement: Requirement,
 }
 
 #[derive(Debug)]
@@ -190,7 +198,39 @@ impl Access {
     pub(crate) fn new(config: AccessConfig, needs_passwords: bool, secret: u64) -> Self {
         let (decoy_key, known, tokens, logins) = Default::default();
         let (changed, _) = watch::channel(());
-        Self { config, needs_passwords, secret, decoy_key, known, tokens, logins, changed }
+        let requirement = Requirement::new(changed.clone());
+        Self {
+            config,
+            needs_passwords,
+            secret,
+            decoy_key,
+            known,
+            tokens,
+            logins,
+            changed,
+            requirement,
+        }
+    }
+
+    /// The cluster's requirement of logins.
+    pub(crate) fn requirement(&self) -> &Requirement {
+        &self.requirement
+    }
+
+    /// Whether every client may do everything.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.config.enabled && self.refusal().is_none()
+    }
+
+    /// Why this node serves no clients, if it lacks `access.enabled` and the cluster may require it.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
+        if self.config.enabled {
+            return None;
+        }
+        match self.requirement.get() {
+            None => Some(requirement::UNKNOWN),
+            Some(logins) => logins.are_required.then_some(requirement::UNMET),
+        }
     }
 
     /// Whether clients may do only what they were granted.
@@ -236,6 +276,17 @@ impl Access {
         if let Request::Ring(request) = request {
             check_certificate(who, request)?;
         }
+        if let (&Request::RequireLogins(are_required), false) = (request, self.config.enabled) {
+            if are_required {
+                // On an open cluster, any client could shut out all others for good.
+                let text = "this node lacks access.enabled: set that on all nodes first";
+                return Err(WireError::new(ErrorCode::Forbidden, text));
+            }
+            // The way out if no node has the setting any more.
+            if matches!(who, Principal::Named(name) if self.config.admins.0.contains(name)) {
+                return Ok(());
+            }
+        }
         self.check_need(who, Need::of(request))
     }
 
@@ -250,8 +301,13 @@ impl Access {
             return Err(WireError::new(ErrorCode::Forbidden, text));
         }
         let is_node = matches!(who, Principal::Node | Principal::Peer(_));
-        if !self.config.enabled || is_node || need == Need::Nothing {
+        if is_node || need == Need::Nothing {
             return Ok(());
+        }
+        if !self.config.enabled {
+            return self
+                .refusal()
+                .map_or(Ok(()), |why| Err(WireError::new(ErrorCode::NotReady, why)));
         }
         let name = match who {
             Principal::Named(name) => name.as_str(),
@@ -355,6 +411,12 @@ impl Access {
         self.known().freshness.covers(name)
     }
 
+    /// Whether a user or an admin of the configuration has this name.
+    pub(crate) fn is_user(&self, name: &str) -> bool {
+        self.config.admins.0.iter().any(|admin| admin == name)
+            || self.known().users.contains_key(name)
+    }
+
     /// How well the node knows the users.
     pub(crate) fn users_status(&self, now: Instant) -> UsersStatus {
         if self.needs_users() { self.known().freshness.status(now) } else { UsersStatus::default() }
@@ -405,6 +467,7 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::keyspaces::Logins;
     use starling_wire::KeyspaceSettings;
 
     use super::*;
@@ -521,7 +584,37 @@ mod tests {
         assert!(may("ann", &describe) && !may("bob", &describe) && !may("nobody", &describe));
         assert!(may("root", &delete) && !may("ann", &delete));
         let open = Access::new(AccessConfig::default(), false, 7);
+        open.requirement().set(Logins::default());
         assert!(open.check(&Principal::Anonymous, &delete).is_ok());
+    }
+
+    #[test]
+    fn a_node_without_the_setting_serves_clients_only_if_logins_are_known_to_be_optional() {
+        let admins = Names(vec!["root".to_owned()]);
+        let lax = Access::new(AccessConfig { admins, ..AccessConfig::default() }, false, 7);
+        let [ann, root] = ["ann", "root"].map(|name| Principal::Named(name.into()));
+        let code = |who: &Principal, request| lax.check(who, &request).err().map(|it| it.code);
+        let data = || Request::KeyspaceFacts { keyspace: "orders".into() };
+        assert_eq!(code(&ann, data()), Some(ErrorCode::NotReady), "a new disk");
+
+        lax.requirement().set(Logins::default());
+        assert!(lax.is_open() && code(&Principal::Anonymous, data()).is_none());
+        assert_eq!(code(&root, Request::RequireLogins(true)), Some(ErrorCode::Forbidden));
+
+        let streams = lax.watch();
+        lax.requirement().set(Logins { are_required: true, ..Logins::default() });
+        assert!(!lax.is_open() && streams.has_changed().unwrap());
+        for who in [&ann, &root, &Principal::Anonymous] {
+            assert_eq!(code(who, data()), Some(ErrorCode::NotReady));
+            assert_eq!(code(who, Request::Health), None);
+        }
+        assert_eq!(code(&Principal::Peer(NodeId(2)), data()), None);
+        assert_eq!(code(&ann, Request::RequireLogins(false)), Some(ErrorCode::NotReady));
+        assert_eq!(code(&root, Request::RequireLogins(false)), None);
+
+        let strict = access(&[("ann", "orders", &[Right::Admin])]);
+        let lifts = |who| strict.check(who, &Request::RequireLogins(false)).is_ok();
+        assert!(lifts(&root) && !lifts(&ann));
     }
 
     #[test]

@@ -131,13 +131,23 @@ impl CertificateFiles {
     fn tell(&self, driver: &Driver, credentials: &Credentials) {
         let authorities = u32::try_from(credentials.authorities()).unwrap_or(u32::MAX);
         tracing::info!(authorities, until = %end(self.until_s), "certificates are in use");
+        let ends = [Some(self.until_s), tls::authorities_end(self.in_use.authorities())];
+        driver.config().vitals.certificate_ends.set(ends);
         let status = CertificateStatus { until_s: self.until_s, authorities };
         driver.feed(Input::Certificate(status));
     }
 
     fn warn_of_end(&mut self, now_s: u64) {
         let warned = self.warned_s.is_some_and(|warned_s| now_s < warned_s.saturating_add(DAY_S));
-        if warned || now_s.saturating_add(WARN_BEFORE_S) < self.until_s {
+        if warned {
+            return;
+        }
+        let ends_soon = |until_s: &u64| *until_s <= now_s.saturating_add(WARN_BEFORE_S);
+        if let Some(until_s) = tls::authorities_end(self.in_use.authorities()).filter(ends_soon) {
+            self.warned_s = Some(now_s);
+            tracing::warn!(until = %end(until_s), "the certificate of an authority has ended or ends soon: replace the authority");
+        }
+        if !ends_soon(&self.until_s) {
             return;
         }
         self.warned_s = Some(now_s);

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{Driver, State};
 use crate::handle::metrics::{Asked, Metrics, RequestMetrics};
-use crate::handle::{Command, Item, Query, Reply, Submission, Wanted};
+use crate::handle::{Command, Item, Query, Reply, Submission, Wanted, slow};
 use crate::load::{Kind, Load, Ticket, Touch, Turns};
 
 const CROWDED: &str = "this key has too many requests in flight (limits.key_in_flight_max): slow down, or spread them over more keys";
@@ -40,6 +40,8 @@ struct WaitingRequest {
     asked: Asked,
     /// `None` if the request neither reads nor writes data.
     kind: Option<Kind>,
+    /// For the log of slow requests; `None` if the request does not belong there.
+    keyspace: Option<KeyspaceId>,
     ticket: Ticket,
     since: Instant,
 }
@@ -49,6 +51,7 @@ struct WaitingBatch {
     /// The numbers of puts and of deletes in the batch. Each record counts as a request, and all
     /// records of a topic count as puts.
     counts: (u64, u64),
+    keyspace: KeyspaceId,
     since: Instant,
 }
 
@@ -77,8 +80,9 @@ impl Clients {
     ) -> Option<Input> {
         let asked = Asked::of(&request, core.keyspaces());
         let kind = kind_of(&request);
+        let keyspace = slow::keyspace_of(&request, core.keyspaces());
         let mut waiting =
-            WaitingRequest { reply, asked, kind, ticket: Ticket::default(), since: now };
+            WaitingRequest { reply, asked, kind, keyspace, ticket: Ticket::default(), since: now };
         let mut answer = None;
         match touch_of(core, &request) {
             // Limit only requests that can be retried. The library names its epoch and retries
@@ -259,7 +263,8 @@ impl State {
                 let counts = (count(&batch, Action::Put), count(&batch, Action::Delete));
                 clients.last_batch += 1;
                 let id = clients.last_batch;
-                clients.batches.insert(id, WaitingBatch { answer, counts, since: now });
+                let waiting = WaitingBatch { answer, counts, keyspace: batch.keyspace, since: now };
+                clients.batches.insert(id, waiting);
                 Some(Input::Produce { id, batch })
             }
             Command::Subscribe { id: subscription, wanted, items } => {
@@ -330,7 +335,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn answer(&self, number: u64, response: Response) {
+    pub(super) fn answer(&self, number: u64, mut response: Response) {
         let mut state = self.state.borrow_mut();
         // Publish the snapshot first, so that the client sees the effect of its request there.
         // Reads and writes of keys skip this: they are frequent, and never change the snapshot.
@@ -338,6 +343,16 @@ impl Driver {
             state.publish();
         }
         let now = self.mono();
+        let WaitingRequest { asked, keyspace, since, .. } = *state.clients.waiting(number);
+        if let Some(id) = keyspace {
+            let took_us = now.0.saturating_sub(since.0);
+            slow::note(asked, || slow::name_of(state.core.keyspaces(), id), &response, took_us);
+        }
+        if let Response::Facts(facts) = &mut response
+            && asked == Asked::HEALTH
+        {
+            *facts = self.config.vitals.complete(std::mem::take(facts));
+        }
         if let Some(next) = state.clients.successor(number, now) {
             state.inputs.push_back(next);
         }
@@ -347,12 +362,15 @@ impl Driver {
     }
 
     pub(super) fn answer_producer(&self, id: u64, produced: Produced) {
-        let clients = &mut self.state.borrow_mut().clients;
-        let Some(WaitingBatch { answer, counts, since }) = clients.batches.remove(&id) else {
+        let state = &mut *self.state.borrow_mut();
+        let clients = &mut state.clients;
+        let Some(WaitingBatch { answer, counts, keyspace, since }) = clients.batches.remove(&id)
+        else {
             return;
         };
         let now = self.mono();
         let took_us = now.0 - since.0;
+        slow::note_batch(state.core.keyspaces(), keyspace, &produced, took_us);
         clients.metrics.produced(counts, produced.rejected.as_ref(), took_us);
         // If the data format is too old for batches, the records come again as plain writes, and
         // are counted then.
@@ -402,6 +420,7 @@ mod tests {
                 reply,
                 asked: Asked::default(),
                 kind: None,
+                keyspace: None,
                 ticket: Ticket::default(),
                 since: Instant(0),
             }

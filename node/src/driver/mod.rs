@@ -41,6 +41,7 @@ mod peer_table;
 pub(crate) mod storage;
 mod storage_jobs;
 mod storage_queue;
+pub(crate) mod vitals;
 
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -55,6 +56,7 @@ use starling_core::types::{Input, Instant, Output};
 use starling_core::{Core, StartError};
 use tokio::sync::{Notify, watch};
 
+use crate::access::Requirement;
 use crate::data_dir::format::IdentityFile;
 use crate::error::NodeError;
 use crate::handle::{Inbox, Item, PublishedTime, Publisher, Snapshot};
@@ -64,6 +66,7 @@ use clients::Clients;
 use link::Links;
 use storage::{StorageEvent, StorageThreads};
 use storage_queue::StorageQueue;
+use vitals::Vitals;
 
 /// The parameters of a driver.
 pub(crate) struct DriverConfig {
@@ -90,6 +93,8 @@ pub(crate) struct DriverConfig {
     pub(crate) key_in_flight_max: usize,
     /// What storage has found damaged.
     pub(crate) damage: starling_storage::DamageLog,
+    /// What the health shows besides the core's part.
+    pub(crate) vitals: Vitals,
     /// Memory for large frames from peers. It is a separate budget, so that clients cannot use it
     /// up.
     pub(crate) peer_budget: LargeFrameBudget,
@@ -101,6 +106,7 @@ struct State {
     storage: StorageThreads,
     clients: Clients,
     publisher: Publisher,
+    requirement: Requirement,
     /// An input for which [`is_about_members`] holds has been fed since the last snapshot.
     members_may_differ: bool,
     peers: BTreeMap<NodeId, Links>,
@@ -127,8 +133,9 @@ struct State {
 }
 
 impl State {
-    /// Brings the snapshot up to date.
+    /// Brings the snapshot and the requirement of logins up to date.
     fn publish(&mut self) {
+        self.requirement.follow(&self.core);
         self.publisher.update(&self.core, std::mem::take(&mut self.members_may_differ));
     }
 }
@@ -164,8 +171,11 @@ impl Driver {
         clock: Clock,
         config: DriverConfig,
     ) -> Self {
+        let requirement = config.vitals.requirement.clone();
+        requirement.follow(&core);
         let state = State {
             publisher: Publisher::new(&core),
+            requirement,
             members_may_differ: false,
             core,
             storage,

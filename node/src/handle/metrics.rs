@@ -44,6 +44,8 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
+    pub(crate) const HEALTH: Self = Self { kind: "health", level: "" };
+
     pub(crate) fn of(request: &Request, keyspaces: &Keyspaces) -> Self {
         let (kind, keyspace, level) = match request {
             Request::Write { action: Action::Put, keyspace, level, .. } => ("put", keyspace, level),
@@ -80,14 +82,17 @@ impl Asked {
             }
             Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
             Request::Process => return Self { kind: "process", level: "" },
-            Request::Usage => return Self { kind: "usage", level: "" },
+            Request::Usage | Request::KeyspaceFacts { .. } => {
+                return Self { kind: "usage", level: "" };
+            }
+            Request::Health => return Self::HEALTH,
             Request::Release => return Self { kind: "release", level: "" },
             Request::Import { .. } => return Self { kind: "import", level: "" },
             Request::Backup { .. } | Request::BackupTaken { .. } => {
                 return Self { kind: "backup", level: "" };
             }
             Request::Ring(_) => return Self { kind: "ring", level: "" },
-            Request::Users => return Self { kind: "users", level: "" },
+            Request::Users | Request::RequireLogins(_) => return Self { kind: "users", level: "" },
             Request::Load => return Self { kind: "load", level: "" },
             Request::Group { .. } => return Self { kind: "group", level: "" },
         };

@@ -60,7 +60,10 @@ pub(super) async fn accept(driver: Driver, quic: Arc<QuicListener>) {
                         tracing::warn!(%address, times, "turned away a program that speaks none of the protocols 1 to {PROTOCOL_VERSION}: if it is a later release of Starling, upgrade this node");
                     }
                 }
-                Ok(Err(error)) => tracing::debug!(%address, %error, "handshake failed"),
+                Ok(Err(error)) => {
+                    crate::audit::handshake_failed(address, &error);
+                    tracing::debug!(%address, %error, "handshake failed");
+                }
                 Err(_) => tracing::debug!(%address, "handshake took too long"),
             }
         });

@@ -3,7 +3,7 @@
 use starling_client::{KeyspaceUsage, Liveness, NodeId, NodeStatus};
 use starling_wire::{DiskStage, DiskStatus, Text};
 
-use super::Seen;
+use super::{Remark, Seen};
 
 /// Events may take this long to get into the change stream without a remark, in milliseconds.
 pub const DELAY_MS_MAX: u64 = 5_000;
@@ -38,7 +38,16 @@ impl Seen {
     /// What needs attention, node by node. `now_s` is in seconds since the Unix epoch.
     pub fn findings(&self, now_s: u64) -> Vec<Finding> {
         let mut findings = Vec::new();
+        let of_health = |node: NodeId| {
+            self.remarks(node, now_s).into_iter().map(
+                move |Remark { is_serious, clause, advice }| {
+                    let problem = format!("node {node} {clause}");
+                    Finding { node, is_serious, problem, advice: advice.to_owned() }
+                },
+            )
+        };
         for node in self.members.iter().map(|member| member.node.0) {
+            findings.extend(of_health(node));
             let Some(status) = self.statuses.iter().find(|status| status.node.0 == node) else {
                 let problem = format!("node {node} does not answer");
                 let advice = format!(
@@ -67,6 +76,7 @@ impl Seen {
                 }));
             }
         }
+        findings.extend(self.spares().into_iter().flat_map(of_health));
         findings
     }
 

@@ -1,7 +1,9 @@
 //! The state of the cluster for programs.
 
-use serde_json::{Value, json};
-use starling_client::{HybridTime, NodeStatus, Release, Topology, UsersStatus};
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+use starling_client::{HybridTime, NodeHealth, NodeId, NodeStatus, Release, Topology, UsersStatus};
 use starling_clock::DiskId;
 use starling_wire::{DamageStatus, DamagedPlace, DiskStage, DiskStatus, FoundBy, MemberInfo};
 
@@ -16,6 +18,7 @@ pub fn render(seen: &Seen, now_s: u64) -> Value {
     let node = |status: &NodeStatus| {
         let mut json = status_json(status, &releases[&status.node.0]);
         json["users"] = users.get(&status.node.0).map(users_json).into();
+        json["health"] = seen.health.get(&status.node.0).map(health_json).into();
         json["disk"]["backfilling"] = seen.is_backfilling(status).into();
         json
     };
@@ -24,6 +27,26 @@ pub fn render(seen: &Seen, now_s: u64) -> Value {
         "nodes": statuses.iter().map(node).collect::<Value>(),
         "ring": ring.as_ref().map(ring::status),
         "attention": seen.findings(now_s).into_iter().map(finding).collect::<Value>(),
+    })
+}
+
+fn health_json(health: &NodeHealth) -> Value {
+    let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+    let until = |until_s: &u64| utc(until_s.saturating_mul(1000));
+    let certificates =
+        health.certificates.iter().map(|(kind, end)| (kind.clone(), until(end).into()));
+    json!({
+        "requires_logins": health.requires_logins,
+        "refusal": health.refusal,
+        "stalled": ids(&health.stalled),
+        "status_overdue_ms": health.status_overdue_ms,
+        "sync_pending_ms": health.sync_pending_ms,
+        "sync_mean_us": health.sync_mean_us,
+        "cut_links": ids(&health.cut_links),
+        "standstill": health.standstill,
+        "certificates": certificates.collect::<Map<String, Value>>(),
+        "certificates_until": health.certificates.values().min().map(until),
+        "settings": health.settings,
     })
 }
 

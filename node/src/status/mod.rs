@@ -3,21 +3,24 @@
 
 mod findings;
 pub mod json;
+mod remarks;
+pub(crate) mod settings;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use starling_client::{
-    Client, NodeId, NodeStatus, NodeUsage, Release, RingStatus, Topology, UsersStatus,
+    Client, NodeHealth, NodeId, NodeStatus, NodeUsage, Release, RingStatus, Topology, UsersStatus,
 };
 use starling_core::ring::FOUNDING_EPOCH;
-use starling_wire::MemberInfo;
+use starling_wire::{Liveness, MemberInfo};
 use tokio::time::timeout;
 
 use crate::access::users_trouble;
 use crate::usage;
 pub use findings::{CERTIFICATE_SOON_S, CLOCK_OFF_MS_MAX, DELAY_MS_MAX, Finding, disk_text};
+pub use remarks::Remark;
 
 /// Timeout for the status of one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,12 +44,15 @@ pub struct Seen {
     pub users: BTreeMap<NodeId, UsersStatus>,
     /// What those keep of each keyspace.
     pub usage: BTreeMap<NodeId, NodeUsage>,
+    /// The health of those, if their release tells. If all members were asked, also of the members
+    /// that store no data yet.
+    pub health: BTreeMap<NodeId, NodeHealth>,
     /// `None` if it has never changed, or nobody answers.
     pub ring: Option<RingStatus>,
 }
 
 impl Seen {
-    /// Asks these members for their status and release.
+    /// Asks these members for their status, release and health.
     pub async fn ask(client: &Client, topology: Topology, members: Vec<MemberInfo>) -> Self {
         let ask = async |node| {
             let both = async { tokio::try_join!(client.status(node), client.release(node)) };
@@ -56,10 +62,43 @@ impl Seen {
         let answers = join_all(members.iter().map(|member| ask(member.node.0))).await;
         let (statuses, releases) = answers.into_iter().flatten().unzip();
         let (users, usage) = (BTreeMap::new(), BTreeMap::new());
-        Self { topology, members, statuses, releases, users, usage, ring: None }
+        let health = BTreeMap::new();
+        let mut seen =
+            Self { topology, members, statuses, releases, users, usage, health, ring: None };
+        // After the status, because it tells whether that was current.
+        seen.health = gather_health(client, seen.answering()).await;
+        seen
     }
 
-    /// Adds the users, the ring and the usage.
+    /// The members that have answered, with their addresses.
+    fn answering(&self) -> Vec<(NodeId, String)> {
+        let answering = self.members.iter().filter(|it| self.releases.contains_key(&it.node.0));
+        answering.map(|it| (it.node.0, it.address.0.clone())).collect()
+    }
+
+    /// The members that are alive and store no data yet, with their addresses.
+    fn living_spares(&self) -> Vec<(NodeId, String)> {
+        let members = self.ring.iter().flat_map(|ring| &ring.members);
+        let spares =
+            members.filter(|it| it.liveness == Liveness::Alive && !self.stores_data(it.node));
+        spares.map(|it| (it.node, it.address.clone())).collect()
+    }
+
+    /// The members that have told their health, but store no data yet.
+    pub fn spares(&self) -> Vec<NodeId> {
+        self.health.keys().copied().filter(|node| !self.stores_data(*node)).collect()
+    }
+
+    fn stores_data(&self, node: NodeId) -> bool {
+        self.topology.members.iter().any(|member| member.node.0 == node)
+    }
+
+    /// Whether a node's sizes and hints are not current, because its disk does not answer.
+    pub fn is_overdue(&self, node: NodeId) -> bool {
+        self.health.get(&node).is_some_and(|health| 0 < health.status_overdue_ms)
+    }
+
+    /// Adds the users, the ring, the health of spares, and the usage.
     pub async fn complete(mut self, client: &Client) -> Self {
         let ask = async |node| {
             Some((node, timeout(NODE_TIMEOUT, client.users_status(node)).await.ok()?.ok()?))
@@ -67,12 +106,17 @@ impl Seen {
         let users = join_all(self.statuses.iter().map(|status| ask(status.node.0))).await;
         self.users = users.into_iter().flatten().collect();
         self.ring = ring_status(client, &self.topology).await;
+        if self.members.len() == self.topology.members.len() {
+            let health = gather_health(client, self.living_spares()).await;
+            self.health.extend(health);
+        }
         self.with_usage(client).await
     }
 
     /// Adds the usage.
     pub async fn with_usage(mut self, client: &Client) -> Self {
-        let nodes: Vec<NodeId> = self.statuses.iter().map(|status| status.node.0).collect();
+        let mut nodes: Vec<NodeId> = self.statuses.iter().map(|status| status.node.0).collect();
+        nodes.retain(|node| !self.is_overdue(*node));
         self.usage = usage::gather(client, &nodes).await;
         self
     }
@@ -88,6 +132,21 @@ impl Seen {
         let age_ms = u64::try_from(users.age.as_millis()).unwrap_or(u64::MAX);
         users_trouble(users.partitions, users.unread, users.stale, age_ms)
     }
+}
+
+/// The health of those of these nodes that tell it in time. Each comes with its address.
+async fn gather_health(
+    client: &Client,
+    nodes: Vec<(NodeId, String)>,
+) -> BTreeMap<NodeId, NodeHealth> {
+    let mut asked = Vec::new();
+    for (node, address) in nodes {
+        asked.push(async move {
+            let health = timeout(NODE_TIMEOUT, client.health_at(node, &address)).await;
+            Some((node, health.ok()?.ok()??))
+        });
+    }
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// The status of the ring; `None` if it has never changed, or nobody answers.

@@ -109,7 +109,7 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: { job: starling, instance: bad, severity: warning }
-            exp_annotations: { summary: "The certificate expires within 14 days: see docs/security.md." }
+            exp_annotations: { summary: "A certificate expires within 14 days: starling status says which. See docs/security.md." }
   - interval: 1m
     input_series:
       - { series: 'starling_backup_age_seconds{job="starling", instance="a", keyspace="bad"}', values: 93500+60x20 }
@@ -166,3 +166,82 @@ tests:
         exp_alerts:
           - exp_labels: { job: starling, instance: bad, severity: warning }
             exp_annotations: { summary: "Retention is about to remove records that the group has not read: see docs/retention.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_disk_stalled{job="starling", instance="bad"}', values: 1+0x20 }
+      - { series: 'starling_disk_stalled{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingDiskStalled, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingDiskStalled
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "The disk leaves writes unanswered: see docs/monitoring.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_disk_sync_seconds_total{job="starling", instance="bad"}', values: 0+20x20 }
+      - { series: 'starling_disk_sync_seconds_total{job="starling", instance="good"}', values: 0+5x20 }
+      - { series: 'starling_disk_syncs_total{job="starling", instance="bad"}', values: 0+100x20 }
+      - { series: 'starling_disk_syncs_total{job="starling", instance="good"}', values: 0+100x20 }
+    alert_rule_test:
+      - { alertname: StarlingSyncsSlow, eval_time: 4m, exp_alerts: [] }
+      - alertname: StarlingSyncsSlow
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "Syncs of the disk take over 100 ms on average." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_disk_sync_pending_seconds{job="starling", instance="bad"}', values: 0 11+60x19 }
+      - { series: 'starling_disk_sync_pending_seconds{job="starling", instance="good"}', values: 1+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingSyncHangs, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingSyncHangs
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "A sync of the disk has been running for over 10 seconds." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_links_cut{job="starling", instance="bad"}', values: 1+0x20 }
+      - { series: 'starling_links_cut{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingLinkCut, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingLinkCut
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "The node cannot reach a node that others can: starling status names it." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_ring_standstill{job="starling", instance="bad"}', values: 1+0x20 }
+      - { series: 'starling_ring_standstill{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingRingStandsStill, eval_time: 1m, exp_alerts: [] }
+      - alertname: StarlingRingStandsStill
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "A change of the ring makes no progress: starling ring status names the partition and the reason." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_logins_missing{job="starling", instance="bad"}', values: 0 1+0x19 }
+      - { series: 'starling_logins_missing{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingLoginsMissing, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingLoginsMissing
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "The node lacks access.enabled, and serves no clients: see docs/security.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_dropped_log_lines_total{job="starling", instance="bad"}', values: 0 5+0x19 }
+      - { series: 'starling_dropped_log_lines_total{job="starling", instance="good"}', values: 3+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingLogLinesDropped, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingLogLinesDropped
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "The node has dropped lines of its log: see docs/logging.md." }

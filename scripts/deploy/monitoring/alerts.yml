@@ -48,7 +48,7 @@ groups:
       - alert: StarlingCertificateExpires
         expr: starling_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
-        annotations: { summary: "The certificate expires within 14 days: see docs/security.md." }
+        annotations: { summary: "A certificate expires within 14 days: starling status says which. See docs/security.md." }
       # For daily backups. Every node reports the age, so `min` makes that one alert for each keyspace.
       - alert: StarlingBackupOverdue
         expr: min without (instance) (starling_backup_age_seconds) > 26 * 3600
@@ -73,3 +73,35 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "Retention is about to remove records that the group has not read: see docs/retention.md." }
+      - alert: StarlingDiskStalled
+        expr: starling_disk_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "The disk leaves writes unanswered: see docs/monitoring.md." }
+      - alert: StarlingSyncsSlow
+        expr: rate(starling_disk_sync_seconds_total[5m]) / rate(starling_disk_syncs_total[5m]) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Syncs of the disk take over 100 ms on average." }
+      - alert: StarlingSyncHangs
+        expr: starling_disk_sync_pending_seconds > 10
+        labels: { severity: warning }
+        annotations: { summary: "A sync of the disk has been running for over 10 seconds." }
+      - alert: StarlingLinkCut
+        expr: starling_links_cut > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "The node cannot reach a node that others can: starling status names it." }
+      - alert: StarlingRingStandsStill
+        expr: starling_ring_standstill == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "A change of the ring makes no progress: starling ring status names the partition and the reason." }
+      - alert: StarlingLoginsMissing
+        expr: starling_logins_missing == 1
+        labels: { severity: critical }
+        annotations: { summary: "The node lacks access.enabled, and serves no clients: see docs/security.md." }
+      - alert: StarlingLogLinesDropped
+        expr: increase(starling_dropped_log_lines_total[10m]) > 0
+        labels: { severity: warning }
+        annotations: { summary: "The node has dropped lines of its log: see docs/logging.md." }

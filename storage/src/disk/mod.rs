@@ -12,12 +12,14 @@
 
 mod os;
 mod sim;
+mod sync_times;
 
 use std::fmt::Debug;
 use std::io;
 
 pub use os::OsDisk;
 pub use sim::{CrashMode, Fault, SimDisk};
+pub use sync_times::SyncTimes;
 
 /// An open file of any [`Disk`].
 pub type OpenFile = Box<dyn DiskFile>;

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 
+use super::sync_times::timed;
 use super::{Disk, DiskFile, DiskLock, OpenFile};
 use crate::error::is_out_of_files;
 
@@ -189,7 +190,8 @@ impl Disk for OsDisk {
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         SYNCS.fetch_add(1, Ordering::Relaxed);
-        self.directory(dir)?.sync_all()
+        let directory = self.directory(dir)?;
+        timed(|| directory.sync_all())
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
@@ -274,7 +276,7 @@ impl DiskFile for OsFile {
 
     fn sync(&self) -> io::Result<()> {
         SYNCS.fetch_add(1, Ordering::Relaxed);
-        self.file().sync_data()
+        timed(|| self.file().sync_data())
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -27,6 +27,8 @@ pub struct Usage {
 pub struct KeyspaceUsage {
     /// Of all its logs.
     pub bytes: LogBytes,
+    /// About how much of its tables holds replaced versions, in percent.
+    pub old_version_percent: u64,
     /// The least stamp of the first events of its logs.
     pub oldest: Option<Stamp>,
     /// Its own bounds, or else those of the node.
@@ -96,6 +98,15 @@ impl Storage {
         Ok(logs)
     }
 
+    /// About how much of each keyspace's tables holds replaced versions, in percent. A keyspace that
+    /// has no partition of a table to itself is left out.
+    ///
+    /// # Errors
+    /// A failed read.
+    pub fn old_version_percents(&self) -> Result<BTreeMap<KeyspaceId, u64>, Error> {
+        self.tree.old_version_percents()
+    }
+
     /// Costs as much as [`Self::log_sizes`].
     ///
     /// # Errors
@@ -121,6 +132,9 @@ impl Storage {
         }
         for (id, bytes) in self.table_bytes_by_keyspace()? {
             keyspaces.entry(id).and_modify(|usage| usage.bytes.tables = bytes);
+        }
+        for (id, percent) in self.old_version_percents()? {
+            keyspaces.entry(id).and_modify(|usage| usage.old_version_percent = percent);
         }
         fit(keyspaces.values_mut().map(|usage| &mut usage.bytes.tables), self.table_bytes());
         let files = vec![

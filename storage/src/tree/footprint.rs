@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Tree;
-use super::table::portion;
+use super::table::{VersionSample, portion};
 use crate::{Error, KeyspaceId};
 
 impl Tree {
@@ -32,5 +32,21 @@ impl Tree {
             }
         }
         Ok(sums)
+    }
+
+    /// The share of each keyspace's tables that holds replaced versions, in percent. It errs on the
+    /// low side: see `Table::sample_versions`.
+    ///
+    /// # Errors
+    /// A failed read.
+    pub(crate) fn old_version_percents(&self) -> Result<BTreeMap<KeyspaceId, u64>, Error> {
+        let mut sums = BTreeMap::<KeyspaceId, VersionSample>::new();
+        for table in self.snapshot.version.tables() {
+            match table.sample_versions(&mut sums) {
+                Ok(()) | Err(Error::Corrupt { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(sums.into_iter().map(|(id, sum)| (id, portion(100, sum.old_bytes, sum.bytes))).collect())
     }
 }

@@ -36,6 +36,27 @@ fn large_values_count_for_their_own_keyspace() {
 }
 
 #[test]
+fn replaced_versions_are_estimated_for_their_own_keyspace() {
+    let (disk, other) = (SimDisk::new(1), KeyspaceId(5));
+    let mut storage = open_sharing(&disk, 1 << 30);
+    let rewritten = |n: u64| event(&(n % 4).to_be_bytes(), 500 + n, &n.to_be_bytes());
+    put_all(&mut storage, &(0..2000).map(rewritten).collect::<Vec<_>>());
+    storage.request_full_merge();
+    work_all(&mut storage, 1);
+    let own = rewritten(0).keyspace;
+    let percents = storage.old_version_percents().unwrap();
+    assert!(90 < percents[&own], "{percents:?}");
+
+    // It shares its partitions with the first one, and must not be blamed for that.
+    let once = |n: u64| Event { keyspace: other, ..event(&n.to_be_bytes(), 5000 + n, b"v") };
+    put_all(&mut storage, &(0..2000).map(once).collect::<Vec<_>>());
+    storage.request_full_merge();
+    work_all(&mut storage, 1);
+    let percents = storage.old_version_percents().unwrap();
+    assert!(percents.get(&other).is_none_or(|percent| *percent < 50), "{percents:?}");
+}
+
+#[test]
 fn damaged_files_go_oldest_first() {
     let disk = SimDisk::new(1);
     drop(open(&disk));

@@ -8,6 +8,7 @@ use starling_wire::{ChangesItem, KeyspaceSetting, Level, LogItem, Request, Respo
 
 mod backup;
 mod erasing;
+mod facts;
 mod fields;
 #[path = "../../../../scripts/releases/frozen.rs"]
 mod frozen;

@@ -159,6 +159,7 @@ fn requests() -> Vec<Request> {
     requests.extend(group_requests().into_iter().map(group));
     requests.extend(ring::requests().into_iter().map(Request::Ring));
     requests.extend([Request::Users, Request::Load, Request::Process]);
+    requests.extend(crate::facts::requests());
     requests.extend(layout_requests());
     requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
@@ -398,6 +399,7 @@ fn responses() -> Vec<Response> {
     let (offset, revision) = (Some(NUMBERS[3]), None);
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses.extend(crate::erasing::responses(version().stamp));
+    responses.extend(crate::facts::responses());
     responses.extend(crate::fields::responses(version()));
     [responses, crate::repetitions::responses(version().stamp)].concat()
 }

@@ -15,7 +15,7 @@ use starling_node::units::duration_text;
 use starling_wire::{DiskStage, MemberInfo};
 
 use super::client::ConnectArgs;
-use super::output::Out;
+use super::output::{Out, printable};
 use super::{Failure, exit, release};
 
 /// Interval between checks of an awaited condition.
@@ -99,6 +99,11 @@ impl StatusArgs {
                 statuses.iter().find(|status| members(status, Liveness::Dead) < wanted)
         {
             return Err(format!("node {} does not see {wanted} dead yet", status.node.0));
+        }
+        let is_overdue = |status: &&NodeStatus| seen.is_overdue(status.node.0);
+        let needs_disks = self.wait_complete || self.wait_hints;
+        if let Some(status) = statuses.iter().find(is_overdue).filter(|_| needs_disks) {
+            return Err(format!("the disk of node {} does not answer", status.node.0));
         }
         let is_behind = |status: &&NodeStatus| status.disk.stage != DiskStage::Complete;
         if let Some(status) = statuses.iter().find(is_behind).filter(|_| self.wait_complete) {
@@ -194,7 +199,8 @@ async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
 /// What is wrong with the members, if anything.
 fn trouble(seen: &Seen, now_s: u64) -> Option<String> {
     let serious = seen.findings(now_s).into_iter().filter(|finding| finding.is_serious);
-    serious.map(|finding| finding.problem).reduce(|all, problem| format!("{all}, {problem}"))
+    let problems = serious.map(|finding| printable(finding.problem.as_bytes()));
+    problems.reduce(|all, problem| format!("{all}, {problem}"))
 }
 
 fn print(out: Out, style: Option<Style>, seen: &Seen) -> Result<(), Failure> {

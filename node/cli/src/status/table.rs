@@ -30,15 +30,22 @@ pub(super) fn render(seen: &Seen) -> String {
     let mut rows = Vec::new();
     // Nodes share the line of a remark that they have in common, so that differences stand out.
     let mut notes: Vec<(String, Vec<NodeId>)> = Vec::new();
-    for member in &seen.members {
-        let status = seen.statuses.iter().find(|status| status.node == member.node);
-        rows.push(row(member, status));
-        for remark in status.map_or_else(|| vec![text::silence(member)], |it| remarks(seen, it)) {
+    let mut note = |node: NodeId, remarks: Vec<String>| {
+        for remark in remarks.into_iter().chain(text::health_remarks(seen, node)) {
             match notes.iter_mut().find(|(known, _)| *known == remark) {
-                Some((_, nodes)) => nodes.push(member.node.0),
-                None => notes.push((remark, vec![member.node.0])),
+                Some((_, nodes)) => nodes.push(node),
+                None => notes.push((remark, vec![node])),
             }
         }
+    };
+    for member in &seen.members {
+        let status = seen.statuses.iter().find(|status| status.node == member.node);
+        rows.push(row(seen, member, status));
+        let own = status.map_or_else(|| vec![text::silence(member)], |it| remarks(seen, it));
+        note(member.node.0, own);
+    }
+    for spare in seen.spares() {
+        note(spare, Vec::new());
     }
     let mut out = format!("{}\n{}\n", wrap(&text::heading(seen)), columns::table(&COLUMNS, &rows));
     for (remark, nodes) in notes {
@@ -49,12 +56,12 @@ pub(super) fn render(seen: &Seen) -> String {
     out
 }
 
-fn row(member: &MemberInfo, status: Option<&NodeStatus>) -> Vec<String> {
+fn row(seen: &Seen, member: &MemberInfo, status: Option<&NodeStatus>) -> Vec<String> {
     let mut cells = vec![
         member.node.0.to_string(),
         printable(member.address.as_bytes()),
         printable(member.zone.as_bytes()),
-        status.map_or("NO ANSWER", state).to_owned(),
+        status.map_or("NO ANSWER", |status| state(seen, status)).to_owned(),
     ];
     if let Some(status) = status {
         let uptime = duration_text(Duration::from_secs(status.uptime_ms / 1000));
@@ -66,10 +73,13 @@ fn row(member: &MemberInfo, status: Option<&NodeStatus>) -> Vec<String> {
     cells
 }
 
-/// The worst that is true of a node's disk. The remarks have the details.
-fn state(status: &NodeStatus) -> &'static str {
+/// The worst that is true of a node and its disk. The remarks have the details.
+fn state(seen: &Seen, status: &NodeStatus) -> &'static str {
+    let health = seen.health.get(&status.node.0);
     match status.disk.stage {
         _ if status.storage.poisoned => "SYNC FAILED",
+        _ if seen.is_stalled(status.node.0) => "STALLED",
+        _ if health.is_some_and(|health| health.refusal.is_some()) => "NO LOGINS",
         _ if status.storage.full => "DISK FULL",
         _ if 0 < status.damage.places => "DAMAGED",
         _ if !status.disk.lost.is_empty() => "LOST DATA",

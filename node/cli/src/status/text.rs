@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use starling_client::{Liveness, NodeId, NodeStatus, Release};
-use starling_node::io::time::utc;
+use starling_node::io::time::{utc, wall_s};
 use starling_node::json::ring::liveness as liveness_name;
 use starling_node::status::{
     CERTIFICATE_SOON_S, CLOCK_OFF_MS_MAX, DELAY_MS_MAX, Seen, pending_hints,
@@ -24,11 +24,24 @@ pub(super) fn render(seen: &Seen) -> String {
         if let Some(trouble) = status.and_then(|status| seen.users_trouble(status)) {
             text += &format!("    it {trouble}\n");
         }
-        for remark in retention_remarks(seen, member.node.0) {
+        let node = member.node.0;
+        for remark in retention_remarks(seen, node).into_iter().chain(health_remarks(seen, node)) {
             text += &format!("    it {remark}\n");
         }
     }
-    text + &ring.as_ref().map(crate::ring::summary).unwrap_or_default()
+    text += &ring.as_ref().map(crate::ring::summary).unwrap_or_default();
+    for node in seen.spares() {
+        for remark in health_remarks(seen, node) {
+            text += &format!("node {node} {remark}\n");
+        }
+    }
+    text
+}
+
+/// What the nodes' health says about a node, as the words after its name.
+pub(super) fn health_remarks(seen: &Seen, node: NodeId) -> Vec<String> {
+    let remarks = seen.remarks(node, wall_s()).into_iter();
+    remarks.map(|it| format!("{}. {}", printable(it.clause.as_bytes()), it.advice)).collect()
 }
 
 /// Where a node keeps more or less than the bounds say, as the words after its name.

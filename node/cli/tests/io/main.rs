@@ -37,6 +37,7 @@ mod partition_keys;
 mod releases;
 mod repetitions;
 mod requests;
+mod requirement;
 mod retention;
 mod rights;
 mod ring;

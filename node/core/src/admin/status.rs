@@ -1,23 +1,36 @@
-//! The status of a node and the topology of the cluster, for clients.
+//! The status and the health of a node, and the topology of the cluster, for clients.
+//!
+//! Invariant: a stalled disk holds up the status for about a second at most, and the health never.
 
+mod links;
+
+use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{LogId, Usage};
+use starling_storage::{KeyspaceId, LogId, Usage};
 use starling_wire::codec::List;
 use starling_wire::{
-    CertificateStatus, DiskStage, DiskStatus, KeyspaceUsage, MemberInfo, NodeStatus, NodeUsage,
-    PROTOCOL_VERSION, PeerHints, ReleaseInfo, Response, Topology,
+    CertificateStatus, DiskStage, DiskStatus, Fact, KeyspaceUsage, Liveness, MemberInfo,
+    NodeHealth, NodeStatus, NodeUsage, PROTOCOL_VERSION, PeerHints, ReleaseInfo, Response,
+    Topology,
 };
 
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
-use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::local::storage::{StorageAnswer, StorageReport, StorageRequest};
 use crate::repair::bootstrap::Progress;
-use crate::runtime::asker::drive_ready;
+use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
 use crate::topology::disks::DiskState;
 use crate::topology::format;
+use crate::topology::moves::Moves;
+use links::CutLinks;
+
+/// How long a client waits for the report of a stalled disk, in milliseconds.
+const REPORT_WAIT_MS: u64 = 1000;
+/// How often it is checked after that whether the disk counts as stalled, in milliseconds.
+const STALL_LOOK_MS: u64 = 100;
 
 pub(crate) fn topology(kernel: &Kernel, with_tables: bool) -> Topology {
     let cluster = &kernel.cluster;
@@ -55,43 +68,132 @@ pub(crate) fn release(kernel: &Kernel, profile: &Profile) -> ReleaseInfo {
 pub(crate) struct Status {
     pub(crate) flights: Flights<StorageCall<Inquiry>>,
     pub(crate) profile: Profile,
+    pub(crate) links: CutLinks,
+    reported: Reported,
+}
+
+/// What an inquiry is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Status,
+    Usage,
+    Keyspace(KeyspaceId),
 }
 
 /// A request for the status.
 #[derive(Debug)]
 pub(crate) struct Inquiry {
-    client: Client,
-    /// `Status` or `Usage`.
-    request: StorageRequest,
+    /// `None` once it was answered without storage.
+    client: Option<Client>,
+    subject: Subject,
+    /// When storage was asked.
+    asked: Option<Instant>,
+}
+
+/// What storage has said of itself.
+#[derive(Debug, Default)]
+struct Reported {
+    /// Empty until the first inquiry is answered.
+    last: StorageReport,
+    /// When storage was asked for a report that no client waits for any more.
+    overdue_since: Option<Instant>,
 }
 
 impl Status {
     pub(crate) fn new(profile: Profile, ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids), profile }
+        let links = CutLinks::default();
+        Self { flights: Flights::new(ids), profile, links, reported: Reported::default() }
     }
 
     pub(crate) fn handle(
         &mut self,
         kernel: &mut Kernel,
         client: Client,
-        request: StorageRequest,
+        subject: Subject,
     ) -> Result<(), Refusal> {
-        self.flights.launch(StorageCall::new(Inquiry { client: kernel.admit(client)?, request }));
+        let client = Some(kernel.admit(client)?);
+        self.flights.launch(StorageCall::new(Inquiry { client, subject, asked: None }));
         Ok(())
+    }
+
+    /// A client asks for the facts about a keyspace.
+    pub(crate) fn handle_facts(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        keyspace: &str,
+    ) -> Result<(), Refusal> {
+        let id = kernel.keyspace(keyspace)?.id;
+        self.handle(kernel, client, Subject::Keyspace(id))
     }
 
     /// Drives the flights that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, owners: &Owners) {
-        drive_ready!(self.flights, kernel, |asker, inquiry| {
-            if let Some(report) = inquiry.answer.take() {
-                answer(asker.kernel, &self.profile, owners, inquiry.state.client, report);
+        let Self { flights, profile, reported, .. } = self;
+        drive_ready!(flights, kernel, |asker, call| {
+            if let Some(answer) = call.answer.take() {
+                finish(asker.kernel, profile, owners, reported, &call.state, answer);
                 Next::Done
+            } else if call.state.subject == Subject::Status {
+                await_report(asker, profile, owners, reported, &mut call.state)
             } else {
-                asker.ask_storage(Purpose::Local, inquiry.state.request.clone());
+                asker.ask_storage(Purpose::Local, StorageRequest::Usage);
                 Next::Wait(None)
             }
         });
     }
+
+    /// The core's part of the node's health.
+    pub(crate) fn health(&self, kernel: &Kernel, moves: &Moves) -> NodeHealth {
+        let now = kernel.now.mono;
+        let membership = &kernel.membership;
+        let is_stalled = |&node: &NodeId| {
+            if node == kernel.node() {
+                kernel.health.is_stalled()
+            } else {
+                membership.is_stalled(node)
+            }
+        };
+        let is_cut = |&node: &NodeId| {
+            !membership.is_reachable(node) && membership.liveness(node) == Liveness::Alive
+        };
+        let mut health = NodeHealth::default();
+        health.requires_logins = kernel.keyspaces.logins().decision();
+        health.stalled = kernel.reachable_members().filter(is_stalled).collect();
+        health.status_overdue_ms = self.reported.overdue_since.map_or(0, |at| now.since_ms(at));
+        health.cut_links = self.links.lasting(now).filter(is_cut).collect();
+        health.standstill = moves.standstill(kernel).map(|it| it.to_string());
+        health
+    }
+}
+
+/// Asks storage for its report. If the disk is stalled and the report does not come, the client gets
+/// the last one, and the flight only waits to learn when storage answers again.
+fn await_report(
+    asker: &mut Asker<'_>,
+    profile: &Profile,
+    owners: &Owners,
+    reported: &mut Reported,
+    inquiry: &mut Inquiry,
+) -> Next {
+    let now = asker.kernel.now.mono;
+    let Some(client) = inquiry.client else { return Next::Wait(None) };
+    let Some(since) = inquiry.asked else {
+        if reported.overdue_since.is_some() {
+            answer_status(asker.kernel, profile, owners, client, &reported.last);
+            return Next::Done;
+        }
+        inquiry.asked = Some(now);
+        asker.ask_storage(Purpose::Local, StorageRequest::Status);
+        return Next::Wait(Some(now.plus_ms(REPORT_WAIT_MS)));
+    };
+    if now.since_ms(since) < REPORT_WAIT_MS || !asker.kernel.health.is_stalled() {
+        return Next::Wait(Some(now.plus_ms(STALL_LOOK_MS)));
+    }
+    inquiry.client = None;
+    reported.overdue_since.get_or_insert(since);
+    answer_status(asker.kernel, profile, owners, client, &reported.last);
+    Next::Wait(None)
 }
 
 /// What only the status of a node shows.
@@ -116,21 +218,44 @@ pub(crate) struct Owners {
 }
 
 /// Storage has answered.
-fn answer(
+fn finish(
+    kernel: &mut Kernel,
+    profile: &Profile,
+    owners: &Owners,
+    reported: &mut Reported,
+    inquiry: &Inquiry,
+    answer: StorageAnswer,
+) {
+    reported.overdue_since = None;
+    if let StorageAnswer::Status(report) = &answer {
+        reported.last.clone_from(report);
+    }
+    let Some(client) = inquiry.client else { return };
+    match (answer, inquiry.subject) {
+        (StorageAnswer::Status(report), _) => {
+            answer_status(kernel, profile, owners, client, &report);
+        }
+        (StorageAnswer::Usage(usage), Subject::Keyspace(id)) => {
+            let own = usage.keyspaces.get(&id);
+            let bytes = own.map_or(0, |it| it.bytes.tables / 100 * it.old_version_percent);
+            let facts = vec![Fact::number(Fact::OLD_VERSION_BYTES, "", bytes)];
+            kernel.answer(client, Response::Facts(facts.into()));
+        }
+        (StorageAnswer::Usage(usage), _) => {
+            let usage = usage_on_the_wire(kernel, &usage);
+            kernel.answer(client, Response::Usage(usage));
+        }
+        _ => kernel.refuse(client, Refusal::Damaged),
+    }
+}
+
+fn answer_status(
     kernel: &mut Kernel,
     profile: &Profile,
     owners: &Owners,
     client: Client,
-    answer: StorageAnswer,
+    report: &StorageReport,
 ) {
-    let report = match answer {
-        StorageAnswer::Status(report) => report,
-        StorageAnswer::Usage(usage) => {
-            let usage = usage_on_the_wire(kernel, &usage);
-            return kernel.answer(client, Response::Usage(usage));
-        }
-        _ => return kernel.refuse(client, Refusal::Damaged),
-    };
     let hints = report.hints.iter().map(|&(target, pending, bytes)| {
         let target = target.into();
         PeerHints { target, pending, bytes }
@@ -159,7 +284,7 @@ fn answer(
         log_delay_ms: owners.log_delay_ms,
         certificate: profile.certificate,
         disk: disk_status(kernel, profile, owners, 0 < served(kernel, &report.lacking)),
-        damage: report.damage,
+        damage: report.damage.clone(),
     };
     kernel.answer(client, Response::Status(Box::new(status)));
 }

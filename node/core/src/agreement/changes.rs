@@ -127,6 +127,7 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
             let import = keyspaces.get_id(id).and_then(|keyspace| keyspace.import);
             Response::Import { import: import.map(Import::to_wire), nodes }
         }
+        Change::RequireLogins(_) => Response::LoginsSet { nodes },
         Change::Ring(_) => Response::Ring(Box::new(ring_response(kernel, response))),
     };
     kernel.answer(client, response);

@@ -1,4 +1,4 @@
-//! Clients' requests to list, create, alter and drop keyspaces.
+//! Clients' requests to list, create, alter and drop keyspaces, and to require logins.
 //!
 //! Each of several released requests becomes the same [`Change`] here. What is invalid whatever
 //! keyspaces exist is refused without asking other members.
@@ -94,6 +94,10 @@ fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
         Request::KeyspaceDrop { name, id } => {
             let is_kept = kernel.features().has_keyspace_lifecycle();
             Ok(Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept })
+        }
+        Request::RequireLogins(are_required) => {
+            kernel.require(Features::has_login_requirement)?;
+            Ok(Change::RequireLogins(are_required))
         }
         _ => unreachable!("it changes no keyspace"),
     }

@@ -4,15 +4,17 @@
 //!
 //! - Every request is answered exactly once: here, or by the flight that was started for it.
 
+use std::sync::Arc;
+
 use starling_wire::{Header, NodeLoad, Request, Response, UsersStatus};
 
 use crate::Core;
-use crate::admin::status;
+use crate::admin::status::{self, Subject};
 use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::clock::limit::Limit;
 use crate::consumers::groups::Asked;
-use crate::local::storage::StorageRequest;
+use crate::keyspaces::Keyspace;
 use crate::requests::writes::{WriteRequest, append, import, update};
 use crate::runtime::kernel::Kernel;
 
@@ -39,11 +41,15 @@ impl Core {
             // routes.
             Request::Topology { tables } => {
                 let topology = status::topology(kernel, tables);
-                kernel.answer(client, Response::Topology(topology));
-                Ok(())
+                answer(kernel, client, Response::Topology(topology))
             }
-            Request::Status => status.handle(kernel, client, StorageRequest::Status),
-            Request::Usage => status.handle(kernel, client, StorageRequest::Usage),
+            Request::Status => status.handle(kernel, client, Subject::Status),
+            Request::Usage => status.handle(kernel, client, Subject::Usage),
+            Request::KeyspaceFacts { keyspace } => status.handle_facts(kernel, client, &keyspace),
+            Request::Health => {
+                let facts = status.health(kernel, &self.moves).to_facts();
+                answer(kernel, client, Response::Facts(facts))
+            }
             Request::KeyspaceList
             | Request::KeyspaceLayouts
             | Request::KeyspaceStates
@@ -52,7 +58,8 @@ impl Core {
             | Request::KeyspaceCreateExpiring { .. }
             | Request::KeyspaceAlter { .. }
             | Request::KeyspaceStep { .. }
-            | Request::KeyspaceDrop { .. } => {
+            | Request::KeyspaceDrop { .. }
+            | Request::RequireLogins(_) => {
                 agreement.handle_request(kernel, client, &header, request)
             }
             Request::Backup { .. } | Request::BackupTaken { .. } => {
@@ -66,31 +73,20 @@ impl Core {
             }
             Request::Release => {
                 let release = status::release(kernel, &status.profile);
-                kernel.answer(client, Response::Release(release));
-                Ok(())
+                answer(kernel, client, Response::Release(release))
             }
             // Answered outside the core, which has no user table.
-            Request::Users => {
-                kernel.answer(client, Response::Users(UsersStatus::default()));
-                Ok(())
-            }
+            Request::Users => answer(kernel, client, Response::Users(UsersStatus::default())),
             Request::Process => Err(Refusal::Malformed("the core does not know its process")),
             // Answered outside the core, which does not measure the load.
-            Request::Load => {
-                kernel.answer(client, Response::Load(NodeLoad::default()));
-                Ok(())
-            }
+            Request::Load => answer(kernel, client, Response::Load(NodeLoad::default())),
             Request::Erase { keyspace, request } => {
                 self.erasing.erase(kernel, client, &header, &keyspace, request)
             }
             Request::Erasures(request) => self.erasing.inquire(kernel, client, &header, request),
             Request::Index { .. } => Err(Refusal::Malformed("indexes are served outside the core")),
             Request::Import { keyspace, id, request } => {
-                // Look the keyspace up by name, because the user's rights were checked by name.
-                let keyspace = kernel.keyspace(&keyspace)?;
-                if keyspace.id.0 != id {
-                    return Err(Refusal::KeyspaceDropped);
-                }
+                let keyspace = keyspace_named(kernel, &keyspace, id)?;
                 import::handle(writes, agreement, kernel, client, &header, &keyspace, request)
             }
             Request::Write { .. }
@@ -150,6 +146,19 @@ impl Core {
     }
 }
 
+/// Answers a request that needs no flight.
+#[expect(clippy::unnecessary_wraps, reason = "the other routes of a request may refuse it")]
+fn answer(kernel: &mut Kernel, client: Client, response: Response) -> Result<(), Refusal> {
+    kernel.answer(client, response);
+    Ok(())
+}
+
+/// Looks a keyspace up by name, because the user's rights were checked by name, and checks its id.
+fn keyspace_named(kernel: &Kernel, name: &str, id: u64) -> Result<Arc<Keyspace>, Refusal> {
+    let keyspace = kernel.keyspace(name)?;
+    if keyspace.id.0 == id { Ok(keyspace) } else { Err(Refusal::KeyspaceDropped) }
+}
+
 /// Refuses the request if this node has left the ring. Requests for information are still served,
 /// so that clients can find the other nodes.
 fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(), Refusal> {
@@ -161,6 +170,7 @@ fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(
             | Request::KeyspaceLayouts
             | Request::Release
             | Request::Usage
+            | Request::Health
     );
     if kernel.transition.is_removed() && !tells { check_route(kernel, header) } else { Ok(()) }
 }

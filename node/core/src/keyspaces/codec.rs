@@ -16,6 +16,9 @@
 //! format 3, all that follows a byte 5, the number of keyspaces (4), and the lifecycle of each,
 //! by id.
 //!
+//! Once the requirement of [`Logins`] was set or lifted, which takes data format 5, all that follows
+//! a byte 6, the stamp of the decision (16), and 1 if they are required or else 0 (1).
+//!
 //! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
 
 mod lifecycle;
@@ -30,7 +33,7 @@ use starling_event::Reader;
 use starling_ring::MEMBERS_MAX;
 use starling_storage::KeyspaceId;
 
-use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Lifecycle};
+use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Lifecycle, Logins};
 use crate::base::fields::Writer;
 use crate::base::limits::{KEYSPACES_MAX, STARTS_MAX};
 use crate::topology::format::Features;
@@ -40,6 +43,8 @@ const VERSION: u8 = 2;
 const VERSION_WITH_IMPORTS: u8 = 3;
 const VERSION_WITH_RING: u8 = 4;
 const VERSION_WITH_LIVES: u8 = 5;
+const VERSION_WITH_LOGINS: u8 = 6;
+const LOGINS_SIZE: usize = 1 + Stamp::SIZE + 1;
 const MAKER_SIZE: usize = 16;
 const KEYSPACE_SIZE_MAX: usize =
     2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Lifecycle::SIZE_MAX;
@@ -72,7 +77,7 @@ impl Capacity {
 
     /// Whether gossip can carry this many keyspaces, which this many nodes have created, beside a ring of this size.
     pub(super) const fn fits(self, makers: usize, keyspaces: usize, ring: usize) -> bool {
-        let heads = 2 * (1 + 4) + makers * MAKER_SIZE + 4;
+        let heads = LOGINS_SIZE + 2 * (1 + 4) + makers * MAKER_SIZE + 4;
         let size =
             ring + heads + prefix::all_size_max(self.keyspaces) + keyspaces * KEYSPACE_SIZE_MAX;
         keyspaces <= self.keyspaces && size <= self.bytes
@@ -85,6 +90,9 @@ impl Keyspaces {
         let (mut out, all) = (Writer::default(), || self.by_id.values());
         if let Some(ring) = &self.ring {
             out.u8(VERSION_WITH_RING).bytes(&ring.encode());
+        }
+        if let Some(are_required) = self.logins.decision() {
+            out.u8(VERSION_WITH_LOGINS).stamp(self.logins.decided).u8(are_required.into());
         }
         if all().any(|it| it.lifecycle != Lifecycle::default() || it.ttl().is_some()) {
             out.u8(VERSION_WITH_LIVES);
@@ -110,6 +118,11 @@ impl Keyspaces {
         if let [VERSION_WITH_RING, behind @ ..] = bytes {
             from = Reader(behind);
             keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes().ok()?)?));
+        }
+        if let [VERSION_WITH_LOGINS, behind @ ..] = from.0 {
+            from = Reader(behind);
+            let decided = from.stamp().ok()?;
+            keyspaces.logins = Logins { decided, are_required: from.u8().ok()? != 0 };
         }
         let mut lives = Vec::new().into_iter();
         if let [VERSION_WITH_LIVES, behind @ ..] = from.0 {

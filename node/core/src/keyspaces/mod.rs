@@ -17,6 +17,7 @@ mod codec;
 mod import;
 mod index;
 mod lifecycle;
+mod logins;
 mod retention;
 mod ring;
 pub mod settings;
@@ -42,6 +43,7 @@ pub(crate) use codec::has_ring;
 pub use import::Import;
 pub use index::{IndexSpec, is_internal};
 pub use lifecycle::{Lifecycle, LifecycleStep, Stage};
+pub use logins::Logins;
 pub use retention::{Retention, Retentions};
 pub use ring::{RingChange, Step};
 pub use spec::{Enforced, KeyspaceSpec, Kind};
@@ -195,6 +197,8 @@ pub enum Change {
     },
     /// Change the ring.
     Ring(RingChange),
+    /// Set or lift the requirement of logins.
+    RequireLogins(bool),
 }
 
 impl Change {
@@ -206,9 +210,11 @@ impl Change {
                 alteration.replication().is_some_and(|n| n != now)
             }),
             Self::Ring(_) => true,
-            Self::Create(..) | Self::Drop { .. } | Self::Lifecycle { .. } | Self::Import { .. } => {
-                false
-            }
+            Self::Create(..)
+            | Self::Drop { .. }
+            | Self::Lifecycle { .. }
+            | Self::Import { .. }
+            | Self::RequireLogins(_) => false,
         }
     }
 
@@ -220,7 +226,7 @@ impl Change {
             | Self::Drop { name, .. }
             | Self::Lifecycle { name, .. }
             | Self::Import { name, .. } => name,
-            Self::Ring(_) => "",
+            Self::Ring(_) | Self::RequireLogins(_) => "",
         }
     }
 }
@@ -241,6 +247,7 @@ pub struct Keyspaces {
     made: BTreeMap<NodeId, HybridTime>,
     /// `None` in epoch 1.
     ring: Option<Arc<Ring>>,
+    logins: Logins,
 }
 
 impl Keyspaces {
@@ -298,6 +305,7 @@ impl Keyspaces {
                 self.alter(capacity, (name, *id), alteration, stamp)?;
             }
             Change::Ring(change) => self.change_ring(capacity, change, stamp)?,
+            Change::RequireLogins(are_required) => self.require_logins(*are_required, stamp),
             Change::Lifecycle { name, id, step } => {
                 self.apply_step(capacity, (name, *id), step, stamp, members)?;
             }
@@ -390,7 +398,8 @@ impl Keyspaces {
         let is_later =
             |ring: &&Arc<Ring>| self.ring.as_ref().is_none_or(|own| ring.is_later_than(own));
         let ring = other.ring.as_ref().filter(is_later).or(self.ring.as_ref()).cloned();
-        let mut merged = Self { made: self.made.clone(), ring, ..Self::default() };
+        let logins = self.logins.max(other.logins);
+        let mut merged = Self { made: self.made.clone(), ring, logins, ..Self::default() };
         for (&node, &time) in &other.made {
             let known = merged.made.entry(node).or_insert(time);
             *known = (*known).max(time);

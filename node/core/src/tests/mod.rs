@@ -3,6 +3,7 @@
 mod codes;
 mod coordination;
 mod floors;
+mod health;
 mod imports;
 mod limits;
 mod logs;

@@ -2,14 +2,17 @@
 //! `_total` for counters.
 
 use starling_core::RingProgress;
-use starling_storage::OsDisk;
-use starling_wire::{KeyspaceUsage, Liveness, NodeStatus, NodeUsage, RingPhase, UsersStatus};
+use starling_storage::{OsDisk, SyncTimes};
+use starling_wire::{
+    KeyspaceUsage, Liveness, NodeHealth, NodeStatus, NodeUsage, RingPhase, UsersStatus,
+};
 
 use super::exposition::{Exposition, Type};
 use super::lag::Lags;
 use super::observe::Observed;
 use crate::handle::metrics::{BUCKETS_US, RequestMetrics};
 use crate::io::allocator;
+use crate::io::log::dropped_lines;
 use crate::io::process::resident_bytes;
 use crate::json::ring::liveness;
 use Type::{Counter, Gauge};
@@ -36,8 +39,12 @@ pub(super) fn render(observed: &Observed, lags: &Lags, expiring: &Lags) -> Strin
     work(&mut out, metrics.peer_messages);
     if let Ok(status) = &observed.status {
         node(&mut out, status);
-        repair(&mut out, status);
-        disk(&mut out, status);
+        health(&mut out, status, &observed.health);
+        // Otherwise the status has figures of any age.
+        if observed.health.status_overdue_ms == 0 {
+            repair(&mut out, status);
+            disk(&mut out, status);
+        }
     }
     let help = "Age of the last complete backup of a keyspace that has one.";
     let mut metric = out.metric("starling_backup_age_seconds", Gauge, help);
@@ -125,6 +132,13 @@ fn work(out: &mut Exposition, peer_messages: u64) {
     out.single("starling_allocated_bytes_total", Counter, help, bytes);
     let help = "Syncs of files and directories.";
     out.single("starling_disk_syncs_total", Counter, help, OsDisk::syncs());
+    let syncs = SyncTimes::now();
+    let help = "Duration of the syncs that have ended.";
+    out.single("starling_disk_sync_seconds_total", Counter, help, syncs.total.as_secs_f64());
+    let help = "How long the oldest unfinished sync has been running.";
+    out.single("starling_disk_sync_pending_seconds", Gauge, help, syncs.pending.as_secs_f64());
+    let help = "Lines of the node's log that were dropped, because nobody read them in time.";
+    out.single("starling_dropped_log_lines_total", Counter, help, dropped_lines());
     let help = "Messages to other nodes, without gossip.";
     out.single("starling_peer_messages_total", Counter, help, peer_messages);
 }
@@ -199,9 +213,28 @@ fn node(out: &mut Exposition, status: &NodeStatus) {
     let ahead = if status.wall_ahead_ms < 0 { -ahead } else { ahead };
     let help = "How far the node's clock is ahead of the cluster's median.";
     out.single("starling_clock_offset_seconds", Gauge, help, ahead);
-    if 0 < status.certificate.until_s {
-        let help = "When the node's certificate expires, in seconds since the Unix epoch.";
-        let until_s = status.certificate.until_s;
+}
+
+fn health(out: &mut Exposition, status: &NodeStatus, health: &NodeHealth) {
+    let help =
+        "1 if the disk has left a write unanswered for a second, and is not quick again yet.";
+    let is_stalled = health.stalled.contains(&status.node.0);
+    out.single("starling_disk_stalled", Gauge, help, u8::from(is_stalled));
+    let help = "Members that this node cannot reach, although other nodes can.";
+    out.single("starling_links_cut", Gauge, help, health.cut_links.len());
+    let help = "1 if a change of the ring has made no progress at this node for 30 seconds.";
+    out.single("starling_ring_standstill", Gauge, help, u8::from(health.standstill.is_some()));
+    let help =
+        "1 if the cluster requires logins, and this node serves no clients for lack of them.";
+    out.single("starling_logins_missing", Gauge, help, u8::from(health.refusal.is_some()));
+    let help = "When each kind of certificate expires, in seconds since the Unix epoch.";
+    let mut metric = out.metric("starling_certificate_kind_expiry_timestamp_seconds", Gauge, help);
+    for (kind, until_s) in &health.certificates {
+        metric.sample(&[("certificate", kind)], until_s);
+    }
+    let own = Some(status.certificate.until_s).filter(|until_s| 0 < *until_s);
+    if let Some(until_s) = health.certificates.values().copied().chain(own).min() {
+        let help = "When the first certificate in use expires, in seconds since the Unix epoch.";
         out.single("starling_certificate_expiry_timestamp_seconds", Gauge, help, until_s);
     }
 }

@@ -14,25 +14,31 @@ mod exposition;
 mod indexes;
 mod lag;
 mod metrics;
+mod metrics_token;
 mod observe;
 mod tls;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::extract::{Extension, State};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
 
+use crate::audit::{self, Listener, Origin};
 use crate::config::{Address, HttpConfig};
 use crate::handle::Handle;
 use crate::io::runtime_thread::RuntimeThread;
 use crate::listeners::{Context, tcp};
+use connections::Connection;
 use data::Data;
 use lag::GroupLags;
+pub(crate) use metrics_token::MetricsToken;
 use observe::Observer;
 pub(crate) use tls::Tls;
 
@@ -42,6 +48,7 @@ pub(crate) struct HttpListener {
     listener: TcpListener,
     config: HttpConfig,
     tls: Option<Tls>,
+    metrics_token: Option<MetricsToken>,
 }
 
 /// Opens the listener if it is configured. `node` is the address that the node has in UDP.
@@ -51,10 +58,16 @@ pub(crate) struct HttpListener {
 pub(crate) async fn open(
     config: &HttpConfig,
     tls: Option<Tls>,
+    metrics_token: Option<MetricsToken>,
     node: SocketAddr,
 ) -> Result<Option<HttpListener>, (Address, io::Error)> {
     let listener = listen(config, node).await?;
-    Ok(listener.map(|listener| HttpListener { listener, config: config.clone(), tls }))
+    Ok(listener.map(|listener| HttpListener {
+        listener,
+        config: config.clone(),
+        tls,
+        metrics_token,
+    }))
 }
 
 /// Listens on the configured address, by default on loopback at the port that `node` has in UDP.
@@ -95,38 +108,73 @@ impl HttpListener {
     }
 
     fn start(self, context: Context) -> io::Result<RuntimeThread> {
-        let Self { listener, config, mut tls } = self;
+        let Self { listener, config, tls, metrics_token } = self;
         let listener = listener.into_std()?;
         RuntimeThread::start("http", async move || {
             // It was registered with the runtime of the node.
             let listener = TcpListener::from_std(listener).expect("it was one");
             let connections_max = config.connections_max;
             let observer = Observer::start(context.handle.clone(), connections_max);
-            let mut credentials = context.credentials.clone();
-            let acceptor = || tls.as_mut().map(|tls| tls.acceptor(&mut credentials));
+            let tls = tls.map(|tls| Mutex::new((tls, context.credentials.clone())));
+            let acceptor = || {
+                let mut locked = tls.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+                let (tls, credentials) = &mut *locked;
+                Some(tls.acceptor(credentials))
+            };
+            // Without connections too, so that the health tells of a renewed certificate.
+            let reload = async {
+                while acceptor().is_some() {
+                    tokio::time::sleep(Duration::from_millis(tls::RELOAD_MS)).await;
+                }
+            };
             let workers = context.workers.clone();
             let data = Data::new(config, context);
             let lags = GroupLags::new(data.clone());
-            let routes = monitoring(observer, lags, data.handle().clone())
+            let routes = monitoring(observer, lags, data.handle().clone(), metrics_token)
                 .merge(console::routes())
                 .merge(data::routes(data));
-            connections::serve(listener, routes, connections_max, workers, acceptor).await;
+            let serve = connections::serve(listener, routes, connections_max, workers, acceptor);
+            tokio::join!(serve, reload);
         })
     }
 }
 
-fn monitoring(observer: Observer, lags: GroupLags, handle: Handle) -> Router {
+fn monitoring(
+    observer: Observer,
+    lags: GroupLags,
+    handle: Handle,
+    token: Option<MetricsToken>,
+) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
-        .with_state((observer.clone(), lags, handle))
+        .with_state((observer.clone(), lags, handle, token))
         .route("/health/live", get(async || "ok\n"))
         .route("/health/ready", get(ready))
         .with_state(observer)
 }
 
 async fn metrics(
-    State((observer, lags, handle)): State<(Observer, GroupLags, Handle)>,
+    State((observer, lags, handle, token)): State<(
+        Observer,
+        GroupLags,
+        Handle,
+        Option<MetricsToken>,
+    )>,
+    Extension(connection): Extension<Connection>,
+    headers: HeaderMap,
 ) -> Response {
+    if token.is_some_and(|token| !token.is_in(&headers)) {
+        if headers.contains_key(header::AUTHORIZATION) {
+            audit::login_failed(
+                Origin::new(Listener::Http, connection.address),
+                "metrics token",
+                None,
+            );
+        }
+        let challenge = [(header::WWW_AUTHENTICATE, "Bearer realm=\"metrics\"")];
+        let text = "expected the token in http.metrics_token_file\n";
+        return (StatusCode::UNAUTHORIZED, challenge, text).into_response();
+    }
     let Some(observed) = observer.observe(true).await else { return stopped() };
     let ((lags, expiring), indexes) = tokio::join!(lags.read(&observed), indexes::metrics(&handle));
     let content_type = [(header::CONTENT_TYPE, exposition::CONTENT_TYPE)];

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_wire::{
-    DiskStage, DiskStatus, GroupOffset, NodeStatus, NodeUsage, Request, Response, UsersStatus,
+    DiskStage, DiskStatus, GroupOffset, NodeHealth, NodeStatus, NodeUsage, Request, Response,
+    UsersStatus,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -17,6 +18,7 @@ use crate::access::{Principal, users_trouble};
 use crate::handle::metrics::Metrics;
 use crate::handle::{Handle, header};
 use crate::io::time::wall_ms;
+use crate::tls::CertificateKind;
 use crate::usage::{is_backfilling, may_be_backfilling};
 
 /// How long the node may take to report its status. A caller waits for at most two reports, and
@@ -33,6 +35,10 @@ pub(super) struct Observed {
     pub(super) metrics: Metrics,
     /// `Err`: why the node does not report it.
     pub(super) status: Result<Box<NodeStatus>, String>,
+    /// Empty if the node does not report it.
+    pub(super) health: NodeHealth,
+    /// The disk is stalled, and other nodes do this one's work.
+    pub(super) has_given_up_duties: bool,
     /// `None` if nobody needs it, or the node does not report it.
     pub(super) usage: Option<NodeUsage>,
     /// The committed offsets of the consumer groups that it coordinates.
@@ -46,7 +52,9 @@ impl Observed {
     async fn now(handle: &Handle, wants_usage: bool) -> Option<Self> {
         let time_is_up = tokio::time::sleep(STATUS_TIMEOUT);
         let status = status(handle).await;
-        let is_needed = status.as_ref().is_ok_and(|it| wants_usage || may_be_backfilling(&it.disk));
+        let health = health(handle).await;
+        let is_needed = health.status_overdue_ms == 0
+            && status.as_ref().is_ok_and(|it| wants_usage || may_be_backfilling(&it.disk));
         let usage = if is_needed {
             tokio::select! {
                 told = usage(handle) => told,
@@ -64,7 +72,9 @@ impl Observed {
             ))
         });
         let backups = backups.collect();
-        Some(Self { metrics: handle.metrics().await?, status, usage, offsets, backups })
+        let has_given_up_duties = snapshot.has_given_up_duties;
+        let metrics = handle.metrics().await?;
+        Some(Self { metrics, status, health, has_given_up_duties, usage, offsets, backups })
     }
 
     /// Whether the node takes writes and answers reads.
@@ -75,6 +85,10 @@ impl Observed {
         if self.metrics.ring.is_leaving {
             return Err("the node is leaving the cluster".to_owned());
         }
+        if let Some(refusal) = &self.health.refusal {
+            return Err(refusal.clone());
+        }
+        self.certificates_ready()?;
         self.disk_ready()?;
         // A few stale partitions are stale at every node: they must not take them all out of service.
         let UsersStatus { partitions, unread, stale, .. } = self.metrics.users;
@@ -90,7 +104,30 @@ impl Observed {
         users_trouble(partitions, unread, stale, age_ms).map(|it| format!("the node {it}"))
     }
 
+    /// An expired authority does not count: nodes and Starling's clients go on trusting it, and it
+    /// would take all nodes out of service at once.
+    fn certificates_ready(&self) -> Result<(), String> {
+        let Ok(status) = &self.status else { return Ok(()) };
+        for (kind, what) in [
+            (CertificateKind::Node, "the node's certificate"),
+            (CertificateKind::Http, "the certificate in http.tls_cert"),
+        ] {
+            let end = self.health.certificates.get(kind.name());
+            if end.is_some_and(|until_s| *until_s < status.wall_ms / 1000) {
+                return Err(format!("{what} has expired: put a new one in its place"));
+            }
+        }
+        Ok(())
+    }
+
     fn disk_ready(&self) -> Result<(), String> {
+        if self.has_given_up_duties {
+            return Err("the disk is stalled, and the other nodes do this node's work".to_owned());
+        }
+        let overdue_ms = self.health.status_overdue_ms;
+        if u64::from(STATUS_TIMEOUT_MS) <= overdue_ms {
+            return Err(format!("the disk has not answered for {} s", overdue_ms / 1000));
+        }
         let status = self.status.as_ref().map_err(Clone::clone)?;
         if status.storage.poisoned {
             return Err("a sync of the disk failed: restart the node".to_owned());
@@ -165,6 +202,13 @@ async fn status(handle: &Handle) -> Result<Box<NodeStatus>, String> {
         Ok(Ok(Response::Error(error))) => Err(error.message.0),
         Ok(_) => Err("the node is stopping".to_owned()),
         Err(_) => Err(format!("the disk has not answered for {} s", STATUS_TIMEOUT.as_secs())),
+    }
+}
+
+async fn health(handle: &Handle) -> NodeHealth {
+    match handle.request(&Principal::Node, header(STATUS_TIMEOUT_MS), Request::Health).await {
+        Ok(Response::Facts(facts)) => NodeHealth::from_facts(facts),
+        _ => NodeHealth::default(),
     }
 }
 

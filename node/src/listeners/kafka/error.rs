@@ -30,7 +30,9 @@ pub(super) enum ConnectionError {
     /// It may have repeated its request elsewhere, and gone on from there.
     #[error("the client left before its request was read")]
     Left,
-    #[error("the node has not read the users or keyspaces yet")]
+    #[error(
+        "the node has not read the users or keyspaces yet, or lacks the logins that the cluster requires"
+    )]
     Unready,
     #[error("the client did not say who it is, or was wrong")]
     Unidentified,

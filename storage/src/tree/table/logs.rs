@@ -12,6 +12,8 @@ use crate::{KeyspaceId, LogId};
 
 /// Blocks read of a log to tell how much its large values add.
 const SAMPLES: u64 = 4;
+/// A partition's counts stand for a log that has at least this share of its bytes, in percent.
+const SOLE_OWNER_PERCENT: u64 = 99;
 
 /// Whose the bytes of a table are, roughly.
 #[derive(Debug, Default)]
@@ -20,6 +22,36 @@ pub(super) struct Owners {
     pub(super) logs: Vec<(LogId, u64)>,
     /// With their bytes in the file, and those of the large values that it names.
     keyspaces: BTreeMap<KeyspaceId, (u64, u64)>,
+    /// Of the partitions that one keyspace has to itself.
+    versions: BTreeMap<KeyspaceId, VersionSample>,
+}
+
+/// A part of a keyspace whose replaced versions were counted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct VersionSample {
+    /// Its bytes.
+    pub(crate) bytes: u64,
+    /// Those of its replaced versions, if all versions are of the same size.
+    pub(crate) old_bytes: u64,
+}
+
+impl Table {
+    /// Adds the table's samples to `sums`. A version counts as replaced only if the same table has
+    /// a newer one.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
+    pub(crate) fn sample_versions(
+        self: &Arc<Self>,
+        sums: &mut BTreeMap<KeyspaceId, VersionSample>,
+    ) -> Result<(), Error> {
+        for (keyspace, sample) in &self.owners()?.versions {
+            let sum = sums.entry(*keyspace).or_default();
+            sum.bytes += sample.bytes;
+            sum.old_bytes += sample.old_bytes;
+        }
+        Ok(())
+    }
 }
 
 /// As much of `all` as `part` is of `whole`.
@@ -45,10 +77,17 @@ pub(super) fn list(table: &Arc<Table>) -> Result<Owners, Error> {
     }
     // The table knows the bytes of each partition. Its logs share them as they share the disk.
     for logs in owners.logs.chunk_by_mut(|one, next| one.0.partition == next.0.partition) {
-        let bytes = table.summary(logs[0].0.partition)?.map_or(0, |summary| summary.bytes);
+        let summary = table.summary(logs[0].0.partition)?.unwrap_or_default();
         let stored: u64 = logs.iter().map(|(_, stored)| stored).sum();
-        for (_, size) in logs {
-            *size = portion(bytes, *size, stored);
+        let events = summary.digest.events;
+        for (log, size) in logs {
+            let is_sole_owner = SOLE_OWNER_PERCENT <= portion(100, *size, stored);
+            *size = portion(summary.bytes, *size, stored);
+            if is_sole_owner {
+                let sample = owners.versions.entry(log.keyspace).or_default();
+                sample.bytes += *size;
+                sample.old_bytes += portion(*size, events.saturating_sub(summary.keys), events);
+            }
         }
     }
     Ok(owners)

@@ -32,7 +32,7 @@ pub(crate) use cursor::TableCursor;
 pub(crate) use footer::Bounds;
 #[cfg(feature = "fuzzing")]
 pub(crate) use footer::FOOTER_SIZE;
-pub(crate) use logs::portion;
+pub(crate) use logs::{VersionSample, portion};
 pub use reader::NotCached;
 pub(crate) use reader::{FoundEvent, Reach, Table};
 pub(crate) use salvage::{DataBlock, Salvage, Salvaged};

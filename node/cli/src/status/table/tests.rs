@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_client::{KeyspaceUsage, Liveness, NodeUsage, Topology};
+use starling_client::{KeyspaceUsage, Liveness, NodeHealth, NodeUsage, Topology};
 use starling_node::status::disk_text;
 use starling_wire::codec::List;
 use starling_wire::{
@@ -101,7 +101,17 @@ fn seen(cluster: &str, members: &[MemberInfo], statuses: Vec<NodeStatus>) -> See
         tables: List::default(),
     };
     let (releases, users, usage) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-    Seen { topology, members: members.to_vec(), statuses, releases, users, usage, ring: None }
+    let health = BTreeMap::new();
+    Seen {
+        topology,
+        members: members.to_vec(),
+        statuses,
+        releases,
+        users,
+        usage,
+        health,
+        ring: None,
+    }
 }
 
 #[test]
@@ -184,4 +194,39 @@ fn logs_that_lack_records_or_stand_still_are_serious_and_those_that_gave_way_are
     assert_eq!(found, expected);
     let table = render(&seen);
     assert!(table.contains("fetching records") && table.contains("has removed old"), "{table}");
+}
+
+#[test]
+fn the_health_is_told_also_of_a_silent_node_and_of_a_spare() {
+    let members = [1, 2].map(|node| member(node, "192.0.2.1:7400", ""));
+    let mut seen = seen("shop", &members, vec![healthy(&members[0])]);
+    let mut first = NodeHealth::default();
+    first.stalled = [NodeId(2)].into();
+    first.cut_links = [NodeId(3)].into();
+    first.sync_mean_us = 250_000;
+    first.certificates = [("authority".to_owned(), 86_400)].into();
+    first.settings = [("access.enabled".to_owned(), "true".to_owned())].into();
+    let mut spare = NodeHealth::default();
+    spare.standstill = Some("it waits\u{1b}".to_owned());
+    spare.settings = [("access.enabled".to_owned(), "false".to_owned())].into();
+    seen.health = [(NodeId(1), first), (NodeId(3), spare)].into();
+    let findings = seen.findings(0);
+    let found: Vec<_> = findings.iter().map(|it| (it.is_serious, it.problem.as_str())).collect();
+    let expected = [
+        (false, "node 1 has slow syncs, of 250 ms on average"),
+        (true, "node 1 cannot reach node 3, although other nodes can"),
+        (false, "node 1 trusts an authority whose certificate expires on 1970-01-02"),
+        (true, "node 2 has a stalled disk"),
+        (true, "node 2 does not answer"),
+        (true, "node 3 holds up the change of the ring, because it waits\u{1b}"),
+        (true, "node 3 differs from node 1 in access.enabled (false, not true)"),
+    ];
+    assert_eq!(found, expected);
+    for text in [render(&seen), text::render(&seen)] {
+        for words in ["slow syncs", "cannot reach", "expired on", "stalled disk", "access.enabled"]
+        {
+            assert!(text.contains(words), "{words}\n{text}");
+        }
+        assert!(!text.contains('\u{1b}'), "{text:?}");
+    }
 }

@@ -29,6 +29,8 @@ pub(super) fn report(
         StorageAnswer::LogSizes { sizes, free_bytes } => (sizes, free_bytes),
         _ => (BTreeMap::new(), u64::MAX),
     };
+    let standstill = moves.standstill(kernel).map(|it| it.to_string());
+    let delay = standstill.or_else(|| moves.delay(kernel, others).map(str::to_owned));
     MemberReport {
         epoch: kernel.epoch(),
         reachable: kernel.reachable_members().map(Into::into).collect(),
@@ -36,7 +38,7 @@ pub(super) fn report(
         sizes: sizes.into_iter().map(|(log, size)| (log.keyspace.0, log.partition, size)).collect(),
         learning: moves.learner.left().map(|log| (log.keyspace.0, log.partition)).collect(),
         bytes_per_second: moves.learner.rate(),
-        delay: moves.delay(kernel, others).unwrap_or_default().into(),
+        delay: delay.unwrap_or_default().into(),
     }
 }
 
@@ -179,6 +181,11 @@ fn waits_for(
             _ if ring.is_dead(node) && ring.phase() == RingPhase::Stable => {
                 format!(
                     "it is dead, and its partitions have not moved: `starling ring replace {node} NEW --dead`, or `starling ring remove {node} --dead` once the other nodes suffice"
+                )
+            }
+            None if is_moving && kernel.membership.is_stalled(node) => {
+                format!(
+                    "its disk is stalled: mend it, or stop the node and `starling ring remove {node} --dead`"
                 )
             }
             None if is_moving && !ring.is_dead(node) => {

@@ -34,6 +34,7 @@ fn sample(lifecycle: Lifecycle, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keys
         by_name: BTreeMap::new(),
         made: [(NodeId(7), HybridTime::new(1000, 1))].into(),
         ring: ring.map(Arc::new),
+        logins: Logins::default(),
     };
     keyspaces.insert(Arc::new(Keyspace {
         id: KeyspaceId::of(DEFAULT_KEYSPACE, Stamp::ZERO),
@@ -60,7 +61,8 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
         former: Some(KeyspaceId(258)),
         keeps_record_keys: false,
     };
-    let all = sample(lifecycle, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
+    let mut all = sample(lifecycle, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
+    all.logins = Logins { decided: stamp("2000.2@7"), are_required: true };
     let rows = page::rows("Keyspaces");
     let parts: Vec<_> = rows.iter().map(|row| row[1].split(['[', ']']).nth(1).unwrap()).collect();
     page::check(&parts, &all.encode());

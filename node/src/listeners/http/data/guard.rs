@@ -5,6 +5,7 @@
 //!
 //! - If clients have rights ([`Access::is_enabled`]), requests carry a user and a password, or a
 //!   token. Others are [`Principal::Anonymous`].
+//! - A node without `access.enabled` serves nobody if the cluster requires logins.
 //! - Without [`HttpData::Everyone`], only connections over the loopback interface are served.
 //! - With `http.tls`, only connections with TLS are served.
 //! - Web pages of other origins can neither read nor write, unless they are allowed: their `Origin`
@@ -15,6 +16,7 @@
 //! - An allowed page can read every answer, refusals included.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use axum::extract::{Extension, Request, State};
 use axum::http::uri::Authority;
@@ -31,6 +33,9 @@ use crate::audit::{self, Act, Listener, Origin, Outcome};
 use crate::config::{HttpConfig, HttpData};
 use crate::listeners::http::connections::Connection;
 use crate::listeners::local::acting_as;
+
+/// How long a request waits for a new disk to learn whether the cluster requires logins.
+const REQUIREMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// On every answer.
 const PROTECTION: [(HeaderName, &str); 3] = [
@@ -100,6 +105,9 @@ async fn serve(data: &Data, connection: &Connection, request: Request, next: Nex
     if request.uri().path() == "/v1/hello" {
         return next.run(request).await;
     }
+    if let Some(why) = refusal(access).await {
+        return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", why).into_response();
+    }
     let shown = Shown::of(request.headers());
     // Checking a password takes a while.
     let has_users = match &shown {
@@ -152,6 +160,15 @@ async fn serve_as(who: Principal, request: Request, next: Next) -> Response {
 /// At most `/v1/keyspaces/{keyspace}/{resource}`.
 fn path_without_key(uri: &Uri) -> String {
     uri.path().split('/').take(5).collect::<Vec<_>>().join("/")
+}
+
+/// See [`Access::refusal`]. A node with a new disk usually learns the requirement within moments.
+async fn refusal(access: &Access) -> Option<&'static str> {
+    access.refusal()?;
+    let known = access.requirement().until(|_| true);
+    // After the timeout, the refusal says that the node does not know.
+    let _ = tokio::time::timeout(REQUIREMENT_TIMEOUT, known).await;
+    access.refusal()
 }
 
 /// What a client shows to say who it is.

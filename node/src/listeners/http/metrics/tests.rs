@@ -63,6 +63,8 @@ fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
     Observed {
         metrics,
         status,
+        health: NodeHealth::default(),
+        has_given_up_duties: false,
         usage: None,
         offsets: Vec::new(),
         backups: vec![("orders".to_owned(), 1500)],
@@ -188,4 +190,46 @@ fn a_node_whose_logs_lack_records_is_ready_and_says_what_it_keeps() {
     ] {
         assert!((samples[sample] - value).abs() < 1e-9, "{text}");
     }
+}
+
+#[test]
+fn a_node_is_not_ready_with_an_expired_certificate_a_stalled_disk_or_without_logins() {
+    let ready = |change: fn(&mut Observed)| {
+        let mut status = NodeStatus { wall_ms: 100_000, ..status() };
+        status.disk.stage = DiskStage::Complete;
+        let mut observed = observed(Ok(Box::new(status)));
+        change(&mut observed);
+        observed.ready().err().unwrap_or_default()
+    };
+    assert_eq!(ready(|it| it.health.certificates = [("node".into(), 100)].into()), "");
+    assert_eq!(ready(|it| it.health.certificates = [("authority".into(), 99)].into()), "");
+    assert!(ready(|it| it.health.certificates = [("node".into(), 99)].into()).contains("expired"));
+    assert!(ready(|it| it.health.certificates = [("http".into(), 99)].into()).contains("tls_cert"));
+    assert!(ready(|it| it.has_given_up_duties = true).contains("stalled"));
+    assert_eq!(ready(|it| it.health.status_overdue_ms = 1500), "");
+    assert!(ready(|it| it.health.status_overdue_ms = 4000).contains("not answered for 4 s"));
+    assert_eq!(ready(|it| it.health.refusal = Some("no logins".to_owned())), "no logins");
+}
+
+#[test]
+fn the_health_is_shown_and_the_old_figures_of_a_stalled_disk_are_not() {
+    let mut observed = observed(Ok(Box::new(status())));
+    let health = &mut observed.health;
+    health.stalled = [NodeId(1)].into();
+    health.status_overdue_ms = 1000;
+    health.cut_links = [NodeId(2), NodeId(3)].into();
+    health.standstill = Some("it waits".to_owned());
+    health.certificates = [("authority".into(), 7), ("http".into(), 9)].into();
+    let text = render(&observed, &Lags::new(), &Lags::new());
+    let samples = parse(&text);
+    for (sample, value) in [
+        ("starling_disk_stalled", 1.0),
+        ("starling_links_cut", 2.0),
+        ("starling_ring_standstill", 1.0),
+        ("starling_certificate_expiry_timestamp_seconds", 7.0),
+        (r#"starling_certificate_kind_expiry_timestamp_seconds{certificate="http"}"#, 9.0),
+    ] {
+        assert!((samples[sample] - value).abs() < 1e-9, "{text}");
+    }
+    assert!(!samples.contains_key("starling_disk_free_bytes"), "{text}");
 }
