@@ -92,7 +92,7 @@ pub enum Freshness {
     Any,
     /// Those that were acknowledged before it.
     Now,
-    /// Those before these offsets, by partition.
+    /// Those before these offsets, by partition. A node may add numbers of its own after them.
     Offsets(List<u64>),
 }
 
