@@ -85,7 +85,7 @@ impl CutBuilder<'_> {
         // An expired value counts as deleted, even if its expiry is not in the log yet.
         let shown = match (expected, &in_cut) {
             (Expected::Absent | Expected::Version(_) | Expected::Revision(_), None) => {
-                self.replica.version_at(log, key, Stamp::MAX)?
+                self.replica.newest_head(log, key)?
             }
             _ => in_cut.clone(),
         };
@@ -127,7 +127,7 @@ impl CutBuilder<'_> {
         if let Some((_, revision)) = in_cut.filter(|_| !mutation::is(Mutation::RevisionOfTree)) {
             return Ok(*revision);
         }
-        let newest = self.replica.version_at(event.log(), &event.key, Stamp::MAX)?;
+        let newest = self.replica.newest_head(event.log(), &event.key)?;
         Ok(newest.and_then(|newest| Annotation::of(&newest.attributes).revision))
     }
 

@@ -19,6 +19,8 @@
 //!
 //! - The rules see the replica only through [`ReplicaView`], so they can be tested without a disk.
 //! - Building a cut stores nothing. Ballots and votes belong to the engine.
+//! - The work for a cut's writes is bounded, because all other writes of the node wait for it. The
+//!   cut ends before the first write that does not fit, so that write keeps its stamp and its turn.
 
 mod appends;
 mod conditions;
@@ -60,11 +62,13 @@ pub(crate) struct Proposal<'a> {
 pub(crate) struct CutBuilder<'a> {
     replica: &'a mut dyn ReplicaView,
     log: LogId,
+    /// Total bytes of the events that were read for repeated writes.
+    reread_bytes: usize,
 }
 
 impl<'a> CutBuilder<'a> {
     pub(crate) fn new(replica: &'a mut dyn ReplicaView, log: LogId) -> Self {
-        Self { replica, log }
+        Self { replica, log, reread_bytes: 0 }
     }
 
     /// Builds the cut for a proposal whose events are all pending. Also returns the outcome of each
@@ -79,12 +83,21 @@ impl<'a> CutBuilder<'a> {
         &mut self,
         proposal: Proposal<'_>,
     ) -> Result<(Cut, Vec<ConditionOutcome>), Error> {
-        let Proposal { up_to, events, writes, compared } = proposal;
+        let Proposal { mut up_to, events, writes, compared } = proposal;
         let known_from = if compared { Stamp::ZERO } else { self.replica.gap_end(self.log) };
         let mut events = events.iter().copied().filter(|stamp| known_from <= *stamp).collect();
-        let Evaluated { mut outcomes, taken, .. } =
+        let Evaluated { mut outcomes, mut taken, .. } =
             self.evaluate_among(writes, &mut events, known_from == Stamp::ZERO)?;
-        self.locate_repeated(writes, &taken, &mut outcomes)?;
+        let fitting = self.locate_repeated(writes, &taken, &mut outcomes)?;
+        if let Some(postponed) = writes.get(fitting) {
+            let before = postponed.write.first().to_bits().saturating_sub(1);
+            let end = Stamp::from_bits(before).expect("it is below another stamp");
+            up_to = up_to.min(end);
+            events.retain(|stamp| *stamp <= end);
+            taken.retain(|event| event.stamp <= end);
+            outcomes.truncate(fitting);
+            outcomes.resize(writes.len(), ConditionOutcome::Postponed);
+        }
         let events = &events.into_iter().collect::<Vec<Stamp>>();
         let before = self.replica.logged_up_to(self.log);
         let late = events.partition_point(|stamp| *stamp <= before);

@@ -41,6 +41,9 @@ pub(crate) trait ReplicaView {
     /// The stamp of a key's newest event, pending or not.
     fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error>;
 
+    /// A key's newest event without its payload, which may be far larger than a condition on it.
+    fn newest_head(&self, log: LogId, key: &[u8]) -> Result<Option<Event>, Error>;
+
     /// A key's newest event at or before a stamp, pending or not.
     fn version_at(&self, log: LogId, key: &[u8], at: Stamp) -> Result<Option<Event>, Error>;
 
@@ -61,12 +64,15 @@ pub(crate) trait ReplicaView {
     /// The events with the request and key of this one that the replica remembers.
     fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error>;
 
+    /// The hash by which the replica remembers that a request has written to a key.
+    fn key_hash(&self, log: LogId, key: &[u8]) -> u64;
+
     /// The first of `events` to whose key `request` has written, and the stamp of what it wrote.
-    /// The events are of one write.
+    /// The events are of one write, and each comes with its [`Self::key_hash`].
     fn made_among(
         &self,
         request: RequestId,
-        events: &[&Event],
+        events: &[(u64, &Event)],
     ) -> Result<Option<(usize, Stamp)>, Error>;
 
     /// The last record that the producer of a batch has in the log.

@@ -1,14 +1,17 @@
 //! The rules against a replica that is a list of events.
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_event::Operator;
 
 use super::{CutBuilder, EarlierBatch, LastRecord, Proposal, ReplicaView};
-use crate::ConditionOutcome::{Conflict, Repeated, Taken};
+use crate::ConditionOutcome::{Conflict, Postponed, Repeated, Taken};
 use crate::batch::{self, NewRecord, Writer};
+use crate::json::Patch;
 use crate::{
     Action, Annotation, Change, ConditionOutcome, Cut, Error, Event, Expected, Horizon, KeyspaceId,
     LogId, Logged, Marks, OrderedWrite, Page, Part, PartitionCursor, RequestId, Role, StampedWrite,
@@ -23,6 +26,10 @@ struct Fake {
     pending: BTreeSet<Stamp>,
     up_to: Stamp,
     gap_end: Stamp,
+    /// Bytes of the payloads that were read.
+    read_bytes: Cell<usize>,
+    /// How often a request was looked up among keys.
+    lookups: Cell<usize>,
 }
 
 impl Fake {
@@ -32,6 +39,8 @@ impl Fake {
             pending: pending.iter().map(|it| it.stamp).collect(),
             up_to: logged.last().map_or(Stamp::ZERO, |it| it.stamp),
             gap_end: Stamp::ZERO,
+            read_bytes: Cell::new(0),
+            lookups: Cell::new(0),
         }
     }
 
@@ -80,11 +89,18 @@ impl ReplicaView for Fake {
     }
 
     fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error> {
-        Ok(self.version_at(log, key, Stamp::MAX)?.map(|it| it.stamp))
+        Ok(self.newest_head(log, key)?.map(|it| it.stamp))
+    }
+
+    fn newest_head(&self, _: LogId, key: &[u8]) -> Result<Option<Event>, Error> {
+        Ok(self.newest(|it| it.key == key).map(|it| Event { payload: Bytes::new(), ..it }))
     }
 
     fn version_at(&self, _: LogId, key: &[u8], at: Stamp) -> Result<Option<Event>, Error> {
-        Ok(self.newest(|it| it.key == key && it.stamp <= at))
+        let event = self.newest(|it| it.key == key && it.stamp <= at);
+        self.read_bytes
+            .set(self.read_bytes.get() + event.as_ref().map_or(0, |it| it.payload.len()));
+        Ok(event)
     }
 
     fn horizon(&self, _: LogId, _: &[u8]) -> Result<Option<Horizon>, Error> {
@@ -108,13 +124,18 @@ impl ReplicaView for Fake {
         Ok(Vec::new())
     }
 
+    fn key_hash(&self, _: LogId, key: &[u8]) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(key)
+    }
+
     fn made_among(
         &self,
         request: RequestId,
-        events: &[&Event],
+        events: &[(u64, &Event)],
     ) -> Result<Option<(usize, Stamp)>, Error> {
+        self.lookups.set(self.lookups.get() + 1);
         let made = |event: &Event| self.newest(|it| it.request == request && it.key == event.key);
-        Ok(events.iter().enumerate().find_map(|(at, event)| Some((at, made(event)?.stamp))))
+        Ok(events.iter().enumerate().find_map(|(at, (_, event))| Some((at, made(event)?.stamp))))
     }
 
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
@@ -320,4 +341,71 @@ fn an_append_is_recognized_with_its_keys_in_any_order() {
         assert_eq!(outcomes[1], wanted, "in the same cut");
         assert_eq!(Fake::new(first.events(), &[]).cut(&[], &[again]).1, [wanted]);
     }
+}
+
+/// An update that adds one to a field of the key `k`.
+fn addition(field: &str, ms: u64) -> StampedWrite {
+    let payload = Patch::encode(&[(Operator::Add, field, "1")], 1 << 20).into();
+    stamped(OrderedWrite::Update(Event { payload, ..put("k", ms) }, Expected::Older))
+}
+
+/// A value of the key `k` with a text of this length, within `depth` objects named `a`.
+fn large(length: usize, depth: usize) -> Event {
+    let text = "x".repeat(length);
+    let value = format!(r#"{}{{"text":"{text}"}}{}"#, r#"{"a":"#.repeat(depth), "}".repeat(depth));
+    Event { payload: value.into(), ..put("k", 10) }
+}
+
+#[test]
+fn a_cut_ends_before_the_update_that_does_not_fit() {
+    let mut replica = Fake::new(&[large(600_000, 0)], &[put("a", 35), put("b", 45)]);
+    let mut writes = [20, 30, 40].map(|ms| addition("n", ms)).to_vec();
+    writes.push(write(put("c", 50), Expected::Absent));
+    let (cut, outcomes) = replica.cut(&[stamp(35), stamp(45)], &writes);
+    assert_eq!(outcomes, [Taken, Taken, Postponed, Postponed]);
+    assert_eq!(cut.events, [20, 30, 35].map(|ms| (stamp(ms), Marks::NONE)));
+    assert!(cut.up_to < stamp(40), "the rest keep their stamps");
+}
+
+#[test]
+fn updates_deep_within_a_value_count_for_each_pass() {
+    let field = format!("{}n", "a.".repeat(15));
+    let writes = [20, 30].map(|ms| addition(&field, ms));
+    assert_eq!(Fake::new(&[large(300_000, 15)], &[]).cut(&[], &writes).1, [Taken, Postponed]);
+    assert_eq!(Fake::new(&[large(300_000, 0)], &[]).cut(&[], &writes).1, [Taken, Taken]);
+}
+
+#[test]
+fn conditions_read_no_values() {
+    let mut replica = Fake::new(&[large(1 << 20, 0)], &[]);
+    let expected = [Expected::Absent, Expected::Revision(3), Expected::Version(stamp(10))];
+    let writes: Vec<_> =
+        expected.into_iter().zip(20..).map(|(it, ms)| write(put("k", ms), it)).collect();
+    let conflict = Conflict(Some(stamp(10)));
+    assert_eq!(replica.cut(&[], &writes).1, [conflict.clone(), conflict, Taken]);
+    assert_eq!(replica.read_bytes.get(), 0);
+}
+
+#[test]
+fn small_repetitions_of_a_large_write_are_spread_over_cuts() {
+    let mut replica = Fake::new(&[large(1 << 20, 0)], &[]);
+    let again = |ms| write(Event { stamp: stamp(ms), ..put("k", 10) }, Expected::Absent);
+    let mut writes: Vec<_> = (20..80).map(again).collect();
+    writes.push(write(put("other", 90), Expected::Absent));
+    let (cut, outcomes) = replica.cut(&[], &writes);
+    assert!(outcomes[..4].iter().all(|it| matches!(it, Repeated { .. })));
+    assert_eq!(outcomes[4..], vec![Postponed; 57]);
+    assert!(cut.events.is_empty() && cut.conditional.is_empty() && cut.up_to < stamp(24));
+    assert!(replica.read_bytes.get() < 5 << 20);
+}
+
+#[test]
+fn aliases_that_have_made_other_appends_take_few_lookups() {
+    let keys = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"].map(|key| (key, 1));
+    let aliases: Vec<u64> = (1..=20).collect();
+    let earlier = aliases.iter().flat_map(|&id| append(id, id, &keys[..11], &[]).events().to_vec());
+    let mut replica = Fake::new(&earlier.collect::<Vec<_>>(), &[]);
+    let (_, outcomes) = replica.cut(&[], &[stamped(append(50, 99, &keys, &aliases))]);
+    assert_eq!(outcomes, [ConditionOutcome::Reused]);
+    assert!(replica.lookups.get() <= 4 * (keys.len() + aliases.len()));
 }

@@ -14,6 +14,9 @@ use crate::{
 /// A cut accepts no more updates once its updates have read this many bytes. This bounds the size
 /// of the cut and the time to build it.
 const UPDATED_BYTES_MAX: usize = 1 << 20;
+/// The same for the bytes that they have parsed. Each object on the way to a field is another pass
+/// over a part of the value.
+const PARSED_BYTES_MAX: usize = 4 << 20;
 
 impl CutBuilder<'_> {
     pub(super) fn evaluate_update(
@@ -23,7 +26,7 @@ impl CutBuilder<'_> {
         now_ms: u64,
         taken: &mut Taken,
     ) -> Result<Evaluation, Error> {
-        if UPDATED_BYTES_MAX <= taken.updated_bytes {
+        if UPDATED_BYTES_MAX <= taken.updated_bytes || PARSED_BYTES_MAX <= taken.parsed_bytes {
             return Ok((ConditionOutcome::Postponed, Vec::new()));
         }
         let followed = match self.evaluate_event(update, expected, now_ms, taken)? {
@@ -37,7 +40,7 @@ impl CutBuilder<'_> {
         };
         let old = old.filter(|it| it.action == Action::Put && it.expired(now_ms).is_none());
         taken.updated_bytes += old.as_ref().map_or(0, Event::data_size);
-        Ok(match apply(update, old.as_ref()) {
+        Ok(match apply(update, old.as_ref(), &mut taken.parsed_bytes) {
             Ok(new) => (ConditionOutcome::Taken, vec![(new, followed)]),
             Err(rejected) => (ConditionOutcome::Rejected(rejected), Vec::new()),
         })
@@ -46,10 +49,10 @@ impl CutBuilder<'_> {
 
 /// Applies the patch in `update` to the `old` value. A new key gets the update's headers and
 /// deadline. An existing value keeps its own, except that the update may set a new time to live.
-fn apply(update: &Event, old: Option<&Event>) -> Result<Event, Rejected> {
+fn apply(update: &Event, old: Option<&Event>, parsed: &mut usize) -> Result<Event, Rejected> {
     // The coordinator has already validated the patch.
     let patch = Patch::decode(&update.payload).map_err(|_| RejectionReason::NotJson)?;
-    let payload = patch.apply(old.map(|old| &old.payload[..]))?.into();
+    let payload = patch.apply(old.map(|old| &old.payload[..]), parsed)?.into();
     let Some(old) = old else { return Ok(Event { payload, ..update.clone() }) };
     let headers_of =
         |event: &Event| Attributes::decode(&event.attributes).unwrap_or_default().headers;

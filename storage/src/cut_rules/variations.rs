@@ -83,13 +83,18 @@ impl CutBuilder<'_> {
         taken: &[Event],
     ) -> Result<Option<Event>, Error> {
         let is_there = |it: &Event| it.stamp == stamp && it.role() == Role::Plain;
-        let mut made = taken.iter().find(|it| is_there(it)).cloned();
+        let in_cut = taken.binary_search_by_key(&stamp, |it| it.stamp).ok().map(|at| &taken[at]);
+        self.note_reread(in_cut);
+        let mut made = in_cut.cloned().filter(is_there);
         if made.is_none() {
-            made = self.replica.version_at(self.log, key, stamp)?.filter(is_there);
+            let stored = self.replica.version_at(self.log, key, stamp)?;
+            self.note_reread(stored.as_ref());
+            made = stored.filter(is_there);
         }
         if made.is_none() {
-            let logged = self.replica.logged_from(self.log, stamp)?;
-            made = logged.map(|logged| logged.change.event).filter(is_there);
+            let logged = self.replica.logged_from(self.log, stamp)?.map(|it| it.change.event);
+            self.note_reread(logged.as_ref());
+            made = logged.filter(is_there);
         }
         Ok(made)
     }

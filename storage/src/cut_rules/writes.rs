@@ -4,11 +4,14 @@
 //!
 //! - Each write sees the changes of the writes before it.
 //! - The events of a contiguous write get consecutive offsets: no other event comes between them.
+//! - The first write is always evaluated. Once the work for a cut is over its limits, a write and
+//!   all writes after it are left without an outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
+use starling_event::cut::CUT_EVENTS_MAX;
 use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
@@ -16,10 +19,14 @@ use crate::{
     Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, StampedWrite, Variation,
 };
 
+/// A cut takes no further repeated write once it has read this many bytes of their first attempts.
+/// A small request can repeat the id of a large one.
+const REREAD_BYTES_MAX: usize = 4 << 20;
+
 /// The result of evaluating the ordered writes of a cut.
 #[derive(Debug, Default)]
 pub(crate) struct Evaluated {
-    /// The outcome of each write, in order.
+    /// The outcome of each write that fits into the cut, in order.
     pub(crate) outcomes: Vec<ConditionOutcome>,
     /// The events that enter the cut.
     pub(crate) taken: Vec<Event>,
@@ -36,6 +43,8 @@ pub(super) struct Taken {
     pub(super) made: BTreeMap<(RequestId, Bytes), Stamp>,
     /// Total bytes of the values that updates have read.
     pub(super) updated_bytes: usize,
+    /// Total bytes that updates have parsed.
+    pub(super) parsed_bytes: usize,
 }
 
 /// The outcome of a write and the events that it creates, each with the stamp of the stored event
@@ -68,10 +77,9 @@ impl CutBuilder<'_> {
         events: &mut BTreeSet<Stamp>,
         has_all: bool,
     ) -> Result<Evaluated, Error> {
-        if writes.is_empty() {
-            return Ok(Evaluated::default());
-        }
+        let Some(last) = writes.last() else { return Ok(Evaluated::default()) };
         let mut others = events.clone();
+        let mut is_first_round = true;
         loop {
             let evaluated = self.evaluate_writes(writes, &others, has_all)?;
             let followed: Vec<Stamp> = evaluated.followed.iter().copied().collect();
@@ -85,6 +93,11 @@ impl CutBuilder<'_> {
                 return Ok(evaluated);
             }
             others.append(&mut pending);
+            // Each round could split one more write. With all pending events, the next is the last.
+            if !std::mem::take(&mut is_first_round) {
+                let all = self.replica.pending_up_to(self.log, last.write.last(), CUT_EVENTS_MAX);
+                others.extend(all.unwrap_or_default());
+            }
         }
     }
 
@@ -134,6 +147,9 @@ impl CutBuilder<'_> {
                     self.evaluate_expiries(events, now_ms, is_changed)?
                 }
             };
+            if outcome == ConditionOutcome::Postponed {
+                break;
+            }
             if outcome == ConditionOutcome::Taken && is_interleaved(write, others) {
                 evaluated.outcomes.push(ConditionOutcome::Interleaved);
                 continue;
@@ -171,18 +187,23 @@ impl CutBuilder<'_> {
 
     /// Compares each repeated write with its first attempt, and looks up the offset and the revision
     /// of each repeated append, so that a retry gets the same answer as the first attempt.
-    /// `taken` holds the events that this cut's writes create.
+    /// `taken` holds the events that this cut's writes create. Returns how many of the writes with
+    /// an outcome fit into the cut.
     pub(super) fn locate_repeated(
         &mut self,
         writes: &[StampedWrite],
         taken: &[Event],
         outcomes: &mut [ConditionOutcome],
-    ) -> Result<(), Error> {
-        for (write, outcome) in writes.iter().map(|it| &it.write).zip(outcomes) {
+    ) -> Result<usize, Error> {
+        let evaluated = outcomes.len();
+        for (at, (write, outcome)) in writes.iter().map(|it| &it.write).zip(outcomes).enumerate() {
             let ConditionOutcome::Repeated { stamp, offset, revision, variation } = &mut *outcome
             else {
                 continue;
             };
+            if REREAD_BYTES_MAX <= self.reread_bytes {
+                return Ok(at);
+            }
             if let OrderedWrite::Append(events, ..) = write
                 && self.has_other_keys(events, *stamp, &variation.places, taken)?
             {
@@ -196,16 +217,24 @@ impl CutBuilder<'_> {
             let log = write.log();
             let key = &write.events()[0].key;
             let logged = self.replica.logged_from(log, *stamp)?;
-            let first = match logged.filter(|logged| logged.change.event.first_stamp() == *stamp) {
-                Some(logged) => {
+            self.note_reread(logged.as_ref().map(|it| &it.change.event));
+            let first =
+                if let Some(logged) = logged.filter(|it| it.change.event.first_stamp() == *stamp) {
                     *offset = Some(logged.offset);
                     Some(logged.change.event)
-                }
-                None => self.replica.version_at(log, key, *stamp)?,
-            };
+                } else {
+                    let stored = self.replica.version_at(log, key, *stamp)?;
+                    self.note_reread(stored.as_ref());
+                    stored
+                };
             let first = first.filter(|first| first.stamp == *stamp);
             *revision = first.and_then(|first| Annotation::of(&first.attributes).revision);
         }
-        Ok(())
+        Ok(evaluated)
+    }
+
+    /// Counts an event that was read for a repeated write.
+    pub(super) fn note_reread(&mut self, event: Option<&Event>) {
+        self.reread_bytes += event.map_or(0, Event::data_size);
     }
 }

@@ -3,6 +3,7 @@
 use starling_clock::Stamp;
 
 use super::Storage;
+use super::repetitions::key_hash;
 use crate::cut_rules::{EarlierBatch, LastRecord, ReplicaView};
 use crate::tree::Limits;
 use crate::{
@@ -56,6 +57,11 @@ impl ReplicaView for Storage {
         self.tree.view().newest_stamp(log.partition, log.keyspace, key)
     }
 
+    fn newest_head(&self, log: LogId, key: &[u8]) -> Result<Option<Event>, Error> {
+        let head = self.tree.view().newest_head(log.partition, log.keyspace, key)?;
+        Ok(self.retentions.erasures.redacted(head))
+    }
+
     fn version_at(&self, log: LogId, key: &[u8], at: Stamp) -> Result<Option<Event>, Error> {
         Ok(self.retentions.erasures.redacted(self.tree.view().get(
             log.partition,
@@ -87,10 +93,14 @@ impl ReplicaView for Storage {
         self.attempts_of(event)
     }
 
+    fn key_hash(&self, log: LogId, key: &[u8]) -> u64 {
+        key_hash(log, key)
+    }
+
     fn made_among(
         &self,
         request: RequestId,
-        events: &[&Event],
+        events: &[(u64, &Event)],
     ) -> Result<Option<(usize, Stamp)>, Error> {
         self.find_among(request, events)
     }

@@ -50,10 +50,6 @@ impl Number {
         [sign].into_iter().chain(unsigned.map(|byte| byte ^ flip)).collect()
     }
 
-    pub(super) fn is_less_than(&self, other: &Self) -> bool {
-        self.sort_key(usize::MAX) < other.sort_key(usize::MAX)
-    }
-
     /// The sum as JSON, with as many decimals as the more precise of the two; `None` if it has too many digits.
     pub(super) fn plus(&self, other: &Self) -> Option<String> {
         let decimals = u32::try_from(-self.exponent.min(other.exponent).min(0)).ok()?;

@@ -1,7 +1,12 @@
 //! [`Patch`]: what an update does to a value. Members keep their order, and new ones come last.
+//!
+//! Invariant: however many steps name a part of the value, that part is parsed once for each object
+//! around it, and once for itself.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use serde_json::value::RawValue;
 use starling_event::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
@@ -50,6 +55,10 @@ struct Object<'a> {
     next: usize,
 }
 
+/// The sort keys of the numbers that bounds have read, by field. Bounds come after all changes, so
+/// these numbers stay as they are.
+type SortKeys<'a> = BTreeMap<&'a [String], Vec<u8>>;
+
 impl Patch {
     /// The form in which a patch waits for its cut. A step is an operator, a field and an operand.
     pub fn encode(steps: &[(Operator, &str, &str)], size_max: usize) -> Vec<u8> {
@@ -84,14 +93,20 @@ impl Patch {
         Ok(Self { steps: steps.iter().map(step).collect::<Result<_, &str>>()?, size_max })
     }
 
-    /// The new value. A key without one has the empty object.
-    pub(crate) fn apply(&self, value: Option<&[u8]>) -> Result<String, Rejected> {
+    /// The new value. A key without one has the empty object. Adds the bytes that it parses to
+    /// `parsed`, also if the patch is rejected.
+    pub(crate) fn apply(
+        &self,
+        value: Option<&[u8]>,
+        parsed: &mut usize,
+    ) -> Result<String, Rejected> {
         if value.is_none() && self.steps.iter().any(|step| matches!(step, Step::Exists)) {
             return Err(RejectionReason::NoValue.into());
         }
         let value = value.unwrap_or(b"{}");
         self.check_size(value.len())?;
         let value = text(value).ok_or(RejectionReason::NotJson)?;
+        *parsed += value.len();
         let mut root =
             Object::parse(value).ok_or_else(|| match serde_json::from_str::<&RawValue>(value) {
                 Ok(_) => RejectionReason::NotObject,
@@ -99,8 +114,10 @@ impl Patch {
             })?;
         let mut steps: Vec<_> = self.steps.iter().zip(0..).collect();
         steps.sort_by_key(|(step, _)| matches!(step, Step::Min(..) | Step::Max(..)));
+        let mut sort_keys = SortKeys::new();
         for (step, number) in steps {
-            root.apply(step).map_err(|reason| Rejected { reason, step: Some(number) })?;
+            root.apply(step, &mut sort_keys, parsed)
+                .map_err(|reason| Rejected { reason, step: Some(number) })?;
         }
         let mut new = String::with_capacity(value.len());
         root.write(&mut new);
@@ -142,15 +159,17 @@ impl Merge {
 }
 
 impl<'a> Node<'a> {
-    fn as_object(&mut self) -> Option<&mut Object<'a>> {
+    fn as_object(&mut self, parsed: &mut usize) -> Option<&mut Object<'a>> {
         if let Self::Text(Cow::Borrowed(text)) = *self {
+            *parsed += text.len();
             *self = Self::Object(Object::parse(text)?);
         }
         if let Self::Object(object) = self { Some(object) } else { None }
     }
 
-    fn as_number(&self) -> Result<Number, RejectionReason> {
+    fn as_number(&self, parsed: &mut usize) -> Result<Number, RejectionReason> {
         let Self::Text(text) = self else { return Err(RejectionReason::NotNumber) };
+        *parsed += text.len();
         Number::parse(text).ok_or(RejectionReason::NotNumber)
     }
 }
@@ -170,31 +189,36 @@ impl<'a> Object<'a> {
         &mut self.members.entry(name).or_insert((self.next, Node::Text(missing.into()))).1
     }
 
-    fn field(&mut self, field: &Field, missing: &'a str) -> Result<&mut Node<'a>, RejectionReason> {
+    fn field(
+        &mut self,
+        field: &Field,
+        missing: &'a str,
+        parsed: &mut usize,
+    ) -> Result<&mut Node<'a>, RejectionReason> {
         let (last, parents) = field.0.split_last().expect("a field has a name");
         let parent = parents
             .iter()
-            .try_fold(self, |object, name| object.member(name.clone(), "{}").as_object());
+            .try_fold(self, |object, name| object.member(name.clone(), "{}").as_object(parsed));
         Ok(parent.ok_or(RejectionReason::NotObject)?.member(last.clone(), missing))
     }
 
-    fn apply(&mut self, step: &'a Step) -> Result<(), RejectionReason> {
+    fn apply(
+        &mut self,
+        step: &'a Step,
+        sort_keys: &mut SortKeys<'a>,
+        parsed: &mut usize,
+    ) -> Result<(), RejectionReason> {
         match step {
-            Step::Merge(merge) => self.merge(merge)?,
+            Step::Merge(merge) => self.merge(merge, parsed)?,
             Step::Add(field, amount) => {
-                let node = self.field(field, "0")?;
-                *node = Node::Text(
-                    node.as_number()?.plus(amount).ok_or(RejectionReason::Overflow)?.into(),
-                );
+                let node = self.field(field, "0", parsed)?;
+                let sum = node.as_number(parsed)?.plus(amount).ok_or(RejectionReason::Overflow)?;
+                *node = Node::Text(sum.into());
             }
-            Step::Min(field, least)
-                if self.field(field, "null")?.as_number()?.is_less_than(least) =>
-            {
+            Step::Min(field, least) if self.compare(field, least, sort_keys, parsed)?.is_lt() => {
                 return Err(RejectionReason::BelowMinimum);
             }
-            Step::Max(field, most)
-                if most.is_less_than(&self.field(field, "null")?.as_number()?) =>
-            {
+            Step::Max(field, most) if self.compare(field, most, sort_keys, parsed)?.is_gt() => {
                 return Err(RejectionReason::AboveMaximum);
             }
             Step::Min(..) | Step::Max(..) | Step::Exists => {}
@@ -202,7 +226,25 @@ impl<'a> Object<'a> {
         Ok(())
     }
 
-    fn merge(&mut self, merge: &'a Merge) -> Result<(), RejectionReason> {
+    /// Compares the number in a field with a bound.
+    fn compare(
+        &mut self,
+        field: &'a Field,
+        bound: &Number,
+        sort_keys: &mut SortKeys<'a>,
+        parsed: &mut usize,
+    ) -> Result<Ordering, RejectionReason> {
+        let sort_key = match sort_keys.entry(field.0.as_slice()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let number = self.field(field, "null", parsed)?.as_number(parsed)?;
+                new.insert(number.sort_key(usize::MAX))
+            }
+        };
+        Ok(sort_key.as_slice().cmp(bound.sort_key(usize::MAX).as_slice()))
+    }
+
+    fn merge(&mut self, merge: &'a Merge, parsed: &mut usize) -> Result<(), RejectionReason> {
         for (name, change) in &merge.0 {
             match change {
                 Change::Remove => _ = self.members.remove(name),
@@ -213,7 +255,7 @@ impl<'a> Object<'a> {
                         *node = Node::Object(Self::default());
                     }
                     // A name with half of a surrogate pair shows only now.
-                    node.as_object().ok_or(RejectionReason::NotJson)?.merge(inner)?;
+                    node.as_object(parsed).ok_or(RejectionReason::NotJson)?.merge(inner, parsed)?;
                 }
             }
         }

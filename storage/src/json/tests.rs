@@ -9,7 +9,7 @@ fn patch(steps: &[(Operator, &str, &str)]) -> Result<Patch, &'static str> {
 }
 
 fn apply(value: &str, steps: &[(Operator, &str, &str)]) -> Result<String, RejectionReason> {
-    patch(steps).unwrap().apply(Some(value.as_bytes())).map_err(|it| it.reason)
+    patch(steps).unwrap().apply(Some(value.as_bytes()), &mut 0).map_err(|it| it.reason)
 }
 
 #[test]
@@ -73,9 +73,36 @@ fn a_rejection_names_its_cause() {
     assert_eq!(apply(r#"{"n":1}"#, &sell).unwrap(), r#"{"n":0}"#);
     assert_eq!(apply(r#"{"n":0}"#, &sell), Err(RejectionReason::BelowMinimum));
     assert_eq!(
-        patch(&[(Exists, "", "")]).unwrap().apply(None),
+        patch(&[(Exists, "", "")]).unwrap().apply(None, &mut 0),
         Err(RejectionReason::NoValue.into())
     );
+}
+
+#[test]
+fn many_steps_parse_no_more_of_a_large_value_than_one() {
+    let value = format!(r#"{{"a":{{"n":{},"count":0}}}}"#, "9".repeat(50_000));
+    let parsed = |steps: &[(Operator, &str, &str)]| {
+        let patch = Patch::decode(&Patch::encode(steps, 1 << 20)).unwrap();
+        let mut bytes = 0;
+        patch.apply(Some(value.as_bytes()), &mut bytes).unwrap();
+        bytes
+    };
+    let steps = [
+        (Min, "a.n", "1"),
+        (Max, "/a/n", "1e50000"),
+        (Add, "a.count", "1"),
+        (Merge, "", r#"{"a":{"b":1}}"#),
+    ];
+    let once = parsed(&steps[..1]);
+    assert!((2 * value.len()..3 * value.len()).contains(&once), "{once}");
+    assert!(parsed(&steps.repeat(32)) < once + 100);
+}
+
+#[test]
+fn each_bound_on_a_field_counts() {
+    let steps = [(Min, "a", "1"), (Max, "b", "9"), (Max, "a", "5"), (Min, "/a", "5.01")];
+    let rejected = patch(&steps).unwrap().apply(Some(br#"{"a":5,"b":7}"#), &mut 0).unwrap_err();
+    assert_eq!((rejected.reason, rejected.step), (RejectionReason::BelowMinimum, Some(3)));
 }
 
 #[test]

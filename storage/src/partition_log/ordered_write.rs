@@ -73,6 +73,11 @@ impl OrderedWrite {
         if let Self::Append(_, _, checks, _) = self { checks } else { &[] }
     }
 
+    /// The other ids that it may have been sent under.
+    pub fn aliases(&self) -> &[RequestId] {
+        if let Self::Append(.., aliases) = self { aliases } else { &[] }
+    }
+
     /// The number of its events and checks. Each may bring another event into the cut.
     pub fn count(&self) -> usize {
         self.events().len() + self.checks().len()
@@ -221,6 +226,6 @@ pub enum ConditionOutcome {
     Reused,
     /// It is an update that does not apply to the value.
     Rejected(Rejected),
-    /// It is an update, and the cut has no room for another value. It needs a new stamp.
+    /// The cut has had enough to evaluate, and ends before it. It waits for the next cut.
     Postponed,
 }

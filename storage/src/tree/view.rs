@@ -89,6 +89,30 @@ impl TreeView {
         found.map(|found| found.event(partition, keyspace, key)).transpose()
     }
 
+    /// The key's newest event without its payload, which is neither read nor copied.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn newest_head(
+        &self,
+        partition: u32,
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Event>, Error> {
+        let Some(found) = self.locate(partition, keyspace, key, Stamp::MAX)? else {
+            return Ok(None);
+        };
+        let stored = match &found {
+            Located::Memtable(entry) => entry.stored(),
+            Located::Table(table, event) => {
+                event.borrowed().ok_or_else(|| damaged(table.path()))?
+            }
+        };
+        let attributes = &stored.body[..stored.body.len() - stored.split().1.len()];
+        let head = StoredRef::new(stored.kind, stored.request, attributes).to_stored();
+        Ok(Some(head.event(partition, keyspace, Bytes::copy_from_slice(key), found.stamp())))
+    }
+
     /// The key's newest event in any of these partitions.
     ///
     /// # Errors

@@ -109,3 +109,25 @@ fn an_update_builds_on_a_put_that_its_node_has_missed() {
         assert_eq!(payload(get(&mut world, behind, b"k", Level::Quorum).unwrap()), br#"{"n":6}"#);
     }
 }
+
+#[test]
+fn updates_that_do_not_fit_into_a_cut_count_once_in_later_ones() {
+    let mut world = Script::new(5, 1);
+    let value = format!(r#"{{"text":"{}"}}"#, "x".repeat(300_000));
+    written(put(&mut world, 1, b"k", value.as_bytes(), Level::All));
+    let mut sent = Vec::new();
+    for _ in 0..12 {
+        let header = world.header(5_000);
+        sent.push(world.send(1, header, add(100)));
+    }
+    let mut stamps = Vec::new();
+    for pending in sent {
+        let Response::Updated { stamp, .. } = world.wait(pending) else { panic!("not updated") };
+        stamps.push(stamp.0);
+    }
+    stamps.sort_unstable();
+    stamps.dedup();
+    assert_eq!(stamps.len(), 12);
+    let value = payload(get(&mut world, 1, b"k", Level::All).unwrap());
+    assert!(value.ends_with(br#""n":12}"#));
+}

@@ -47,6 +47,7 @@ use last_writes::LastWrites;
 pub use requests::Earlier;
 #[cfg(test)]
 pub(crate) use trace::TRACE_LAYOUT;
+pub(super) use trace::key_hash;
 use trace::{Trace, Wanted};
 
 /// Maximum number of changes to read in one lookup, latest first.

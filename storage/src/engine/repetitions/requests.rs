@@ -58,20 +58,25 @@ impl Storage {
     }
 
     /// The first of `events` to whose key `request` has written, and the stamp of what it wrote.
+    /// Each event comes with the hash of its key.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     pub(in crate::engine) fn find_among(
         &self,
         request: RequestId,
-        events: &[&Event],
+        events: &[(u64, &Event)],
     ) -> Result<Option<(usize, Stamp)>, Error> {
-        let Some(like) = events.first() else { return Ok(None) };
+        let Some(&(_, like)) = events.first() else { return Ok(None) };
         let log = like.log();
         let traces = self.traces(log, request, Some(like.stamp), depth_for(like))?;
-        let mut stamps =
-            events.iter().map(|event| stamps_of(&traces, log, &event.key).pop()).enumerate();
-        Ok(stamps.find_map(|(at, stamp)| Some((at, stamp?))))
+        if traces.is_empty() {
+            return Ok(None);
+        }
+        Ok(events.iter().enumerate().find_map(|(at, &(hash, _))| {
+            let of_key = traces.iter().filter(|trace| trace.target == Target::Key { hash });
+            Some((at, of_key.map(|trace| trace.stamp).max()?))
+        }))
     }
 
     /// What `request` has written to the keyspace of `log`, since that log was last dropped.

@@ -67,9 +67,14 @@ pub(super) enum Target {
 
 impl Target {
     pub(super) fn key(log: LogId, key: &[u8]) -> Self {
-        let id = EventId { keyspace: log.keyspace, key, stamp: Stamp::MAX };
-        Self::Key { hash: Addresses::default().only(log.partition, id).key_hash() }
+        Self::Key { hash: key_hash(log, key) }
     }
+}
+
+/// The hash by which a trace names a key.
+pub(in crate::engine) fn key_hash(log: LogId, key: &[u8]) -> u64 {
+    let id = EventId { keyspace: log.keyspace, key, stamp: Stamp::MAX };
+    Addresses::default().only(log.partition, id).key_hash()
 }
 
 /// See the module documentation.

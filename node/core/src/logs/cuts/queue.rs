@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - The writes are in stamp order, and enter cuts in that order.
+//! - The writes are in stamp order, and enter cuts in that order. A write that a cut postpones
+//!   keeps its place, so later writes cannot starve it.
 //! - No report of this node extends past a queued write, so no watermark does either.
 //! - A write whose flight has ended stays queued until the next attempt is planned, because the
 //!   current attempt may still put it into a cut.
@@ -18,7 +19,7 @@ use super::attempt::Attempt;
 use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::local::replica::predecessor;
 
-/// The maximum number of events of ordered writes in one cut.
+/// The maximum number of events of ordered writes in one cut, and of their aliases.
 const EVENTS_MAX: usize = 1536;
 
 const _: () = assert!(APPEND_EVENTS_MAX <= EVENTS_MAX && 2 * EVENTS_MAX < CUT_EVENTS_MAX);
@@ -60,10 +61,11 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// Translates the outcome of `write` in the cut of `attempt` into a verdict.
-    fn of(outcome: ConditionOutcome, write: &OrderedWrite, attempt: &Attempt) -> Self {
+    /// Translates the outcome of `write` in the cut of `attempt` into a verdict. There is none
+    /// if the write has to wait for the next cut.
+    fn of(outcome: &ConditionOutcome, write: &OrderedWrite, attempt: &Attempt) -> Option<Self> {
         let in_cut = |stamp| attempt.place_of(stamp, write.events().len());
-        Self::Settled(match outcome {
+        Some(Self::Settled(match outcome.clone() {
             ConditionOutcome::Taken if matches!(write, OrderedWrite::Update(..)) => {
                 let made = attempt.made(write.first()).expect("the cut has what it has taken");
                 Settled::Updated(made.stamp, made.payload.clone())
@@ -86,9 +88,9 @@ impl Verdict {
             ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
             ConditionOutcome::Reused => Settled::Reused,
             ConditionOutcome::Rejected(rejected) => Settled::Rejected(rejected),
-            ConditionOutcome::Postponed => return Self::Passed,
-            ConditionOutcome::Interleaved => return Self::Interleaved,
-        })
+            ConditionOutcome::Postponed => return None,
+            ConditionOutcome::Interleaved => return Some(Self::Interleaved),
+        }))
     }
 }
 
@@ -167,18 +169,22 @@ impl Queue {
     pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<StampedWrite>, Stamp) {
         let mut writes = Vec::new();
         let mut events = 0;
+        let mut aliases = 0;
         let mut bytes = 0;
         let queued = self.0.iter_mut().map(|queued| &mut queued.stamped);
         let is_batches = |it: &StampedWrite| matches!(it.write, OrderedWrite::Batches { .. });
         for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {
             let write = &stamped.write;
             events += write.count();
+            aliases += write.aliases().len();
             bytes += write.size();
             // Conditions are evaluated against the key index, which learns of a batch only once its
             // cut is decided. So any other write after a batch waits for the next cut.
             let follows_batch = !is_batches(stamped) && writes.last().is_some_and(is_batches);
             if !writes.is_empty()
-                && (EVENTS_MAX < events || CONDITIONAL_BYTES_MAX < bytes || follows_batch)
+                && (EVENTS_MAX < events.max(aliases)
+                    || CONDITIONAL_BYTES_MAX < bytes
+                    || follows_batch)
             {
                 return (writes, predecessor(write.first()));
             }
@@ -195,9 +201,11 @@ impl Queue {
             else {
                 continue;
             };
-            let queued = self.0.remove(place);
-            let verdict = Verdict::of(outcome.clone(), &queued.stamped.write, attempt);
-            dequeued.extend(queued.dequeued(verdict));
+            // The writes after a postponed one are postponed too.
+            let Some(verdict) = Verdict::of(outcome, &self.0[place].stamped.write, attempt) else {
+                break;
+            };
+            dequeued.extend(self.0.remove(place).dequeued(verdict));
         }
     }
 }
