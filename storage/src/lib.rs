@@ -78,9 +78,9 @@ pub use starling_event::{
 };
 pub use tree::Writes;
 pub use types::{
-    CLUSTER_NAME_SIZE_MAX, Change, Deadline, Digest, HintPage, Horizon, Identity, KeyspaceDigest,
-    META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order, Outcome, PartitionCursor,
-    Progress, Scan, ScanBudget, ScanPage, SpanPage, Status, Sync, Write,
+    CLUSTER_NAME_SIZE_MAX, Change, DIGEST_STEP_EVENTS, Deadline, Digest, HintPage, Horizon,
+    Identity, KeyspaceDigest, META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order,
+    Outcome, PartitionCursor, Progress, Scan, ScanBudget, ScanPage, SpanPage, Status, Sync, Write,
 };
 pub use view::{NotCached, Page, View};
 

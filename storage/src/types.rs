@@ -191,6 +191,10 @@ impl Digest {
     }
 }
 
+/// The most events of old tables that one request for [`KeyspaceDigest`]s reads, because other reads
+/// wait for it. Release 0.4 expects an answer at once for partitions up to this size.
+pub const DIGEST_STEP_EVENTS: u64 = 1 << 16;
+
 /// A summary of a keyspace's events in a partition, as of a stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyspaceDigest {

@@ -271,8 +271,10 @@ impl View {
     }
 
     /// A digest of the events up to `up_to` for each keyspace in the partition, ordered by id.
-    /// Reads the keys of memtables and of tables with newer events; other tables are read once and
-    /// remembered.
+    /// Reads the partition's keys in memtables, and in tables only the logs with newer events.
+    ///
+    /// Tables from before the start must be read once. The result is `None` if that takes more than
+    /// [`crate::DIGEST_STEP_EVENTS`] events: the next call continues there.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -280,8 +282,8 @@ impl View {
         &self,
         partition: u32,
         up_to: Stamp,
-    ) -> Result<Vec<KeyspaceDigest>, Error> {
-        self.tree.keyspace_digests(partition, up_to)
+    ) -> Result<Option<Vec<KeyspaceDigest>>, Error> {
+        self.tree.keyspace_digests(partition, up_to, crate::types::DIGEST_STEP_EVENTS)
     }
 
     /// The first change kept, and one past the last readable one.

@@ -5,41 +5,119 @@
 //! - Equal sets of events up to a stamp have equal digests, however they are spread over tables and
 //!   memtables.
 //! - No payload is copied, and nothing is kept per key.
-//! - Once a table has nothing newer than the requested stamp, it is read once per partition: tables
-//!   are immutable.
+//! - Of a table, only the logs with events newer than the requested stamp are read. The digests of
+//!   the others are known: from when the table was written, or, if that was before the start, from
+//!   reading it once, in steps.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use starling_clock::Stamp;
 
 use super::cursor::{MergeCursor, Source};
 use super::table::{Table, TableCursor};
-use super::view::{TreeView, is_in, no_internal_key};
+use super::view::{TreeView, no_internal_key};
 use super::{internal_key, marks};
 use crate::error::Error;
 use crate::types::{Digest, KeyspaceDigest};
-use starling_event::{EventId, KeyspaceId};
+use starling_event::{EventId, KeyspaceId, LogId};
 
-/// A table's digest of each keyspace in a partition, over all stamps.
-type TableDigests = Arc<[(KeyspaceId, Digest)]>;
+/// The events of one log in a table.
+#[derive(Clone, Copy, Debug)]
+struct LogDigest {
+    keyspace: KeyspaceId,
+    digest: Digest,
+    greatest: Stamp,
+}
+
+/// What is known of one partition in a table.
+#[derive(Clone, Debug, Default)]
+struct PartitionDigests {
+    /// By keyspace. It may have logs that are hidden by now.
+    logs: Vec<LogDigest>,
+    /// The internal key of the first event that `logs` does not count yet.
+    unread: Option<Vec<u8>>,
+}
+
+impl PartitionDigests {
+    /// Counts the next event, in the order of internal keys.
+    fn add(&mut self, keyspace: KeyspaceId, stamp: Stamp, hash: u64) {
+        if self.logs.last().is_none_or(|log| log.keyspace != keyspace) {
+            self.logs.push(LogDigest { keyspace, digest: Digest::default(), greatest: stamp });
+        }
+        let log = self.logs.last_mut().expect("there is one now");
+        log.digest.add(hash);
+        log.greatest = log.greatest.max(stamp);
+    }
+}
+
+/// The digests of a table that is being written.
+#[derive(Debug, Default)]
+pub(super) struct WrittenDigests(Vec<(u32, PartitionDigests)>);
+
+impl WrittenDigests {
+    /// Counts the next event, in the order of internal keys. `hash` is that of its identity.
+    pub(super) fn add(&mut self, log: LogId, stamp: Stamp, hash: u64) {
+        if self.0.last().is_none_or(|(partition, _)| *partition != log.partition) {
+            self.0.push((log.partition, PartitionDigests::default()));
+        }
+        let (_, digests) = self.0.last_mut().expect("there is one now");
+        digests.add(log.keyspace, stamp, hash);
+    }
+}
 
 /// The known digests of a table, by partition. Takes a few bytes per partition and keyspace while
 /// the table is open.
 #[derive(Debug, Default)]
 pub(super) struct KnownDigests {
-    partitions: Mutex<BTreeMap<u32, TableDigests>>,
+    partitions: Mutex<BTreeMap<u32, PartitionDigests>>,
 }
 
 impl KnownDigests {
-    fn get(&self, partition: u32) -> Option<TableDigests> {
-        let partitions = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
-        partitions.get(&partition).cloned()
+    /// Takes over the digests that were computed while the table was written.
+    pub(super) fn fill(&self, written: WrittenDigests) {
+        self.lock().extend(written.0);
     }
 
-    fn set(&self, partition: u32, digests: TableDigests) {
-        let mut partitions = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
-        partitions.insert(partition, digests);
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, PartitionDigests>> {
+        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The events of a source whose internal keys begin with a prefix, without marks and hidden logs.
+struct Identities<'a> {
+    cursor: MergeCursor<'a>,
+    prefix: Vec<u8>,
+}
+
+impl<'a> Identities<'a> {
+    /// Begins at the internal key `from`, or else at the prefix.
+    fn new(source: Source<'a>, prefix: Vec<u8>, from: Option<&[u8]>) -> Result<Self, Error> {
+        let mut cursor = MergeCursor::new(vec![source]);
+        cursor.seek(from.unwrap_or(&prefix))?;
+        Ok(Self { cursor, prefix })
+    }
+
+    /// Passes keyspace, stamp and hash of the events to `take`, and subtracts their number from
+    /// `budget`. If that runs out, returns the internal key of the next event.
+    fn read(
+        mut self,
+        budget: &mut u64,
+        mut take: impl FnMut(KeyspaceId, Stamp, u64),
+    ) -> Result<Option<Vec<u8>>, Error> {
+        while let Some(internal) = self.cursor.key().filter(|key| key.starts_with(&self.prefix)) {
+            if !marks::is_mark_key(internal) {
+                if *budget == 0 {
+                    return Ok(Some(internal.to_vec()));
+                }
+                *budget -= 1;
+                let parts = internal_key::decode(internal).ok_or_else(no_internal_key)?;
+                let (keyspace, stamp) = (parts.keyspace, parts.stamp);
+                take(keyspace, stamp, EventId { keyspace, key: &parts.key, stamp }.hash());
+            }
+            self.cursor.advance()?;
+        }
+        Ok(None)
     }
 }
 
@@ -47,87 +125,53 @@ impl KnownDigests {
 /// inserted again.
 struct Sums {
     up_to: Stamp,
-    done: BTreeMap<KeyspaceId, (Digest, u64)>,
-    /// The current keyspace; sources are sorted by keyspace.
-    keyspace: KeyspaceId,
-    settled: Digest,
-    newer: u64,
+    keyspaces: BTreeMap<KeyspaceId, KeyspaceDigest>,
 }
 
 impl Sums {
-    fn new(up_to: Stamp) -> Self {
-        let (done, settled) = (BTreeMap::new(), Digest::default());
-        Self { up_to, done, keyspace: KeyspaceId(0), settled, newer: 0 }
+    fn of(&mut self, keyspace: KeyspaceId) -> &mut KeyspaceDigest {
+        let none = KeyspaceDigest { keyspace, settled: Digest::default(), newer: 0 };
+        self.keyspaces.entry(keyspace).or_insert(none)
     }
 
-    fn add(&mut self, internal: &[u8]) -> Result<(), Error> {
-        let parts = internal_key::decode(internal).ok_or_else(no_internal_key)?;
-        let (keyspace, stamp) = (parts.keyspace, parts.stamp);
-        if marks::is_mark(stamp) {
-            return Ok(());
-        }
-        if keyspace != self.keyspace {
-            self.store();
-            self.keyspace = keyspace;
-        }
-        if self.up_to < stamp {
-            self.newer += 1;
-        } else {
-            self.settled.add(EventId { keyspace, key: &parts.key, stamp }.hash());
-        }
+    /// Adds the events whose internal keys begin with `prefix`.
+    fn add_source(&mut self, source: Source<'_>, prefix: Vec<u8>) -> Result<(), Error> {
+        let mut budget = u64::MAX;
+        Identities::new(source, prefix, None)?.read(&mut budget, |keyspace, stamp, hash| {
+            if self.up_to < stamp {
+                self.of(keyspace).newer += 1;
+            } else {
+                self.of(keyspace).settled.add(hash);
+            }
+        })?;
         Ok(())
-    }
-
-    fn add_table(&mut self, table: &Arc<Table>, partition: u32) -> Result<(), Error> {
-        let cursor = TableCursor::new(Arc::clone(table), true);
-        self.add_source(Source::Table(Box::new(cursor)), partition)
-    }
-
-    fn add_source(&mut self, source: Source<'_>, partition: u32) -> Result<(), Error> {
-        let mut cursor = MergeCursor::new(vec![source]);
-        cursor.seek(&partition.to_be_bytes())?;
-        while let Some(internal) = cursor.key().filter(|key| is_in(partition, key)) {
-            self.add(internal)?;
-            cursor.advance()?;
-        }
-        Ok(())
-    }
-
-    fn combine(&mut self, known: &[(KeyspaceId, Digest)]) {
-        for (keyspace, digest) in known {
-            self.done.entry(*keyspace).or_default().0.combine(*digest);
-        }
-    }
-
-    fn store(&mut self) {
-        let (settled, newer) = (std::mem::take(&mut self.settled), std::mem::take(&mut self.newer));
-        if 0 < settled.events + newer {
-            let sum = self.done.entry(self.keyspace).or_default();
-            sum.0.combine(settled);
-            sum.1 += newer;
-        }
-    }
-
-    fn finish(mut self) -> BTreeMap<KeyspaceId, (Digest, u64)> {
-        self.store();
-        self.done
     }
 }
 
-/// A table's digests of a partition, over all stamps.
-fn digests_of(table: &Arc<Table>, partition: u32) -> Result<TableDigests, Error> {
-    // A log may have been hidden since. Such a table is rewritten soon.
-    if let Some(known) = table.known_digests().get(partition)
-        && !table.hidden().has_some_of(partition)
-    {
-        return Ok(known);
+fn source_of(table: &Arc<Table>) -> Source<'static> {
+    Source::Table(Box::new(TableCursor::new(Arc::clone(table), true)))
+}
+
+/// A table's digests of the logs of a partition that are not hidden. Reads the events that no
+/// earlier call has read, and returns `None` if they are more than `budget`.
+fn digests_of(
+    table: &Arc<Table>,
+    partition: u32,
+    budget: &mut u64,
+) -> Result<Option<Vec<LogDigest>>, Error> {
+    let prefix = partition.to_be_bytes().to_vec();
+    let known = table.known_digests().lock().get(&partition).cloned();
+    let mut known = known
+        .unwrap_or_else(|| PartitionDigests { logs: Vec::new(), unread: Some(prefix.clone()) });
+    if let Some(from) = known.unread.take() {
+        let identities = Identities::new(source_of(table), prefix, Some(&from))?;
+        let unread =
+            identities.read(budget, |keyspace, stamp, hash| known.add(keyspace, stamp, hash))?;
+        known.unread = unread;
+        table.known_digests().lock().insert(partition, known.clone());
     }
-    let mut sums = Sums::new(Stamp::MAX);
-    sums.add_table(table, partition)?;
-    let digests = sums.finish().into_iter().map(|(keyspace, (digest, _))| (keyspace, digest));
-    let digests: TableDigests = digests.collect();
-    table.known_digests().set(partition, Arc::clone(&digests));
-    Ok(digests)
+    known.logs.retain(|log| !table.hidden().has(LogId { keyspace: log.keyspace, partition }));
+    Ok(known.unread.is_none().then_some(known.logs))
 }
 
 /// The digest of a table's events in a partition, without hidden ones.
@@ -135,14 +179,20 @@ pub(super) fn of_partition(table: &Arc<Table>, partition: u32) -> Result<Digest,
     if !table.hidden().has_some_of(partition) {
         return Ok(table.summary(partition)?.unwrap_or_default().digest);
     }
+    let mut budget = u64::MAX;
     let mut digest = Digest::default();
-    digests_of(table, partition)?.iter().for_each(|(_, own)| digest.combine(*own));
+    for log in digests_of(table, partition, &mut budget)?.expect("the budget has no limit") {
+        digest.combine(log.digest);
+    }
     Ok(digest)
 }
 
 impl TreeView {
     /// A digest of the events up to `up_to` for each keyspace in the partition, ordered by id.
-    /// Reads every event in memtables and in tables with newer events.
+    /// Reads the partition's events in memtables, and the logs with newer events in tables.
+    ///
+    /// Tables from before the start must be read once. If that takes more than `budget` events,
+    /// the result is `None`, and the next call continues there.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -150,19 +200,27 @@ impl TreeView {
         &self,
         partition: u32,
         up_to: Stamp,
-    ) -> Result<Vec<KeyspaceDigest>, Error> {
-        let mut sums = Sums::new(up_to);
-        for memtable in self.snapshot.memtables() {
-            sums.add_source(Source::Memtable(memtable, memtable.none()), partition)?;
-        }
+        mut budget: u64,
+    ) -> Result<Option<Vec<KeyspaceDigest>>, Error> {
+        let mut sums = Sums { up_to, keyspaces: BTreeMap::new() };
+        let mut with_newer = Vec::new();
         for table in self.snapshot.version.tables().iter().filter(|it| it.spans(partition)) {
-            if table.bounds().stamp_greatest <= up_to {
-                sums.combine(&digests_of(table, partition)?);
-            } else {
-                sums.add_table(table, partition)?;
+            let Some(logs) = digests_of(table, partition, &mut budget)? else { return Ok(None) };
+            for LogDigest { keyspace, digest, greatest } in logs {
+                if greatest <= up_to {
+                    sums.of(keyspace).settled.combine(digest);
+                } else {
+                    with_newer.push((table, LogId { keyspace, partition }));
+                }
             }
         }
-        let digest = |(keyspace, (settled, newer))| KeyspaceDigest { keyspace, settled, newer };
-        Ok(sums.finish().into_iter().map(digest).collect())
+        for (table, log) in with_newer {
+            sums.add_source(source_of(table), internal_key::before_log(log))?;
+        }
+        for memtable in self.snapshot.memtables() {
+            let source = Source::Memtable(memtable, memtable.none());
+            sums.add_source(source, partition.to_be_bytes().to_vec())?;
+        }
+        Ok(Some(sums.keyspaces.into_values().collect()))
     }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use starling_clock::Stamp;
 
+use super::digests::WrittenDigests;
 use super::internal_key;
 use super::manifest::TableEntry;
 use super::stored::StoredRef;
@@ -69,6 +70,8 @@ pub(crate) struct RunWriter {
     space: Arc<TableSpace>,
     builder: Option<TableBuilder>,
     finished: Vec<TableEntry>,
+    /// Those of the finished tables, by number.
+    digests: BTreeMap<u64, WrittenDigests>,
     run: Option<u64>,
     /// Partition of the last event.
     partition: Option<u32>,
@@ -80,7 +83,16 @@ impl RunWriter {
     pub(crate) fn new(space: Arc<TableSpace>) -> Self {
         let finished = Vec::new();
         let placer = Placer::default();
-        Self { space, builder: None, finished, run: None, partition: None, unsynced: 0, placer }
+        Self {
+            space,
+            builder: None,
+            finished,
+            digests: BTreeMap::new(),
+            run: None,
+            partition: None,
+            unsynced: 0,
+            placer,
+        }
     }
 
     /// Lets `placer` decide where large payloads go.
@@ -133,7 +145,10 @@ impl RunWriter {
             let place = (entry.number, entry.run, entry.size);
             Table::open(&**disk, dir, place, Arc::clone(cache), values).map(Arc::new)
         };
-        let tables = self.finished.iter().map(open).collect::<Result<_, _>>()?;
+        let tables: Vec<Arc<Table>> = self.finished.iter().map(open).collect::<Result<_, _>>()?;
+        for table in &tables {
+            table.known_digests().fill(self.digests.remove(&table.number()).unwrap_or_default());
+        }
         Ok(Written { entries: self.finished.clone(), tables, ..Written::default() })
     }
 
@@ -153,6 +168,7 @@ impl RunWriter {
         let Some(builder) = &mut self.builder else { return Ok(()) };
         let size = builder.finish()?;
         let number = builder.number();
+        self.digests.insert(number, builder.take_digests());
         let run = self.run.expect("a table was begun");
         self.finished.push(TableEntry { number, run, size });
         self.builder = None;

@@ -59,7 +59,7 @@ fn events(storage: &Storage, log: LogId) -> Vec<Event> {
     let mut events = view.partition_events(partition, None, usize::MAX, usize::MAX).unwrap().events;
     assert_eq!(view.digest(partition).unwrap(), digest_of(&events));
     events.retain(|event| event.keyspace == keyspace);
-    let digests = view.keyspace_digests(partition, Stamp::MAX).unwrap();
+    let digests = view.keyspace_digests(partition, Stamp::MAX).unwrap().unwrap();
     let digest = digests.iter().find(|it| it.keyspace == keyspace).map(|it| it.settled);
     assert_eq!(digest.unwrap_or_default(), digest_of(&events));
     assert_eq!(storage.log_sizes().unwrap().contains_key(&log), !events.is_empty());

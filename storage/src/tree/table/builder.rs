@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - Memory is bounded by one data block, one write buffer, the index and filter of one section,
-//!   and some bytes per section and partition: it does not grow with the number of events.
+//!   and some bytes per section and log: it does not grow with the number of events.
 //! - A table is valid only after [`TableBuilder::finish`] synced it: a file without a footer is an
 //!   orphan.
 
@@ -21,6 +21,7 @@ use super::section::SectionHandle;
 use crate::TreeConfig;
 use crate::disk::{Disk, OpenFile};
 use crate::error::Error;
+use crate::tree::digests::WrittenDigests;
 use crate::tree::stored::StoredRef;
 use crate::tree::sync_failed;
 use crate::tree::values::{Place, Share, encode_shares};
@@ -65,6 +66,7 @@ pub(crate) struct TableBuilder {
     partitions: PartitionsBuilder,
     /// The current partition, and the summary of its events.
     partition: Option<(u32, PartitionSummary)>,
+    digests: WrittenDigests,
     /// The prefix of the current key.
     prefix: Vec<u8>,
     bounds: Bounds,
@@ -98,6 +100,7 @@ impl TableBuilder {
             sections: EntriesBuilder::new(RESTART_INTERVAL),
             partitions: PartitionsBuilder::new(),
             partition: None,
+            digests: WrittenDigests::default(),
             prefix: Vec::new(),
             shares: BTreeMap::new(),
             bounds: Bounds {
@@ -182,6 +185,11 @@ impl TableBuilder {
         Ok(self.written)
     }
 
+    /// The digests of the logs in the finished table, which the file does not store.
+    pub(in crate::tree) fn take_digests(&mut self) -> WrittenDigests {
+        mem::take(&mut self.digests)
+    }
+
     /// Adds the event to the summaries of the table, the section and the partition.
     fn note(&mut self, internal: &[u8], stored: StoredRef<'_>) {
         let partition = internal_key::partition_of(internal).expect("an internal key");
@@ -206,7 +214,9 @@ impl TableBuilder {
         let bytes = (internal.len() + stored.size()) as u64;
         let deletes = u64::from(stored.kind.action() == Action::Delete);
         if !marks::is_mark(stamp) {
-            summary.digest.add(internal_key::id_hash(internal));
+            let hash = internal_key::id_hash(internal);
+            summary.digest.add(hash);
+            self.digests.add(internal_key::log_of(internal).expect("an internal key"), stamp, hash);
         }
         summary.deletes += deletes;
         summary.bytes += bytes;

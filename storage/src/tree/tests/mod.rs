@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod digests;
 mod format;
 mod model;
 mod retention;

@@ -324,7 +324,9 @@ impl Pair {
                     digest.newer += 1;
                 }
             }
-            let found = view.keyspace_digests(partition, up_to).unwrap();
+            // Tables from before a restart take several steps.
+            let step = |_| view.keyspace_digests(partition, up_to, 7).unwrap();
+            let found = (0..=wanted.len()).find_map(step).unwrap();
             assert_eq!(found, digests.into_values().collect::<Vec<_>>());
         }
 

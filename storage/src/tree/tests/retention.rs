@@ -263,7 +263,7 @@ fn marks_are_no_events() {
         digest.add(event.id().hash());
     }
     assert_eq!(view.digest(0).unwrap(), digest);
-    let digests = view.keyspace_digests(0, Stamp::MAX).unwrap();
+    let digests = view.keyspace_digests(0, Stamp::MAX, u64::MAX).unwrap().unwrap();
     assert_eq!(digests[0].settled, digest);
 }
 

@@ -12,7 +12,7 @@ use crate::base::limits::{
 };
 use crate::base::whole;
 use crate::local::replica::{is_retained, predecessor, successor};
-use crate::local::storage::{Inherited, StorageAnswer, StorageRequest};
+use crate::local::storage::{Inherited, StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::GetAcross;
 use starling_storage::Role;
 
@@ -248,7 +248,11 @@ fn is_gone(
 fn compare(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
     match request {
         StorageRequest::KeyspaceDigests { partition, up_to } => {
-            Ok(StorageAnswer::KeyspaceDigests(view.keyspace_digests(partition, up_to)?))
+            // Storage has got further if it is not done, so the asker tries again.
+            let busy = StorageAnswer::Failed(StorageFailure::Busy);
+            Ok(view
+                .keyspace_digests(partition, up_to)?
+                .map_or(busy, StorageAnswer::KeyspaceDigests))
         }
         StorageRequest::Digests { first, last } => {
             let mut digests = Vec::new();

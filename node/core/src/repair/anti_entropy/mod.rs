@@ -13,7 +13,8 @@
 //!   digests, so that partitions that differ permanently (histories merged to different depths,
 //!   keyspaces with other replicas, tombstones dropped on one side) are not walked again and again.
 //! - A partition is walked only if it differs in settled events of a keyspace that both are home
-//!   of.
+//!   of. The walk passes over each large keyspace that has no such difference, or exactly the
+//!   [`Difference`] in which the last walk found nothing to copy. So new writes alone cause no walk.
 //! - Of each pair, the node with the lower id starts the sessions; after its own start, a node
 //!   starts one with every peer.
 //! - A new disk that is an older copy, or has lost something, may have keys that were deleted
@@ -40,7 +41,7 @@ use starling_storage::{
 
 use crate::base::asks::AskId;
 use crate::clock::instant::{Instant, Times};
-use crate::local::replica::{Place, ReplicaAnswer};
+use crate::local::replica::{Declined, Place, ReplicaAnswer};
 use crate::peer::ReadQuery;
 use walk::Walk;
 
@@ -48,10 +49,6 @@ use walk::Walk;
 pub const COMPARE_EVENTS_MAX: u32 = 1024;
 /// Most events copied in one batch.
 pub const TRANSFER_EVENTS_MAX: usize = 256;
-/// Partitions with at most this many events are compared by keyspace before they are walked.
-/// Storage reads all their keys for that, which delays other reads. Under write load, most
-/// partitions differ only in young events.
-pub const KEYSPACE_EVENTS_MAX: u64 = 1 << 16;
 /// Partitions whose digests are requested at once. Storage caches the digests of its tables; the
 /// first request for one reads the partition, which delays other reads.
 pub const DIGEST_PARTITIONS_MAX: u32 = 16;
@@ -161,6 +158,18 @@ type Digest = (u64, u64);
 /// The same for a keyspace's settled events, and the number of younger ones.
 type KeyspaceSum = (u64, u64, u64);
 
+/// How the settled events of a keyspace differ between two replicas, and the settings that decide
+/// which of them are copied. Events that both replicas get do not change it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Difference {
+    /// How many more events this node has, modulo 2^64.
+    events: u64,
+    /// The hash of the events that only one side has.
+    hash: u64,
+    retention: HistoryRetention,
+    floor_start: Stamp,
+}
+
 /// What the session is waiting for.
 #[derive(Debug)]
 enum Step {
@@ -205,6 +214,8 @@ pub struct AntiEntropy {
     due: BTreeMap<NodeId, Instant>,
     /// Digests of partitions whose comparison found nothing to copy, by (peer, partition).
     settled: BTreeMap<(NodeId, u32), (Digest, Digest)>,
+    /// Differences of large keyspaces in which a walk found nothing to copy, by (peer, partition).
+    lasting: BTreeMap<(NodeId, u32), BTreeMap<KeyspaceId, Difference>>,
     session: Option<Session>,
     /// Tombstone floors of the peer that a new disk copies from.
     collected: BTreeMap<u32, Stamp>,
@@ -230,6 +241,7 @@ impl AntiEntropy {
             own,
             due: BTreeMap::new(),
             settled: BTreeMap::new(),
+            lasting: BTreeMap::new(),
             session: None,
             collected: BTreeMap::new(),
             covered: BTreeMap::new(),
@@ -301,12 +313,14 @@ impl AntiEntropy {
             self.end(false);
         }
         self.settled.retain(|(of, _), _| *of != peer);
+        self.lasting.retain(|(of, _), _| *of != peer);
         self.invariants();
     }
 
     /// Earlier comparisons say nothing about what may be missing now.
     pub fn forget_settled(&mut self) {
         self.settled.clear();
+        self.lasting.clear();
     }
 
     /// Another epoch has begun, with these members.
@@ -320,6 +334,8 @@ impl AntiEntropy {
     /// `peer` is dead or disconnected.
     pub fn handle_peer_down(&mut self, peer: NodeId) {
         self.due.remove(&peer);
+        // A crash may undo what arrived there between the digests and the walk.
+        self.lasting.retain(|(of, _), _| *of != peer);
         if self.session.as_ref().is_some_and(|session| session.peer == peer) {
             self.end(false);
         }
@@ -347,6 +363,10 @@ impl AntiEntropy {
             (Step::Keyspaces { own, peer }, ReplicaAnswer::KeyspaceDigests(digests)) => {
                 *(if side == Side::Own { own } else { peer }) = Some(digests);
                 true
+            }
+            // After a restart, storage needs several requests to read a large partition.
+            (Step::Keyspaces { .. }, ReplicaAnswer::Declined(Declined::Overloaded)) => {
+                session.walk.as_ref().is_some_and(|walk| 0 < walk.digest_retries)
             }
             (Step::Pages, ReplicaAnswer::Events { events, more, .. }) => {
                 session.walk.as_mut().is_some_and(|walk| walk.take_page(side, events, more))
@@ -387,7 +407,10 @@ impl AntiEntropy {
             Side::Peer => session.pushed += applied,
         }
         let walk = session.walk.as_mut().expect("a copy belongs to a walk");
-        walk.unsettled |= 0 < applied;
+        if 0 < applied {
+            walk.unsettled = true;
+            walk.differences.clear();
+        }
         walk.continue_run(rest.take());
         session.step = Step::Pause;
         let pause_ms = if session.copying { 0 } else { self.config.pause_ms };

@@ -10,8 +10,8 @@ use starling_wire::codec::WireStamp;
 
 use super::walk::{Transfer, Walk, compare, order};
 use super::{
-    AntiEntropy, AntiEntropyOutput, COMPARE_EVENTS_MAX, DIGEST_PARTITIONS_MAX, Digest,
-    KEYSPACE_EVENTS_MAX, KeyspaceSum, Placement, Session, Sharing, Side, Step,
+    AntiEntropy, AntiEntropyOutput, COMPARE_EVENTS_MAX, DIGEST_PARTITIONS_MAX, Difference, Digest,
+    KeyspaceSum, Placement, Session, Sharing, Side, Step,
 };
 use crate::base::asks::AskId;
 use crate::clock::instant::Times;
@@ -53,15 +53,21 @@ impl AntiEntropy {
                 if !copying && now.mono < resume_at {
                     return;
                 }
-            } else if matches!(session.step, Step::Keyspaces { .. }) {
+            } else if matches!(session.step, Step::Keyspaces { own: Some(_), peer: Some(_) }) {
                 self.compare_keyspaces(placement);
+            } else if matches!(session.step, Step::Keyspaces { .. }) {
+                let walk = session.walk.as_mut().expect("its keyspaces were asked for");
+                walk.needs_digests = true;
+                walk.digest_retries -= 1;
+                session.step = Step::Pause;
+                session.deadline = now.mono.plus_ms(self.config.pause_ms);
+                return;
+            } else if session.walk.as_ref().is_some_and(|walk| walk.needs_digests) {
+                self.ask_keyspaces(now);
             } else if session.walk.is_some() {
                 self.walk(now, placement);
             } else if let Some((partition, own, peer)) = session.differing.pop_front() {
                 session.walk = Some(Walk::new(partition, (own, peer)));
-                if own.0.max(peer.0) <= KEYSPACE_EVENTS_MAX {
-                    self.ask_keyspaces(now, partition);
-                }
             } else if session.next < placement.partitions() {
                 session.deadline = now.mono.plus_ms(self.config.timeout_ms);
                 self.ask_digests(placement.partitions());
@@ -109,19 +115,24 @@ impl AntiEntropy {
         }
     }
 
-    fn ask_keyspaces(&mut self, now: Times, partition: u32) {
+    fn ask_keyspaces(&mut self, now: Times) {
         let settled_ms = now.cluster_ms.saturating_sub(self.config.settle_ms);
         let settled_ms = settled_ms.min(HybridTime::PHYSICAL_MS_MAX);
         let up_to = Stamp::new(HybridTime::new(settled_ms, u16::MAX), NodeId(u64::MAX));
         let up_to = if self.session().copying { Stamp::MAX } else { up_to };
-        let query = ReadQuery::KeyspaceDigests { partition, up_to: WireStamp(up_to) };
+        let walk = self.session().walk.as_mut().expect("the caller looked");
+        walk.needs_digests = false;
+        walk.settled_ms = settled_ms;
+        let query =
+            ReadQuery::KeyspaceDigests { partition: walk.partition, up_to: WireStamp(up_to) };
         self.session().step = Step::Keyspaces { own: None, peer: None };
         self.ask(Side::Own, query.clone());
         self.ask(Side::Peer, query);
     }
 
     /// Both sides have sent their keyspace digests: ends the walk if everything that they share is
-    /// equal, except for young events.
+    /// equal, except for young events and lasting differences. Otherwise notes which keyspaces it can
+    /// skip.
     fn compare_keyspaces(&mut self, placement: &impl Placement) {
         let own_node = self.own;
         let session = self.session.as_mut().expect("a session is under way");
@@ -136,15 +147,34 @@ impl AntiEntropy {
                 sides.entry(keyspace).or_default()[side] = (settled.events, settled.hash, newer);
             }
         }
+        let lasting = self.lasting.remove(&(session.peer, walk.partition));
+        let lasting = lasting.filter(|_| !session.copying).unwrap_or_default();
         let mut differ = false;
         for (keyspace, [own, peer]) in sides {
+            // A smaller one takes no longer to walk than to skip.
+            let is_large = u64::from(COMPARE_EVENTS_MAX) < own.0.max(peer.0);
+            let mut needs_walk = false;
             match placement.sharing(keyspace, walk.partition, own_node, session.peer) {
-                Sharing::Both(_) => {
-                    differ |= (own.0, own.1) != (peer.0, peer.1);
+                Sharing::Both(retention) => {
                     walk.unsettled |= 0 < own.2 + peer.2;
+                    let difference = Difference {
+                        events: own.0.wrapping_sub(peer.0),
+                        hash: own.1 ^ peer.1,
+                        retention,
+                        floor_start: placement.floor_start(keyspace),
+                    };
+                    let is_equal = (own.0, own.1) == (peer.0, peer.1);
+                    needs_walk = !is_equal && lasting.get(&keyspace) != Some(&difference);
+                    if !is_equal && is_large && !session.copying {
+                        walk.differences.insert(keyspace, difference);
+                    }
                 }
                 Sharing::Apart => {}
                 Sharing::Unknown => walk.unsettled = true,
+            }
+            differ |= needs_walk;
+            if is_large && !needs_walk {
+                walk.skipped.push_back(keyspace);
             }
         }
         if !differ {
@@ -159,6 +189,9 @@ impl AntiEntropy {
         if !walk.unsettled {
             self.settled.insert((session.peer, walk.partition), walk.digests);
         }
+        if !walk.differences.is_empty() {
+            self.lasting.insert((session.peer, walk.partition), walk.differences);
+        }
     }
 
     /// Decides what to do about each event of the pages that only one side has.
@@ -169,6 +202,10 @@ impl AntiEntropy {
         let walk = session.walk.as_mut().expect("the caller looked");
         let partition = walk.partition;
         let young_from = now.cluster_ms.saturating_sub(settle_ms);
+        if young_from < walk.settled_ms {
+            // The time has gone back: the walk may leave events for later that the digests count.
+            walk.differences.clear();
+        }
         let copying = session.copying;
         let collected = self.collected.get(&partition).copied().unwrap_or_default();
         let holds = |floor: Stamp, keyspace| placement.floor_start(keyspace) <= floor;
@@ -246,7 +283,9 @@ impl AntiEntropy {
         }
         let pages = walk.wanted_pages();
         if pages.is_empty() {
-            self.end_walk();
+            if !walk.pass_skipped() {
+                self.end_walk();
+            }
             return;
         }
         session.step = Step::Pages;

@@ -2,10 +2,9 @@
 
 use proptest::prelude::*;
 
-use starling_storage::Action;
+use starling_storage::{Action, DIGEST_STEP_EVENTS};
 
 use super::*;
-use crate::local::replica::Declined;
 use crate::local::replica::testing::{KEYSPACE, Model, PARTITIONS, event, stamp};
 
 const CONFIG: AntiEntropyConfig = AntiEntropyConfig {
@@ -366,6 +365,103 @@ fn a_long_absence_is_made_up_in_batches() {
     assert_eq!((ended.pushed, ended.pulled), (0, wanted));
     // A fetch and a copy for each batch, and the pages.
     assert!(ended.asks < 2 * wanted.div_ceil(TRANSFER_EVENTS_MAX as u64) + 30, "{ended:?}");
+}
+
+/// Two replicas that have this many versions of one key, from the millisecond 1 on.
+fn with_history(versions: u64) -> [Model; 2] {
+    let mut model = Model::new(2000);
+    for ms in 1..=versions {
+        model.apply(&put(1, ms));
+    }
+    [model.clone(), model]
+}
+
+#[test]
+fn a_write_in_flight_does_not_make_a_large_partition_be_walked() {
+    let mut models = with_history(DIGEST_STEP_EVENTS + 1);
+    models[0].apply(&put(5, 99_990));
+    let (mut machine, mut now_ms) = (started(), 100_000);
+    let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
+    assert_eq!(ended, Ended { complete: true, pushed: 0, pulled: 0, asks: 4 }, "no pages");
+}
+
+#[test]
+fn a_walk_passes_over_large_keyspaces_that_need_none() {
+    let mut models = with_history(10);
+    // They are not shared, and lie before and after the one that is.
+    for keyspace in [KeyspaceId(KEYSPACE.0 - 1), KeyspaceId(KEYSPACE.0 + 1)] {
+        for ms in 1..=5000 {
+            models[0].apply(&Event { keyspace, ..put(1, ms) });
+        }
+    }
+    models[0].apply(&put(1, 30));
+    models[1].apply(&put(5, 40));
+    let (mut machine, mut now_ms) = (started(), 10_000);
+    let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
+    // Four digests, three pages of each side, and twice a fetch and a copy.
+    assert_eq!(ended, Ended { complete: true, pushed: 1, pulled: 1, asks: 14 });
+}
+
+#[test]
+fn a_lasting_difference_is_walked_once_under_constant_writes_and_hides_no_other() {
+    let retention = HistoryRetention { versions_max: Some(2), age_ms_max: None };
+    let ring = Ring { retention, ..RING };
+    let mut models = with_history(3000);
+    models[1].remove(&put(1, 1));
+    let (mut machine, mut now_ms) = (started(), 10_000);
+    let mut after_a_write = |models: &mut [Model; 2], ring: &Ring| {
+        let written = put(5, now_ms);
+        for model in &mut *models {
+            model.apply(&written);
+        }
+        let ended = run(&mut machine, models, ring, &mut now_ms, None);
+        assert!(ended.complete);
+        (ended.pushed, 4 < ended.asks)
+    };
+    assert_eq!(after_a_write(&mut models, &ring), (0, true));
+    for _ in 0..3 {
+        assert_eq!(after_a_write(&mut models, &ring), (0, false));
+    }
+    models[0].apply(&put(9, 50));
+    assert_eq!(after_a_write(&mut models, &ring), (1, true), "a missed write");
+    assert_eq!(after_a_write(&mut models, &ring), (0, true));
+    assert_eq!(after_a_write(&mut models, &RING), (1, true), "all versions are kept now");
+}
+
+#[test]
+fn the_digests_of_a_large_partition_are_requested_again_a_few_times() {
+    for (declines, is_complete) in [(2, true), (3, false)] {
+        let mut machine = started();
+        let mut now_ms = 1_000;
+        let mut left = declines;
+        let complete = loop {
+            match machine.poll_output() {
+                None => {
+                    now_ms += 1;
+                    machine.handle_timeout(at(now_ms), &RING);
+                }
+                Some(AntiEntropyOutput::Ask { ask, to, query }) => {
+                    let answer = match query {
+                        ReadQuery::Digests { .. } => {
+                            ReplicaAnswer::Digests(vec![(1, 2 * DIGEST_STEP_EVENTS + 1, to.0)])
+                        }
+                        ReadQuery::KeyspaceDigests { .. } if to == PEER && 0 < left => {
+                            left -= 1;
+                            ReplicaAnswer::Declined(Declined::Overloaded)
+                        }
+                        ReadQuery::KeyspaceDigests { .. } => {
+                            ReplicaAnswer::KeyspaceDigests(Vec::new())
+                        }
+                        other => panic!("{other:?}"),
+                    };
+                    machine.handle_answer(at(now_ms), ask, answer, &RING);
+                }
+                Some(AntiEntropyOutput::Ended { complete, .. }) => break complete,
+                Some(copy @ AntiEntropyOutput::Copy { .. }) => panic!("{copy:?}"),
+            }
+        };
+        assert_eq!((complete, left), (is_complete, 0));
+    }
 }
 
 proptest! {

@@ -5,16 +5,22 @@
 //! - Both sides are read in the internal order, each place once: an event that one side lacks is
 //!   known as soon as both are past it.
 //! - A run has at most [`TRANSFER_EVENTS_MAX`] events, all of one side and without a gap.
+//! - Of a keyspace that is skipped, at most one page is read from each side.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_storage::{Action, Event, KeyspaceId, RequestId, Writes};
+use starling_storage::{Action, DIGEST_STEP_EVENTS, Event, KeyspaceId, RequestId, Writes};
+use starling_wire::KEY_SIZE_MAX;
 
-use super::{Digest, Side, TRANSFER_EVENTS_MAX};
+use super::{Difference, Digest, Side, TRANSFER_EVENTS_MAX};
 use crate::local::replica::Place;
+
+/// A session repeats the question for a partition's keyspace digests at most this often, so that an
+/// overloaded peer does not hold up the sessions with others.
+const DIGEST_RETRIES_MAX: u64 = 1000;
 
 /// A page of event identities from one side.
 #[derive(Debug, Default)]
@@ -24,7 +30,7 @@ pub(super) struct Page {
     last: Option<Place>,
     /// The last place that the comparison has passed.
     passed: Option<Place>,
-    /// Whether nothing follows `places`.
+    /// Whether nothing follows `places` before the next skipped keyspace.
     done: bool,
 }
 
@@ -50,6 +56,16 @@ pub(super) struct Run {
 pub(super) struct Walk {
     pub(super) partition: u32,
     pub(super) digests: (Digest, Digest),
+    /// Whether the digests of the keyspaces are to be requested next.
+    pub(super) needs_digests: bool,
+    /// How often they may still be requested again.
+    pub(super) digest_retries: u64,
+    /// They cover the events up to this time, in milliseconds.
+    pub(super) settled_ms: u64,
+    /// The large keyspaces ahead that need no comparison, in order.
+    pub(super) skipped: VecDeque<KeyspaceId>,
+    /// The differences of large keyspaces according to the digests, while nothing has been copied.
+    pub(super) differences: BTreeMap<KeyspaceId, Difference>,
     own: Page,
     peer: Page,
     pub(super) run: Option<Run>,
@@ -85,7 +101,22 @@ pub(super) fn compare(left: &Place, right: &Place) -> Ordering {
 
 impl Walk {
     pub(super) fn new(partition: u32, digests: (Digest, Digest)) -> Self {
-        Self { partition, digests, ..Self::default() }
+        let ((own, _), (peer, _)) = digests;
+        let digest_retries = (own.max(peer) / DIGEST_STEP_EVENTS).min(DIGEST_RETRIES_MAX);
+        // If one side is empty, the digests of a large partition would hardly save what they cost.
+        let needs_digests = digest_retries == 0 || 0 < own.min(peer);
+        Self { partition, digests, needs_digests, digest_retries, ..Self::default() }
+    }
+
+    /// Both sides have reached the end of their pages: continues after the next skipped keyspace.
+    /// Returns false if there is none, and so the walk is over.
+    pub(super) fn pass_skipped(&mut self) -> bool {
+        let Some(keyspace) = self.skipped.pop_front() else { return false };
+        let end: Place = (keyspace, vec![u8::MAX; KEY_SIZE_MAX].into(), Stamp::ZERO);
+        for page in [&mut self.own, &mut self.peer] {
+            *page = Page { last: Some(end.clone()), passed: Some(end.clone()), ..Page::default() };
+        }
+        true
     }
 
     /// Takes a page of identities from `side`; returns false if the page is invalid.
@@ -99,6 +130,10 @@ impl Walk {
         for event in events {
             if event.partition != self.partition {
                 return false;
+            }
+            if self.skipped.front().is_some_and(|skipped| *skipped <= event.keyspace) {
+                page.done = true;
+                break;
             }
             let place = (event.keyspace, event.key, event.stamp);
             let before = page.places.back().map(|(place, ..)| place).or(page.last.as_ref());
