@@ -21,13 +21,15 @@ use crate::keyspaces::{
 use crate::runtime::kernel::Kernel;
 use crate::topology::ring::Ring;
 
-/// Applies the changes to the last value.
-pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>) -> Bytes {
+/// Applies the changes to the last value, which comes with its encoding.
+pub(super) fn make(
+    kernel: &Kernel,
+    work: &mut ProposalWork,
+    last: Option<(Keyspaces, Bytes)>,
+) -> Bytes {
     let (mut next, ballot) = (kernel.keyspaces.clone(), work.proposal.ballot());
     work.is_postponed = true;
-    // No member has accepted a value that does not decode: each checks it first.
-    if let Some((decoded, bytes)) = last.and_then(|bytes| Some((Keyspaces::decode(&bytes)?, bytes)))
-    {
+    if let Some((decoded, bytes)) = last {
         if decoded.epoch() <= kernel.epoch() {
             next.merge(&decoded);
         } else if !mutation::is(Mutation::AmendNextEpoch) {

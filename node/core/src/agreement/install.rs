@@ -109,8 +109,8 @@ impl Agreement {
         }
     }
 
-    fn may_take(&self, kernel: &mut Kernel, from: NodeId, stamp: Stamp, value: &[u8]) -> bool {
-        let Some(told) = Keyspaces::decode(value) else {
+    fn may_take(&mut self, kernel: &mut Kernel, from: NodeId, stamp: Stamp, value: &[u8]) -> bool {
+        let Some(told) = self.last_value.decode(value) else {
             kernel.counters.malformed += 1;
             return false;
         };
@@ -145,7 +145,7 @@ impl Agreement {
     /// Puts the decided keyspaces into gossip and installs them; the caller stores them. Returns
     /// whether they are news.
     pub(super) fn take_over(&mut self, kernel: &mut Kernel, stamp: Stamp, value: &[u8]) -> bool {
-        let Some(keyspaces) = Keyspaces::decode(value) else { return false };
+        let Some(keyspaces) = self.last_value.decode(value) else { return false };
         bound_registers(kernel);
         let register = Register { name: KEYSPACES.to_owned(), stamp, value: value.to_vec() };
         // Refused if there is a newer value, which is installed as well.
@@ -159,7 +159,7 @@ impl Agreement {
         else {
             return;
         };
-        let Some(told) = Keyspaces::decode(&register.value) else { return };
+        let Some(told) = self.last_value.decode(&register.value) else { return };
         let stamp = register.stamp;
         if !self.is_kin(kernel, &told) {
             // It would keep gossip from spreading this cluster's values.
@@ -279,10 +279,11 @@ impl Agreement {
                     kernel.keyspaces.retentions(kernel.cluster.epoch().partitions().count()),
                 );
                 keep.next = self.next.clone().map(Box::new);
-                let value = match &keep.next {
-                    Some(next) => stamped(next.stamp, &next.keyspaces.encode()),
-                    None => stamped(kernel.keyspaces_stamp, &kernel.keyspaces.encode()),
+                let (stamp, keyspaces) = match &keep.next {
+                    Some(next) => (next.stamp, &next.keyspaces),
+                    None => (kernel.keyspaces_stamp, &kernel.keyspaces),
                 };
+                let value = stamped(stamp, &self.last_value.encode(keyspaces));
                 asker.ask_storage(Purpose::Local, retentions);
                 asker.ask_storage(
                     Purpose::Local,

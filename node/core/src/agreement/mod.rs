@@ -17,6 +17,7 @@
 
 mod changes;
 mod install;
+mod last_value;
 pub mod proposal;
 mod purges;
 mod requests;
@@ -38,7 +39,7 @@ use crate::base::types::{Client, Instant};
 use crate::clock::instant::earlier;
 use crate::clock::limit::Limit;
 use crate::clock::stamps::Stamps;
-use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange};
+use crate::keyspaces::{Change, Keyspace, RingChange};
 use crate::local::storage::StorageRequest;
 use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::runtime::asker::{Asker, drive_ready};
@@ -49,6 +50,7 @@ use crate::topology::ring::FOUNDING_EPOCH;
 pub(crate) use changes::{first_ring, nodes_for_keyspaces};
 pub(crate) use install::bound_registers;
 use install::{Decided, Waiter};
+use last_value::LastValue;
 use proposal::{Proposal, ProposalOutput};
 pub(crate) use requests::latest_time_ms;
 use task::{PendingChange, ProposalWork, ServedVote, Task};
@@ -78,6 +80,7 @@ pub(crate) struct Agreement {
     has_step: bool,
     /// When to look whether dropped keyspaces are to be purged.
     look_at: Instant,
+    last_value: LastValue,
 }
 
 impl Agreement {
@@ -94,6 +97,7 @@ impl Agreement {
             stored: Vec::new(),
             has_step: false,
             look_at: kernel.now.mono,
+            last_value: LastValue::default(),
             flights: Flights::new(ids),
             pending: VecDeque::new(),
             expire_at: None,
@@ -274,6 +278,8 @@ impl Agreement {
                     }
                 }
                 ProposalOutput::Make { last } => {
+                    // Each member has checked that the value which it accepted decodes.
+                    let last = last.and_then(|it| Some((self.last_value.decode(&it)?, it)));
                     let value = changes::make(asker.kernel, work, last);
                     work.proposal.handle_value(asker.kernel.now.mono, value);
                 }
@@ -336,7 +342,7 @@ impl Agreement {
     ) {
         // Copied, because the message may be a small part of a large buffer.
         let value = value.map(|value| Bytes::copy_from_slice(&value));
-        if value.as_ref().is_some_and(|value| Keyspaces::decode(value).is_none()) {
+        if value.as_ref().is_some_and(|value| self.last_value.decode(value).is_none()) {
             kernel.counters.malformed += 1;
             return;
         }

@@ -283,7 +283,7 @@ impl Keyspaces {
 
     /// Abandons all restores, because the ring is starting to change.
     pub(super) fn abandon_restores(&mut self) {
-        self.by_id.retain(|_, keyspace| !keyspace.is_restoring());
+        Arc::make_mut(&mut self.by_id).retain(|_, keyspace| !keyspace.is_restoring());
     }
 
     /// Checks that no restore is in progress, which would keep an operator from changing the ring.

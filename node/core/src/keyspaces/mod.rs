@@ -237,12 +237,14 @@ pub fn default_replication(members: usize) -> u8 {
 }
 
 /// All keyspaces of the cluster and its ring, as one mergeable value.
+///
+/// Clones share their maps until one is changed, so cloning and comparing them takes constant time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyspaces {
-    by_id: BTreeMap<KeyspaceId, Arc<Keyspace>>,
+    by_id: Arc<BTreeMap<KeyspaceId, Arc<Keyspace>>>,
     /// The older of two live keyspaces with the same name. There are two only if they were created
     /// independently, after a majority had lost its disks.
-    by_name: BTreeMap<String, Arc<Keyspace>>,
+    by_name: Arc<BTreeMap<String, Arc<Keyspace>>>,
     /// When each node created the last keyspace that was seen here.
     made: BTreeMap<NodeId, HybridTime>,
     /// `None` in epoch 1.
@@ -404,16 +406,12 @@ impl Keyspaces {
             let known = merged.made.entry(node).or_insert(time);
             *known = (*known).max(time);
         }
-        for (one, another) in [(&*self, other), (other, &*self)] {
-            for keyspace in one.by_id.values() {
-                let is_newest = match another.by_id.get(&keyspace.id) {
-                    Some(same) => same.changed <= keyspace.changed,
-                    None => !another.has_noted(keyspace.created),
-                };
-                if is_newest {
-                    merged.insert(keyspace.clone());
-                }
-            }
+        if self.is_superseded_by(other) {
+            merged.by_id = Arc::clone(&other.by_id);
+            merged.by_name = Arc::clone(&other.by_name);
+        } else {
+            merged.insert_newest(self, other);
+            merged.insert_newest(other, self);
         }
         while KEYSPACES_MAX < merged.by_id.len() {
             let youngest = merged.by_id.values().max_by_key(|keyspace| keyspace.created);
@@ -425,23 +423,49 @@ impl Keyspaces {
         self.invariants();
     }
 
+    /// Whether merging gives exactly the keyspaces of `other`, as it does after a usual change.
+    fn is_superseded_by(&self, other: &Self) -> bool {
+        let yields = |own: &Arc<Keyspace>| match other.by_id.get(&own.id) {
+            Some(same) => own.changed <= same.changed,
+            None => other.has_noted(own.created),
+        };
+        let is_purged_here = |theirs: &Arc<Keyspace>| {
+            !self.by_id.contains_key(&theirs.id) && self.has_noted(theirs.created)
+        };
+        Arc::ptr_eq(&self.by_id, &other.by_id)
+            || (self.by_id.values().all(yields) && !other.by_id.values().any(is_purged_here))
+    }
+
+    /// Inserts the keyspaces of `one` that `another` has neither purged nor changed later.
+    fn insert_newest(&mut self, one: &Self, another: &Self) {
+        for keyspace in one.by_id.values() {
+            let is_newest = match another.by_id.get(&keyspace.id) {
+                Some(same) => same.changed <= keyspace.changed,
+                None => !another.has_noted(keyspace.created),
+            };
+            if is_newest {
+                self.insert(keyspace.clone());
+            }
+        }
+    }
+
     /// Whether what was created then has been seen here: it is known, or was dropped.
     fn has_noted(&self, created: Stamp) -> bool {
         self.made.get(&created.node).is_some_and(|&last| created.time <= last)
     }
 
     fn insert(&mut self, keyspace: Arc<Keyspace>) {
-        self.by_id.insert(keyspace.id, keyspace.clone());
+        Arc::make_mut(&mut self.by_id).insert(keyspace.id, keyspace.clone());
         let older = self.by_name.get(keyspace.settings.name.as_str());
         if !keyspace.is_live() {
             self.free_name(&keyspace);
         } else if older.is_none_or(|older| keyspace.created <= older.created) {
-            self.by_name.insert(keyspace.settings.name.0.clone(), keyspace);
+            Arc::make_mut(&mut self.by_name).insert(keyspace.settings.name.0.clone(), keyspace);
         }
     }
 
     fn remove(&mut self, id: KeyspaceId) {
-        if let Some(removed) = self.by_id.remove(&id) {
+        if let Some(removed) = Arc::make_mut(&mut self.by_id).remove(&id) {
             self.free_name(&removed);
             for index in self.indexes(id).map(|(_, it)| it.id).collect::<Vec<_>>() {
                 self.remove(index);
@@ -453,10 +477,10 @@ impl Keyspaces {
     fn free_name(&mut self, gone: &Keyspace) {
         let name = &gone.settings.name;
         if self.by_name.get(name.as_str()).is_some_and(|keyspace| keyspace.id == gone.id) {
-            self.by_name.remove(name.as_str());
+            Arc::make_mut(&mut self.by_name).remove(name.as_str());
             let others = self.by_id.values().filter(|it| it.is_live() && it.settings.name == *name);
             if let Some(next) = others.min_by_key(|it| it.created).cloned() {
-                self.by_name.insert(name.0.clone(), next);
+                Arc::make_mut(&mut self.by_name).insert(name.0.clone(), next);
             }
         }
     }
@@ -602,6 +626,21 @@ mod tests {
         assert_eq!((&present, &away), (&expected, &expected));
         let names: Vec<&str> = away.iter().map(|it| it.settings.name.as_str()).collect();
         assert_eq!(names, ["default", "kept", "new"]);
+    }
+
+    #[test]
+    fn a_usual_change_is_merged_without_copying_the_keyspaces() {
+        let mut own = Keyspaces::new(3);
+        for (ms, change) in (5..).zip([create("a", 1), create("b", 1), drop_one("a")]) {
+            let mut told = own.clone();
+            told.apply(&change, stamp(ms, 1), 3).unwrap();
+            assert_ne!(own, told);
+            own.merge(&told);
+            assert_eq!(own, told);
+            assert!(
+                Arc::ptr_eq(&own.by_id, &told.by_id) && Arc::ptr_eq(&own.by_name, &told.by_name)
+            );
+        }
     }
 
     #[test]

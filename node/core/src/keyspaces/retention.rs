@@ -76,6 +76,10 @@ impl Keyspace {
     /// What its logs lose beside their retention, by partition of a ring with this many.
     fn trims(&self, ring: u32) -> Vec<(u32, LogTrim)> {
         let compaction_lag_ms = self.settings.kind.compaction_lag_ms();
+        // This runs for all keyspaces whenever one changes, and most have nothing to trim.
+        if compaction_lag_ms.is_none() && self.starts.is_empty() {
+            return Vec::new();
+        }
         let compaction_lag_ms_max =
             compaction_lag_ms.and(self.settings.enforced.compaction_lag_ms_max);
         let trim = |partition| {

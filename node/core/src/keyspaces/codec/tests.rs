@@ -30,8 +30,8 @@ fn sample_settings() -> KeyspaceSpec {
 fn sample(lifecycle: Lifecycle, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keyspaces {
     let [began, ended] = [1500, 1600].map(|ms| HybridTime::new(ms, 0));
     let mut keyspaces = Keyspaces {
-        by_id: BTreeMap::new(),
-        by_name: BTreeMap::new(),
+        by_id: Arc::default(),
+        by_name: Arc::default(),
         made: [(NodeId(7), HybridTime::new(1000, 1))].into(),
         ring: ring.map(Arc::new),
         logins: Logins::default(),
