@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # The tier `soak`, the only one that draws new seeds. Property tests, the simulator, chaos, lives and fuzzing each get a fifth of its
 # time, and finish the round that they have begun. Builds, the upgrade, the kept seeds, the slow linters and the third-party programs
-# come on top. So does the chaos of the clients for Python and TypeScript, which takes another fifth, and at least 20 s.
+# come on top. So do the minutes of `progress`, and the chaos of the clients for Python and TypeScript, which takes another fifth,
+# and at least 20 s.
 # shellcheck disable=SC2154 # `target`, `logs` and `cores` are of the other files
 
 soak_seconds=3600
@@ -65,6 +66,7 @@ tier_soak() {
   rounds $share "$seed" property_round
   rounds $share "$seed" simulation_round
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
+  step progress "$target/debug/starling-chaos" progress
   step "five nodes" cargo test --locked --workspace --test system soak::
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s
   rounds $share "$seed" life_round

@@ -6,6 +6,7 @@ mod clients;
 mod life;
 #[cfg(feature = "mutations")]
 mod mutations;
+mod progress;
 mod real;
 mod simulated;
 
@@ -35,6 +36,9 @@ enum Command {
     /// Take real nodes through years of writes, maintenance and faults in minutes, and compare them
     /// after each step with a model of what they have acknowledged.
     Life(life::LifeArguments),
+    /// Measure how long each kind of request waits while one of three real nodes has a fault, and
+    /// check the bounds of G26.
+    Progress(progress::ProgressArguments),
     /// Put load on your own cluster and check the guarantees while you cause faults. Uses keyspaces
     /// of its own and drops them at the end.
     Verify(real::VerifyArguments),
@@ -104,6 +108,7 @@ impl Arguments {
             Command::Run(arguments) => arguments.run(),
             Command::Clients(arguments) => arguments.run(),
             Command::Life(arguments) => arguments.run(),
+            Command::Progress(arguments) => arguments.run(),
             Command::Verify(arguments) => arguments.run(),
             Command::Scenario(arguments) => arguments.run(),
             #[cfg(feature = "mutations")]

@@ -102,6 +102,7 @@ impl MutantArguments {
                     duration: self.duration,
                     workloads: WorkloadKind::value_variants().to_vec(),
                     kinds: kinds.clone(),
+                    round_trip: Duration::ZERO,
                     clients: 12,
                     rate: 100,
                     program: Some(own.with_file_name("starling-mutant")),

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 use starling_chaos::processes::HarnessError;
 use starling_chaos::real::nemesis::Kind;
@@ -26,9 +27,12 @@ pub(crate) struct RunArguments {
     #[command(flatten)]
     load: LoadArguments,
     /// Kinds of faults, separated by commas: kill, pause, partition, latency, firewall, clock,
-    /// disk, wipe, clients, topology; or all.
+    /// disk, stall, wipe, clients, topology; or all.
     #[arg(long, value_delimiter = ',', default_value = "kill,pause,partition,clock,wipe")]
     nemesis: Vec<String>,
+    /// Time of a round trip between two nodes, to which faults may add.
+    #[arg(long, default_value_t = 0, value_parser = round_trip_ms())]
+    round_trip_ms: u64,
     /// The `starling` program to run. Defaults to `STARLING_BIN`, or to the one beside this
     /// program.
     #[arg(long)]
@@ -120,6 +124,11 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the time of a round trip. It must stay below the timeout of gossip's probes.
+pub(super) fn round_trip_ms() -> RangedU64ValueParser {
+    RangedU64ValueParser::new().range(0..=400)
+}
+
 fn address(text: &str) -> Result<String, &'static str> {
     let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     port.map(|_| text.to_owned()).ok_or("expected HOST:PORT")
@@ -190,6 +199,7 @@ impl RunArguments {
             duration: self.duration,
             workloads: self.load.workload.clone(),
             kinds,
+            round_trip: Duration::from_millis(self.round_trip_ms),
             clients: self.load.clients,
             rate: self.load.rate,
             program: self.program.clone(),

@@ -15,7 +15,9 @@
 //! | `workers/` | the clients for Python and TypeScript, with faults and checkers of their own |
 //! | `cluster/` | the processes, what can be broken about them, and how they come and go |
 //! | `operator.rs`, `rings.rs` | change the ring; record its epochs |
-//! | `disk.rs`, `proxy.rs`, `firewall.rs` | their disks and their network |
+//! | `disk.rs`, `syncs.rs` | their disks |
+//! | `proxy.rs`, `ports.rs`, `firewall.rs` | their network |
+//! | `progress/` | how long requests wait while one node has a fault |
 //! | `scenario/` | regression scenarios |
 //! | `judge.rs` | limits that only apply to processes |
 //!
@@ -37,6 +39,8 @@ pub(crate) mod kafka;
 mod load;
 pub mod nemesis;
 mod operator;
+mod ports;
+pub mod progress;
 mod proxy;
 mod recorder;
 mod replicas;
@@ -45,6 +49,7 @@ pub(crate) mod run;
 mod scenario;
 mod schedule;
 mod settings;
+mod syncs;
 mod tails;
 pub(crate) mod time;
 mod transfers;

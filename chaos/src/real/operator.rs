@@ -24,8 +24,9 @@ use super::time::micros;
 
 /// Pause between two looks at the ring, and between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long an order is repeated: longer than most faults last.
-const PERSISTENCE: Duration = Duration::from_secs(15);
+/// How long an order is repeated: longer than faults last, and than gossip takes to declare a death
+/// that no other node confirms.
+const PERSISTENCE: Duration = Duration::from_secs(30);
 /// An older status of the ring is not acted on.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
 

@@ -4,8 +4,11 @@
 //! Every node has a front: the address that the other nodes use to reach it. What node 1 sends to
 //! the front of node 2 leaves from the front of node 1, so that answers take the same way back. A
 //! node is recognized by the address at which it listens, since it dials from there too. Clients
-//! reach the nodes directly. A node that joins asks as a client, from another port, and knows only
-//! the fronts: its datagrams are passed on unharmed.
+//! reach the nodes directly.
+//!
+//! A node also acts as a client of other nodes, from other ports: when it joins, serves HTTP or keeps
+//! an index. Such a *stranger* is recognized by the process that has its port, and uses the links of
+//! that node. The datagrams of any other stranger are passed on unharmed.
 //!
 //! Invariants:
 //!
@@ -15,8 +18,7 @@
 //! The proxy has its own thread, so that a busy harness does not slow the network.
 
 use std::cell::RefCell;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,7 +31,8 @@ use socket2::SockRef;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 
-use super::time::Clock;
+use super::ports::has_udp_port;
+use super::time::{Clock, micros};
 use crate::processes::{HarnessError, Place, io_error};
 
 /// Longest datagram, in bytes.
@@ -59,11 +62,15 @@ pub(super) struct Quality {
 }
 
 /// The current state of all links.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Weather {
     nodes: usize,
     blocked: Vec<bool>,
     quality: Vec<Quality>,
+    /// Delay of every datagram besides that of its link's quality, in microseconds.
+    distance_us: u64,
+    /// The process id of each node that was started.
+    pids: BTreeMap<usize, u32>,
 }
 
 /// The network between the nodes; dropping it stops its thread.
@@ -97,6 +104,7 @@ impl Proxy {
             nodes: count,
             blocked: vec![false; count * count],
             quality: vec![Quality::default(); count * count],
+            ..Weather::default()
         };
         let weather = Arc::new(Mutex::new(weather));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -112,14 +120,23 @@ impl Proxy {
 
     /// No proxy: the nodes reach one another directly, and their links cannot fail.
     pub(super) fn absent(nodes: &[SocketAddr]) -> Self {
-        let weather = Weather { nodes: 0, blocked: Vec::new(), quality: Vec::new() };
         let places = nodes.iter().map(|&listen| Place { listen, reached_at: listen });
-        let weather = Arc::new(Mutex::new(weather));
+        let weather = Arc::default();
         Self { weather, stop: None, thread: None, places: places.collect() }
     }
 
     fn weather(&self) -> MutexGuard<'_, Weather> {
         self.weather.lock().expect("nothing panics while it holds this lock")
+    }
+
+    /// Puts all nodes this far apart, whatever else happens to their links.
+    pub(super) fn set_round_trip(&self, round_trip: Duration) {
+        self.weather().distance_us = micros(round_trip) / 2;
+    }
+
+    /// Notes the process that a node runs in from now on.
+    pub(super) fn set_pid(&self, node: usize, pid: u32) {
+        self.weather().pids.insert(node, pid);
     }
 
     /// Blocks the links for which `is_cut` returns true, given their two ends, and opens all
@@ -152,33 +169,46 @@ impl Drop for Proxy {
     }
 }
 
-/// A delayed datagram.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Waiting {
-    due_us: u64,
-    /// Orders datagrams that are due at the same time.
-    number: u64,
-    from: usize,
-    to: usize,
-    datagram: Vec<u8>,
+/// How a datagram leaves the proxy.
+#[derive(Clone)]
+struct Exit {
+    socket: Rc<tokio::net::UdpSocket>,
+    target: SocketAddr,
+}
+
+impl Exit {
+    fn send(&self, datagram: &[u8]) {
+        // What the socket does not accept is lost, as on any network.
+        let _ = self.socket.try_send_to(datagram, self.target);
+    }
+}
+
+/// A sender that is not the listening socket of a node, as one node sees it.
+#[derive(Clone)]
+struct Stranger {
+    /// The socket that stands for it.
+    socket: Rc<tokio::net::UdpSocket>,
+    /// The other node whose process it belongs to.
+    owner: Option<usize>,
 }
 
 /// State of the proxy's thread.
 struct Links {
     clock: Clock,
-    fronts: Vec<tokio::net::UdpSocket>,
+    fronts: Vec<Rc<tokio::net::UdpSocket>>,
     nodes: Vec<SocketAddr>,
     weather: Arc<Mutex<Weather>>,
     way: RefCell<Way>,
-    /// The socket that stands for each sender that is no node, at each node that it talks to.
-    strangers: RefCell<BTreeMap<(SocketAddr, usize), Rc<tokio::net::UdpSocket>>>,
+    /// By their addresses, and the nodes that they talk to.
+    strangers: RefCell<BTreeMap<(SocketAddr, usize), Stranger>>,
     /// Wakes the sender when a datagram is queued.
     news: Notify,
 }
 
 struct Way {
     random: ChaCha8Rng,
-    waiting: BinaryHeap<Reverse<Waiting>>,
+    /// The delayed datagrams, by when they are due in microseconds, and then by their numbers.
+    waiting: BTreeMap<(u64, u64), (Exit, Vec<u8>)>,
     /// When each link has sent everything in its queue.
     free_at_us: Vec<u64>,
     number: u64,
@@ -191,12 +221,12 @@ async fn carry(
     seed: u64,
     stopped: oneshot::Receiver<()>,
 ) {
-    let fronts = sockets.into_iter().map(tokio::net::UdpSocket::from_std);
+    let fronts = sockets.into_iter().map(|it| tokio::net::UdpSocket::from_std(it).map(Rc::new));
     let Ok(fronts) = fronts.collect::<std::io::Result<Vec<_>>>() else { return };
     let count = nodes.len();
     let way = Way {
         random: ChaCha8Rng::seed_from_u64(seed),
-        waiting: BinaryHeap::new(),
+        waiting: BTreeMap::new(),
         free_at_us: vec![0; count * count],
         number: 0,
     };
@@ -219,49 +249,70 @@ impl Links {
             // The error belongs to an earlier datagram, whose node was down.
             let Ok((size, sender)) = self.fronts[to].recv_from(&mut buffer).await else { continue };
             if let Some(from) = self.nodes.iter().position(|&node| node == sender) {
-                self.pass(from, to, &buffer[..size]);
-            } else if let Ok(socket) = self.socket_for(sender, to).await {
-                // What the socket does not accept is lost, as on any network.
-                let _ = socket.send_to(&buffer[..size], self.nodes[to]).await;
+                let exit = Exit { socket: self.fronts[from].clone(), target: self.nodes[to] };
+                self.pass(from, to, &exit, &buffer[..size]);
+            } else if let Ok(Stranger { socket, owner }) = self.stranger(sender, to).await {
+                let exit = Exit { socket, target: self.nodes[to] };
+                match owner {
+                    Some(from) => self.pass(from, to, &exit, &buffer[..size]),
+                    None => exit.send(&buffer[..size]),
+                }
             }
         }
     }
 
-    /// The socket from which a stranger's datagrams go to node `to`.
-    async fn socket_for(
+    /// The stranger that sends from `address` to node `to`. A new one gets a task for its answers.
+    async fn stranger(
         self: &Rc<Self>,
-        stranger: SocketAddr,
+        address: SocketAddr,
         to: usize,
-    ) -> std::io::Result<Rc<tokio::net::UdpSocket>> {
-        if let Some(socket) = self.strangers.borrow().get(&(stranger, to)) {
-            return Ok(socket.clone());
+    ) -> std::io::Result<Stranger> {
+        if let Some(stranger) = self.strangers.borrow().get(&(address, to)) {
+            return Ok(stranger.clone());
         }
         let socket = Rc::new(tokio::net::UdpSocket::bind(("127.0.0.1", 0)).await?);
-        self.strangers.borrow_mut().insert((stranger, to), socket.clone());
-        let (links, own) = (self.clone(), socket.clone());
+        // A new socket would refuse the first datagram.
+        socket.writable().await?;
+        let owner = self.owner_of(address).filter(|&owner| owner != to);
+        let stranger = Stranger { socket: socket.clone(), owner };
+        self.strangers.borrow_mut().insert((address, to), stranger.clone());
+        let links = self.clone();
         spawn_local(async move {
+            let exit = Exit { socket: links.fronts[to].clone(), target: address };
             let mut buffer = vec![0; DATAGRAM_SIZE_MAX];
             while let Ok(Ok(size)) =
-                tokio::time::timeout(STRANGER_TIMEOUT, own.recv(&mut buffer)).await
+                tokio::time::timeout(STRANGER_TIMEOUT, socket.recv(&mut buffer)).await
             {
-                let _ = links.fronts[to].send_to(&buffer[..size], stranger).await;
+                match owner {
+                    Some(owner) => links.pass(to, owner, &exit, &buffer[..size]),
+                    None => exit.send(&buffer[..size]),
+                }
             }
-            links.strangers.borrow_mut().remove(&(stranger, to));
+            links.strangers.borrow_mut().remove(&(address, to));
         });
-        Ok(socket)
+        Ok(stranger)
     }
 
-    fn pass(&self, from: usize, to: usize, datagram: &[u8]) {
+    /// The node whose process has the port of this address.
+    fn owner_of(&self, address: SocketAddr) -> Option<usize> {
+        let pids =
+            self.weather.lock().expect("nothing panics while it holds this lock").pids.clone();
+        pids.into_iter().find(|&(_, pid)| has_udp_port(pid, address.port())).map(|(node, _)| node)
+    }
+
+    /// Takes a datagram over the link between two nodes.
+    fn pass(&self, from: usize, to: usize, exit: &Exit, datagram: &[u8]) {
         let link = from * self.nodes.len() + to;
         let quality = {
             let weather = self.weather.lock().expect("nothing panics while it holds this lock");
             if weather.blocked[link] {
                 return;
             }
-            weather.quality[link]
+            let quality = weather.quality[link];
+            Quality { delay_us: quality.delay_us + weather.distance_us, ..quality }
         };
         if quality == Quality::default() {
-            self.send(from, to, datagram);
+            exit.send(datagram);
             return;
         }
         let mut way = self.way.borrow_mut();
@@ -288,26 +339,21 @@ impl Links {
                 return;
             }
             way.number += 1;
-            let (number, datagram) = (way.number, datagram.to_vec());
-            way.waiting.push(Reverse(Waiting { due_us, number, from, to, datagram }));
+            let turn = (due_us, way.number);
+            way.waiting.insert(turn, (exit.clone(), datagram.to_vec()));
         }
         self.news.notify_one();
-    }
-
-    fn send(&self, from: usize, to: usize, datagram: &[u8]) {
-        // What the socket does not accept is lost, as on any network.
-        let _ = self.fronts[from].try_send_to(datagram, self.nodes[to]);
     }
 
     /// Sends datagrams when they are due.
     async fn deliver(self: Rc<Self>) {
         loop {
-            let next_us = self.way.borrow().waiting.peek().map(|Reverse(next)| next.due_us);
+            let next_us = self.way.borrow().waiting.keys().next().map(|&(due_us, _)| due_us);
             match next_us {
                 Some(due_us) if due_us <= self.clock.now_us() => {
-                    let next = self.way.borrow_mut().waiting.pop();
-                    if let Some(Reverse(it)) = next {
-                        self.send(it.from, it.to, &it.datagram);
+                    let next = self.way.borrow_mut().waiting.pop_first();
+                    if let Some((_, (exit, datagram))) = next {
+                        exit.send(&datagram);
                     }
                 }
                 Some(due_us) => tokio::select! {
@@ -317,5 +363,32 @@ impl Links {
                 None => self.news.notified().await,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::processes::PATIENCE;
+
+    #[test]
+    fn the_other_ports_of_a_node_use_its_links() {
+        let bind = || UdpSocket::bind("127.0.0.1:0").unwrap();
+        let nodes = [bind(), bind()];
+        let proxy = Proxy::start(&nodes.each_ref().map(|it| it.local_addr().unwrap()), 1).unwrap();
+        proxy.set_pid(0, std::process::id());
+        proxy.set_round_trip(Duration::from_millis(100));
+        let client = bind();
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        nodes[1].set_read_timeout(Some(PATIENCE)).unwrap();
+
+        let clock = Clock::start();
+        let mut buffer = [0; 1];
+        client.send_to(b"?", proxy.places[1].reached_at).unwrap();
+        let (_, sender) = nodes[1].recv_from(&mut buffer).unwrap();
+        nodes[1].send_to(b"!", sender).unwrap();
+        client.recv(&mut buffer).unwrap();
+        assert_eq!(&buffer, b"!");
+        assert!(100_000 <= clock.now_us());
     }
 }

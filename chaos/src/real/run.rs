@@ -47,14 +47,8 @@ use super::workload::WorkloadKind;
 use super::{consumers, groups, replicas, rings, transfers};
 use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
 
-/// Nodes notice failures soon, compare replicas often, and flush and merge within a minute.
+/// Nodes compare replicas often, and flush and merge within a minute.
 pub(crate) const NODE_SETTINGS: &str = "\
-[gossip]
-probe_interval_ms = 300
-probe_timeout_ms = 150
-push_pull_interval_ms = 1000
-reconnect_interval_ms = 500
-
 [limits]
 anti_entropy_interval_ms = 2000
 
@@ -173,6 +167,7 @@ fn prepare_cluster(settings: &Settings, recorder: &Rc<Recorder>) -> Result<Clust
     // Before the first socket and the first thread.
     let firewall = settings.kinds.contains(&Kind::Firewall).then(Firewall::enter).transpose()?;
     let network = Proxy::start(&free_addresses(settings.places())?, settings.seed)?;
+    network.set_round_trip(settings.round_trip);
     let program = settings.program.as_deref();
     let places = &network.places[..settings.nodes.into()];
     let processes = ProcessCluster::prepare_at(places, NODE_SETTINGS, program)?;

@@ -20,8 +20,12 @@ use crate::processes::HarnessError;
 
 /// How long a fault that destroys data waits for the replicas to be equal, in microseconds.
 const DESTROY_US_MAX: u64 = 15_000_000;
-/// Shortest and longest fault, in microseconds.
+/// Shortest and longest fault that is drawn, in microseconds.
 const FAULT_US: (u64, u64) = (500_000, 7_000_000);
+/// A fault that is drawn longer than this lasts [`LONG_FAULT_US`] instead.
+const SHORT_FAULT_US_MAX: u64 = 6_000_000;
+/// Long enough for connections to end and for gossip to declare a death, in microseconds.
+const LONG_FAULT_US: u64 = 10_000_000;
 /// Shortest and longest pause between two faults of a lane, in microseconds.
 const PAUSE_US: (u64, u64) = (500_000, 5_000_000);
 
@@ -112,7 +116,9 @@ fn draw_row(random: &mut ChaCha8Rng, kinds: &[Kind], nodes: usize, until_us: u64
             round.shuffle(random);
         }
         let Some(kind) = round.pop() else { break };
-        let for_us = random.random_range(FAULT_US.0..FAULT_US.1).min(until_us - from_us);
+        let drawn_us = random.random_range(FAULT_US.0..FAULT_US.1);
+        let wanted_us = if SHORT_FAULT_US_MAX < drawn_us { LONG_FAULT_US } else { drawn_us };
+        let for_us = wanted_us.min(until_us - from_us);
         planned.push(Planned { kind, fault: kind.draw(random, nodes), from_us, for_us });
         from_us += for_us + random.random_range(PAUSE_US.0..PAUSE_US.1);
     }

@@ -21,6 +21,8 @@ pub struct Settings {
     pub workloads: Vec<WorkloadKind>,
     /// Kinds of faults.
     pub kinds: Vec<Kind>,
+    /// Time of a round trip between two nodes, to which faults may add.
+    pub round_trip: Duration,
     /// Number of clients, each with one request at a time.
     pub clients: u32,
     /// Operations per second, of all clients together.
@@ -47,9 +49,10 @@ impl Settings {
         let workloads: Vec<&str> = self.workloads.iter().map(|kind| kind.name()).collect();
         let kinds: Vec<&str> = self.kinds.iter().map(|kind| kind.name()).collect();
         format!(
-            "starling-chaos run --seed {} --nodes {} --duration {duration} --clients {} --rate {} --workload {} --nemesis {}",
+            "starling-chaos run --seed {} --nodes {} --round-trip-ms {} --duration {duration} --clients {} --rate {} --workload {} --nemesis {}",
             self.seed,
             self.nodes,
+            self.round_trip.as_millis(),
             self.clients,
             self.rate,
             workloads.join(","),

@@ -14,13 +14,6 @@ use rustix::process::Signal;
 use serde_json::Value;
 use starling_chaos::processes::{ProcessCluster, wait_for};
 
-/// Nodes notice failures soon.
-const SETTINGS: &str = "\
-[gossip]
-probe_interval_ms = 200
-probe_timeout_ms = 100
-reconnect_interval_ms = 500
-";
 /// Exit code of `starling get` for a missing key.
 const NOT_FOUND: i32 = 10;
 /// Exit code of `starling get` if nothing happened and a retry may succeed.
@@ -46,7 +39,7 @@ fn wait_until_complete(cluster: &ProcessCluster) {
 /// Writes go to nodes 1 and 2 while 3 is down. Then 2 loses them, and 1 is slow to return: a quorum
 /// of 2 and 3 has none of them.
 fn lose_acked_writes(replace: impl Fn(&mut ProcessCluster, bool)) {
-    let mut cluster = ProcessCluster::prepare(3, SETTINGS).unwrap();
+    let mut cluster = ProcessCluster::prepare(3, "").unwrap();
     cluster.start_all().unwrap();
     wait_until_complete(&cluster);
     replace(&mut cluster, false);
@@ -138,7 +131,7 @@ fn a_backup_that_rsync_puts_back_does_not_vote() {
 
 #[test]
 fn a_copy_of_a_single_node_has_lost_nothing() {
-    let mut cluster = ProcessCluster::prepare(1, SETTINGS).unwrap();
+    let mut cluster = ProcessCluster::prepare(1, "").unwrap();
     cluster.start_all().unwrap();
     succeeds(&cluster, &["--timeout", "30s", "put", "key", "acked"]);
     cluster.stop(0).unwrap();
@@ -159,7 +152,7 @@ fn a_copy_of_a_single_node_has_lost_nothing() {
 
 #[test]
 fn a_consumer_of_a_log_that_was_lost_gets_a_gap_and_what_is_new() {
-    let mut cluster = ProcessCluster::prepare(1, SETTINGS).unwrap();
+    let mut cluster = ProcessCluster::prepare(1, "").unwrap();
     cluster.start_all().unwrap();
     succeeds(&cluster, &["keyspace", "create", "one", "--partitions", "1"]);
     let put = |cluster: &ProcessCluster, keys: &str| {
@@ -234,8 +227,7 @@ fn status_counts_a_log_that_is_kept() {
 
 #[test]
 fn a_node_heals_a_damaged_table() {
-    let settings = format!("{SETTINGS}[storage]\nmemtable_bytes = 262144\n");
-    let mut cluster = ProcessCluster::prepare(3, &settings).unwrap();
+    let mut cluster = ProcessCluster::prepare(3, "[storage]\nmemtable_bytes = 262144\n").unwrap();
     cluster.start_all().unwrap();
     wait_until_complete(&cluster);
     let rows = cluster.path().join("rows.jsonl");
@@ -280,8 +272,7 @@ fn large_segments(cluster: &ProcessCluster) -> Vec<PathBuf> {
 #[test]
 fn a_node_heals_a_damaged_archive() {
     let storage = "changes_bytes_max = 262144\nmemtable_bytes = 262144\nscrub_mib_per_second = 64";
-    let mut cluster =
-        ProcessCluster::prepare(3, &format!("{SETTINGS}[storage]\n{storage}\n")).unwrap();
+    let mut cluster = ProcessCluster::prepare(3, &format!("[storage]\n{storage}\n")).unwrap();
     cluster.start_all().unwrap();
     wait_until_complete(&cluster);
     succeeds(
@@ -356,7 +347,7 @@ fn a_node_heals_a_damaged_change_log_but_not_while_another_is_down() {
 
 #[test]
 fn a_node_alone_does_not_pass_off_its_log_as_whole() {
-    let mut cluster = ProcessCluster::prepare(3, SETTINGS).unwrap();
+    let mut cluster = ProcessCluster::prepare(3, "").unwrap();
     cluster.start_all().unwrap();
     wait_until_complete(&cluster);
     succeeds(&cluster, &["--timeout", "30s", "put", "key", "acked"]);

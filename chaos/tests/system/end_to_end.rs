@@ -14,17 +14,8 @@ use starling_client::{
     Action, ChangesFrom, Client, Level, NodeChange, NodeChangesEvent, NodeId, Provenance, Stamp,
 };
 
-/// Nodes notice failures soon, and compare replicas every two seconds.
-const SETTINGS: &str = "\
-[gossip]
-probe_interval_ms = 200
-probe_timeout_ms = 100
-push_pull_interval_ms = 1000
-reconnect_interval_ms = 500
-
-[limits]
-anti_entropy_interval_ms = 2000
-";
+/// Nodes compare replicas every two seconds.
+const SETTINGS: &str = "[limits]\nanti_entropy_interval_ms = 2000\n";
 /// Rows of `earthquakes.jsonl`.
 const ROWS: usize = 1707;
 /// Node 2 is killed after this many changes on node 1: in the middle of both imports.
@@ -181,6 +172,10 @@ async fn nothing_acked_is_lost_when_a_node_is_killed_in_the_middle_of_an_import(
     let acked: BTreeSet<EventId> = acked(&ids, "by-id").chain(acked(&nets, "by-net")).collect();
     assert_eq!(acked.len(), 2 * ROWS);
     assert!(acked.is_subset(&live));
+
+    // By then the writes that waited for node 2 have become hints.
+    let is_lost = || cluster.nodes()[0].log().contains("was lost peer=2").then_some(());
+    wait_for("the connection to node 2 to end", is_lost).unwrap();
 
     // Node 2 returns and gets what it missed, and all three nodes hold the same events.
     cluster.start(1).unwrap();

@@ -5,6 +5,7 @@ mod end_to_end;
 mod keep_stamps;
 mod large_values;
 mod life;
+mod progress;
 mod read_model;
 mod real;
 mod round_trips;

@@ -79,6 +79,7 @@ fn settings(seed: u64, nodes: u16, workloads: &[WorkloadKind], kinds: &[Kind]) -
         duration: Duration::from_mins(1),
         workloads: workloads.to_vec(),
         kinds: kinds.iter().copied().filter(is_possible).collect(),
+        round_trip: Duration::ZERO,
         clients: 12,
         rate: 100,
         program: None,

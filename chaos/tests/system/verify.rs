@@ -6,15 +6,7 @@ use std::time::Duration;
 use starling_chaos::processes::{ProcessCluster, wait_for};
 
 /// Nodes compare replicas every two seconds, so that the cluster settles soon.
-const SETTINGS: &str = "\
-[gossip]
-probe_interval_ms = 200
-probe_timeout_ms = 100
-reconnect_interval_ms = 500
-
-[limits]
-anti_entropy_interval_ms = 2000
-";
+const SETTINGS: &str = "[limits]\nanti_entropy_interval_ms = 2000\n";
 
 #[test]
 fn a_cluster_that_is_broken_meanwhile_is_found_right_and_left_clean() {

@@ -31,6 +31,7 @@ use super::nemesis::Kind;
 use super::operator::Operator;
 use super::proxy::Proxy;
 use super::recorder::Recorder;
+use super::syncs;
 use crate::processes::{HarnessError, ProcessCluster, io_error};
 
 /// Paths of libfaketime on Debian and its derivatives.
@@ -116,6 +117,14 @@ impl Cluster {
             vanished: 0,
             crowd: 0,
         };
+        let mut libraries = Vec::new();
+        if kinds.contains(&Kind::Stall) {
+            libraries.push(syncs::prepare(&mut cluster.processes)?);
+        }
+        libraries.extend(faketime().filter(|_| has_clocks).map(|it| it.display().to_string()));
+        if !libraries.is_empty() {
+            cluster.add_environment(&[("LD_PRELOAD".to_owned(), libraries.join(":"))]);
+        }
         for index in 0..cluster.len() {
             if has_clocks {
                 cluster.fake_clock(index)?;
@@ -198,6 +207,9 @@ impl Cluster {
             self.incident(index, IncidentKind::Wiped);
         }
         self.processes.start(index)?;
+        if let Some(pid) = self.processes.nodes()[index].pid() {
+            self.network.set_pid(index, pid);
+        }
         self.incident(index, IncidentKind::Started);
         Ok(())
     }
@@ -324,7 +336,7 @@ impl Cluster {
     }
 
     fn fake_clock(&mut self, index: usize) -> Result<(), HarnessError> {
-        let library = faketime().ok_or_else(|| {
+        faketime().ok_or_else(|| {
             HarnessError::Machine(
                 "wrong clocks need libfaketime: apt-get install faketime, or leave out `clock`"
                     .to_owned(),
@@ -333,7 +345,6 @@ impl Cluster {
         self.write_clock(index, 0)?;
         let file = self.clock_file(index).display().to_string();
         let environment = [
-            ("LD_PRELOAD", library.display().to_string()),
             ("FAKETIME_TIMESTAMP_FILE", file),
             ("FAKETIME_CACHE_DURATION", "1".to_owned()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
@@ -359,6 +370,11 @@ impl Cluster {
         self.disks.get_mut(index).map_or(Ok(()), |disk| disk.hang(time))
     }
 
+    /// Lets each sync of a node take this much longer, including those that already wait.
+    pub(super) fn delay_syncs(&self, index: usize, delay: Duration) -> Result<(), HarnessError> {
+        syncs::delay(&self.processes.nodes()[index], delay)
+    }
+
     /// Replaces the rules by which the kernel drops datagrams.
     pub(super) fn set_firewall(&self, rules: &[(&str, String)]) -> Result<(), HarnessError> {
         self.firewall.as_ref().map_or(Ok(()), |firewall| firewall.set(rules))
@@ -373,6 +389,7 @@ impl Cluster {
             self.pause(index, false)?;
             self.set_clock(index, 0)?;
             self.fill_disk(index, false)?;
+            self.delay_syncs(index, Duration::ZERO)?;
             if self.is_damaged(index) {
                 self.replace_disk(index, None)?;
             }

@@ -21,7 +21,7 @@ use super::{Cluster, Condition};
 use crate::processes::HarnessError;
 
 /// How long a place stays vacant.
-const VACANCY: Duration = Duration::from_secs(10);
+const VACANCY: Duration = Duration::from_secs(12);
 /// The exit codes of a node that was removed: at that moment, when it asks to join again, and when
 /// it starts again.
 const REMOVED: [i32; 3] = [0, 2, 3];

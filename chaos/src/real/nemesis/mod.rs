@@ -18,6 +18,7 @@ mod kill;
 mod network;
 mod partition;
 mod pause;
+mod stall;
 mod topology;
 mod wipe;
 
@@ -28,7 +29,7 @@ use clap::ValueEnum;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
-use super::cluster::{Cluster, faketime};
+use super::cluster::{Cluster, faketime, has_program};
 use super::disk::Disk;
 use super::firewall::Firewall;
 use crate::processes::HarnessError;
@@ -52,6 +53,8 @@ pub enum Kind {
     Clock,
     /// Fill disks, slow them down, damage files, restore older copies. Needs root.
     Disk,
+    /// Let the syncs of disks be slow, or stall. Needs a C compiler.
+    Stall,
     /// Replace disks with empty ones.
     Wipe,
     /// Make all clients vanish, or a hundred connect at once.
@@ -86,6 +89,7 @@ impl Kind {
             Self::Firewall => "firewall",
             Self::Clock => "clock",
             Self::Disk => "disk",
+            Self::Stall => "stall",
             Self::Wipe => "wipe",
             Self::Clients => "clients",
             Self::Topology => "topology",
@@ -99,6 +103,7 @@ impl Kind {
                 Some("needs libfaketime (apt-get install faketime)")
             }
             Self::Disk => Disk::obstacle(),
+            Self::Stall if !has_program("cc") => Some("needs cc (apt-get install build-essential)"),
             Self::Firewall => Firewall::obstacle(),
             _ => None,
         }
@@ -106,7 +111,7 @@ impl Kind {
 
     pub(super) fn lane(self) -> Lane {
         match self {
-            Self::Kill | Self::Pause | Self::Disk | Self::Wipe => Lane::Nodes,
+            Self::Kill | Self::Pause | Self::Disk | Self::Stall | Self::Wipe => Lane::Nodes,
             Self::Partition | Self::Latency | Self::Firewall => Lane::Network,
             Self::Clock => Lane::Clocks,
             Self::Clients => Lane::Clients,
@@ -124,6 +129,7 @@ impl Kind {
             Self::Firewall => Box::new(firewall::draw(random, nodes)),
             Self::Clock => Box::new(clock::draw(random, nodes)),
             Self::Disk => disk::draw(random, nodes),
+            Self::Stall => Box::new(stall::draw(random, nodes)),
             Self::Wipe => Box::new(wipe::draw(random, nodes)),
             Self::Clients => Box::new(clients::draw(random)),
             Self::Topology => Box::new(topology::draw(random)),

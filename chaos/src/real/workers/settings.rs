@@ -64,6 +64,7 @@ impl WorkerSettings {
             duration: self.duration,
             workloads: RECORDED.to_vec(),
             kinds: Vec::new(),
+            round_trip: Duration::ZERO,
             clients: 0,
             rate: 1,
             program: self.program.clone(),
