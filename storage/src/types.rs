@@ -191,6 +191,10 @@ impl Digest {
     }
 }
 
+/// The most events of old tables that one request for [`KeyspaceDigest`]s reads, because other reads
+/// wait for it. Release 0.4 expects an answer at once for partitions up to this size.
+pub const DIGEST_STEP_EVENTS: u64 = 1 << 16;
+
 /// A summary of a keyspace's events in a partition, as of a stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyspaceDigest {
@@ -218,6 +222,12 @@ pub enum Order {
     Ascending,
     /// Newest version first, greatest key first.
     Descending,
+}
+
+/// The time by which a page should end. Storage reads no clock, so the caller provides this.
+pub trait Deadline: std::fmt::Debug {
+    /// Whether that time has come.
+    fn has_passed(&self) -> bool;
 }
 
 /// A query of [`crate::View::scan_page`]: one version of each key in
@@ -249,6 +259,9 @@ pub struct Scan<'a> {
     /// Stop after skipping this many events: this bounds the time of a page that meets many deletes
     /// or versions.
     pub steps_max: usize,
+    /// Stop soon after this has passed, though not before a few events: this bounds the time of a
+    /// page on a slow disk.
+    pub deadline: Option<&'a dyn Deadline>,
     /// Omit deletes below the tombstone floor, as if they were dropped already. A run of them takes
     /// steps only the first time. Applies to ascending scans of the newest events.
     pub skips_dead: bool,
@@ -270,6 +283,7 @@ impl<'a> Scan<'a> {
             budget: ScanBudget::ALL,
             bytes_max: usize::MAX,
             steps_max: usize::MAX,
+            deadline: None,
             skips_dead: false,
         }
     }

@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
+use starling_storage::batch::RecordKeys;
 use starling_storage::{KeyspaceId, LogId, Partitioning};
 use starling_wire::Level;
 
+use super::SHORT_GETS;
 use super::gather::Candidates;
-use super::key::{Question, Read, ReadPlan};
+use super::key::{Payloads, Question, Read, ReadPlan};
 use super::range::{Range, RangePlan, Source};
 use super::reader::{Reader, Receiver};
 use super::rows::Wanted;
@@ -50,11 +52,18 @@ pub(crate) struct ReadParams {
 
 impl ReadParams {
     /// Begins to read a key at the replicas of a log.
-    pub(super) fn key(self, kernel: &Kernel, log: LogId, key: Bytes, question: Question) -> Reader {
+    pub(super) fn key(
+        self,
+        kernel: &Kernel,
+        log: LogId,
+        key: Bytes,
+        question: Question,
+        payloads: Payloads,
+    ) -> Reader {
         let (quorum, candidates) = self.route(kernel, log);
         Reader::Read(Read::new(
             kernel.now.mono,
-            ReadPlan::new(log.keyspace, key, question, quorum),
+            ReadPlan::new(log.keyspace, key, question, quorum).of_payloads(payloads),
             candidates,
         ))
     }
@@ -131,6 +140,10 @@ pub(super) struct Page {
 }
 
 impl ClientRead {
+    fn payloads(&self) -> Payloads {
+        if self.client.connection == SHORT_GETS { Payloads::Short } else { Payloads::All }
+    }
+
     /// Begins the read. The replicas in `late` are asked last until then.
     pub(super) fn plan(
         &self,
@@ -146,7 +159,15 @@ impl ClientRead {
             Subject::Key(key, question)
                 if keyspace.is_topic() && !mutation::is(Mutation::ReadHomeOnly) =>
             {
-                Ok(Spread::of_key(kernel, keyspace, self.params, key, question.clone()).into())
+                if self.payloads() == Payloads::Short
+                    && RecordKeys::is_of_keyspace(key, keyspace.id)
+                {
+                    return Err(Refusal::OutOfBounds(
+                        "a record without a key is always read whole",
+                    ));
+                }
+                let spread = Spread::of_key(kernel, keyspace, self.params, key, question.clone());
+                Ok(spread.of_payloads(self.payloads()).into())
             }
             Subject::Range(range) => Ok(range.begin(kernel, keyspace, self.params)),
             Subject::Key(key, question) => {
@@ -161,7 +182,7 @@ impl ClientRead {
                     });
                 }
                 let plan = ReadPlan::new(keyspace.id, key.clone(), question.clone(), quorum);
-                Ok(Reader::Read(Read::new(now, plan, in_time(nodes))))
+                Ok(Reader::Read(Read::new(now, plan.of_payloads(self.payloads()), in_time(nodes))))
             }
             Subject::Page(page) => {
                 let Page { prefix, first, after, limit, deletes } = Page::clone(page);

@@ -5,6 +5,7 @@
 //!
 //! - If clients have rights ([`Access::is_enabled`]), requests carry a user and a password, or a
 //!   token. Others are [`Principal::Anonymous`].
+//! - A node without `access.enabled` serves nobody if the cluster requires logins.
 //! - Without [`HttpData::Everyone`], only connections over the loopback interface are served.
 //! - With `http.tls`, only connections with TLS are served.
 //! - Web pages of other origins can neither read nor write, unless they are allowed: their `Origin`
@@ -15,10 +16,11 @@
 //! - An allowed page can read every answer, refusals included.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use axum::extract::{Extension, Request, State};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -27,9 +29,13 @@ use super::Data;
 use super::identity::{CLUSTER, Identity};
 use super::problem::Problem;
 use crate::access::{Access, Principal};
+use crate::audit::{self, Act, Listener, Origin, Outcome};
 use crate::config::{HttpConfig, HttpData};
 use crate::listeners::http::connections::Connection;
 use crate::listeners::local::acting_as;
+
+/// How long a request waits for a new disk to learn whether the cluster requires logins.
+const REQUIREMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// On every answer.
 const PROTECTION: [(HeaderName, &str); 3] = [
@@ -99,24 +105,70 @@ async fn serve(data: &Data, connection: &Connection, request: Request, next: Nex
     if request.uri().path() == "/v1/hello" {
         return next.run(request).await;
     }
+    if let Some(why) = refusal(access).await {
+        return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", why).into_response();
+    }
     let shown = Shown::of(request.headers());
     // Checking a password takes a while.
     let has_users = match &shown {
         Some(Shown::Password { name, .. }) => access.has_read(name),
         Some(Shown::Token(_)) | None => access.has_users(),
     };
-    match identify(access, shown).await {
+    let origin = Origin::new(Listener::Http, connection.address);
+    match identify(access, shown.as_ref()).await {
         // It may have repeated the write elsewhere, and gone on from there.
         Some(_) if connection.presence.has_left() && !request.method().is_safe() => {
             Problem::overloaded("the client left before its request was read").into_response()
         }
-        Some(who) => acting_as(who, next.run(request)).await,
+        Some(who) => origin.scope(serve_as(who, request, next)).await,
         None if !has_users => {
             let detail = "the node has not read the users yet: try again, or use another node";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", detail).into_response()
         }
-        None => unknown_user(request.headers()),
+        None => {
+            match &shown {
+                Some(Shown::Password { name, .. }) => {
+                    audit::password_failed(access, origin, Some(name.as_str()));
+                }
+                Some(Shown::Token(_)) => audit::login_failed(origin, "token", None),
+                None if request.headers().contains_key(header::AUTHORIZATION) => {
+                    audit::login_failed(origin, "unreadable", None);
+                }
+                // Browsers first ask without credentials.
+                None => {}
+            }
+            unknown_user(request.headers())
+        }
     }
+}
+
+/// Serves a known client. Routes refuse a client that lacks a right before they make a request of
+/// the node, so the audit trail learns of that here.
+async fn serve_as(who: Principal, request: Request, next: Next) -> Response {
+    if request.method().is_safe() {
+        return acting_as(who, next.run(request)).await;
+    }
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let response = acting_as(who.clone(), next.run(request)).await;
+    if response.status() == StatusCode::FORBIDDEN {
+        let act = Act::new("request").about(&format!("{method} {}", path_without_key(&uri)));
+        audit::record(&who, vec![act], Outcome::FORBIDDEN);
+    }
+    response
+}
+
+/// At most `/v1/keyspaces/{keyspace}/{resource}`.
+fn path_without_key(uri: &Uri) -> String {
+    uri.path().split('/').take(5).collect::<Vec<_>>().join("/")
+}
+
+/// See [`Access::refusal`]. A node with a new disk usually learns the requirement within moments.
+async fn refusal(access: &Access) -> Option<&'static str> {
+    access.refusal()?;
+    let known = access.requirement().until(|_| true);
+    // After the timeout, the refusal says that the node does not know.
+    let _ = tokio::time::timeout(REQUIREMENT_TIMEOUT, known).await;
+    access.refusal()
 }
 
 /// What a client shows to say who it is.
@@ -139,14 +191,14 @@ impl Shown {
 }
 
 /// The client; `None` if it has to show another password or token.
-async fn identify(access: &Access, shown: Option<Shown>) -> Option<Principal> {
+async fn identify(access: &Access, shown: Option<&Shown>) -> Option<Principal> {
     if !access.is_enabled() {
         return Some(Principal::Anonymous);
     }
     match shown? {
-        Shown::Token(token) => access.user_of(&token).map(Principal::Named),
+        Shown::Token(token) => access.user_of(token).map(Principal::Named),
         Shown::Password { name, password } => {
-            access.is_password(&name, &password).await.then_some(Principal::Named(name))
+            access.is_password(name, password).await.then(|| Principal::Named(name.clone()))
         }
     }
 }
