@@ -105,7 +105,9 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::PartitionEvents { .. } => PAGE,
         StorageRequest::Keyspaces(keyspaces) => BASE + KEYSPACE * keyspaces.len(),
-        StorageRequest::Erase { erasures, .. } | StorageRequest::Hide(erasures) => BASE + size_of_val(&erasures[..]),
+        StorageRequest::Erase { erasures, .. } | StorageRequest::Hide(erasures) => {
+            BASE + size_of_val(&erasures[..])
+        }
         StorageRequest::HintsDelivered { .. }
         | StorageRequest::AgeTime { .. }
         | StorageRequest::ChangesAt { .. }

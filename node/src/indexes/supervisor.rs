@@ -46,6 +46,8 @@ pub(super) async fn run(service: Rc<Service>) {
 
 fn is_first(snapshot: &Snapshot, source: &Keyspace, partition: u32) -> bool {
     let homes = snapshot.homes(source, partition).iter().filter_map(|node| snapshot.member(*node));
-    let first = homes.filter(|it| it.state.is_reachable).min_by_key(|it| (!it.state.is_complete, it.state.is_ailing));
+    let first = homes
+        .filter(|it| it.state.is_reachable)
+        .min_by_key(|it| (!it.state.is_complete, it.state.is_ailing));
     first.is_some_and(|it| it.node == snapshot.node)
 }

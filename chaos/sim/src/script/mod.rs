@@ -145,8 +145,13 @@ impl Script {
             keyspaces: keyspaces::facts(&epoch, &keyspaces),
             ..History::default()
         };
-        let settings =
-            Settings { epoch, limits: limits(), gossip: gossip(), storage: Config::default(), formats: FORMATS };
+        let settings = Settings {
+            epoch,
+            limits: limits(),
+            gossip: gossip(),
+            storage: Config::default(),
+            formats: FORMATS,
+        };
         let workload = Workload::new(random.next_u64(), Mix::draw(&mut random));
         let nobody = (count, 0, 0);
         let clients = Clients::new(random.next_u64(), workload, (keyspaces, None), nobody, 0);

@@ -60,7 +60,8 @@ fn a_ring_change_without_progress_names_its_partition_and_the_reason() {
     let pages = world.stall(move |_, to, message| {
         to == new && matches!(message, Some(PeerMessage::LogsDone { .. }))
     });
-    world.edit(1, RingEdit::Replace { old: NodeId(3).into(), new: NodeId(new).into(), dead: false });
+    world
+        .edit(1, RingEdit::Replace { old: NodeId(3).into(), new: NodeId(new).into(), dead: false });
     world.run_until_phase(RingPhase::Copying);
     world.run_ms(25_000);
     assert_eq!(world.core(new).ring_standstill(), None);

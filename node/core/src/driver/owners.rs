@@ -171,6 +171,7 @@ owners! {
     status: Status = Status::new(profile, ids) => {
         tables: [flights],
         turn: core.drive_status(),
+        timeout: core.status.links.review(&core.kernel),
     }
     operator: Operator = Operator::new(ids) => {
         tables: [flights],

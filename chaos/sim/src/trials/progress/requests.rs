@@ -136,7 +136,9 @@ pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
         Kind::Put => put(key("small"), 10, level, None),
         Kind::PutAtOne => put(key("single"), 10, Some(Level::One), None),
         Kind::LargePut => put(key("large"), LARGE_BYTES, level, None),
-        Kind::Conditional => put(format!("new-{number}").into(), 10, level, Some(Condition::Absent)),
+        Kind::Conditional => {
+            put(format!("new-{number}").into(), 10, level, Some(Condition::Absent))
+        }
         Kind::Get => Ask::Get { key: key("small"), at: None, level },
         Kind::LargeGet => Ask::Get { key: key("large"), at: None, level },
         Kind::History => Ask::Versions { key: key("stream"), from: Stamp::ZERO, limit: 50, level },

@@ -159,7 +159,8 @@ impl Erasing {
         }
         if kernel.has_given_up_duties {
             let report = self.add_to_backlog(kernel, BatchId::of(encoded), &erasures, hurry);
-            let hidden = if mutation::is(Mutation::StalledKeepsValues) { Vec::new() } else { erasures };
+            let hidden =
+                if mutation::is(Mutation::StalledKeepsValues) { Vec::new() } else { erasures };
             self.call(Caller::PeerInStall(from, op, report), StorageRequest::Hide(hidden));
         } else if kernel.serve(from) {
             self.look_at = self.look_at.or(hurry.then_some(kernel.now.mono));

@@ -233,7 +233,8 @@ impl<P: Plan> Gather<P> {
     /// does not cover that: the question may be for a value that the node alone has named.
     pub fn handle_ailing(&mut self, node: NodeId) {
         let may_count = |other| {
-            let is_asked = self.replicas.get(&other).is_some_and(|it| it.standing != Standing::Failed);
+            let is_asked =
+                self.replicas.get(&other).is_some_and(|it| it.standing != Standing::Failed);
             other != node && (is_asked || self.waiting.contains(&other))
         };
         let can_spare = self.plan.quorums().iter().all(|quorum| quorum.is_met(may_count));

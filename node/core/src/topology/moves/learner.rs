@@ -121,7 +121,8 @@ impl Learner {
             "this node's disk is not ready to take it"
         };
         let blocked = self.blocked_since.zip(self.left().next());
-        let blocked = blocked.map(|(since, log)| Obstacle { log, since, reason: reason.to_owned() });
+        let blocked =
+            blocked.map(|(since, log)| Obstacle { log, since, reason: reason.to_owned() });
         let stuck = self.flights.iter().filter_map(|task| match task {
             Task::Transfer(transfer) => transfer.obstacle(),
             Task::Check(_) => None,

@@ -271,9 +271,8 @@ impl Moves {
         }
         let standstill = self.standstill(kernel);
         self.warn_at = kernel.now.mono.plus_ms(if standstill.is_some() { WARN_MS } else { 1000 });
-        if let Some(Standstill { keyspace, partition, reason, waited_ms }) = standstill {
-            let waited_s = waited_ms / 1000;
-            tracing::warn!(keyspace, partition, waited_s, "the ring change makes no progress: {reason}");
+        if let Some(standstill) = standstill {
+            tracing::warn!("the change of the ring stands still: {standstill}");
         }
     }
 

@@ -1,6 +1,8 @@
 //! [`Standstill`]: the partition for which a change of the ring has waited too long on this node,
 //! and why.
 
+use std::fmt;
+
 use starling_storage::LogId;
 
 use crate::clock::instant::Instant;
@@ -30,6 +32,17 @@ pub struct Standstill {
     pub reason: String,
     /// How long there has been no progress, in milliseconds.
     pub waited_ms: u64,
+}
+
+impl fmt::Display for Standstill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { keyspace, partition, reason, waited_ms } = self;
+        let waited_s = waited_ms / 1000;
+        write!(
+            f,
+            "partition {partition} of keyspace {keyspace} has made no progress for {waited_s} s: {reason}"
+        )
+    }
 }
 
 impl Standstill {

@@ -29,7 +29,7 @@ use super::record::Place;
 use super::standstill::Obstacle;
 use crate::base::limits::{LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX};
 use crate::clock::instant::Instant;
-use crate::local::replica::ReplicaAnswer;
+use crate::local::replica::{Declined, ReplicaAnswer};
 use crate::local::storage::StorageRequest;
 use crate::logs::follower::{Fit, Follower};
 use crate::logs::log_link::{self, log_answers};
@@ -42,6 +42,8 @@ use crate::runtime::work::Reply;
 
 /// Delay after a failure, in milliseconds.
 const RETRY_MS: u64 = 200;
+/// Delay before digests are requested again from a replica that is still reading, in milliseconds.
+const DIGEST_RETRY_MS: u64 = 5;
 
 /// What its owner must know. The last three end the transfer.
 #[derive(Debug)]
@@ -305,6 +307,15 @@ impl Transfer {
                 .pop()
                 .flatten()
                 .and_then(|answer| self.handle_log(kernel, from, answer)),
+            // After a restart, storage needs several requests to read a large partition.
+            Reply::Read(ReplicaAnswer::Declined(Declined::Overloaded))
+                if matches!(self.step, Step::Digest(..)) =>
+            {
+                self.note_failure(kernel.now.mono);
+                self.asked = None;
+                self.timer = kernel.now.mono.plus_ms(DIGEST_RETRY_MS);
+                return;
+            }
             Reply::Read(answer) => self.handle_read(answer),
             Reply::Outcomes(outcomes) => self.handle_applied(&outcomes),
             _ => None,

@@ -175,7 +175,8 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
     let mut proposers: Vec<NodeId> = homes.iter().flat_map(Homes::iter).collect();
     proposers.retain(|&node| kernel.membership.is_reachable(node));
-    proposers.sort_by_key(|&node| (!kernel.disks.table().is_complete(node), kernel.is_ailing(node)));
+    proposers
+        .sort_by_key(|&node| (!kernel.disks.table().is_complete(node), kernel.is_ailing(node)));
     View {
         own: kernel.node(),
         known_ms: kernel.time.known_ms(kernel.now),
