@@ -92,7 +92,7 @@ impl Gossip {
         Ok(())
     }
 
-    fn header(&self) -> Header {
+    pub(super) fn header(&self) -> Header {
         Header { sender: self.own, incarnation: self.roster.own().incarnation }
     }
 

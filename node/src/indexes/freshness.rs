@@ -117,7 +117,7 @@ async fn ends_here(index: &Index, partitions: &[u32]) -> BTreeMap<u32, u64> {
     while let Some(Item::Log(item)) = subscription.next().await {
         match &*item {
             LogItem::Batches(batches) => {
-                ends.extend(batches.iter().map(|it| (it.partition, it.next)))
+                ends.extend(batches.iter().map(|it| (it.partition, it.next)));
             }
             LogItem::Gap { partition, .. } | LogItem::Refused { partition, .. } => {
                 refused.insert(*partition);

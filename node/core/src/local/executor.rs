@@ -314,6 +314,7 @@ impl Writer {
             | StorageRequest::Records { .. }
             | StorageRequest::Changes { .. }
             | StorageRequest::ChangesAt { .. }
+            | StorageRequest::Hide(_)
             | StorageRequest::Log { .. }
             | StorageRequest::LogAt { .. }
             | StorageRequest::Digests { .. }

@@ -134,7 +134,9 @@ impl Rig {
             self.script.crash(victim);
         }
         self.run_ms(FAULT_MS - IDLE_TIMEOUT_MS);
-        ongoing.into_iter().for_each(|it| self.script.end(it));
+        for fault in ongoing {
+            self.script.end(fault);
+        }
         self.script.deliver_stalled();
         if matches!(fault, Fault::Killed) {
             self.script.start(victim);

@@ -296,7 +296,7 @@ impl Read {
             // Only its stamp is known.
             match self.plan().payloads {
                 Payloads::All => {
-                    self.fetch(self.query(u32::MAX), |found| found.cut.contains(&newest))
+                    self.fetch(self.query(u32::MAX), |found| found.cut.contains(&newest));
                 }
                 Payloads::Short => self.answer(Err(ReadFailure::NotShort)),
             }

@@ -27,7 +27,7 @@ use super::room::{Held, Room, SMALL};
 use super::{content, json_response};
 use crate::access::Right;
 use crate::json::{self, JsonStamp};
-use crate::listeners::local::{self, NotRead};
+use crate::listeners::local;
 
 /// Longest body, and most bytes of the values in the answer.
 const BYTES_MAX: usize = 16 << 20;
@@ -163,13 +163,13 @@ impl Batch<'_> {
         if let Some(level) = self.options.level {
             get = get.level(level);
         }
-        let found = match local::get_short(self.target.data.handle(), get.clone()).await {
-            Ok(found) => found,
-            Err(NotRead) => {
-                let _turn = self.gets.acquire().await.expect("never closed");
-                self.count(0)?;
-                get.send_with_info().await?
-            }
+        let short = local::get_short(self.target.data.handle(), get.clone()).await;
+        let found = if let Ok(found) = short {
+            found
+        } else {
+            let _turn = self.gets.acquire().await.expect("never closed");
+            self.count(0)?;
+            get.send_with_info().await?
         };
         let (version, info) = found.ok_or_else(unknown_key)?;
         if version.action == Action::Delete {
