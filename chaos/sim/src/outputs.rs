@@ -185,8 +185,12 @@ impl World {
             }
             return;
         }
-        running.reads_until_us = running.reads_until_us.max(now_us + busy_us) + cost_us;
         running.reads_waiting += 1;
+        if matches!(request, StorageRequest::Hide(_)) {
+            // A node does that on the core's thread, without the disk.
+            return self.at_life(busy_us, node, Event::Read(ticket, Box::new(request)));
+        }
+        running.reads_until_us = running.reads_until_us.max(now_us + busy_us) + cost_us;
         let after_us = running.reads_until_us - now_us;
         self.at_life(after_us, node, Event::Read(ticket, Box::new(request)));
     }

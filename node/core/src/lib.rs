@@ -232,7 +232,7 @@ impl Core {
         self.kernel.membership.is_reachable(node)
     }
 
-    /// Whether a member has fallen silent, or its disk has stalled. Such a member gets a duty only
+    /// Whether a member has fallen silent, or its disk is slow or stalled. Such a member gets a duty only
     /// if no other member can take it.
     pub fn is_ailing(&self, node: NodeId) -> bool {
         self.kernel.is_ailing(node)

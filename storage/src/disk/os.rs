@@ -16,7 +16,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 
@@ -296,6 +296,13 @@ impl DiskFile for OsFile {
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.file().set_len(len)
     }
+}
+
+/// The clock by which syncs are timed.
+#[expect(clippy::disallowed_methods, reason = "the times are only reported")]
+pub(super) fn uptime() -> Duration {
+    static ORIGIN: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
+    ORIGIN.elapsed()
 }
 
 #[cfg(test)]

@@ -2,8 +2,10 @@
 //!
 //! The times are only for the operator: nothing in storage depends on them.
 
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::os::uptime;
 
 /// The mean covers the current period of this length, and the one before it.
 const PERIOD_S: u64 = 60;
@@ -35,12 +37,6 @@ pub(super) fn timed<T>(sync: impl FnOnce() -> T) -> T {
     let result = sync();
     record().end(began, uptime());
     result
-}
-
-#[expect(clippy::disallowed_methods, reason = "the times are only reported")]
-fn uptime() -> Duration {
-    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    ORIGIN.elapsed()
 }
 
 fn record() -> MutexGuard<'static, Record> {

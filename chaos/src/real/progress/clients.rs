@@ -22,7 +22,7 @@ const KEYSPACE: &str = "rows";
 const INDEX: &str = "name";
 const TOPIC: &str = "clicks";
 /// Enough that every node has duties for some partitions and groups.
-const PARTITIONS: u32 = 6;
+const PARTITIONS: u32 = 8;
 const GROUPS: u32 = 6;
 /// Keys that take updates, keys that take appends, and operations in a batch.
 const KEYS: u32 = 8;

@@ -10,7 +10,7 @@ use crate::real::cluster::Cluster;
 use crate::real::syncs::STALLED;
 
 /// A request may take this many round trips between nodes on top of the bound of the fault.
-const ROUND_TRIPS_MAX: u32 = 10;
+const ROUND_TRIPS_MAX: u32 = 50;
 /// The delay of a slow disk's syncs. Nodes give up their duties only at a second, so the others have
 /// to get by with this one.
 const SLOW_SYNC: Duration = Duration::from_millis(300);

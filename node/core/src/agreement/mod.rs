@@ -252,7 +252,7 @@ impl Agreement {
         let mut proposal =
             Proposal::new(now, own, kernel.reachable_members().collect(), quorum, deadline);
         for &node in kernel.ailing.iter().filter(|&&it| it != own || kernel.has_given_up_duties) {
-            proposal.handle_ailing(node);
+            proposal.handle_ailing(now, node);
         }
         let work =
             ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };

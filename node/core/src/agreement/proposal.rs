@@ -275,11 +275,7 @@ impl Proposal {
         match &mut self.state {
             State::Preparing { .. } | State::Accepting { .. } if ballot < vote.promised => {
                 self.refused.insert(from);
-                let is_lost =
-                    |node| !self.reachable.contains(&node) || self.refused.contains(&node);
-                if !quorum.can_be_met(is_lost) {
-                    self.pause(now);
-                }
+                self.pause_if_outvoted(now);
             }
             State::Preparing { votes, accepted, value } => {
                 votes.insert(from);
@@ -318,12 +314,27 @@ impl Proposal {
 
     /// A member may never answer. If it is this node, the proposal fails, because a success says
     /// that this node has the value on disk.
-    pub fn handle_ailing(&mut self, node: NodeId) {
+    pub fn handle_ailing(&mut self, now: Instant, node: NodeId) {
         if node != self.own {
             self.ailing.insert(node);
+            if matches!(self.state, State::Preparing { .. } | State::Accepting { .. }) {
+                self.pause_if_outvoted(now);
+            }
             self.answer_unless_waiting();
         } else if !self.is_done() {
             self.give_up();
+        }
+    }
+
+    /// Gives up a ballot that a member has refused, unless the fit members can still decide it.
+    fn pause_if_outvoted(&mut self, now: Instant) {
+        let is_lost = |node| {
+            !self.reachable.contains(&node)
+                || self.refused.contains(&node)
+                || self.ailing.contains(&node)
+        };
+        if !self.refused.is_empty() && !self.quorum.can_be_met(is_lost) {
+            self.pause(now);
         }
     }
 

@@ -129,9 +129,9 @@ impl Work for Task {
         true
     }
 
-    fn handle_ailing(&mut self, _: &Kernel, node: NodeId) -> bool {
+    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
         let Self::Proposal(work) = self else { return false };
-        work.proposal.handle_ailing(node);
+        work.proposal.handle_ailing(kernel.now.mono, node);
         true
     }
 

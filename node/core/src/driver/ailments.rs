@@ -1,6 +1,6 @@
 //! Finds the members that are *ailing*, ten times a second, and tells the owners that wait for them.
 //!
-//! A member is ailing if it has fallen silent, or if its disk has stalled. Unlike an unreachable
+//! A member is ailing if it has fallen silent, or if its disk is slow or stalled. Unlike an unreachable
 //! member, it is still asked and its answers count. It only comes last wherever one of several
 //! members is chosen, and nothing waits for it that can do without it. So a wrong verdict costs some
 //! time, but never makes a request fail.
@@ -11,9 +11,7 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::Core;
-
-/// The time between two checks, in milliseconds. `silence.rs` and `stall.rs` count in these ticks.
-const TICK_MS: u64 = 100;
+use crate::runtime::stall::TICK_MS;
 
 impl Core {
     /// Time has passed. Early calls change nothing.
@@ -24,25 +22,25 @@ impl Core {
             return;
         }
         kernel.check_ailments_at = now.plus_ms(TICK_MS);
-        kernel.health.tick();
-        kernel.membership.tick(now, kernel.health.is_stalled());
+        kernel.health.tick(kernel.round_trip.ms());
+        kernel.membership.tick(now, kernel.health.pace());
 
         let is_ailing = |&node: &NodeId| {
             kernel.membership.is_silent(node) && !mutation::is(Mutation::WaitForSilent)
-                || kernel.membership.is_stalled(node) && !mutation::is(Mutation::WaitForStalled)
+                || kernel.membership.is_slow(node) && !mutation::is(Mutation::WaitForStalled)
         };
         let ailing: BTreeSet<NodeId> = kernel.cluster.members().filter(is_ailing).collect();
         let own = kernel.node();
         let before = std::mem::replace(&mut kernel.ailing, ailing.clone());
         if before != ailing {
-            // Another replica may have become the proposer of some logs.
-            self.cuts.handle_reachable();
+            self.cuts.handle_new_order(now);
         }
         for &node in ailing.difference(&before).filter(|&&node| node != own) {
             self.tell_flights_of_ailing(node);
         }
         let kernel = &mut self.kernel;
-        let gives_up = kernel.is_ailing(own) && kernel.can_be_spared(kernel.cluster.voters());
+        let is_stalled = kernel.is_ailing(own) && kernel.health.is_stalled();
+        let gives_up = is_stalled && kernel.can_be_spared(kernel.cluster.voters());
         let had_given_up = std::mem::replace(&mut kernel.has_given_up_duties, gives_up);
         if gives_up && !had_given_up {
             self.give_up_duties();

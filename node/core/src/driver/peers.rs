@@ -71,7 +71,10 @@ impl Core {
             | PeerMessage::DisksKept { .. } => return self.serve_cluster(from, message),
         };
         if from != kernel.node() {
-            kernel.membership.handle_answer(from);
+            // A proposer that has stopped hearing this node still reports the failure of its writes.
+            if !matches!(reply, Reply::Condition(_)) {
+                kernel.membership.handle_answer(from);
+            }
             self.deliver(op, from, reply);
         }
     }

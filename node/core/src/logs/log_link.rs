@@ -128,6 +128,7 @@ pub(crate) struct Message {
     /// `hint_at`.
     decided: Vec<Event>,
     hint_at: Instant,
+    sent_at: Instant,
     /// `None` until the message is sent.
     deadline: Option<Instant>,
     /// One answer for each request.
@@ -180,6 +181,8 @@ impl LogLink {
         if let Some(answers) = message.answers.take() {
             if answers.contains(&None) {
                 message.hint(asker.kernel, handoff);
+            } else if from != asker.kernel.node() {
+                asker.kernel.round_trip.note(now.0 - message.sent_at.0);
             }
             for ((requester, request), answer) in message.requests.drain(..).zip(answers) {
                 self.answers.push_back(Answered { requester, from, request, answer });
@@ -204,6 +207,7 @@ impl Message {
     fn send(&mut self, asker: &mut Asker<'_>, local: Local) {
         let now = asker.kernel.now.mono;
         let copies = std::mem::take(&mut self.copies);
+        self.sent_at = now;
         self.deadline = Some(now.plus_ms(LOG_MESSAGE_TIMEOUT_MS));
         let is_own = self.to == asker.kernel.node();
         if is_own {

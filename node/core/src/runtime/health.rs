@@ -1,6 +1,6 @@
 //! [`StorageHealth`]: what the recent failures and delays of this node's storage say about it.
 
-use super::stall::StallWatch;
+use super::stall::{DiskPace, StallWatch};
 use crate::clock::instant::Instant;
 use crate::local::storage::{StorageAnswer, StorageFailure};
 
@@ -48,9 +48,9 @@ impl StorageHealth {
     }
 
     /// Checks how long the requests have waited, and logs when a stall begins or ends.
-    pub(crate) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self, round_trip_ms: u64) {
         let was_stalled = self.is_stalled();
-        self.stalls.tick();
+        self.stalls.tick(round_trip_ms);
         match (was_stalled, self.is_stalled()) {
             (false, true) => tracing::warn!(
                 target: LOG_TARGET,
@@ -63,7 +63,11 @@ impl StorageHealth {
 
     /// Whether the disk has left a write unanswered for a second, now or within the last few.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.stalls.is_stalled()
+        self.pace() == DiskPace::Stalled
+    }
+
+    pub(crate) fn pace(&self) -> DiskPace {
+        self.stalls.pace()
     }
 
     /// Storage was asked to store the clock's bound.

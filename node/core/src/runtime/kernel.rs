@@ -30,6 +30,7 @@ use crate::base::types::{Client, Instant, Now, OWN, Output, Ticket, Times};
 use crate::clock::time::{KeptClock, Timekeeper, kept_jumped_ms, reached};
 use crate::keyspaces::{KEYSPACES, Keyspace, Keyspaces, split_stamp};
 use crate::local::storage::{Inherited, META_DISKS, StorageRequest};
+use crate::logs::round_trip::RoundTrip;
 use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::requests::batch::Produced;
 use crate::runtime::health::{OUT_OF_FILES, StorageHealth};
@@ -101,6 +102,7 @@ pub(crate) struct Kernel {
     /// The number of requests of each peer that are being served.
     served: BTreeMap<NodeId, usize>,
     pub(crate) health: StorageHealth,
+    pub(crate) round_trip: RoundTrip,
     /// See [`Self::is_ailing`].
     pub(crate) ailing: BTreeSet<NodeId>,
     /// This node's disk has stalled, and a majority of the members is fit.
@@ -166,6 +168,7 @@ impl Kernel {
             in_flight: 0,
             served: BTreeMap::new(),
             health: StorageHealth::default(),
+            round_trip: RoundTrip::default(),
             ailing: BTreeSet::new(),
             has_given_up_duties: false,
             check_ailments_at: now.mono,
@@ -445,7 +448,7 @@ impl Kernel {
         self.membership.is_reachable(node) && self.disks.table().is_complete(node)
     }
 
-    /// Whether a member has fallen silent, or its disk has stalled. Such a member comes last for
+    /// Whether a member has fallen silent, or its disk is slow or stalled. Such a member comes last for
     /// every duty, and nothing waits for it that can do without it. It is never left out, because the
     /// verdict is quick and may be wrong.
     pub(crate) fn is_ailing(&self, node: NodeId) -> bool {
@@ -462,7 +465,7 @@ impl Kernel {
         quorum.is_met(|node| node != self.node() && self.is_fit(node))
     }
 
-    /// Whether this node's disk has stalled, and a log with these home replicas can do without it.
+    /// Whether this node's disk is slow or stalled, and a log with these home replicas can do without it.
     pub(crate) fn leaves_to_others(&self, homes: Homes) -> bool {
         self.is_ailing(self.node()) && self.can_be_spared(&Quorum::majority(homes))
     }

@@ -4,6 +4,6 @@ pub(crate) mod asker;
 pub(crate) mod flights;
 pub(crate) mod health;
 pub(crate) mod kernel;
-mod stall;
+pub(crate) mod stall;
 pub(crate) mod transition;
 pub(crate) mod work;

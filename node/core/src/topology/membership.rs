@@ -5,7 +5,7 @@
 //!
 //! - A member is reachable if it is connected and gossip does not consider it dead; this node
 //!   always is.
-//! - Whether this node's disk has stalled is part of the state that it gossips.
+//! - How well this node's disk answers is part of the state that it gossips.
 //! - Every member of the ring without a connection is being dialled, or will be. The delay doubles
 //!   up to a limit, less a random part of up to a quarter; a connection that lasts resets it.
 //! - One dial per member at a time.
@@ -18,6 +18,7 @@ use starling_wire::Liveness;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::instant::Instant;
+use crate::runtime::stall::DiskPace;
 use crate::topology::cluster::Cluster;
 use crate::topology::silence::Silence;
 
@@ -25,8 +26,9 @@ use crate::topology::silence::Silence;
 const DIAL_LOST_AFTER_MS: u64 = 10_000;
 /// A connection that ends sooner counts as a failed dial, in milliseconds.
 const SHORT_MS: u64 = 500;
-/// The load that a node gossips while its disk is stalled. Otherwise it gossips 0, as the releases
-/// before 0.5 always do. DO NOT CHANGE: it is sent.
+/// The loads that a node gossips while its disk is slow or stalled. Otherwise it gossips 0, as the
+/// releases before 0.5 always do. DO NOT CHANGE: they are sent.
+const SLOW_LOAD: u32 = u32::MAX - 1;
 const STALLED_LOAD: u32 = u32::MAX;
 
 #[derive(Debug)]
@@ -154,18 +156,25 @@ impl Membership {
         self.gossip.member(node).is_some_and(|it| it.state.load == STALLED_LOAD)
     }
 
+    /// Whether a member, which may be this node, says that its disk is slow or has stalled.
+    pub fn is_slow(&self, node: NodeId) -> bool {
+        self.gossip.member(node).is_some_and(|it| SLOW_LOAD <= it.state.load)
+    }
+
     /// A peer has answered a ping or a request.
     pub fn handle_answer(&mut self, node: NodeId) {
         self.silence.handle_answer(node);
     }
 
-    /// Pings the peers that have been quiet, and publishes whether this node's disk is stalled.
-    pub fn tick(&mut self, now: Instant, is_stalled: bool) {
+    /// Pings the peers that have been quiet, and publishes how well this node's disk answers.
+    pub(crate) fn tick(&mut self, now: Instant, pace: DiskPace) {
         self.silence.tick(|node| self.gossip.ping(node));
-        if self.is_stalled(self.own) != is_stalled
-            && let Some(own) = self.gossip.member(self.own)
-        {
-            let load = if is_stalled { STALLED_LOAD } else { 0 };
+        let load = match pace {
+            DiskPace::Prompt => 0,
+            DiskPace::Slow => SLOW_LOAD,
+            DiskPace::Stalled => STALLED_LOAD,
+        };
+        if let Some(own) = self.gossip.member(self.own).filter(|own| own.state.load != load) {
             let state = NodeState { load, ..NodeState::clone(&own.state) };
             // This fails only once the node has left, and then it has no duties anyway.
             _ = self.gossip.update_state(gossip_now(now), state);

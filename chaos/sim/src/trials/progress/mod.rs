@@ -22,8 +22,12 @@ use requests::Kind;
 
 /// The times of a round trip between two nodes, in milliseconds.
 const ROUND_TRIPS_MS: [u64; 3] = [0, 10, 40];
-/// A request may take this many round trips on top of the bound of the fault.
-const ROUND_TRIPS_MAX: u64 = 10;
+/// A request may take this many round trips on top of the bound of the fault. A cut takes up to
+/// eight, and two replicas that both have ordered writes take turns.
+const ROUND_TRIPS_MAX: u64 = 50;
+/// The longest that a request may take because a node comes back, in milliseconds. The node takes
+/// its duties back at once, and first has to reconnect and catch up.
+const RETURN_BOUND_MS: u64 = 3_000;
 /// How long a fault lasts, in milliseconds: until gossip and the connections have noticed it too.
 const FAULT_MS: u64 = 7_000;
 /// Peers keep the connection to a killed process for this long, in milliseconds.
@@ -94,6 +98,7 @@ impl Rig {
 
         let setting = Setting {
             nodes: script.nodes().filter(|&id| id != victim || fault.keeps_clients()).collect(),
+            unreachable: None,
             bound_us: 1000 * (fault.bound_ms() + ROUND_TRIPS_MAX * round_trip_ms),
             note: format!("node {victim} of {nodes}: {fault:?}; round trip {round_trip_ms} ms"),
         };
@@ -103,8 +108,8 @@ impl Rig {
         let calm_ms = rig.random.random_range(1_000..2_000);
         rig.run_ms(calm_ms);
         rig.suffer(fault, victim);
-        // The node's return must not hold anything up either.
-        rig.run_ms(3_000);
+        rig.setting.bound_us = 1000 * (RETURN_BOUND_MS + ROUND_TRIPS_MAX * round_trip_ms);
+        rig.run_ms(RETURN_BOUND_MS + 1_000);
         rig.waits.extend(rig.probes.into_iter().filter_map(Probe::into_open_wait));
         history_of(&rig.script, rig.waits)
     }
@@ -128,6 +133,7 @@ impl Rig {
             }
         };
         let ongoing: Vec<_> = kinds.into_iter().map(|kind| self.script.begin(kind)).collect();
+        self.setting.unreachable = (!fault.keeps_clients()).then_some(victim);
         self.run_ms(IDLE_TIMEOUT_MS);
         if matches!(fault, Fault::Killed) {
             // So far a killed process has looked like a frozen one.
@@ -141,6 +147,7 @@ impl Rig {
         if matches!(fault, Fault::Killed) {
             self.script.start(victim);
         }
+        self.setting.unreachable = None;
     }
 
     /// Lets the clients work.

@@ -18,11 +18,15 @@ use crate::script::Pending;
 const TIMEOUT_MS: u32 = 5_000;
 /// The pause after a failed attempt, in microseconds.
 const RETRY_US: u64 = 20_000;
+/// Of a long row of failures, only the first ones and the last are noted.
+const NOTES_MAX: usize = 5;
 
 /// What all probes of a run share.
 pub(super) struct Setting {
-    /// The nodes that clients use.
+    /// The nodes that clients use, unless they are told to use another.
     pub(super) nodes: Vec<u64>,
+    /// The node that clients cannot reach at the moment.
+    pub(super) unreachable: Option<u64>,
     pub(super) bound_us: u64,
     /// Describes the run.
     pub(super) note: String,
@@ -96,21 +100,30 @@ impl Probe {
             node: self.node,
             attempt: None,
         });
+        call.wait.bound_us = setting.bound_us;
         let Some(attempt) = &mut call.attempt else {
+            if setting.unreachable == Some(call.node) {
+                call.node = self.node;
+            }
             call.attempt = Some(send(script, self.kind, call));
             return None;
         };
-        let outcome = outcome_of(script, attempt)?;
+        let outcome = if setting.unreachable == Some(call.node) {
+            Err(Failure("it is unreachable".to_owned(), None))
+        } else {
+            outcome_of(script, attempt)?
+        };
         call.attempt = None;
         let Err(Failure(why, instead)) = outcome else {
             self.resume_us = now_us + 1000 * random.random_range(self.kind.pause_ms());
             return self.call.take().map(|call| Wait { to_us: Some(now_us), ..call.wait });
         };
         let after_ms = (now_us - call.wait.from_us) / 1000;
+        call.wait.notes.truncate(NOTES_MAX - 1);
         call.wait.notes.push(format!("node {} after {after_ms} ms: {why}", call.node));
         call.header.attempt = call.header.attempt.saturating_add(1);
         let next = setting.nodes.iter().find(|&&it| call.node < it).unwrap_or(&setting.nodes[0]);
-        call.node = instead.filter(|it| setting.nodes.contains(it)).unwrap_or(*next);
+        call.node = instead.filter(|&it| setting.unreachable != Some(it)).unwrap_or(*next);
         self.resume_us = now_us + RETRY_US;
         None
     }

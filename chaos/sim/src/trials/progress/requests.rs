@@ -24,7 +24,7 @@ const PARTITIONS: u32 = 4;
 const KEYS: u32 = 8;
 const GROUPS: u32 = 4;
 /// A read gets a value of this size from only one replica.
-const LARGE_BYTES: usize = 20_000;
+const LARGE_BYTES: usize = 600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

@@ -1,7 +1,8 @@
 //! [`Backoff`]: when it is this replica's turn to propose a cut of a log.
 //!
 //! Any home replica may propose. The first fit one does; the others step in when events wait
-//! for too long.
+//! for too long, or at once if they have ordered writes, which nobody else can propose. A replica
+//! that is outbid lets its rival finish, so two replicas with ordered writes take turns.
 
 use starling_clock::Stamp;
 use starling_storage::Ballot;
@@ -11,10 +12,44 @@ use crate::clock::instant::Instant;
 
 /// The shortest wait after failed attempts, in milliseconds.
 const RETRY_MS: u64 = 20;
-/// A home replica waits this long for each one before it to propose a cut, in milliseconds.
+/// A home replica waits at least this long for each one before it to propose a cut, in milliseconds.
 const TAKEOVER_MS: u64 = 200;
+/// A cut takes at most this many milliseconds, plus that many round trips, unless something fails.
+/// That includes catching up, and waiting for a silent replica's report.
+const CUT_MS: u64 = 50;
+const CUT_ROUND_TRIPS: u64 = 8;
+/// A rival has had its turn after this many cuts: the first may be the one that it has interrupted.
+const RIVAL_CUTS: u64 = 2;
+/// The rounds that an attempt skips for each earlier failure, once it has been refused.
+const ROUNDS_SKIPPED: u64 = 16;
 /// Failed attempts double the wait for the next one up to this many times.
 const DOUBLINGS_MAX: u32 = 5;
+
+/// How long replicas wait for each other, in milliseconds. That grows with their distance.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Patience {
+    /// For a cut of a rival that has outbid this replica.
+    pub(super) cut_ms: u64,
+    /// For each replica that comes earlier in the order of proposers.
+    pub(super) takeover_ms: u64,
+}
+
+impl Patience {
+    pub(super) fn new(round_trip_ms: u64) -> Self {
+        let cut_ms = (CUT_MS + CUT_ROUND_TRIPS * round_trip_ms).min(LOG_STEP_TIMEOUT_MS);
+        Self { cut_ms, takeover_ms: TAKEOVER_MS.max(2 * cut_ms) }
+    }
+}
+
+/// The turn of a replica that has outbid this one.
+#[derive(Clone, Copy, Debug, Default)]
+struct RivalTurn {
+    until: Instant,
+    /// The number of cuts in the log when the turn began, or was last extended.
+    cuts: u64,
+    /// The turn ends once the log has this many cuts; 0 if there has been no turn.
+    last_cut: u64,
+}
 
 /// Why a log with pending events has no attempt.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +63,7 @@ pub(super) struct Backoff {
     since: Option<Instant>,
     /// Failed attempts in a row, less one for each time that another replica made progress.
     failures: u32,
-    /// The highest ballot that another replica has told.
+    /// The next attempt needs a higher ballot than this one.
     pub(super) refused: Ballot,
     /// See [`super::attempt::AttemptPlan::stands_back`].
     pub(super) stands_back: bool,
@@ -38,6 +73,9 @@ pub(super) struct Backoff {
     held_back_at: Option<u64>,
     /// The last ballot of another replica since, and until when that may finish its attempt.
     rival: (Ballot, Instant),
+    rival_turn: RivalTurn,
+    /// The highest ballot that was noted during this wait.
+    promised: Option<Ballot>,
 }
 
 impl Backoff {
@@ -46,17 +84,77 @@ impl Backoff {
         Self { held_back_at: Some(cuts), ..Self::default() }
     }
 
-    /// Whether to leave the next cut to another replica, which has the `promised` ballot. One that holds
+    /// Whether to leave the next cut to another replica, which has the `promised` ballot, at most `until` then. One that holds
     /// the log back has an ordered write, which only it can propose: outbidding it would stall both.
     /// Its cut ends the wait, even if the write has failed and the cut is empty.
-    pub(super) fn yields(&mut self, now: Instant, promised: Ballot, cuts: u64) -> bool {
+    pub(super) fn yields(
+        &mut self,
+        now: Instant,
+        until: Instant,
+        promised: Ballot,
+        cuts: u64,
+    ) -> bool {
         if self.held_back_at != Some(cuts) {
             return false;
         }
         if self.rival.0 < promised {
-            self.rival = (promised, now.plus_ms(TAKEOVER_MS));
+            self.rival = (promised, until);
         }
         now < self.rival.1
+    }
+
+    /// A replica has joined this higher ballot. If that happens again, the rival's ballots rise while
+    /// this replica waits and cannot see them, so the next attempt skips some rounds.
+    pub(super) fn note_refused(&mut self, ballot: Ballot) {
+        let skipped = ROUNDS_SKIPPED * u64::from(self.failures.min(DOUBLINGS_MAX));
+        let round = ballot.round.saturating_add(skipped);
+        self.refused = self.refused.max(Ballot { round, ..ballot });
+    }
+
+    /// Another replica has outbid this one in a log of this many cuts, and gets a turn.
+    pub(super) fn note_outbid(&mut self, now: Instant, patience: Patience, cuts: u64) {
+        // The rival may have to catch up first, and behind a cut link its cuts are not seen here.
+        let until = now.plus_ms(2 * patience.cut_ms);
+        self.rival_turn = RivalTurn { until, cuts, last_cut: cuts + RIVAL_CUTS };
+        self.since = Some(now);
+    }
+
+    /// Another replica has begun a new ballot. It gets a turn, unless it has had one since this
+    /// replica's last attempt: a busy rival would otherwise keep ordered writes waiting for ever.
+    pub(super) fn note_rival(&mut self, now: Instant, patience: Patience, cuts: u64) {
+        if self.rival_turn.last_cut == 0 {
+            self.note_outbid(now, patience, cuts);
+        }
+        self.since = Some(now);
+    }
+
+    /// This replica begins an attempt.
+    pub(super) fn note_attempt(&mut self) {
+        self.rival_turn = RivalTurn::default();
+    }
+
+    /// Notes a ballot that a replica has joined. Returns whether it is higher than those noted before.
+    pub(super) fn note_promised(&mut self, promised: Ballot) -> bool {
+        let is_new = self.promised.is_some_and(|before| before < promised);
+        self.promised = self.promised.max(Some(promised));
+        is_new
+    }
+
+    /// Whether it is still the turn of the replica that has outbid this one.
+    pub(super) fn is_rivals_turn(&mut self, now: Instant, patience: Patience, cuts: u64) -> bool {
+        let turn = &mut self.rival_turn;
+        if now < turn.until && turn.cuts < cuts {
+            turn.cuts = cuts;
+            turn.until = now.plus_ms(patience.cut_ms);
+        }
+        now < turn.until && cuts < turn.last_cut
+    }
+
+    /// The order of proposers has changed. The new first one begins at once, and the others give it
+    /// time, however long they have waited for the former one.
+    pub(super) fn handle_new_order(&mut self, now: Instant) {
+        self.since = Some(now);
+        self.failures = 0;
     }
 
     /// Restarts the wait if a cut has taken what was oldest. Without a cut nobody has made
@@ -69,15 +167,12 @@ impl Backoff {
         }
     }
 
-    /// Whether it is too early for an attempt of the home replica that has `turn` others before it.
-    pub(super) fn is_early(&self, now: Instant, turn: u64) -> bool {
+    /// Whether it is too early for an attempt of a replica that leaves `others_ms` to those before it.
+    pub(super) fn is_early(&self, now: Instant, others_ms: u64) -> bool {
         let failures = self.failures.min(DOUBLINGS_MAX);
-        // The first retry of the first replica is at once: it was outvoted, or lost a message.
-        let wait_ms = if turn == 0 && failures < 2 {
-            0
-        } else {
-            (TAKEOVER_MS * turn).max(RETRY_MS) << failures
-        };
+        // The first retry of the first replica is at once: it may only have lost a message.
+        let wait_ms =
+            if others_ms == 0 && failures < 2 { 0 } else { others_ms.max(RETRY_MS) << failures };
         self.since.is_some_and(|since| now < since.plus_ms(wait_ms))
     }
 

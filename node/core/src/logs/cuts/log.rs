@@ -18,7 +18,7 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Ballot, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest};
 
 use super::attempt::{Attempt, AttemptPlan, End, OfferPlan};
-use super::backoff::Backoff;
+use super::backoff::{Backoff, Patience};
 use super::catch_up::CatchUp;
 use super::leads::Leads;
 use super::queue::{Dequeued, Queue};
@@ -57,6 +57,7 @@ pub(super) struct Context<'a> {
     pub(super) log: LogId,
     pub(super) own: NodeId,
     pub(super) now: Instant,
+    pub(super) patience: Patience,
     /// The limit on logs that catch up at the same time has not been reached.
     pub(super) may_catch_up: bool,
     /// Set if the log may need another cut.
@@ -179,7 +180,8 @@ impl LogState {
         let now = cx.now;
         let position = report.position;
         self.queue.prune(position.up_to, cx.dequeued);
-        let (writes, up_to_max) = self.queue.closed_writes(closed);
+        // An offer that was declined has closed the log beyond `closed`.
+        let (writes, up_to_max) = self.queue.closed_writes(closed.max(report.up_to));
         self.wanted.take_if(|number| *number <= position.cuts);
         let is_awaited = self.wanted.is_some();
         let pending = report.pending.first().copied().or(writes.first().map(|it| it.write.first()));
@@ -187,14 +189,26 @@ impl LogState {
         let backoff = self.backoff.get_or_insert_default();
         backoff.has_events = pending.is_some();
         backoff.note_oldest(now, oldest, position.cuts);
-        let yields =
-            report.promised.node != own && backoff.yields(now, report.promised, position.cuts);
+        if backoff.note_promised(report.promised) && report.promised.node != own {
+            backoff.note_rival(now, cx.patience, position.cuts);
+        }
+        let yields = report.promised.node != own
+            && backoff.yields(
+                now,
+                now.plus_ms(cx.patience.takeover_ms),
+                report.promised,
+                position.cuts,
+            );
+        // The replicas before this one would pass its ordered writes again and again.
+        let others_ms = if writes.is_empty() { turn * cx.patience.takeover_ms } else { 0 };
         if yields
-            || backoff.is_early(now, turn)
+            || backoff.is_rivals_turn(now, cx.patience, position.cuts)
+            || backoff.is_early(now, others_ms)
             || !quorum.is_met(|it| it == own || others.contains(&it))
         {
             return;
         }
+        backoff.note_attempt();
         let attempt = Attempt::new(AttemptPlan {
             own,
             quorum,
@@ -461,7 +475,11 @@ impl LogState {
             End::Idle if backoff.has_events => *backoff = Backoff::held_back(cuts),
             End::Decided | End::Idle => self.backoff = None,
             End::Refused(ballot) => {
-                backoff.refused = backoff.refused.max(ballot);
+                backoff.note_refused(ballot);
+                if ballot.node != cx.own {
+                    backoff.note_promised(ballot);
+                    backoff.note_outbid(cx.now, cx.patience, cuts);
+                }
                 backoff.fail(cx.now);
             }
             End::Failed => {
@@ -518,6 +536,7 @@ mod tests {
                 log,
                 own,
                 now,
+                patience: Patience::new(0),
                 may_catch_up: true,
                 has_news: false,
                 is_urgent: false,

@@ -41,7 +41,7 @@ use crate::clock::stamps::Stamps;
 use crate::logs::log_link::{Answered, Ask, Requester};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::kernel::Kernel;
-use backoff::Backoff;
+use backoff::{Backoff, Patience};
 use leads::Leads;
 pub(crate) use log::CutsOutput;
 use log::{Activity, Context, LogState, Replicas};
@@ -224,12 +224,19 @@ impl Cuts {
         self.leads.require_reports();
     }
 
-    /// Handles a node that is reachable again, or a change in the order of proposers.
+    /// Handles a node that is reachable again.
     pub(crate) fn handle_reachable(&mut self) {
         self.logs
             .values_mut()
             .filter_map(|it| it.backoff.as_mut())
             .for_each(Backoff::handle_reachable);
+    }
+
+    /// Handles a change in the order of proposers.
+    pub(crate) fn handle_new_order(&mut self, now: Instant) {
+        for backoff in self.logs.values_mut().filter_map(|it| it.backoff.as_mut()) {
+            backoff.handle_new_order(now);
+        }
     }
 
     /// `node` cannot be reached any more.
@@ -438,6 +445,7 @@ impl Cuts {
             log,
             own: kernel.node(),
             now: kernel.now.mono,
+            patience: Patience::new(kernel.round_trip.ms()),
             may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
             has_news: false,
             is_urgent: false,

@@ -165,7 +165,7 @@ impl Queue {
     }
 
     /// Selects the writes up to `closed` for the next cut. Also returns the latest stamp at which
-    /// that cut may end without passing a write that did not fit.
+    /// that cut may end without passing a write that was left out.
     pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<StampedWrite>, Stamp) {
         let mut writes = Vec::new();
         let mut events = 0;
@@ -191,7 +191,8 @@ impl Queue {
             writes.push(stamped.clone());
             stamped.write.mark_repeated();
         }
-        (writes, Stamp::MAX)
+        let left_out = self.0.get(writes.len()).map(|queued| queued.stamped.write.first());
+        (writes, left_out.map_or(Stamp::MAX, predecessor))
     }
 
     /// Removes the writes that an attempt has evaluated.

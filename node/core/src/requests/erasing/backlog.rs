@@ -1,54 +1,47 @@
-//! [`Backlog`]: the erasures that wait for this node's stalled disk.
+//! [`Backlog`]: the questions of peers about erasures that wait for this node's disk.
 //!
 //! A round waits for every member that still serves reads, because that member could return an
-//! erased value. A member with a stalled disk therefore hides the values in memory, and answers at
-//! once that it has the erasures but has not stored them. Its peers ask again until the round ends,
-//! and the backlog keeps those repetitions from piling up in storage's queue.
+//! erased value. But the round must not wait for a slow disk. So if a peer repeats a question that
+//! is still in the backlog, this node hides the values in memory, and answers at once that it has the
+//! erasures but has not stored them yet.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
+use starling_clock::NodeId;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The stored batches are forgotten once there are this many batches.
-const BATCHES_MAX: usize = 1024;
+use crate::runtime::flights::flight_of;
 
-/// Identifies the erasures of one message.
+/// While this many questions wait, those without erasures are answered from memory. Questions with
+/// erasures always go to storage, because their peers will not send them again.
+const QUESTIONS_MAX: usize = 256;
+
+/// Identifies a question together with its repetitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct BatchId(u128);
+pub(crate) struct QuestionId {
+    pub(super) peer: NodeId,
+    flight: u64,
+    erasures: u128,
+}
 
-impl BatchId {
-    pub(super) fn of(encoded: &[u8]) -> Self {
-        Self(xxh3_128(encoded))
+impl QuestionId {
+    pub(super) fn new(peer: NodeId, op: u64, encoded_erasures: &[u8]) -> Self {
+        Self { peer, flight: flight_of(op), erasures: xxh3_128(encoded_erasures) }
     }
 }
 
-/// For each batch of erasures that arrived during a stall, whether storage has stored it.
+/// See the module documentation.
 #[derive(Debug, Default)]
-pub(super) struct Backlog(BTreeMap<BatchId, bool>);
+pub(super) struct Backlog(BTreeSet<QuestionId>);
 
 impl Backlog {
-    /// Notes a batch. Returns whether it is new, so that storage must be given it.
-    pub(super) fn add(&mut self, batch: BatchId) -> bool {
-        if self.0.contains_key(&batch) {
-            return false;
-        }
-        if BATCHES_MAX <= self.0.len() {
-            self.0.retain(|_, is_stored| !*is_stored);
-        }
-        self.0.insert(batch, false);
-        true
+    /// Returns whether the question is to go to storage. If so, it is in the backlog from now on.
+    pub(super) fn admit(&mut self, question: QuestionId, has_erasures: bool) -> bool {
+        (has_erasures || self.0.len() < QUESTIONS_MAX) && self.0.insert(question)
     }
 
-    /// Storage has answered. A batch that it could not store is new when it arrives again.
-    pub(super) fn handle_answer(&mut self, batch: BatchId, is_stored: bool) {
-        if is_stored {
-            self.0.insert(batch, true);
-        } else {
-            self.0.remove(&batch);
-        }
-    }
-
-    pub(super) fn is_stored(&self, batch: BatchId) -> bool {
-        self.0.get(&batch) == Some(&true)
+    /// Storage has answered.
+    pub(super) fn remove(&mut self, question: QuestionId) {
+        self.0.remove(&question);
     }
 }

@@ -6,7 +6,7 @@
 //! request  takes a plan through its deletes and rounds
 //! round    one question to all members that can be reached
 //! spread   brings the erasures to the others, before they serve reads
-//! backlog  the erasures that wait for a stalled disk
+//! backlog  the questions of peers that wait for the disk
 //! ```
 //!
 //! Invariants:
@@ -20,7 +20,6 @@ mod round;
 mod spread;
 
 use starling_clock::NodeId;
-use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Erasure, ErasureReport, PurgeStage};
 use starling_wire::{EraseRequest, EraseResponse, ErasuresRequest, Header, Response};
 
@@ -36,7 +35,7 @@ use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
 use crate::topology::format::Features;
-use backlog::{Backlog, BatchId};
+use backlog::{Backlog, QuestionId};
 use plan::ErasurePlan;
 use request::Request;
 use spread::Spread;
@@ -49,11 +48,10 @@ const LOOK_MS: u64 = 500;
 /// Who waits for an answer of storage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
-    Peer(NodeId, u64),
+    Peer(QuestionId, u64),
     /// A peer that is sent this report once the erased values are hidden in memory.
-    PeerInStall(NodeId, u64, ErasureReport),
+    ImpatientPeer(NodeId, u64, ErasureReport),
     Client(Client),
-    Backlog(BatchId),
     Own,
 }
 
@@ -90,7 +88,6 @@ impl Erasing {
     ) -> Result<(), Refusal> {
         kernel.check_ring()?;
         kernel.check_disk()?;
-        kernel.check_duties()?;
         // The other kinds name the stamps that they erase up to, so a late attempt does no harm.
         let limit = match request {
             EraseRequest::Keys(_) => Limit::admit(kernel, header)?,
@@ -111,8 +108,8 @@ impl Erasing {
         header: &Header,
         request: ErasuresRequest,
     ) -> Result<(), Refusal> {
-        kernel.check_duties()?;
         if let ErasuresRequest::List(from) = request {
+            kernel.check_duties()?;
             if !kernel.knows_all_keyspaces() {
                 return Err(Refusal::Incomplete);
             }
@@ -157,34 +154,15 @@ impl Erasing {
         {
             return;
         }
-        if kernel.has_given_up_duties {
-            let report = self.add_to_backlog(kernel, BatchId::of(encoded), &erasures, hurry);
-            let hidden =
-                if mutation::is(Mutation::StalledKeepsValues) { Vec::new() } else { erasures };
-            self.call(Caller::PeerInStall(from, op, report), StorageRequest::Hide(hidden));
-        } else if kernel.serve(from) {
+        let question = QuestionId::new(from, op, encoded);
+        if self.backlog.admit(question, !erasures.is_empty()) {
             self.look_at = self.look_at.or(hurry.then_some(kernel.now.mono));
-            self.call(Caller::Peer(from, op), round::apply(kernel, erasures, hurry));
+            self.call(Caller::Peer(question, op), round::apply(kernel, erasures, hurry));
+        } else {
+            let own = self.spread.own();
+            let report = ErasureReport { count: own.count + erasures.len() as u64, ..own };
+            self.call(Caller::ImpatientPeer(from, op, report), round::hide(erasures));
         }
-    }
-
-    /// Queues erasures for the stalled disk. Returns what to report meanwhile, in which they count
-    /// as known but not as stored.
-    fn add_to_backlog(
-        &mut self,
-        kernel: &mut Kernel,
-        batch: BatchId,
-        erasures: &[Erasure],
-        hurry: bool,
-    ) -> ErasureReport {
-        let own = self.spread.own();
-        if erasures.is_empty() || self.backlog.is_stored(batch) {
-            return own;
-        }
-        if self.backlog.add(batch) {
-            self.call(Caller::Backlog(batch), round::apply(kernel, erasures.to_vec(), hurry));
-        }
-        ErasureReport { count: own.count + erasures.len() as u64, ..own }
     }
 
     fn call(&mut self, caller: Caller, request: StorageRequest) {
@@ -240,21 +218,16 @@ impl Erasing {
             self.spread.handle_report(kernel, report);
         }
         match (call.state.0, answer) {
-            (Caller::Peer(node, op), answer) => {
+            (Caller::Peer(question, op), answer) => {
+                self.backlog.remove(question);
                 if let StorageAnswer::Erasures(_, report) = answer {
-                    send_report(kernel, node, op, report);
+                    send_report(kernel, question.peer, op, report);
                 }
-                kernel.served(node);
             }
-            (Caller::PeerInStall(node, op, report), answer) => {
+            (Caller::ImpatientPeer(node, op, report), answer) => {
                 if answer.is_done() {
                     send_report(kernel, node, op, report);
                 }
-            }
-            (Caller::Backlog(batch), answer) => {
-                let is_stored =
-                    matches!(answer, StorageAnswer::Erasures(_, it) if it.stored == it.count);
-                self.backlog.handle_answer(batch, is_stored);
             }
             (Caller::Client(client), StorageAnswer::Erasures(page, report)) => {
                 kernel.answer(

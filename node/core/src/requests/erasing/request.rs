@@ -67,11 +67,7 @@ impl Work for Request {
         true
     }
 
-    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
-        if node == kernel.node() {
-            let has_begun = !matches!(self.step, Step::Asking);
-            self.step = Step::Failed(if has_begun { LOST } else { Refusal::DiskStalled });
-        }
+    fn handle_ailing(&mut self, _: &Kernel, _: NodeId) -> bool {
         true
     }
 }

@@ -26,6 +26,10 @@ pub(super) struct Round {
     /// The greatest time that any of them has seen.
     pub(super) time: HybridTime,
     pub(super) ask_at: Instant,
+    /// This node's storage was given the erasures, and has not answered yet.
+    is_storing: bool,
+    /// This node's storage has hidden the erased values in memory.
+    is_hidden_here: bool,
 }
 
 /// The request that gives this node's storage some erasures.
@@ -35,6 +39,12 @@ pub(super) fn apply(kernel: &mut Kernel, erasures: Vec<Erasure>, hurry: bool) ->
         _ = kernel.take_stamp(latest);
     }
     StorageRequest::Erase { erasures, hurry }
+}
+
+/// The request that hides erased values while their erasures wait for a slow disk.
+pub(super) fn hide(mut erasures: Vec<Erasure>) -> StorageRequest {
+    erasures.retain(|_| !mutation::is(Mutation::StalledKeepsValues));
+    StorageRequest::Hide(erasures)
 }
 
 pub(super) fn tell(asker: &mut Asker<'_>, to: NodeId, erasures: &[Erasure], hurry: bool) {
@@ -55,9 +65,19 @@ impl Round {
         let (report, time) = match replied.reply {
             Reply::Erased(report, time) => (report, HybridTime::from_packed(time).ok_or(Mismatch)?),
             Reply::Storage(StorageAnswer::Erasures(_, report)) => {
+                self.is_storing = false;
                 (report, kernel.time.clock.last())
             }
-            Reply::Storage(_) | Reply::Unsent => return Ok(()),
+            Reply::Storage(StorageAnswer::Done) => {
+                self.is_hidden_here = true;
+                self.time = self.time.max(kernel.time.clock.last());
+                return Ok(());
+            }
+            Reply::Storage(_) => {
+                self.is_storing = false;
+                return Ok(());
+            }
+            Reply::Unsent => return Ok(()),
             _ => return Err(Mismatch),
         };
         self.reports.insert(replied.from, report);
@@ -71,7 +91,7 @@ impl Round {
     }
 
     /// Asks, if it is time. Returns whether all members have answered, except those that are cut
-    /// off or frozen. A member whose disk has stalled answers without it: see `backlog.rs`.
+    /// off or frozen. A member whose disk is slow answers without it: see `backlog.rs`.
     pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> bool {
         let now = asker.kernel.now.mono;
         if self.ask_at <= now {
@@ -83,7 +103,11 @@ impl Round {
                 .collect::<Vec<_>>()
             {
                 if to == asker.kernel.node() {
-                    let request = apply(asker.kernel, self.erasures.clone(), self.hurry);
+                    let request = if std::mem::replace(&mut self.is_storing, true) {
+                        hide(self.erasures.clone())
+                    } else {
+                        apply(asker.kernel, self.erasures.clone(), self.hurry)
+                    };
                     asker.ask_storage(Purpose::Local, request);
                 } else {
                     tell(asker, to, &self.erasures, self.hurry);
@@ -92,7 +116,10 @@ impl Round {
         }
         let kernel = &*asker.kernel;
         let is_silent = |node| kernel.is_ailing(node) && kernel.membership.is_silent(node);
-        kernel.reachable_members().all(|node| self.reports.contains_key(&node) || is_silent(node))
+        let has_answered = |node| {
+            self.reports.contains_key(&node) || (node == kernel.node() && self.is_hidden_here)
+        };
+        kernel.reachable_members().all(|node| has_answered(node) || is_silent(node))
             || mutation::is(Mutation::ErasureAtMajority) && !self.erasures.is_empty()
     }
 }

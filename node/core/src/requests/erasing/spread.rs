@@ -92,15 +92,18 @@ impl Spread {
         peer.needed.is_some() && !mutation::is(Mutation::VouchBeforeErasures)
     }
 
-    /// What storage reported when it last got new erasures.
+    /// What storage has last reported.
     pub(super) fn own(&self) -> ErasureReport {
         self.own
     }
 
     /// Handles storage's report of the erasures that this node has.
     pub(super) fn handle_report(&mut self, kernel: &Kernel, own: ErasureReport) {
-        if self.own.count < own.count {
+        let has_new = self.own.count < own.count;
+        if self.own.count <= own.count {
             self.own = own;
+        }
+        if has_new {
             self.launch(kernel.now.mono.plus_ms(PATIENCE_MS));
         }
     }

@@ -44,6 +44,11 @@ impl<T> Reading<T> {
 pub(crate) trait Receiver {
     /// The read as it would begin now; `None` if it cannot.
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader>;
+
+    /// Whether the read should rather fail than wait for an ailing replica that it needs.
+    fn is_optional(&self) -> bool {
+        false
+    }
 }
 
 impl<T: Receiver> Work for Reading<T> {
@@ -83,7 +88,11 @@ impl<T: Receiver> Work for Reading<T> {
     }
 
     fn handle_ailing(&mut self, _: &Kernel, node: NodeId) -> bool {
-        self.reader.handle_ailing(node);
+        if self.receiver.is_optional() {
+            self.reader.handle_unreachable(node);
+        } else {
+            self.reader.handle_ailing(node);
+        }
         true
     }
 }

@@ -30,6 +30,10 @@ impl Receiver for Retry {
         (self.plan.replicas, self.plan.needed) = route(kernel, homes, self.job.level);
         self.reader(kernel)
     }
+
+    fn is_optional(&self) -> bool {
+        self.dropped.is_none() && !self.plan.needed.quorum().is_majority()
+    }
 }
 
 impl Retry {

@@ -62,7 +62,7 @@ pub(super) struct View {
     /// The last reading of this node's hybrid clock.
     pub(super) clock: HybridTime,
     pub(super) lacks_room: bool,
-    /// This node's disk has stalled, and the other home replicas can do without it.
+    /// This node's disk is slow or stalled, and the other home replicas can do without it.
     pub(super) is_stalled: bool,
     /// `None` if the keyspace was dropped.
     pub(super) homes: Option<Homes>,
@@ -111,7 +111,9 @@ pub(super) struct Coordinator {
     proposer: NodeId,
     /// The proposer of each try that it could not decide, or that took too long.
     failed: Vec<NodeId>,
-    /// How many of those tries took too long.
+    /// A proposer has answered that it does not know the outcome of a try.
+    had_unknown: bool,
+    /// How many tries took too long.
     timeouts: usize,
     /// How many tries failed because another event fell between the write's stamps.
     pub(super) interleaved: u8,
@@ -146,6 +148,7 @@ impl Coordinator {
             near_limit_at: Instant::default(),
             proposer: NodeId::default(),
             failed: Vec::new(),
+            had_unknown: false,
             timeouts: 0,
             interleaved: 0,
             proposer_deadline: deadline,
@@ -324,7 +327,11 @@ impl Coordinator {
                 self.stage = Stage::New(now.plus_ms(RETRY_MS));
             }
             ConditionAnswer::Unknown => {
-                self.failed.push(self.proposer);
+                // The proposer is alive, and was probably just busy. At any other replica, the write
+                // would compete with that proposer's cuts.
+                if std::mem::replace(&mut self.had_unknown, true) {
+                    self.failed.push(self.proposer);
+                }
                 self.move_on(now);
             }
         }

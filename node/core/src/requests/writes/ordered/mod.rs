@@ -18,7 +18,7 @@ use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
 use super::Writes;
 use crate::base::error::Refusal;
-use crate::base::quorum::Homes;
+use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
 use crate::clock::stamps::Stamps;
 use crate::logs::cuts::{Cuts, Settled};
@@ -177,6 +177,10 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     proposers.retain(|&node| kernel.membership.is_reachable(node));
     proposers
         .sort_by_key(|&node| (!kernel.disks.table().is_complete(node), kernel.is_ailing(node)));
+    // An ailing replica is not worth a try if the others can decide: they may just be busy.
+    if homes.clone().is_some_and(|homes| Quorum::majority(homes).is_met(|it| kernel.is_fit(it))) {
+        proposers.retain(|&node| !kernel.is_ailing(node));
+    }
     View {
         own: kernel.node(),
         known_ms: kernel.time.known_ms(kernel.now),
