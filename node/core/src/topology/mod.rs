@@ -9,4 +9,4 @@ pub mod membership;
 pub(crate) mod moves;
 pub mod process;
 pub mod ring;
-mod silence;
+pub(crate) mod silence;
