@@ -178,18 +178,20 @@ impl Clients {
     }
 
     async fn batch(&self, number: u32) -> Result<(), Failure> {
+        // A batch may name a key only once, so it reads the keys that the previous batch has written.
         let operation = |at: u32| {
-            if at.is_multiple_of(2) {
+            if at % 2 == number % 2 {
                 format!(r#"{{"action":"put","key":"batch-{at}","payload":"{number}"}}"#)
             } else {
-                // The first batch finds nothing, and is repeated.
-                format!(r#"{{"action":"get","key":"batch-{}"}}"#, at - 1)
+                format!(r#"{{"action":"get","key":"batch-{at}"}}"#)
             }
         };
         let operations: Vec<String> = (0..KEYS).map(operation).collect();
         let batch = format!(r#"{{"operations":[{}]}}"#, operations.join(","));
         let answer = self.ask(number, "POST", "batch", &batch).await?;
-        let successes = answer.matches(r#""status":200"#).count();
+        let count = |status: u16| answer.matches(&format!(r#""status":{status}"#)).count();
+        // The first batch finds nothing.
+        let successes = count(200) + count(404);
         if successes == operations.len() { Ok(()) } else { Err(Failure::Error(answer)) }
     }
 

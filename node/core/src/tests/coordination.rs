@@ -253,6 +253,23 @@ fn a_write_that_was_held_up_before_its_first_stamp_does_not_happen() {
 }
 
 #[test]
+fn a_large_value_waits_longer_for_the_third_replica_before_it_is_sent_again() {
+    for (size, expected_ms) in [(10, 20..=30), (512 << 10, 140..=160)] {
+        let mut rig = three();
+        let until = HybridTime::new(rig.now.wall_ms + 1000, 0).packed();
+        rig.send(Header { until, ..rig.header() }, put("k", &"v".repeat(size)));
+        let (op, _, event) = rig.write_to(2);
+        rig.written(2, op, WriteOutcome::Closed(event.stamp.into()));
+        let resent_after_ms = (10..=200).step_by(10).find(|_| {
+            rig.pass(10);
+            rig.messages(2).iter().any(|message| matches!(message, PeerMessage::Write { .. }))
+        });
+        let is_in_time = resent_after_ms.is_some_and(|ms| expected_ms.contains(&ms));
+        assert!(is_in_time, "{size} bytes: {resent_after_ms:?}");
+    }
+}
+
+#[test]
 fn a_replica_that_was_late_is_asked_last_for_a_while() {
     let mut rig = three();
     // Which of the others a read asks first.

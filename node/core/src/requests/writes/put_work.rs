@@ -7,6 +7,7 @@ use starling_wire::{Level, RequestId};
 
 use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
 use crate::base::error::Refusal;
+use crate::base::limits::transfer_ms;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
 use crate::clock::instant::earlier;
@@ -28,6 +29,8 @@ use starling_mutation::{self as mutation, Mutation};
 const RESTAMP_MS: u64 = 40;
 /// The same limit for the first stamp of a write.
 const STAMP_MS: u64 = 1000;
+/// The longest that the size of a value delays the bypass of a slow replica, in milliseconds.
+const BYPASS_MS_MAX: u64 = 700;
 
 /// A client's write.
 #[derive(Debug)]
@@ -107,8 +110,10 @@ impl PutWork {
         }
         let is_held_up = self.put.is_held_up_by_closed() && !mutation::is(Mutation::WaitForThird);
         let Kernel { now, limits, .. } = &*asker.kernel;
-        self.bypass_at = is_held_up
-            .then(|| self.bypass_at.unwrap_or_else(|| now.mono.plus_ms(limits.hedge_after_ms)));
+        // A new stamp sends the value to all replicas again, so a large value waits longer.
+        let patience_ms = limits.hedge_after_ms + transfer_ms(self.job.size).min(BYPASS_MS_MAX);
+        self.bypass_at =
+            is_held_up.then(|| self.bypass_at.unwrap_or_else(|| now.mono.plus_ms(patience_ms)));
         answer
     }
 
