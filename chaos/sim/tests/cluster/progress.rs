@@ -10,7 +10,7 @@ use crate::support::{put, written};
 
 /// Runs a trial with these seeds, which go through its faults at each distance.
 fn passes(name: &str, seeds: std::ops::Range<u64>) {
-    let trial = TRIALS.iter().find(|it| it.name == name).unwrap();
+    let trial = TRIALS.iter().find(|it| it.name == name).expect("the trial exists");
     let broken = |seed| Some(format!("seed {seed}: {}", check::check(&(trial.run)(seed)).first()?));
     let broken: Vec<String> = seeds.filter_map(broken).collect();
     assert!(broken.is_empty(), "{}", broken.join("\n"));
