@@ -60,6 +60,8 @@ pub(crate) struct Call<'a> {
     /// Whether the limit of the program that a node serves applies to this call.
     has_callers_limit: bool,
     open_limit: Option<&'a AtomicU64>,
+    /// See [`Self::reporting`].
+    current_node: Option<&'a AtomicU64>,
     attempts: u32,
     asked: Option<NodeId>,
     variation: Variation,
@@ -77,6 +79,7 @@ impl Inner {
             is_repeated: false,
             has_callers_limit: true,
             open_limit: None,
+            current_node: None,
             attempts: 0,
             asked: None,
             variation: Variation::default(),
@@ -115,6 +118,12 @@ impl<'a> Call<'a> {
     /// sends. So a later call can follow this one, even if this one is cancelled.
     pub(crate) fn following(mut self, open_limit: &'a AtomicU64) -> Self {
         self.open_limit = Some(open_limit);
+        self
+    }
+
+    /// Keeps the id of the node that is being asked in `current_node`, while the call runs.
+    pub(crate) fn reporting(mut self, current_node: &'a AtomicU64) -> Self {
+        self.current_node = Some(current_node);
         self
     }
 
@@ -163,6 +172,9 @@ impl<'a> Call<'a> {
             action = match action {
                 Action::Connect(node) => {
                     asked = Some(node);
+                    if let Some(current_node) = self.current_node {
+                        current_node.store(node.0, Ordering::Relaxed);
+                    }
                     driver.round(node).await
                 }
                 Action::Pause(until) => {

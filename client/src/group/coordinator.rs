@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use starling_client_core::Standing;
+use starling_clock::NodeId;
 use starling_wire::codec::List;
 use starling_wire::{
     GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Request, Response, Text,
@@ -60,6 +61,48 @@ async fn death_of(client: &Inner, target: Target<'_>) -> ClientError {
     }
 }
 
+/// Returns a new coordinator, once another node names one other than the node that is being asked.
+/// A coordinator that is cut off from its peers still looks alive to its clients, but answers nothing.
+async fn successor_of(
+    client: &Inner,
+    group: &Text,
+    current_node: &AtomicU64,
+    pause: Duration,
+) -> NodeId {
+    let describe = Request::Group { group: group.clone(), request: GroupRequest::Describe };
+    let mut turn = 0;
+    loop {
+        tokio::time::sleep(pause).await;
+        let asked = NodeId(current_node.load(Ordering::Relaxed));
+        let others: Vec<NodeId> = client.routing().members().filter(|&it| it != asked).collect();
+        let Some(&other) = others.iter().cycle().nth(turn) else { continue };
+        turn += 1;
+        let timeout = Some(client.config.silence_timeout);
+        let mut call = client.call(&describe, Target::Node(other)).timeout(timeout);
+        let named = match call.run().await {
+            Ok(Response::Group(GroupResponse::Described { .. })) => Some(other),
+            Ok(Response::Group(GroupResponse::Refused(GroupRefusal::Moved(to)))) => {
+                to.map(|node| node.0)
+            }
+            _ => None,
+        };
+        if let Some(node) = named.filter(|node| node.0 != current_node.load(Ordering::Relaxed)) {
+            return node;
+        }
+    }
+}
+
+/// Whether a sound coordinator answers the request promptly, and a repetition gets the same answer.
+fn is_prompt(request: &GroupRequest) -> bool {
+    matches!(
+        request,
+        GroupRequest::Commit { .. }
+            | GroupRequest::Heartbeat { .. }
+            | GroupRequest::Offsets
+            | GroupRequest::Describe
+    )
+}
+
 /// Whether a delayed copy of the request could undo what the member does later. The generation
 /// makes a delayed sync or heartbeat harmless.
 fn needs_limit(request: &GroupRequest) -> bool {
@@ -93,19 +136,30 @@ pub(super) async fn ask_with(
     let timeout = timeout.unwrap_or(client.config.request_timeout);
     let patience = time::Deadline::after(timeout);
     let is_change = needs_limit(&request);
+    let is_prompt = is_prompt(&request);
     let request = Request::Group { group: group.clone(), request };
+    let mut successor_pause = client.config.silence_timeout / 2;
     let mut target = Target::Any;
     // The greatest limit of the attempts that got no answer.
     let mut open_limit = 0;
     loop {
         let sent_limit = AtomicU64::new(open_limit);
-        let mut call = adjust(client.call(&request, target).timeout(Some(patience.remaining())));
+        let current_node = AtomicU64::new(0);
+        let call = client.call(&request, target).reporting(&current_node);
+        let mut call = adjust(call.timeout(Some(patience.remaining())));
         if is_change {
             call = call.changes_something().named(None, open_limit != 0).following(&sent_limit);
         }
         let answer = tokio::select! {
             answer = call.run() => answer,
             error = death_of(client, target) => Err(error),
+            node = Box::pin(successor_of(client, group, &current_node, successor_pause)), if is_prompt => {
+                open_limit = sent_limit.load(Ordering::Relaxed);
+                target = Target::Node(node);
+                // If two nodes each claim the group, one of them must get the time to answer.
+                successor_pause *= 2;
+                continue;
+            }
         };
         if matches!(answer, Err(ClientError::Unknown { .. } | ClientError::Unreachable { .. })) {
             open_limit = sent_limit.load(Ordering::Relaxed);

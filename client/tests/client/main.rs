@@ -5,6 +5,7 @@
 
 mod changes;
 mod connections;
+mod groups;
 mod node_changes;
 mod protocol;
 mod requests;

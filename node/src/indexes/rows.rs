@@ -22,7 +22,7 @@ use crate::handle::header;
 /// The rows in the first round of a query. Most queries need no other.
 pub(super) const ROUND_FIRST: usize = 128;
 /// The fewest rows in a round. Later pages begin with this, because a page has room for only a few
-/// long rows, and replicas would read the others from their disks in vain.
+/// long rows, and replicas would read the others from their disks for nothing.
 pub(super) const ROUND_MIN: usize = 8;
 const ROUND_MAX: usize = 256;
 /// How many long rows are read concurrently.

@@ -234,7 +234,7 @@ impl Clients {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "the broker has not answered".to_owned(),
         };
-        // As Kafka's clients do after an error, it asks anew who leads each partition.
+        // As Kafka's clients do after an error, it looks up the leader of each partition again.
         producers.clear();
         Err(Failure::Error(failure))
     }

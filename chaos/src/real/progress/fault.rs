@@ -49,6 +49,11 @@ impl Fault {
         Duration::from_secs(if self.silences() { 1 } else { 3 }) + ROUND_TRIPS_MAX * round_trip
     }
 
+    /// The same when a fault has ended, and the node returns.
+    pub(super) fn bound_of_return(round_trip: Duration) -> Duration {
+        Duration::from_secs(3) + ROUND_TRIPS_MAX * round_trip
+    }
+
     pub(super) fn begin(self, cluster: &mut Cluster, victim: usize) -> Result<(), HarnessError> {
         let next = (victim + 1) % cluster.len();
         match self {

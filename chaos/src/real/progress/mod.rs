@@ -3,7 +3,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `rig.rs` | one cluster, which goes through the faults one after the other |
+//! | `rig.rs` | one cluster, which goes through each fault in turn |
 //! | `fault.rs` | the faults, and their bounds |
 //! | `kind.rs` | the kinds of requests |
 //! | `clients.rs`, `http.rs` | make one attempt at a request |

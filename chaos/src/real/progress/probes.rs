@@ -20,14 +20,15 @@ const RETRY: Duration = Duration::from_millis(20);
 /// How many failed attempts a wait describes.
 const NOTES_MAX: usize = 10;
 
+/// How long a request of each kind may take.
+type Bound<'a> = &'a dyn Fn(Kind) -> Duration;
+
 /// See the module documentation.
 pub(super) struct Probes<'a> {
     pub(super) clients: Clients,
     pub(super) clock: Clock,
     /// How many rounds each client of [`ROUNDS`] has begun in this cluster.
     pub(super) rounds: &'a [Cell<u32>; ROUNDS.len()],
-    /// How long a request of each kind may take.
-    pub(super) bound: &'a dyn Fn(Kind) -> Duration,
 }
 
 impl Probes<'_> {
@@ -36,7 +37,7 @@ impl Probes<'_> {
         let first_round = |client: usize| async move {
             let number = self.next_number(client);
             for &kind in ROUNDS[client] {
-                let wait = self.request(kind, number, PATIENCE).await;
+                let wait = self.request(kind, number, PATIENCE, PATIENCE).await;
                 if wait.to_us.is_none() {
                     let what = format!("{} before the fault: {:?}", wait.what, wait.notes);
                     return Err(HarnessError::Patience(what));
@@ -48,20 +49,20 @@ impl Probes<'_> {
     }
 
     /// Begins requests for this long, and then waits until each has succeeded or outlasted its bound.
-    pub(super) async fn work(&self, duration: Duration) -> Vec<(Kind, Wait)> {
+    pub(super) async fn work(&self, duration: Duration, bound: Bound<'_>) -> Vec<(Kind, Wait)> {
         let until_us = self.clock.now_us() + micros(duration);
-        let clients = (0..ROUNDS.len()).map(|client| self.repeat(client, until_us));
+        let clients = (0..ROUNDS.len()).map(|client| self.repeat(client, until_us, bound));
         join_all(clients).await.into_iter().flatten().collect()
     }
 
-    async fn repeat(&self, client: usize, until_us: u64) -> Vec<(Kind, Wait)> {
+    async fn repeat(&self, client: usize, until_us: u64, bound: Bound<'_>) -> Vec<(Kind, Wait)> {
         let mut waits = Vec::new();
         loop {
             let number = self.next_number(client);
             for &kind in ROUNDS[client] {
                 let Some(left_us) = until_us.checked_sub(self.clock.now_us()) else { return waits };
-                let patience = Duration::from_micros(left_us) + (self.bound)(kind);
-                let wait = self.request(kind, number, patience).await;
+                let patience = Duration::from_micros(left_us) + bound(kind);
+                let wait = self.request(kind, number, bound(kind), patience).await;
                 let has_failed = wait.to_us.is_none();
                 waits.push((kind, wait));
                 if has_failed {
@@ -81,7 +82,7 @@ impl Probes<'_> {
     }
 
     /// Makes attempts until one succeeds. A wait without an end has outlasted `patience`.
-    async fn request(&self, kind: Kind, number: u32, patience: Duration) -> Wait {
+    async fn request(&self, kind: Kind, number: u32, bound: Duration, patience: Duration) -> Wait {
         let from_us = self.clock.now_us();
         let mut notes = Vec::new();
         let attempts = Box::pin(async {
@@ -101,7 +102,7 @@ impl Probes<'_> {
             node: self.clients.first_node(kind, number),
             from_us,
             to_us: has_succeeded.then(|| self.clock.now_us()),
-            bound_us: micros((self.bound)(kind)),
+            bound_us: micros(bound),
             notes,
         }
     }

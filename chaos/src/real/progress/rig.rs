@@ -1,4 +1,4 @@
-//! [`Rig`]: one cluster, which goes through the faults one after the other.
+//! [`Rig`]: one cluster, which goes through each fault in turn.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,7 +26,7 @@ const NODES: u16 = 3;
 const CALM: Duration = Duration::from_millis(300);
 /// Requests begin for this much longer than the bound of the fault.
 const MARGIN: Duration = Duration::from_millis(500);
-/// How long they begin after the fault, since the node's return must not hold anything up either.
+/// How long they begin after the fault, since the node's return has a bound too.
 const AFTERMATH: Duration = Duration::from_millis(1_500);
 /// G26 gives more time to a node that was slow this recently, so no fault hits such a node.
 const REST: Duration = Duration::from_secs(15);
@@ -96,12 +96,8 @@ impl<'a> Rig<'a> {
             let victim = turn % nodes.len();
             self.clock.until(rested_at_us[victim]).await;
             wait_until_well(&client, &nodes).await?;
-            let bound = |kind: Kind| {
-                let failover = if fault.silences() { kind.failover() } else { Duration::ZERO };
-                settings.bounds_times * (fault.bound(settings.round_trip) + failover)
-            };
             let clients = Box::pin(self.connect(config.clone(), victim)).await?;
-            let probes = Probes { clients, clock: self.clock, rounds: &rounds, bound: &bound };
+            let probes = Probes { clients, clock: self.clock, rounds: &rounds };
             probes.warm_up().await?;
             Box::pin(self.try_one(fault, victim, &probes)).await?;
             rested_at_us[victim] = self.clock.now_us() + micros(REST);
@@ -128,20 +124,23 @@ impl<'a> Rig<'a> {
         self.cluster.recorder.say(&note);
         self.outcome.begin(fault);
         let bound = fault.bound(round_trip);
+        let times = self.settings.bounds_times;
+        let failover = |kind: Kind| if fault.silences() { kind.failover() } else { Duration::ZERO };
+        let during = |kind: Kind| times * (bound + failover(kind));
         let beginning = async {
             sleep(CALM).await;
             fault.begin(&mut self.cluster, victim)
         };
-        let (waits, begun) = join(probes.work(CALM + bound + MARGIN), beginning).await;
+        let (waits, begun) = join(probes.work(CALM + bound + MARGIN, &during), beginning).await;
         begun?;
         self.outcome.judge(waits, self.clock.now_us(), &note);
         if fault == Fault::StalledDisk {
-            self.expect_readiness(victim, 503, self.settings.bounds_times * bound, &note).await;
+            self.expect_readiness(victim, 503, times * bound, &note).await;
         }
 
         self.cluster.heal()?;
         let note = format!("{note}; after the fault has ended");
-        let waits = probes.work(AFTERMATH).await;
+        let waits = probes.work(AFTERMATH, &|_| times * Fault::bound_of_return(round_trip)).await;
         self.outcome.judge(waits, self.clock.now_us(), &note);
         self.expect_readiness(victim, 200, PATIENCE, &note).await;
         Ok(())

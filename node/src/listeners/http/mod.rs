@@ -121,7 +121,7 @@ impl HttpListener {
                 let (tls, credentials) = &mut *locked;
                 Some(tls.acceptor(credentials))
             };
-            // Without connections too, so that the health tells of a renewed certificate.
+            // Without connections too, so that the health reports a renewed certificate.
             let reload = async {
                 while acceptor().is_some() {
                     tokio::time::sleep(Duration::from_millis(tls::RELOAD_MS)).await;
