@@ -11,6 +11,7 @@ consumer = Consumer({
     "auto.offset.reset": "earliest",
     # If this program dies, the others of its group take over after 6 seconds.
     "session.timeout.ms": 6000,
+    "heartbeat.interval.ms": 1000,
 })
 consumer.subscribe([topic])
 try:

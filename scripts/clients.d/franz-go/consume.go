@@ -21,6 +21,7 @@ func main() {
 		kgo.ConsumerGroup(group),
 		// If this program dies, the others of its group take over after 6 seconds.
 		kgo.SessionTimeout(6*time.Second),
+		kgo.HeartbeatInterval(time.Second),
 	)
 	if err != nil {
 		log.Fatal(err)

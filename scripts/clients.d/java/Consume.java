@@ -13,6 +13,7 @@ class Consume {
         settings.put("auto.offset.reset", "earliest");
         // If this program dies, the others of its group take over after 6 seconds.
         settings.put("session.timeout.ms", 6000);
+        settings.put("heartbeat.interval.ms", 1000);
         var text = new StringDeserializer();
         var main = Thread.currentThread();
         try (var consumer = new KafkaConsumer<>(settings, text, text)) {

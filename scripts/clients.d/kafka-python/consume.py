@@ -12,6 +12,7 @@ consumer = KafkaConsumer(
     auto_offset_reset="earliest",
     # If this program dies, the others of its group take over after 6 seconds.
     session_timeout_ms=6000,
+    heartbeat_interval_ms=1000,
 )
 try:
     for record in consumer:

@@ -110,12 +110,6 @@ fn every_checker_has_work_while_disks_are_replaced() {
 
 #[test]
 fn topics_keep_their_records_and_no_read_shows_a_part_of_a_transfer() {
-    let mut tally = check::Tally::default();
-    for seed in 1..=5 {
-        tally.add(
-            &check::judge(&passes(&settings(seed, Profile::Topics, 4, 10, 200)).history).tally,
-        );
-    }
     let subjects = [
         ("topics", "repeated records, once"),
         ("topics", "batches in order"),
@@ -129,6 +123,15 @@ fn topics_keep_their_records_and_no_read_shows_a_part_of_a_transfer() {
         ("appends", "banks in reads"),
         ("ring", "switches"),
     ];
+    let mut tally = check::Tally::default();
+    for seed in 1..=15 {
+        let run = passes(&settings(seed, Profile::Topics, 4, 10, 200));
+        tally.add(&check::judge(&run.history).tally);
+        // Few runs judge a deletion, and every change of the core's timing changes which do.
+        if 5 <= seed && subjects.iter().all(|(checker, it)| 0 < tally.judged(checker, it)) {
+            break;
+        }
+    }
     for (checker, subject) in subjects {
         assert!(0 < tally.judged(checker, subject), "{subject}\n{tally}");
     }

@@ -17,6 +17,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .set("auto.offset.reset", "earliest")
         // If this program dies, the others of its group take over after 6 seconds.
         .set("session.timeout.ms", "6000")
+        .set("heartbeat.interval.ms", "1000")
         .create()?;
     consumer.subscribe(&[&topic])?;
     loop {
