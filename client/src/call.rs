@@ -63,7 +63,7 @@ pub(crate) struct Call<'a> {
     /// See [`Self::reporting`].
     current_node: Option<&'a AtomicU64>,
     attempts: u32,
-    asked: Option<NodeId>,
+    asked: NodeId,
     variation: Variation,
 }
 
@@ -81,7 +81,7 @@ impl Inner {
             open_limit: None,
             current_node: None,
             attempts: 0,
-            asked: None,
+            asked: NodeId::default(),
             variation: Variation::default(),
         }
     }
@@ -143,7 +143,7 @@ impl<'a> Call<'a> {
 
     /// The last node that was asked.
     pub(crate) fn asked(&self) -> NodeId {
-        self.asked.unwrap_or_default()
+        self.asked
     }
 
     /// The error for a response of the wrong kind.
@@ -167,11 +167,11 @@ impl<'a> Call<'a> {
             Ok((_, Err(_))) => return Err(ClientError::Closed),
             Err(_) => Event::Aborted("too many requests of this client are in flight".to_owned()),
         });
-        let mut asked = None;
+        let mut asked = NodeId::default();
         let result = loop {
             action = match action {
                 Action::Connect(node) => {
-                    asked = Some(node);
+                    asked = node;
                     if let Some(current_node) = self.current_node {
                         current_node.store(node.0, Ordering::Relaxed);
                     }
