@@ -94,7 +94,11 @@ async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
     // Once the last one has an event, all others have had their turn.
     let mut last = stalled.pop().unwrap();
     // While it waits for that, it gets only its cursor.
-    while !in_time(last.lines.next_line()).await.unwrap().expect("an event").contains("\"key\"") {}
+    let mut line = String::new();
+    while !line.contains("\"key\"") {
+        let next = in_time(last.lines.next_line()).await.unwrap();
+        line = next.unwrap_or_else(|| panic!("the stream ended without an event, after {line}"));
+    }
 
     // The first ones may have been cut off by now, after a minute without reading.
     let latest = stalled.split_off(stalled.len() - 2);

@@ -247,7 +247,7 @@ fn a_write_that_was_held_up_before_its_first_stamp_does_not_happen() {
         let mut rig = three();
         let header = Header { attempt: 1, timeout_ms: 3000, ..rig.header() };
         let id = rig.send(header, put_at("k", "old", Some(level)));
-        rig.pass(1600);
+        rig.pass_with_pings(1600);
         assert_eq!(code_of(rig.answer(id).expect("it is refused")), code);
     }
 }

@@ -390,7 +390,7 @@ fn failed_cuts_are_tried_again_as_soon_as_a_node_is_back() {
     // Refuses all requests about logs for a moment. Returns whether there were any.
     let refuse = |rig: &mut Rig| {
         rig.tell_time(2, 0);
-        rig.pass(10);
+        rig.pass_with_pings(10);
         let mut is_asked = false;
         for output in std::mem::take(&mut rig.outputs) {
             if let Output::Peer { to, message: PeerMessage::Logs { op, .. } } = output {

@@ -238,6 +238,15 @@ impl Rig {
         self.now = Now { mono: end, wall_ms: self.now.wall_ms + passed };
     }
 
+    /// Like [`Self::pass`], while the connected peers answer pings, so that none of them is ailing.
+    pub(super) fn pass_with_pings(&mut self, ms: u64) {
+        for passed in (0..ms).step_by(100) {
+            let kernel = &mut self.core.kernel;
+            kernel.cluster.members().for_each(|node| kernel.membership.handle_answer(node));
+            self.pass(100.min(ms - passed));
+        }
+    }
+
     /// Connects a peer, which reports its time.
     pub(super) fn connect(&mut self, node: u64) {
         self.input(Input::PeerConnected { peer: NodeId(node), address: None, formats: FORMATS });
