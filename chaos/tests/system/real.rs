@@ -15,14 +15,14 @@ use starling_sim::check::judge;
 /// The tier `system` leaves these to the tier `soak`.
 mod soak {
     #[test]
-    fn every_guarantee_is_kept_for_a_minute_on_five_nodes() {
-        super::every_guarantee_is_kept_for_a_minute(1, 5);
+    fn every_guarantee_is_kept_on_five_nodes() {
+        super::every_guarantee_is_kept(1, 5);
     }
 }
 
 #[test]
-fn every_guarantee_is_kept_for_a_minute_on_three_nodes() {
-    every_guarantee_is_kept_for_a_minute(73_100, 3);
+fn every_guarantee_is_kept_on_three_nodes() {
+    every_guarantee_is_kept(73_100, 3);
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn every_guarantee_is_kept_while_nodes_come_and_go() {
     assert!(3 < verdict.history.nodes.len(), "{}", verdict.summary());
 }
 
-fn every_guarantee_is_kept_for_a_minute(seed: u64, nodes: u16) {
+fn every_guarantee_is_kept(seed: u64, nodes: u16) {
     let kinds = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock, Kind::Wipe];
     let workloads = [
         WorkloadKind::Register,
@@ -60,7 +60,10 @@ fn every_guarantee_is_kept_for_a_minute(seed: u64, nodes: u16) {
         WorkloadKind::Kafka,
         WorkloadKind::Transfers,
     ];
-    let verdict = keeps_every_guarantee(&settings(seed, nodes, &workloads, &kinds));
+    // Transfers succeed only while a majority is connected, and the faults leave little such time.
+    let duration = Duration::from_secs(150);
+    let verdict =
+        keeps_every_guarantee(&Settings { duration, ..settings(seed, nodes, &workloads, &kinds) });
     assert!(1_000 < verdict.history.operations.len(), "{}", verdict.summary());
     let tally = judge(&verdict.history).tally;
     assert!(1_000 < tally.judged("topics", "offsets"), "{tally}");
