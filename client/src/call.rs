@@ -414,7 +414,7 @@ impl Driver<'_> {
         let request = self.request;
         let deadline = self.deadline;
         let usual_time = connection.usual_time();
-        let progress = connection.progress();
+        let progress = connection.work();
         let Action::Send { header, mut wake_at } =
             self.handle(Event::Connected { usual_time, progress })
         else {
@@ -438,7 +438,7 @@ impl Driver<'_> {
                 event = &mut hedge => event,
                 () = sleep_until(client.origin.absolute(wake_at)) => {
                     let sent = sent.load(Ordering::Relaxed);
-                    Event::Timeout { sent, progress: connection.progress() }
+                    Event::Timeout { sent, progress: connection.work() }
                 }
             };
             wake_at = match self.handle(event) {

@@ -71,6 +71,8 @@ struct Shared {
     pending: Mutex<Pending>,
     /// Counts received data, to tell a slow node from a silent one.
     heard: AtomicU64,
+    /// The same without the answers that a node gives even if it is cut off from the cluster.
+    worked: AtomicU64,
     /// The mean time of the latest answers, in microseconds.
     usual_us: AtomicU64,
     /// Why the connection ended, if not closed by this side: closing it hides the reason.
@@ -78,6 +80,13 @@ struct Shared {
 }
 
 impl Shared {
+    fn hear(&self, is_work: bool) {
+        self.heard.fetch_add(1, Ordering::Relaxed);
+        if is_work {
+            self.worked.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     fn pending(&self) -> MutexGuard<'_, Pending> {
         self.pending.lock().expect("nothing panics while it holds this lock")
     }
@@ -180,7 +189,15 @@ impl NodeConnection {
     /// Changes while the node shows activity: it sends something, or accepts pieces of a large
     /// request.
     pub(crate) fn progress(&self) -> (u64, u64) {
-        let heard = self.shared.heard.load(Ordering::Relaxed);
+        self.with_upload(self.shared.heard.load(Ordering::Relaxed))
+    }
+
+    /// Like [`Self::progress`], but changes only while the node gets work done.
+    pub(crate) fn work(&self) -> (u64, u64) {
+        self.with_upload(self.shared.worked.load(Ordering::Relaxed))
+    }
+
+    fn with_upload(&self, heard: u64) -> (u64, u64) {
         match &self.link {
             Link::Quic { quic, outbox, .. } if outbox.is_uploading() => {
                 (heard, quic.stats().frame_rx.acks)
@@ -250,7 +267,7 @@ impl NodeConnection {
             Link::Local(local) => {
                 sent.store(true, Ordering::Relaxed);
                 let response = local.request(*header, request.clone()).await;
-                self.shared.heard.fetch_add(1, Ordering::Relaxed);
+                self.shared.hear(response.as_ref().is_none_or(takes_work));
                 response.ok_or(NoAnswer::Lost)
             }
         }
@@ -351,9 +368,13 @@ async fn read_answers(shared: Arc<Shared>, quic: Connection, stream: RecvStream)
 
 async fn deliver_all(shared: &Shared, reader: &mut FrameReader) -> Result<Infallible, String> {
     while reader.read().await.map_err(|error| error.to_string())? {
-        shared.heard.fetch_add(1, Ordering::Relaxed);
+        let mut is_partial = true;
         while let Some(frame) = reader.next_frame().map_err(|error| error.to_string())? {
             deliver(shared, frame)?;
+            is_partial = false;
+        }
+        if is_partial {
+            shared.hear(true);
         }
     }
     Err("the node closed the stream".to_owned())
@@ -365,9 +386,7 @@ async fn accept_large(shared: Arc<Shared>, quic: Connection, budget: LargeFrameB
     while let Ok(mut stream) = quic.accept_uni().await {
         let (shared, quic, budget) = (shared.clone(), quic.clone(), budget.clone());
         tokio::spawn(async move {
-            let arrived = || {
-                shared.heard.fetch_add(1, Ordering::Relaxed);
-            };
+            let arrived = || shared.hear(true);
             let large = match LargeFrameHead::read(&mut stream).await {
                 Ok(head) => head.read_body(&mut stream, &budget, arrived).await,
                 Err(error) => Err(error),
@@ -389,13 +408,26 @@ fn deliver(shared: &Shared, frame: Frame<'_>) -> Result<(), String> {
     if frame.kind != FrameKind::Response {
         return Err(format!("unexpected frame of kind {:?}", frame.kind));
     }
-    shared.heard.fetch_add(1, Ordering::Relaxed);
     // Skip decoding if nobody waits for the response.
-    let Some(asker) = shared.pending().take(frame.id) else { return Ok(()) };
+    let Some(asker) = shared.pending().take(frame.id) else {
+        shared.hear(true);
+        return Ok(());
+    };
     let response = codec::decode(frame.body).map_err(|error| error.to_string())?;
+    shared.hear(takes_work(&response));
     // The caller may have gone just now.
     let _ = asker.send(response);
     Ok(())
+}
+
+/// Whether a response shows that its node works. A node that is cut off from the cluster still
+/// describes it and refuses requests, while those that it has taken wait in vain.
+fn takes_work(response: &Response) -> bool {
+    match response {
+        Response::Topology(_) => false,
+        Response::Error(error) => error.code != ErrorCode::NotReady,
+        _ => true,
+    }
 }
 
 #[cfg(test)]

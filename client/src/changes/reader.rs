@@ -63,6 +63,15 @@ pub(super) struct Source {
     pub(super) messages: mpsc::Sender<Message>,
 }
 
+impl Source {
+    /// Whether the client runs within the node, and the cluster has no other. Such a node cannot have
+    /// died unnoticed. If it is slow, subscribing again would only repeat its work.
+    fn is_own_and_only_node(&self) -> bool {
+        let routing = self.client.routing();
+        routing.local() == Some(self.node) && routing.members().all(|it| it == self.node)
+    }
+}
+
 /// See the module documentation. The stream ends when this is dropped.
 #[derive(Debug)]
 pub(super) struct Reader {
@@ -83,9 +92,15 @@ impl Reader {
     pub(super) fn start(source: Source, request: LogRequest, rounds: u32) -> Self {
         let arrived = Arc::new(AtomicU64::new(0));
         let counter = arrived.clone();
-        let silence = source.client.config.silence_timeout * (1 << rounds.min(DOUBLINGS_MAX));
+        let silence = source.client.config.silence_timeout;
+        let is_only_choice = source.is_own_and_only_node();
+        let doublings = if is_only_choice { DOUBLINGS_MAX } else { rounds.min(DOUBLINGS_MAX) };
         let task = tokio::spawn(async move {
-            if let Err(problem) = read(&source, request, silence, &counter).await {
+            let ended = tokio::select! {
+                ended = read(&source, request, silence * (1 << doublings), &counter) => ended,
+                () = report_life(&counter, silence), if is_only_choice => Ok(()),
+            };
+            if let Err(problem) = ended {
                 // If the subscription is gone, nobody has to know.
                 let _ =
                     source.messages.send(Message::Lost { stream: source.stream, problem }).await;
@@ -141,6 +156,14 @@ async fn read(
         if is_last || sent.is_err() {
             return Ok(());
         }
+    }
+}
+
+/// Counts a sign of life at each interval, for ever.
+async fn report_life(arrived: &AtomicU64, interval: Duration) {
+    loop {
+        sleep(interval).await;
+        arrived.fetch_add(1, Ordering::Relaxed);
     }
 }
 

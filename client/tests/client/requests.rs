@@ -171,6 +171,26 @@ async fn a_call_that_waits_for_its_turn_has_done_nothing() {
 }
 
 #[tokio::test]
+async fn a_node_that_only_describes_the_cluster_is_left_for_another() {
+    let mut cluster = Cluster::start(3, 3);
+    let client = cluster.connect().await;
+    let get = tokio::spawn(client.keyspace("k").get("key").send());
+    let unanswered = cluster.asked().await;
+    let describing = async {
+        loop {
+            client.topology_of(NodeId(unanswered.node)).await.unwrap();
+        }
+    };
+    let repeated = tokio::select! {
+        asked = cluster.asked() => asked,
+        () = describing => unreachable!(),
+    };
+    assert_ne!(repeated.node, unanswered.node);
+    repeated.answer(&value(1, b"value"));
+    assert!(soon(get).await.unwrap().unwrap().is_some());
+}
+
+#[tokio::test]
 async fn a_silent_node_is_left_for_another() {
     let mut cluster = Cluster::start(2, 2);
     let mut config = cluster.config();

@@ -53,6 +53,7 @@ pub use logs::{cuts, log_link, tombstones};
 use peer::PeerMessage;
 pub use repair::{anti_entropy, bootstrap, handoff};
 pub use requests::{producers, reads, writes};
+pub use runtime::ailment::Ailment;
 use runtime::flights::FlightIds;
 use runtime::kernel::{Kernel, Phase};
 pub use topology::cluster::Cluster;
@@ -232,10 +233,20 @@ impl Core {
         self.kernel.membership.is_reachable(node)
     }
 
-    /// Whether a member has fallen silent, or its disk is slow or stalled. Such a member gets a duty only
-    /// if no other member can take it.
-    pub fn is_ailing(&self, node: NodeId) -> bool {
-        self.kernel.is_ailing(node)
+    /// What is wrong with a member, if anything. Such a member gets a duty only if no healthier member
+    /// can take it.
+    pub fn ailment(&self, node: NodeId) -> Option<Ailment> {
+        self.kernel.ailment(node)
+    }
+
+    /// Says whether this node refuses all clients. If it does, other members take its duties.
+    pub fn set_closed(&mut self, is_closed: bool) {
+        self.kernel.is_closed = is_closed;
+    }
+
+    /// Whether a majority of the members is silent or unreachable.
+    pub fn is_cut_off(&self) -> bool {
+        self.kernel.is_cut_off
     }
 
     /// Whether a member says that its disk has stalled.

@@ -198,7 +198,7 @@ impl Access {
     pub(crate) fn new(config: AccessConfig, needs_passwords: bool, secret: u64) -> Self {
         let (decoy_key, known, tokens, logins) = Default::default();
         let (changed, _) = watch::channel(());
-        let requirement = Requirement::new(changed.clone());
+        let requirement = Requirement::new(changed.clone(), config.enabled);
         Self {
             config,
             needs_passwords,

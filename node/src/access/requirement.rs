@@ -21,16 +21,23 @@ pub(crate) struct Requirement {
     known: watch::Sender<Option<Logins>>,
     /// Makes open streams check their rights again.
     changed: watch::Sender<()>,
+    /// This node has `access.enabled`.
+    has_logins: bool,
 }
 
 impl Requirement {
-    pub(super) fn new(changed: watch::Sender<()>) -> Self {
-        Self { known: watch::Sender::new(None), changed }
+    pub(super) fn new(changed: watch::Sender<()>, has_logins: bool) -> Self {
+        Self { known: watch::Sender::new(None), changed, has_logins }
     }
 
     /// `None` while the node does not know it.
     pub(crate) fn get(&self) -> Option<Logins> {
         *self.known.borrow()
+    }
+
+    /// Whether the cluster requires logins, and this node lacks them.
+    pub(crate) fn is_unmet(&self) -> bool {
+        !self.has_logins && self.get().is_some_and(|logins| logins.are_required)
     }
 
     /// Takes over what the core knows.

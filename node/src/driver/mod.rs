@@ -136,6 +136,7 @@ impl State {
     /// Brings the snapshot and the requirement of logins up to date.
     fn publish(&mut self) {
         self.requirement.follow(&self.core);
+        self.core.set_closed(self.requirement.is_unmet());
         self.publisher.update(&self.core, std::mem::take(&mut self.members_may_differ));
     }
 }

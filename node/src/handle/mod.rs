@@ -354,6 +354,18 @@ impl Handle {
         snapshots.wait_for(|snapshot| condition(snapshot)).await.ok().map(drop)
     }
 
+    /// Waits until this node has been cut off from the cluster for a moment. A shorter silence of its
+    /// peers is no reason to send a client away.
+    pub(crate) async fn until_cut_off(&self) {
+        const MOMENT: Duration = Duration::from_millis(200);
+        while self.until(|it| it.is_cut_off).await.is_some() {
+            if tokio::time::timeout(MOMENT, self.until(|it| !it.is_cut_off)).await.is_err() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     pub(crate) async fn metrics(&self) -> Option<Metrics> {
         let metrics = self.query(Query::Metrics).await?;
         let users = self.access().users_status(self.mono());

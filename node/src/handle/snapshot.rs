@@ -9,7 +9,7 @@ use std::sync::Arc;
 use starling_clock::{DiskId, NodeId, Stamp};
 use starling_core::disks::Stage;
 use starling_core::format::Features;
-use starling_core::{Core, Keyspace, Keyspaces};
+use starling_core::{Ailment, Core, Keyspace, Keyspaces};
 use starling_ring::{Partition, RoutingTable};
 use tokio::sync::watch;
 
@@ -39,6 +39,8 @@ pub(crate) struct Snapshot {
     pub(crate) is_confirmed: bool,
     /// See [`Core::has_given_up_duties`].
     pub(crate) has_given_up_duties: bool,
+    /// See [`Core::is_cut_off`].
+    pub(crate) is_cut_off: bool,
     /// The data format that the cluster uses.
     pub(crate) format: u32,
     /// The same, unless it may be about to rise.
@@ -66,8 +68,8 @@ pub(crate) struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberState {
     pub(crate) is_reachable: bool,
-    /// See [`Core::is_ailing`].
-    pub(crate) is_ailing: bool,
+    /// See [`Core::ailment`].
+    pub(crate) ailment: Option<Ailment>,
     /// Its disk has everything that it should have.
     pub(crate) is_complete: bool,
     /// Its disk is not its first one.
@@ -80,7 +82,7 @@ impl MemberState {
         let disk = core.disks().table().get(node);
         Self {
             is_reachable: core.is_reachable(node),
-            is_ailing: core.is_ailing(node),
+            ailment: core.ailment(node),
             is_complete: disk.is_some_and(|disk| disk.stage == Stage::Complete),
             is_replaced: disk.is_some_and(|disk| 1 < disk.generation),
             disk: disk.map(|installed| installed.disk),
@@ -116,6 +118,7 @@ impl Snapshot {
             knows_all_keyspaces: core.knows_all_keyspaces(),
             is_confirmed: core.is_confirmed(),
             has_given_up_duties: core.has_given_up_duties(),
+            is_cut_off: core.is_cut_off(),
             format: core.formats().cluster,
             settled_format: settled_format(core),
             ring_digest: cluster.digest(),
@@ -137,6 +140,7 @@ impl Snapshot {
             && self.knows_all_keyspaces == core.knows_all_keyspaces()
             && self.is_confirmed == core.is_confirmed()
             && self.has_given_up_duties == core.has_given_up_duties()
+            && self.is_cut_off == core.is_cut_off()
             && self.members.iter().all(is_current)
             && self.keyspaces.iter().eq(core.keyspaces().iter())
     }
@@ -149,6 +153,15 @@ impl Snapshot {
     pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
         let at = self.members.binary_search_by_key(&node, |member| member.node).ok()?;
         Some(&self.members[at])
+    }
+
+    /// Whether this node is cut off from the cluster, and from a majority of a partition's replicas.
+    pub(crate) fn is_cut_off_from(&self, keyspace: &Keyspace, partition: u32) -> bool {
+        let is_heard =
+            |it: &&Member| it.state.is_reachable && it.state.ailment != Some(Ailment::Silent);
+        let homes = self.homes(keyspace, partition);
+        let heard = homes.iter().filter_map(|&node| self.member(node)).filter(is_heard).count();
+        self.is_cut_off && 2 * heard <= homes.len()
     }
 
     /// The home replicas of a keyspace's partition, preferred one first.
@@ -169,6 +182,7 @@ struct Revision {
     ring: u64,
     disks: u64,
     keyspaces: Stamp,
+    is_cut_off: bool,
     format: u32,
     has_learned_keyspaces: bool,
     is_complete: bool,
@@ -180,6 +194,7 @@ impl Revision {
             ring: core.cluster().digest(),
             disks: core.disks().table().revision(),
             keyspaces: core.keyspaces_stamp(),
+            is_cut_off: core.is_cut_off(),
             format: core.formats().cluster,
             has_learned_keyspaces: core.has_learned_keyspaces(),
             is_complete: core.disks().is_complete(),

@@ -43,6 +43,7 @@ use starling_client::{
     ChangeStream, Changes, Client, ClientError, ErrorCode, HybridTime, Keyspace, Level, Start,
     WireError,
 };
+use starling_core::Refusal;
 use starling_core::keyspaces::IndexSpec;
 use starling_storage::json::Field;
 use starling_wire::{Request, Response};
@@ -162,6 +163,7 @@ impl Service {
                 biased;
                 answer = requests::answer(self, &keyspace, request, timeout) => answer,
                 Some(()) = stalled => Err(refused(late, STALLED)),
+                () = self.context.handle.until_cut_off() => Err(refused(late, Refusal::CutOff.to_string())),
             }
         };
         let answer = attempt.carry_out(Box::pin(work));

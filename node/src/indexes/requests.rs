@@ -8,8 +8,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use starling_client::{
     ClientError, Durability, ErrorCode, KeyspaceDefinition, KeyspaceSettings, LogRetention, Start,
 };
-use starling_core::Keyspace;
 use starling_core::keyspaces::IndexSpec;
+use starling_core::{Keyspace, Refusal};
 use starling_wire::{
     EraseRequest, Freshness, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX,
     Request,
@@ -44,6 +44,9 @@ pub(super) async fn answer(
     }
     if snapshot.has_given_up_duties {
         return Err(refused(ErrorCode::NotReady, STALLED));
+    }
+    if snapshot.is_cut_off {
+        return Err(ClientError::Refused(Refusal::CutOff.into()));
     }
     let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
     let mut specs = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec);

@@ -48,6 +48,6 @@ fn is_first(snapshot: &Snapshot, source: &Keyspace, partition: u32) -> bool {
     let homes = snapshot.homes(source, partition).iter().filter_map(|node| snapshot.member(*node));
     let first = homes
         .filter(|it| it.state.is_reachable)
-        .min_by_key(|it| (!it.state.is_complete, it.state.is_ailing));
+        .min_by_key(|it| (!it.state.is_complete, it.state.ailment));
     first.is_some_and(|it| it.node == snapshot.node)
 }

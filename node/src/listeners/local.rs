@@ -179,7 +179,8 @@ impl LocalNode for Local {
             return snapshot.has_given_up_duties;
         }
         // To a node that is cut off, all others seem silent.
-        snapshot.knows_all_keyspaces && snapshot.member(node).is_some_and(|it| it.state.is_ailing)
+        let can_tell = snapshot.knows_all_keyspaces && !snapshot.is_cut_off;
+        can_tell && snapshot.member(node).is_some_and(|it| it.state.ailment.is_some())
     }
 
     fn authorize(&self, request: &Request) -> Result<(), WireError> {

@@ -2,11 +2,16 @@
 
 use starling_clock::NodeId;
 use starling_core::peer::PeerMessage;
+use starling_sim::plan::{FaultKind, Shape};
 use starling_sim::trials::TRIALS;
 use starling_sim::{Script, check};
-use starling_wire::{Level, RingEdit, RingPhase};
+use starling_wire::codec::{Blob, Text};
+use starling_wire::{
+    ErrorCode, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Level, LogFrom, LogItem,
+    LogRequest, Request, Response, RingEdit, RingPhase,
+};
 
-use crate::support::{put, written};
+use crate::support::{code, put, written};
 
 /// Runs a trial with these seeds, which go through its faults at each distance.
 fn passes(name: &str, seeds: std::ops::Range<u64>) {
@@ -50,6 +55,65 @@ fn no_node_gives_up_its_duties_if_a_majority_of_the_disks_is_slow() {
     world.run_ms(500);
     assert!(world.core(1).is_stalled(NodeId(2)) && world.core(1).is_stalled(NodeId(3)));
     assert!(world.nodes().all(|id| !world.core(id).has_given_up_duties()));
+}
+
+#[test]
+fn a_node_that_is_cut_off_delivers_its_events_and_then_sends_its_consumers_away() {
+    let mut world = Script::new(4, 3);
+    written(put(&mut world, 1, b"key", b"value", Level::All));
+    let keyspace = world.core(1).keyspaces().get("default").unwrap().clone();
+    let request = LogRequest {
+        keyspace: keyspace.id.0,
+        partitions: (0..keyspace.partitions()).map(|it| (it, LogFrom::Earliest)).collect(),
+        prefix: Blob::default(),
+        action: None,
+        hidden: false,
+        watermarks: false,
+        follow: true,
+    };
+    let early = [1, 2].map(|id| world.subscribe_logs(id, request.clone()));
+    world.run_ms(1_000);
+    world.begin(FaultKind::Partition(Shape::Deaf(NodeId(1))));
+    world.run_ms(1_000);
+    let has_ended = |world: &Script, subscription| {
+        let last = world.log_items(subscription).last();
+        matches!(last, Some(LogItem::Error(error)) if error.code == ErrorCode::NotReady)
+    };
+    assert_eq!(early.map(|it| has_ended(&world, it)), [true, false]);
+
+    let late = world.subscribe_logs(1, request);
+    world.run_ms(1_000);
+    let has_event = |item: &LogItem| matches!(item, LogItem::Batches(batches) if batches.iter().any(|it| !it.events.is_empty()));
+    assert!(world.log_items(late).iter().any(has_event) && has_ended(&world, late));
+}
+
+#[test]
+fn a_coordinator_that_is_cut_off_sends_joining_members_away() {
+    let mut world = Script::new(5, 3);
+    let join = Request::Group {
+        group: "readers".into(),
+        request: GroupRequest::Join {
+            member: Text::default(),
+            instance: None,
+            client: Text::default(),
+            kind: "test".into(),
+            protocols: vec![GroupProtocol { name: "any".into(), metadata: Blob::default() }].into(),
+            session_ms: 30_000,
+            rebalance_ms: 30_000,
+        },
+    };
+    let has_joined = |answer| matches!(answer, Response::Group(GroupResponse::Joined { .. }));
+    let coordinator = (1..=3).find(|&id| has_joined(world.ask(id, join.clone()))).unwrap();
+    // The second member waits until the first has joined again.
+    let second = world.send(coordinator, world.header(60_000), join.clone());
+    world.run_ms(1_000);
+    assert!(world.answer(second).is_none());
+
+    world.begin(FaultKind::Partition(Shape::Deaf(NodeId(coordinator))));
+    world.run_ms(1_000);
+    let moved = Response::Group(GroupResponse::Refused(GroupRefusal::Moved(None)));
+    assert_eq!(world.answer(second), Some(&moved));
+    assert_eq!(code(world.ask(coordinator, join)), ErrorCode::NotReady);
 }
 
 #[test]

@@ -134,6 +134,12 @@ impl Clients {
                 let group = self.client.group(format!("group-{}", number % GROUPS));
                 group.reset(KEYSPACE, &self.cursor).await?;
             }
+            Kind::Join => {
+                // With the name of an instance, a member takes its own place without waiting for
+                // the session of an earlier attempt to end.
+                let group = keyspace.group(format!("members-{}", number % GROUPS)).instance("only");
+                Box::pin(group.join_once(String::new())).await?;
+            }
             Kind::Erase => _ = keyspace.erase(row).await?,
             Kind::Alter => {
                 let setting = KeyspaceSetting::HistoryVersionsMax(Some(number + 1));

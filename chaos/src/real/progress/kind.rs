@@ -16,6 +16,8 @@ pub(super) enum Kind {
     /// A consumer that follows the keyspace receives the row.
     Follow,
     Commit,
+    /// A member joins a group, and gets its partitions.
+    Join,
     Erase,
     Alter,
     HttpPut,
@@ -27,13 +29,14 @@ pub(super) enum Kind {
 
 /// The rounds that the clients repeat, one client each. All requests of a round are about the same
 /// new row.
-pub(super) const ROUNDS: [&[Kind]; 12] = [
+pub(super) const ROUNDS: [&[Kind]; 13] = [
     &[Kind::Put, Kind::Get],
     &[Kind::Update],
     &[Kind::Append],
     &[Kind::Put, Kind::Query],
     &[Kind::Put, Kind::Follow],
     &[Kind::Commit],
+    &[Kind::Join],
     &[Kind::Put, Kind::Erase],
     &[Kind::Alter],
     &[Kind::HttpUpdate],
@@ -52,6 +55,7 @@ impl Kind {
             Self::Query => "a query",
             Self::Follow => "a consumer's event",
             Self::Commit => "a commit",
+            Self::Join => "a member's join",
             Self::Erase => "an erasure",
             Self::Alter => "a change of a keyspace",
             Self::HttpPut => "a put by HTTP",
@@ -67,7 +71,9 @@ impl Kind {
     pub(super) fn failover(self) -> Duration {
         match self {
             Self::Query => Duration::from_millis(500),
-            Self::Follow | Self::Commit | Self::Erase | Self::Alter => Duration::from_secs(1),
+            Self::Follow | Self::Commit | Self::Join | Self::Erase | Self::Alter => {
+                Duration::from_secs(1)
+            }
             Self::Produce => PRODUCER_TIMEOUT,
             // The library hedges requests for keys within moments, and HTTP goes to sound nodes.
             Self::Put
@@ -85,7 +91,7 @@ impl Kind {
     pub(super) fn pause(self) -> Duration {
         match self {
             // These make work for every node.
-            Self::Erase | Self::Alter => Duration::from_millis(300),
+            Self::Join | Self::Erase | Self::Alter => Duration::from_millis(300),
             // The next request of the round must find a row that was just written.
             Self::Put | Self::HttpPut => Duration::ZERO,
             _ => Duration::from_millis(100),

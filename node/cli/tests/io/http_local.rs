@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::harness::founders::Founders;
-use crate::harness::{Node, free_ports, in_time};
+use crate::harness::{Node, free_ports, in_time, signal, until};
 use crate::http::metrics;
-use crate::http_data::ask;
+use crate::http_data::{Answer, ask};
 use crate::http_semantics::start;
 
 const DEFAULT: &str = "/v1/keyspaces/default";
@@ -82,4 +84,22 @@ async fn a_node_coordinates_its_own_requests_and_follows_logs_that_only_others_h
     assert!((0..KEYS).all(|key| changes.contains(&format!("\"key\":\"{key}\""))), "{changes}");
     assert_eq!(count(node, QUIC_CLIENTS).await, 0);
     assert!(0 < count(&nodes[1], QUIC_CLIENTS).await + count(&nodes[2], QUIC_CLIENTS).await);
+}
+
+#[tokio::test]
+async fn a_node_that_is_cut_off_tells_its_consumers_and_members() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports::<3>());
+    let nodes = Founders::prepare(dir.path(), &ports).start_all();
+    let node = &nodes[0];
+    until(async || ask(node, &format!("PUT {DEFAULT}/keys/a"), &[], "1").await.0 == 200).await;
+    let mut changes = Answer::to(node.address, &format!("GET {DEFAULT}/changes"), &[], "").await;
+    let mut next_line = async || in_time(changes.lines.next_line()).await.unwrap().unwrap();
+    while !next_line().await.contains("\"key\"") {}
+
+    // The node itself has every partition, so none is lost for lack of a replica.
+    nodes[1..].iter().for_each(|other| signal(&other.child, Signal::STOP));
+    while !next_line().await.contains("\"lost\":[0,1,") {}
+    let join = "POST /v1/groups/readers/join?keyspace=default";
+    let (status, problem) = ask(node, join, &[], "").await;
+    assert!(503 <= status && problem.contains("majority"), "{status}: {problem}");
 }

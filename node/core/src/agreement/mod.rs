@@ -251,8 +251,11 @@ impl Agreement {
         let quorum = kernel.cluster.voters().clone();
         let mut proposal =
             Proposal::new(now, own, kernel.reachable_members().collect(), quorum, deadline);
-        for &node in kernel.ailing.iter().filter(|&&it| it != own || kernel.has_given_up_duties) {
+        for &node in kernel.ailing.keys().filter(|&&it| it != own) {
             proposal.handle_ailing(now, node);
+        }
+        if kernel.has_given_up_duties || kernel.is_newly_cut_off() {
+            proposal.handle_ailing(now, own);
         }
         let work =
             ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
@@ -386,6 +389,7 @@ impl Agreement {
 pub(crate) fn check_ready(kernel: &Kernel) -> Result<(), Refusal> {
     kernel.check_disk()?;
     kernel.check_duties()?;
+    kernel.check_contact()?;
     if kernel.disks.is_complete() { Ok(()) } else { Err(Refusal::Starting) }
 }
 

@@ -131,6 +131,8 @@ impl Work for Task {
 
     fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
         let Self::Proposal(work) = self else { return false };
+        // If the others cannot be heard, it is this node that has to give up.
+        let node = if kernel.is_newly_cut_off() { kernel.node() } else { node };
         work.proposal.handle_ailing(kernel.now.mono, node);
         true
     }

@@ -126,6 +126,9 @@ pub enum Refusal {
     #[error("this node's disk does not answer in time: use another node")]
     DiskStalled,
     /// Nothing happened.
+    #[error("this node does not hear from a majority of the cluster: use another node")]
+    CutOff,
+    /// Nothing happened.
     #[error("the keyspace was dropped")]
     KeyspaceDropped,
     /// Nothing happened.
@@ -319,6 +322,7 @@ impl Refusal {
             | Self::Outdated
             | Self::NewDisk
             | Self::DiskStalled
+            | Self::CutOff
             | Self::Incomplete => ErrorCode::NotReady,
             Self::KeyspaceDropped => ErrorCode::KeyspaceDropped,
             Self::ConditionalOnly { .. } => ErrorCode::ConditionalOnly,

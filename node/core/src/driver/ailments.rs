@@ -1,16 +1,20 @@
 //! Finds the members that are *ailing*, ten times a second, and tells the owners that wait for them.
 //!
-//! A member is ailing if it has fallen silent, or if its disk is slow or stalled. Unlike an unreachable
-//! member, it is still asked and its answers count. It only comes last wherever one of several
-//! members is chosen, and nothing waits for it that can do without it. So a wrong verdict costs some
-//! time, but never makes a request fail.
+//! A member is ailing if it has fallen silent, serves no clients, or has a slow or stalled disk. Unlike
+//! an unreachable member, it is still asked and its answers count. It only comes last wherever one of
+//! several members is chosen, and nothing waits for it that can do without it. So a wrong verdict costs
+//! some time, but never makes a request fail.
+//!
+//! A node to which a majority of the members is silent is *cut off*. It sends its waiting consumers
+//! and the members of its groups to other nodes, which may be going on without it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::Core;
+use crate::runtime::ailment::Ailment;
 use crate::runtime::stall::TICK_MS;
 
 impl Core {
@@ -23,20 +27,30 @@ impl Core {
         }
         kernel.check_ailments_at = now.plus_ms(TICK_MS);
         kernel.health.tick(kernel.round_trip.ms());
-        kernel.membership.tick(now, kernel.health.pace());
+        kernel.membership.tick(now, kernel.health.pace(), kernel.is_closed);
 
-        let is_ailing = |&node: &NodeId| {
-            kernel.membership.is_silent(node) && !mutation::is(Mutation::WaitForSilent)
-                || kernel.membership.is_slow(node) && !mutation::is(Mutation::WaitForStalled)
+        let diagnose = |node: NodeId| {
+            if kernel.membership.is_silent(node) && !mutation::is(Mutation::WaitForSilent) {
+                Some((node, Ailment::Silent))
+            } else if kernel.membership.is_closed(node) {
+                Some((node, Ailment::Closed))
+            } else if kernel.membership.is_slow(node) && !mutation::is(Mutation::WaitForStalled) {
+                Some((node, Ailment::Slow))
+            } else {
+                None
+            }
         };
-        let ailing: BTreeSet<NodeId> = kernel.cluster.members().filter(is_ailing).collect();
+        let ailing: BTreeMap<_, _> = kernel.cluster.members().filter_map(diagnose).collect();
         let own = kernel.node();
         let before = std::mem::replace(&mut kernel.ailing, ailing.clone());
         if before != ailing {
             self.cuts.handle_new_order(now);
         }
-        for &node in ailing.difference(&before).filter(|&&node| node != own) {
-            self.tell_flights_of_ailing(node);
+        self.notice_cut_off();
+        for (&node, ailment) in &ailing {
+            if node != own && before.get(&node) < Some(ailment) {
+                self.tell_flights_of_ailing(node);
+            }
         }
         let kernel = &mut self.kernel;
         let is_stalled = kernel.is_ailing(own) && kernel.health.is_stalled();
@@ -44,6 +58,19 @@ impl Core {
         let had_given_up = std::mem::replace(&mut kernel.has_given_up_duties, gives_up);
         if gives_up && !had_given_up {
             self.give_up_duties();
+        }
+    }
+
+    /// Finds out whether this node is cut off, and if so ends the work that waits in vain here.
+    fn notice_cut_off(&mut self) {
+        let kernel = &mut self.kernel;
+        let is_cut_off = !kernel.cluster.voters().is_met(|node| kernel.hears(node));
+        let was_cut_off = std::mem::replace(&mut kernel.is_cut_off, is_cut_off);
+        if is_cut_off {
+            self.subscriptions.handle_cut_off(kernel);
+        }
+        if is_cut_off && !was_cut_off {
+            self.groups.handle_new_coordinators(kernel);
         }
     }
 

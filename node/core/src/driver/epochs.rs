@@ -45,7 +45,7 @@ impl Core {
         bootstrap::handle_epoch(&mut self.bootstrap, kernel);
         if !kernel.cluster.has_layout_of(before) {
             self.subscriptions.handle_layout(kernel);
-            self.groups.handle_layout(kernel);
+            self.groups.handle_new_coordinators(kernel);
         }
         for &node in members {
             if !self.kernel.cluster.is_member(node) {

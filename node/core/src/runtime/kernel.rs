@@ -11,7 +11,7 @@
 //! It knows no owner of work. What only one kind of work needs belongs to that owner (`writes`,
 //! `stamps`, `agreement`, ..), which is passed the kernel.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,6 +33,7 @@ use crate::local::storage::{Inherited, META_DISKS, StorageRequest};
 use crate::logs::round_trip::RoundTrip;
 use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::requests::batch::Produced;
+use crate::runtime::ailment::Ailment;
 use crate::runtime::health::{OUT_OF_FILES, StorageHealth};
 use crate::runtime::transition::Transition;
 use crate::topology::cluster::Cluster;
@@ -103,11 +104,16 @@ pub(crate) struct Kernel {
     served: BTreeMap<NodeId, usize>,
     pub(crate) health: StorageHealth,
     pub(crate) round_trip: RoundTrip,
+    /// This node serves no clients.
+    pub(crate) is_closed: bool,
     /// See [`Self::is_ailing`].
-    pub(crate) ailing: BTreeSet<NodeId>,
+    pub(crate) ailing: BTreeMap<NodeId, Ailment>,
     /// This node's disk has stalled, and a majority of the members is fit.
     pub(crate) has_given_up_duties: bool,
-    /// When those two are next updated.
+    /// A majority of the members is silent or unreachable. Either they have failed, or they go on
+    /// without this node.
+    pub(crate) is_cut_off: bool,
+    /// When those three are next updated.
     pub(crate) check_ailments_at: Instant,
     pub(crate) counters: Counters,
     pub(crate) outputs: VecDeque<Output>,
@@ -169,8 +175,10 @@ impl Kernel {
             served: BTreeMap::new(),
             health: StorageHealth::default(),
             round_trip: RoundTrip::default(),
-            ailing: BTreeSet::new(),
+            is_closed: false,
+            ailing: BTreeMap::new(),
             has_given_up_duties: false,
+            is_cut_off: false,
             check_ailments_at: now.mono,
             counters: Counters::default(),
             outputs: VecDeque::new(),
@@ -448,11 +456,37 @@ impl Kernel {
         self.membership.is_reachable(node) && self.disks.table().is_complete(node)
     }
 
-    /// Whether a member has fallen silent, or its disk is slow or stalled. Such a member comes last for
-    /// every duty, and nothing waits for it that can do without it. It is never left out, because the
-    /// verdict is quick and may be wrong.
+    /// Whether a member has an [`Ailment`]. Such a member comes last for every duty, and nothing waits
+    /// for it that can do without it. It is never left out, because the verdict is quick and may be
+    /// wrong.
     pub(crate) fn is_ailing(&self, node: NodeId) -> bool {
-        self.ailing.contains(&node)
+        self.ailing.contains_key(&node)
+    }
+
+    /// Why a member is ailing, if it is.
+    pub(crate) fn ailment(&self, node: NodeId) -> Option<Ailment> {
+        self.ailing.get(&node).copied()
+    }
+
+    /// Whether a member is reachable, and has not fallen silent.
+    pub(crate) fn hears(&self, node: NodeId) -> bool {
+        self.membership.is_reachable(node) && self.ailment(node) != Some(Ailment::Silent)
+    }
+
+    /// Whether this node is cut off from the cluster, and from a majority of these home replicas.
+    pub(crate) fn is_cut_off_from(&self, homes: Homes) -> bool {
+        self.is_cut_off && !Quorum::majority(homes).is_met(|node| self.hears(node))
+    }
+
+    /// Whether this node is cut off, although gossip still takes a majority for reachable. Work that
+    /// needs a majority would then wait for seconds before it fails.
+    pub(crate) fn is_newly_cut_off(&self) -> bool {
+        self.is_cut_off && self.cluster.voters().is_met(|node| self.membership.is_reachable(node))
+    }
+
+    /// Refuses a request that needs a majority of the members, while this node is newly cut off.
+    pub(crate) fn check_contact(&self) -> Result<(), Refusal> {
+        if self.is_newly_cut_off() { Err(Refusal::CutOff) } else { Ok(()) }
     }
 
     /// Whether a member is available, and not ailing.
@@ -476,9 +510,9 @@ impl Kernel {
     }
 
     /// The node that has a duty which any of these can take: the first fit one, or else the first
-    /// available one.
+    /// available one with the mildest ailment.
     pub(crate) fn on_duty(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
-        nodes.filter(|&node| self.is_available(node)).min_by_key(|&node| self.is_ailing(node))
+        nodes.filter(|&node| self.is_available(node)).min_by_key(|&node| self.ailment(node))
     }
 
     /// Whether this node has a duty which any of these can take.

@@ -1,5 +1,6 @@
 //! What every owner is built on: the kernel, and flights with their questions.
 
+pub(crate) mod ailment;
 pub(crate) mod asker;
 pub(crate) mod flights;
 pub(crate) mod health;

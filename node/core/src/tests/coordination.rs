@@ -477,7 +477,7 @@ fn a_keyspace_needs_a_majority_on_disk() {
         if voted {
             vote(&mut rig, false);
         }
-        rig.pass(2000);
+        rig.pass_with_pings(2000);
         assert_eq!(code_of(rig.answer(id).unwrap()), code);
         rig.messages(2);
     }

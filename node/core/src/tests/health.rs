@@ -1,9 +1,10 @@
 //! The status and the health of a node, and the requirement of logins.
 
 use starling_clock::NodeId;
-use starling_wire::{NodeHealth, Request, Response};
+use starling_wire::{ErrorCode, Header, NodeHealth, Request, Response};
 
-use super::rig::{Rig, put};
+use super::rig::{Rig, put, settings};
+use crate::Ailment;
 use crate::base::limits::Limits;
 
 fn health(rig: &mut Rig) -> NodeHealth {
@@ -35,6 +36,46 @@ fn the_status_is_answered_while_the_disk_is_stalled() {
     rig.hold = false;
     rig.run();
     assert_eq!(health(&mut rig).status_overdue_ms, 0);
+}
+
+#[test]
+fn a_node_with_a_stalled_disk_takes_a_duty_before_a_silent_one() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    let on_duty = |rig: &Rig| rig.core.kernel.on_duty([NodeId(2), NodeId(1)].into_iter());
+    rig.hold = true;
+    rig.send(rig.header(), put("key", "value"));
+    rig.pass_with_pings(1500);
+    assert_eq!(rig.core.ailment(NodeId(1)), Some(Ailment::Slow));
+    assert_eq!(on_duty(&rig), Some(NodeId(2)));
+    rig.pass(700);
+    assert!(rig.core.is_reachable(NodeId(2)), "gossip has not noticed anything yet");
+    assert_eq!(on_duty(&rig), Some(NodeId(1)));
+}
+
+#[test]
+fn a_node_that_serves_no_clients_leaves_its_duties_to_others() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    for (is_closed, expected) in [(true, NodeId(2)), (false, NodeId(1))] {
+        rig.core.set_closed(is_closed);
+        rig.pass_with_pings(200);
+        assert_eq!(rig.core.kernel.on_duty([NodeId(1), NodeId(2)].into_iter()), Some(expected));
+    }
+}
+
+#[test]
+fn a_node_that_is_cut_off_lets_no_change_of_a_keyspace_wait() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    let create = || Request::KeyspaceCreate { settings: settings("orders", 3) };
+    let header = Header { timeout_ms: 10_000, ..rig.header() };
+    let id = rig.send(header, create());
+    rig.pass(300);
+    assert_eq!(rig.answer(id), None);
+    rig.pass(400);
+    assert!(matches!(rig.answer(id), Some(Response::Error(_))));
+    assert_eq!(rig.code(rig.header(), create()), ErrorCode::NotReady);
 }
 
 #[test]

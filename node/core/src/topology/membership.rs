@@ -26,8 +26,9 @@ use crate::topology::silence::Silence;
 const DIAL_LOST_AFTER_MS: u64 = 10_000;
 /// A connection that ends sooner counts as a failed dial, in milliseconds.
 const SHORT_MS: u64 = 500;
-/// The loads that a node gossips while its disk is slow or stalled. Otherwise it gossips 0, as the
-/// releases before 0.5 always do. DO NOT CHANGE: they are sent.
+/// The loads that a node gossips while it serves no clients, or its disk is slow or stalled. Otherwise
+/// it gossips 0, as the releases before 0.5 always do. DO NOT CHANGE: they are sent.
+const CLOSED_LOAD: u32 = u32::MAX - 2;
 const SLOW_LOAD: u32 = u32::MAX - 1;
 const STALLED_LOAD: u32 = u32::MAX;
 
@@ -161,18 +162,24 @@ impl Membership {
         self.gossip.member(node).is_some_and(|it| SLOW_LOAD <= it.state.load)
     }
 
+    /// Whether a member, which may be this node, says that it serves no clients.
+    pub fn is_closed(&self, node: NodeId) -> bool {
+        self.gossip.member(node).is_some_and(|it| it.state.load == CLOSED_LOAD)
+    }
+
     /// A peer has answered a ping or a request.
     pub fn handle_answer(&mut self, node: NodeId) {
         self.silence.handle_answer(node);
     }
 
-    /// Pings the peers that have been quiet, and publishes how well this node's disk answers.
-    pub(crate) fn tick(&mut self, now: Instant, pace: DiskPace) {
+    /// Pings the peers that have been quiet, and publishes how well this node can serve.
+    pub(crate) fn tick(&mut self, now: Instant, pace: DiskPace, is_closed: bool) {
         self.silence.tick(|node| self.gossip.ping(node));
         let load = match pace {
-            DiskPace::Prompt => 0,
-            DiskPace::Slow => SLOW_LOAD,
             DiskPace::Stalled => STALLED_LOAD,
+            _ if is_closed => CLOSED_LOAD,
+            DiskPace::Slow => SLOW_LOAD,
+            DiskPace::Prompt => 0,
         };
         if let Some(own) = self.gossip.member(self.own).filter(|own| own.state.load != load) {
             let state = NodeState { load, ..NodeState::clone(&own.state) };

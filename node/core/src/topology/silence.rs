@@ -52,7 +52,10 @@ impl Silence {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         // A peer that is far away or busy must not count as silent between any two answers.
         let waited_ticks = std::mem::take(&mut peer.quiet_ticks).saturating_sub(ping_after);
-        peer.patience_ticks = peer.patience_ticks.max((waited_ticks + 2).min(PATIENCE_TICKS.1));
+        // A longer silence was an outage, which says nothing about the time that answers take.
+        if waited_ticks < PATIENCE_TICKS.1 {
+            peer.patience_ticks = peer.patience_ticks.max((waited_ticks + 2).min(PATIENCE_TICKS.1));
+        }
     }
 
     /// Counts a tick, and calls `ping` for each peer that is to be pinged.
@@ -113,6 +116,18 @@ mod tests {
         assert_eq!(silent_ticks(0), [0; 0]);
         assert_eq!(silent_ticks(2), [0; 0]);
         assert_eq!(silent_ticks(4), [5, 6]);
+    }
+
+    #[test]
+    fn a_second_outage_is_noticed_as_quickly_as_the_first() {
+        let mut silence = Silence::default();
+        silence.handle_connected(PEER);
+        for _ in 0..2 {
+            (0..5).for_each(|_| silence.tick(|_| ()));
+            assert!(silence.is_silent(PEER));
+            (0..30).for_each(|_| silence.tick(|_| ()));
+            silence.handle_answer(PEER);
+        }
     }
 
     #[test]

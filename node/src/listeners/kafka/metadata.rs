@@ -72,7 +72,7 @@ fn topic(kafka: &Kafka, snapshot: &Snapshot, name: &str, keyspace: &Keyspace) ->
         let homes = snapshot.homes(keyspace, partition);
         let (mut serving, others): (Vec<_>, Vec<_>) =
             homes.iter().copied().partition(|&node| snapshot.member(node).is_some_and(serves));
-        let rank = |member: &Member| (member.state.is_ailing, member.state.is_replaced);
+        let rank = |member: &Member| (member.state.ailment, member.state.is_replaced);
         serving.sort_by_key(|&node| snapshot.member(node).map(rank));
         let ids = |nodes: &[NodeId]| nodes.iter().copied().map(broker_of).collect::<Vec<_>>();
         let in_sync = ids(&serving);

@@ -190,6 +190,12 @@ impl LogSubscription {
         self.plan.follow || self.plan.complete_to != Stamp::ZERO
     }
 
+    /// Whether the subscription follows the logs, and has delivered everything that they have.
+    pub fn is_idle(&self) -> bool {
+        let is_reading = self.asked.is_some() || !self.turns.is_empty();
+        self.plan.follow && !is_reading && !self.sending && self.tell_at.is_none()
+    }
+
     /// Whether the subscription needs the watermarks of logs that do not grow.
     pub fn wants_watermarks(&self) -> bool {
         self.plan.watermarks || (!self.plan.follow && self.waits())

@@ -6,6 +6,7 @@
 //! - A node serves only partitions of which it is a home replica, and only while its disk is
 //!   complete. For any other partition, the consumer is told which nodes have it.
 //! - A node whose disk has stalled sends its consumers to the other replicas, if those are fit.
+//! - A node that is cut off serves the events that it has, but lets no consumer wait for more.
 //! - The cost of a log's growth depends only on the subscribers of that log, and hardly at all on
 //!   those that filter by another key prefix: see `filters.rs`.
 
@@ -30,6 +31,9 @@ use crate::runtime::work::{Mismatch, Replied, Work};
 
 /// How often to ask for the watermarks of logs that do not grow, in milliseconds.
 const WATERMARKS_MS: u64 = 100;
+/// How often a node that is cut off sends its waiting consumers away, in milliseconds. They come back
+/// if no other replica serves them.
+const DISMISSALS_MS: u64 = 400;
 /// The maximum number of logs whose watermarks are requested at once.
 const WATERMARKS_MAX: usize = 256;
 
@@ -117,6 +121,8 @@ pub(super) struct Followers {
     /// for the first such pause. A consumer that reads to the end is waiting for a watermark, which
     /// healthy replicas have as soon as their closing lag has passed.
     hurry_ms: Option<u64>,
+    /// When waiting consumers may next be sent away, while this node is cut off.
+    dismiss_at: Instant,
 }
 
 impl Followers {
@@ -366,6 +372,28 @@ impl Subscriptions {
             if ends {
                 let (keyspace, _) = machine.filter();
                 machine.handle_dropped(kernel.now.mono, keyspace, Refusal::DiskStalled.into());
+            }
+            ends
+        });
+    }
+
+    /// Ends the subscriptions that wait for logs which cannot grow here, because this node is cut off.
+    pub(crate) fn handle_cut_off(&mut self, kernel: &Kernel) {
+        let now = kernel.now.mono;
+        if now < self.followers.dismiss_at {
+            return;
+        }
+        self.followers.dismiss_at = now.plus_ms(DISMISSALS_MS);
+        let is_stuck =
+            |log| kernel.homes_of(log).is_some_and(|homes| kernel.is_cut_off_from(homes));
+        self.logs.tell_all(|flight| {
+            let LogSubscriptionWork { reader, machine, .. } = &mut flight.work;
+            let ends = matches!(reader, LogReader::Client(_))
+                && machine.is_idle()
+                && machine.logs().any(is_stuck);
+            if ends {
+                let (keyspace, _) = machine.filter();
+                machine.handle_dropped(now, keyspace, Refusal::CutOff.into());
             }
             ends
         });

@@ -15,10 +15,15 @@ use crate::runtime::kernel::Kernel;
 /// Coordinators before this one whose members are looked for.
 const TERMS_SEARCHED: u64 = 4;
 /// The node that should coordinate a group now: the first home replica of its term that can. This
-/// node if nobody has had a group yet. Nodes may disagree for a while; the term decides.
+/// node if nobody has had a group yet, and no node if this one is cut off from those replicas. Nodes
+/// may disagree for a while; the term decides.
 pub(crate) fn coordinator(kernel: &Kernel, group: &str) -> Option<NodeId> {
     let Some(keyspace) = kernel.keyspaces.get(GROUPS) else { return Some(kernel.node()) };
     let partition = keyspace.settings.partition_of(&records::term_key(group));
+    let ring_partition = kernel.cluster.partitioning(keyspace).ring_partition(partition);
+    if kernel.is_cut_off_from(kernel.cluster.homes(keyspace, ring_partition)) {
+        return None;
+    }
     kernel.on_duty(kernel.cluster.homes_of(keyspace, partition).iter().copied())
 }
 

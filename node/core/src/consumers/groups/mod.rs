@@ -217,6 +217,9 @@ impl Groups {
         let coordinator = coordinator(kernel, group);
         if coordinator != Some(kernel.node()) {
             self.give_up(kernel, group, coordinator);
+            if coordinator.is_none() && kernel.is_cut_off {
+                return Err(Refusal::CutOff);
+            }
             refuse(kernel, client, GroupRefusal::Moved(coordinator.map(Into::into)));
             return Ok(());
         }
@@ -368,8 +371,8 @@ impl Groups {
         self.wake_at = self.open.values().filter_map(|group| group.members.poll_timeout()).min();
     }
 
-    /// The current layout has changed: members that wait here are told who coordinates them now.
-    pub(crate) fn handle_layout(&mut self, kernel: &mut Kernel) {
+    /// Groups may have other coordinators now: members that wait here are told so.
+    pub(crate) fn handle_new_coordinators(&mut self, kernel: &mut Kernel) {
         for group in self.open.keys().cloned().collect::<Vec<_>>() {
             let coordinator = coordinator(kernel, &group);
             if coordinator != Some(kernel.node()) {

@@ -504,9 +504,9 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
 /// order of the replicas, except that the ailing ones come last.
 fn proposers_before(kernel: &Kernel, homes: &Homes) -> u64 {
     let own = kernel.node();
-    let own_rank = (kernel.is_ailing(own), homes.iter().position(|node| node == own));
+    let own_rank = (kernel.ailment(own), homes.iter().position(|node| node == own));
     let is_before = |&(at, node): &(usize, NodeId)| {
-        kernel.is_available(node) && (kernel.is_ailing(node), Some(at)) < own_rank
+        kernel.is_available(node) && (kernel.ailment(node), Some(at)) < own_rank
     };
     homes.iter().enumerate().filter(is_before).count() as u64
 }

@@ -88,6 +88,7 @@ impl Erasing {
     ) -> Result<(), Refusal> {
         kernel.check_ring()?;
         kernel.check_disk()?;
+        kernel.check_contact()?;
         // The other kinds name the stamps that they erase up to, so a late attempt does no harm.
         let limit = match request {
             EraseRequest::Keys(_) => Limit::admit(kernel, header)?,

@@ -123,7 +123,7 @@ impl Request {
         match self.advance(asker, writes) {
             Some(Ok(response)) => asker.kernel.answer(self.client, Response::Erase(response)),
             Some(Err(refusal)) => asker.kernel.refuse(self.client, refusal),
-            None if self.deadline <= asker.kernel.now.mono => {
+            None if self.deadline <= asker.kernel.now.mono || asker.kernel.is_newly_cut_off() => {
                 let (acks, needed) =
                     (self.round.reports.len(), asker.kernel.reachable_members().count());
                 asker.kernel.refuse(self.client, Refusal::Timeout { acks, needed });

@@ -16,6 +16,8 @@ use crate::runtime::work::{Mismatch, Replied, Reply};
 
 /// How often a member that has not answered is asked, in milliseconds.
 const ASK_MS: u64 = 400;
+/// The same while a member is ailing. If its disk is slow, it answers the repetition from memory.
+const ASK_AILING_MS: u64 = 100;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -95,7 +97,8 @@ impl Round {
     pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> bool {
         let now = asker.kernel.now.mono;
         if self.ask_at <= now {
-            self.ask_at = now.plus_ms(ASK_MS);
+            let are_all_fit = asker.kernel.ailing.is_empty();
+            self.ask_at = now.plus_ms(if are_all_fit { ASK_MS } else { ASK_AILING_MS });
             for to in asker
                 .kernel
                 .reachable_members()
@@ -115,11 +118,10 @@ impl Round {
             }
         }
         let kernel = &*asker.kernel;
-        let is_silent = |node| kernel.is_ailing(node) && kernel.membership.is_silent(node);
         let has_answered = |node| {
             self.reports.contains_key(&node) || (node == kernel.node() && self.is_hidden_here)
         };
-        kernel.reachable_members().all(|node| has_answered(node) || is_silent(node))
+        kernel.reachable_members().all(|node| has_answered(node) || !kernel.hears(node))
             || mutation::is(Mutation::ErasureAtMajority) && !self.erasures.is_empty()
     }
 }

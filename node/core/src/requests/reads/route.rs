@@ -246,7 +246,7 @@ fn candidates(kernel: &Kernel, late: &BTreeMap<NodeId, Instant>, homes: &Homes) 
 /// Moves replicas that are not known to be complete to the end: they would most likely decline.
 /// The ailing ones come just before those.
 fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
-    candidates.sort_by_key(|&node| (!answers(kernel, node), kernel.is_ailing(node)));
+    candidates.sort_by_key(|&node| (!answers(kernel, node), kernel.ailment(node)));
 }
 
 fn answers(kernel: &Kernel, node: NodeId) -> bool {

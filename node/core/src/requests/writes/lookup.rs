@@ -44,7 +44,7 @@ impl Retry {
         let reachable = plan.replicas.iter().filter(|(_, reachable)| *reachable);
         let mut candidates: Vec<_> = reachable.map(|(node, _)| *node).collect();
         let own = kernel.node();
-        candidates.sort_by_key(|&node| (kernel.is_ailing(node), node != own));
+        candidates.sort_by_key(|&node| (kernel.ailment(node), node != own));
         if candidates.is_empty() {
             return None;
         }

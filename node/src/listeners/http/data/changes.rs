@@ -116,6 +116,7 @@ pub(super) async fn follow(
         follows,
         marks,
         owes_caught_up: marks,
+        has_told_cut_off: false,
         format,
         out,
         delivery,

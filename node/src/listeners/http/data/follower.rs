@@ -57,6 +57,8 @@ pub(super) struct Follower {
     /// Whether it says when it has caught up, and when it has ended.
     pub(super) marks: bool,
     pub(super) owes_caught_up: bool,
+    /// The client was told that this node is cut off, and the node still is.
+    pub(super) has_told_cut_off: bool,
     pub(super) format: Format,
     pub(super) out: mpsc::Sender<Bytes>,
     /// For large events.
@@ -199,12 +201,19 @@ impl Follower {
         let is_in_log = self.cursor.cursor().snapshot.is_none();
         let may_rest = self.pace.has_turn() && is_in_log;
         let silence = if self.marks && is_in_log { MARKED_SILENCE } else { SILENCE };
+        let handle = self.target.data.handle();
+        self.has_told_cut_off = self.has_told_cut_off && handle.snapshot().is_cut_off;
+        let may_tell_cut_off = self.follows && is_in_log && !self.has_told_cut_off;
         let next = tokio::select! {
             biased;
             Ok(()) = self.rights.changed() => {
                 return self.target.check(Right::Read).map_err(Stop::Failed);
             }
             next = timeout(if may_rest { QUIET } else { silence }, changes.next_item()) => next,
+            () = handle.until_cut_off(), if may_tell_cut_off => {
+                self.tell_cut_off(&changes.cursor(), chunk);
+                return Ok(());
+            }
         };
         match next {
             Ok(Ok(Some(StreamItem::Event(event)))) => {
@@ -237,6 +246,22 @@ impl Follower {
             self.push(event, (changes.checkpoint(), changes.info()), chunk).await?;
         }
         Ok(())
+    }
+
+    /// Names the partitions that cannot grow at this node, so that the client can try another node.
+    fn tell_cut_off(&mut self, cursor: &LogCursor, chunk: &mut Chunk) {
+        let snapshot = self.target.data.handle().snapshot();
+        let keyspace = snapshot.keyspaces.get(self.target.keyspace.name());
+        let is_lost = |&partition: &u32| {
+            keyspace.is_some_and(|it| {
+                partition < it.partitions() && snapshot.is_cut_off_from(it, partition)
+            })
+        };
+        let lost: Vec<u32> = cursor.offsets.keys().copied().filter(is_lost).collect();
+        if !lost.is_empty() {
+            self.format.push("lost", &json!({ "lost": lost }), &mut chunk.text);
+        }
+        self.has_told_cut_off = true;
     }
 
     /// `cursor` is the place after the event.

@@ -15,6 +15,7 @@ use starling_client::{
     Assignment, Change, ChangesEvent, Checkpoint, ClientError, ConsumerGroup, GroupRefusal,
     HybridTime, Keyspace, LogCursor, NodeId, Stamp,
 };
+use starling_core::Refusal;
 use tokio::time::sleep;
 
 use super::groups::name_in;
@@ -85,8 +86,14 @@ pub(super) async fn join(
     }
     let member = query.take("member")?.unwrap_or_default();
     query.end()?;
-    let Assignment { member, generation, partitions, from } =
-        Box::pin(group.join_once(member)).await.map_err(problem)?;
+    // A join may take a minute, and its client waits for as long as this node is alive.
+    let Assignment { member, generation, partitions, from } = tokio::select! {
+        joined = Box::pin(group.join_once(member)) => joined.map_err(problem)?,
+        () = data.handle().until_cut_off() => {
+            let detail = Refusal::CutOff.to_string();
+            return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", detail));
+        }
+    };
     data.json(json!({ "member": member, "generation": generation, "partitions": partitions, "cursor": from.to_string() }))
 }
 
