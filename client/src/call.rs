@@ -430,7 +430,8 @@ impl Driver<'_> {
                 answer = &mut first => {
                     // Leave errors out of the node's usual response time: a refusal is quick
                     // however busy the node is.
-                    if answer.as_ref().is_ok_and(|it| !matches!(it, Response::Error(_))) {
+                    let is_success = answer.as_ref().is_ok_and(|it| !matches!(it, Response::Error(_)));
+                    if is_success && self.is_usually_quick() {
                         connection.note_answer(asked_at.elapsed());
                     }
                     self.first_ended(connection, answer)
@@ -450,6 +451,12 @@ impl Driver<'_> {
                 action => return action,
             };
         }
+    }
+
+    /// Whether the request's duration says how soon a node answers. Queries, erasures and joins take
+    /// far longer, and would delay the hedges of all requests for keys.
+    fn is_usually_quick(&self) -> bool {
+        self.scope == Scope::Key || matches!(self.request, Request::Topology { .. })
     }
 
     /// Converts the result of the round's first request, as opposed to its hedge, into an event.

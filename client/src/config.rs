@@ -28,7 +28,7 @@ pub struct ClientConfig {
     /// gives up on that node. Default: 1 s.
     ///
     /// Independently of this, a request for a key is also sent to another home replica after 40 ms,
-    /// or after 8 times the node's usual response time. A page of a scan or a query is also requested
+    /// or after 8 times the node's usual time for a key. A page of a scan or a query is also requested
     /// from another node after 500 ms, and each further attempt at a page gets twice the time.
     pub silence_timeout: Duration,
     /// The maximum number of requests in flight. Further requests wait, and the wait counts towards

@@ -87,6 +87,16 @@ async fn the_audit_trail_says_who_did_what_and_keeps_secrets() {
         logins::ask(&mut stream, SASL_HANDSHAKE, b"\0\x05PLAIN").unwrap();
         logins::ask(&mut stream, SASL_AUTHENTICATE, &logins::sized(login.as_bytes())).unwrap();
     }
+    starling(dir, &["cert", "ca", "--dir", "other"]);
+    starling(dir, &["cert", "client", "--ca", "other", "--name", "root", "--dir", "stranger"]);
+    let authority = dir.join("root/ca.pem");
+    let foreign = TlsFiles { authority, ..TlsFiles::of_client(&dir.join("stranger")) };
+    let foreign = Credentials::from_files(&foreign).unwrap();
+    in_time(Client::connect(ClientConfig::new([node.address.to_string()], foreign)))
+        .await
+        .unwrap_err();
+    until_logged(dir, json!({ "message": "login failed", "method": "certificate", "via": "quic" }))
+        .await;
     assert_eq!(node.terminate(), Some(0));
 
     for fields in [
