@@ -363,7 +363,7 @@ impl Handle {
                 return;
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     pub(crate) async fn metrics(&self) -> Option<Metrics> {

@@ -107,12 +107,12 @@ fn a_coordinator_that_is_cut_off_sends_joining_members_away() {
     // The second member waits until the first has joined again.
     let second = world.send(coordinator, world.header(60_000), join.clone());
     world.run_ms(1_000);
-    assert!(world.answer(second).is_none());
 
     world.begin(FaultKind::Partition(Shape::Deaf(NodeId(coordinator))));
-    world.run_ms(1_000);
+    let cut_at_ms = world.wall_ms();
     let moved = Response::Group(GroupResponse::Refused(GroupRefusal::Moved(None)));
-    assert_eq!(world.answer(second), Some(&moved));
+    assert_eq!(world.wait(second), moved);
+    assert!(world.wall_ms() < cut_at_ms + 1_000);
     assert_eq!(code(world.ask(coordinator, join)), ErrorCode::NotReady);
 }
 

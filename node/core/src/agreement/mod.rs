@@ -254,11 +254,11 @@ impl Agreement {
         for &node in kernel.ailing.keys().filter(|&&it| it != own) {
             proposal.handle_ailing(now, node);
         }
-        if kernel.has_given_up_duties || kernel.is_newly_cut_off() {
-            proposal.handle_ailing(now, own);
-        }
-        let work =
+        let mut work =
             ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
+        if kernel.has_given_up_duties || work.is_better_off_elsewhere(kernel) {
+            work.proposal.handle_ailing(now, own);
+        }
         self.flights.launch(Task::Proposal(Box::new(work)));
         self.is_proposing = true;
     }

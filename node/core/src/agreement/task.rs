@@ -66,6 +66,12 @@ pub(crate) struct ProposalWork {
 }
 
 impl ProposalWork {
+    /// Whether this node is cut off, and should give up so that clients can turn to another node.
+    /// The node's own changes go on, because the verdict may be wrong and nobody else makes them.
+    pub(super) fn is_better_off_elsewhere(&self, kernel: &Kernel) -> bool {
+        kernel.is_newly_cut_off() && self.changes.iter().all(|(it, _)| it.client.is_some())
+    }
+
     /// Storage has stored this node's vote, or failed to.
     fn handle_own_vote(&mut self, now: Instant, own: NodeId, ask: u32, kept: bool) {
         let vote = self.own_votes.remove(&ask);
@@ -131,8 +137,7 @@ impl Work for Task {
 
     fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
         let Self::Proposal(work) = self else { return false };
-        // If the others cannot be heard, it is this node that has to give up.
-        let node = if kernel.is_newly_cut_off() { kernel.node() } else { node };
+        let node = if work.is_better_off_elsewhere(kernel) { kernel.node() } else { node };
         work.proposal.handle_ailing(kernel.now.mono, node);
         true
     }
