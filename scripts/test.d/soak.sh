@@ -38,6 +38,12 @@ simulation_round() {
   done
 }
 
+# Any 15 seeds in a row go through each fault at each distance.
+simulated_progress() {
+  STARLING_TRIAL_SEEDS=$1..$(($1 + 14)) cargo test --locked --profile sim -p starling-sim -p starling-storage \
+    --features starling-sim/mutations --test seeds -- trial::silent_node trial::stalled_disk
+}
+
 # Only a large change log shares its files with the tables.
 life_round() {
   local sizes=(2 2 1024)
@@ -71,6 +77,7 @@ tier_soak() {
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s
   rounds $share "$seed" life_round
   PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
+  step "simulated progress" simulated_progress "$seed"
   slow_linters
   step upgrade scripts/checks/upgrade
   step "released clients" scripts/checks/releases clients-full

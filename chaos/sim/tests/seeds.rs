@@ -73,9 +73,11 @@ fn seed_passes(group: &str, settings: Settings) -> Test {
 /// A trial shows a deliberate bug only if its runs without one are clean.
 fn trial_passes(trial: &'static Trial) -> Test {
     Test::test(format!("trial::{}", trial.name), || {
-        let seeds = std::env::var("STARLING_TRIAL_SEEDS")
-            .map_or(1, |count| count.parse().expect("a number"));
-        (1..=seeds).try_for_each(|seed| {
+        // The variable has the last seed, or the first and the last, as in `26..50`.
+        let seeds = std::env::var("STARLING_TRIAL_SEEDS").unwrap_or_else(|_| "1".to_owned());
+        let (first, last) = seeds.split_once("..").unwrap_or(("1", &seeds));
+        let [first, last] = [first, last].map(|it| it.parse::<u64>().expect("a number"));
+        (first..=last).try_for_each(|seed| {
             check::check(&(trial.run)(seed))
                 .first()
                 .map_or(Ok(()), |broken| Err(format!("seed {seed}: {broken}").into()))

@@ -16,7 +16,8 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 STARLING = Path(os.environ.get("STARLING_BIN") or TARGET / "debug/starling").resolve()
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("STARLING_")}
 FREE_PORTS = "--listen 127.0.0.1:0 --http 127.0.0.1:0 --set kafka.listen=127.0.0.1:0"
-TIMEOUT_SECONDS = 150
+# Only against hanging. The longest example is the demo, which takes half of this on a busy machine.
+TIMEOUT_SECONDS = 300
 
 
 class CommandError(Exception):

@@ -13,22 +13,23 @@ use starling_wire::{
 
 use crate::support::{code, put, written};
 
-/// Runs a trial with these seeds, which go through its faults at each distance.
-fn passes(name: &str, seeds: std::ops::Range<u64>) {
+/// Runs a trial with these seeds. They cover each of its faults, and each distance between the nodes.
+/// The tier `soak` runs all combinations.
+fn passes(name: &str, seeds: impl IntoIterator<Item = u64>) {
     let trial = TRIALS.iter().find(|it| it.name == name).expect("the trial exists");
     let broken = |seed| Some(format!("seed {seed}: {}", check::check(&(trial.run)(seed)).first()?));
-    let broken: Vec<String> = seeds.filter_map(broken).collect();
+    let broken: Vec<String> = seeds.into_iter().filter_map(broken).collect();
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
 #[test]
-fn every_kind_of_request_gets_past_a_silent_node_at_each_distance() {
-    passes("silent_node", 0..15);
+fn every_kind_of_request_gets_past_a_silent_node() {
+    passes("silent_node", [0, 4, 8, 9, 13]);
 }
 
 #[test]
-fn every_kind_of_request_gets_past_a_stalled_or_slow_disk_at_each_distance() {
-    passes("stalled_disk", 0..6);
+fn every_kind_of_request_gets_past_a_stalled_or_slow_disk() {
+    passes("stalled_disk", [0, 2, 4]);
 }
 
 #[test]
