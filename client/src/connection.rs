@@ -421,7 +421,7 @@ fn deliver(shared: &Shared, frame: Frame<'_>) -> Result<(), String> {
 }
 
 /// Whether a response shows that its node works. A node that is cut off from the cluster still
-/// describes it and refuses requests, while those that it has taken wait in vain.
+/// describes the cluster and refuses requests, but cannot finish the requests that it has accepted.
 fn takes_work(response: &Response) -> bool {
     match response {
         Response::Topology(_) => false,

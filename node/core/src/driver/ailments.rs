@@ -61,7 +61,7 @@ impl Core {
         }
     }
 
-    /// Finds out whether this node is cut off, and if so ends the work that waits in vain here.
+    /// Finds out whether this node is cut off, and if so sends its consumers and groups elsewhere.
     fn notice_cut_off(&mut self) {
         let kernel = &mut self.kernel;
         let is_cut_off = !kernel.cluster.voters().is_met(|node| kernel.hears(node));

@@ -113,7 +113,7 @@ pub(crate) struct Kernel {
     /// A majority of the members is silent or unreachable. Either they have failed, or they go on
     /// without this node.
     pub(crate) is_cut_off: bool,
-    /// When those three are next updated.
+    /// When `ailing`, `has_given_up_duties` and `is_cut_off` are next updated.
     pub(crate) check_ailments_at: Instant,
     pub(crate) counters: Counters,
     pub(crate) outputs: VecDeque<Output>,
