@@ -87,6 +87,12 @@ impl RetryPolicy {
         self.options.silence_timeout.saturating_mul(1 << doublings) + self.upload_time
     }
 
+    /// The same once the hedge has failed. The hedge of an ordered write fails if the silent node is
+    /// the proposer, and only a new round can then succeed.
+    pub(super) fn silence_after_failed_hedge(&self) -> Duration {
+        if self.is_page { self.silence() } else { self.silence() / 2 }
+    }
+
     /// How long a node may be silent before another one is asked as well. `refused` attempts came
     /// before, and the `slowest` round took that long.
     pub(super) fn hedge_delay(

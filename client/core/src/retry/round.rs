@@ -204,12 +204,19 @@ impl Round {
         };
         match self.held.take() {
             Some(first) => self.end_with(first),
-            None => self.wait(context, policy),
+            None => {
+                let due = policy.after(self.asked_at, policy.silence_after_failed_hedge());
+                Next::Continue(Action::Wait(due.max(context.now)))
+            }
         }
     }
 
     fn wait(&self, context: Context<'_>, policy: &RetryPolicy) -> Next {
-        let wait = if self.hedge == Hedge::Unsent { self.hedge_delay } else { policy.silence() };
+        let wait = match self.hedge {
+            Hedge::Unsent => self.hedge_delay,
+            Hedge::Waiting { .. } => policy.silence(),
+            Hedge::Unknown { .. } | Hedge::Refused => policy.silence_after_failed_hedge(),
+        };
         Next::Continue(Action::Wait(policy.after(context.now, wait)))
     }
 

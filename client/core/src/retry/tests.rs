@@ -276,6 +276,18 @@ fn a_node_is_given_up_only_if_nothing_moves_and_another_is_there() {
     assert!(rig.round().starts_with("connect 2, send attempt 2, stamped 321 to"));
 }
 
+/// After a proposer is killed, the hedge fails as soon as its node has noticed the silence.
+#[test]
+fn a_silent_node_is_given_up_sooner_once_the_hedge_has_failed() {
+    let mut rig = Rig::hedged(Some(Condition::Absent), 5_000);
+    assert_eq!(rig.at(400, error(Role::Hedge, ErrorCode::Timeout)), "wait until 500");
+    assert_eq!(rig.at(500, SILENT), "pause; avoid 1; refresh");
+
+    let mut rig = Rig::hedged(None, 5_000);
+    assert_eq!(rig.at(81, error(Role::Hedge, ErrorCode::Overloaded)), "wait until 500");
+    assert_eq!(rig.at(500, Event::Timeout { sent: true, progress: (1, 0) }), "wait until 1000");
+}
+
 #[test]
 fn a_hedge_that_is_newer_than_the_first_limit_ends_the_write() {
     let mut rig = Rig::hedged(None, 5_000);
