@@ -33,6 +33,11 @@ fn every_kind_of_request_gets_past_a_stalled_or_slow_disk() {
 }
 
 #[test]
+fn ordered_writes_are_settled_although_only_a_slow_replica_accepts_their_offers() {
+    passes("stalled_disk", [53]);
+}
+
+#[test]
 fn a_node_with_a_stalled_disk_says_so_until_the_disk_is_back() {
     let mut world = Script::new(1, 3);
     let stall = world.stall_disk(2);

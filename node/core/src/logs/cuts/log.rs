@@ -17,7 +17,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Ballot, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest};
 
-use super::attempt::{Attempt, AttemptPlan, End, OfferPlan};
+use super::attempt::{Attempt, AttemptPlan, End, OfferPlan, UndecidedCut};
 use super::backoff::{Backoff, Patience};
 use super::catch_up::CatchUp;
 use super::leads::Leads;
@@ -119,6 +119,7 @@ pub(super) struct LogState {
     /// The log has received new events since the current attempt began.
     pub(super) is_fresh: bool,
     undelivered: Undelivered,
+    undecided: Option<UndecidedCut>,
 }
 
 impl LogState {
@@ -222,6 +223,7 @@ impl LogState {
             is_awaited,
             is_compared,
             stands_back: backoff.stands_back,
+            undecided: self.undecided.clone(),
         });
         cx.leads.note_begun(cx.log, attempt.ballot());
         self.activity = Activity::Proposing(Box::new(attempt));
@@ -442,10 +444,13 @@ impl LogState {
         }
         let Some(end) = attempt.end() else { return };
         if end == End::Decided {
+            self.undecided = None;
             cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
             for (node, cut) in attempt.unconfirmed() {
                 cx.reminders.note_owed(cx.now, node, cx.log, cut);
             }
+        } else if let Some(undecided) = attempt.undecided() {
+            self.undecided = Some(undecided);
         }
         if !attempt.repeated().is_empty() && !mutation::is(Mutation::RecordsAgain) {
             let request = LogRequest::Withdraw { log: cx.log, stamps: attempt.repeated().to_vec() };

@@ -84,6 +84,19 @@ pub struct AttemptPlan {
     /// The previous attempt [could not deliver](Attempt::is_undeliverable) an event, so this
     /// attempt relies on the other replicas' reports.
     pub stands_back: bool,
+    /// The latest cut that an earlier attempt of this node has put to the vote without success.
+    pub undecided: Option<UndecidedCut>,
+}
+
+/// The outcomes of the ordered writes in a cut that was put to the vote, but not seen to be decided.
+///
+/// A cut does not record these outcomes. If a later attempt adopted the cut without them, its writes
+/// would need new stamps and another cut, which a slow replica could delay in the same way forever.
+#[derive(Clone, Debug)]
+pub struct UndecidedCut {
+    /// The number and the ballot, which together identify the cut.
+    id: (u64, Ballot),
+    outcomes: Vec<(Stamp, ConditionOutcome)>,
 }
 
 /// How an attempt ended.
@@ -117,8 +130,8 @@ enum Phase {
     /// This node's storage builds and accepts a new cut, or accepts the cut that a report named.
     Making {
         request: Box<LogRequest>,
-        /// The replica that had accepted the cut, if the cut is being proposed again.
-        source: Option<NodeId>,
+        /// If the cut is being proposed again: the replica that had accepted it, and in which ballot.
+        source: Option<(NodeId, Ballot)>,
     },
     /// The other replicas are asked to accept the cut.
     Voting,
@@ -205,12 +218,13 @@ struct CutInputs {
     is_awaited: bool,
     is_compared: bool,
     stands_back: bool,
+    undecided: Option<UndecidedCut>,
 }
 
 impl Attempt {
     /// Starts the attempt.
     pub fn new(plan: AttemptPlan) -> Self {
-        let AttemptPlan { own, quorum, others, report, refused, stands_back, .. } = plan;
+        let AttemptPlan { own, quorum, others, report, refused, stands_back, undecided, .. } = plan;
         let AttemptPlan { grace, deadline, writes, up_to_max, is_awaited, is_compared, .. } = plan;
         // Reserve two places for each event of an ordered write: it may bring along the event that
         // it follows.
@@ -244,6 +258,7 @@ impl Attempt {
                 is_awaited,
                 is_compared,
                 stands_back,
+                undecided,
             },
             cut: Cut::default(),
             outcomes: Vec::new(),
@@ -318,6 +333,13 @@ impl Attempt {
     /// with [`End::Decided`]. A write that is not listed was not evaluated.
     pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
         &self.outcomes
+    }
+
+    /// What a later attempt needs if this one has failed. `None` unless this attempt has put a cut
+    /// with ordered writes to the vote.
+    pub fn undecided(&self) -> Option<UndecidedCut> {
+        let id = (self.number, self.ballot);
+        (!self.outcomes.is_empty()).then(|| UndecidedCut { id, outcomes: self.outcomes.clone() })
     }
 
     /// The conditional event with this stamp, if the cut has it.

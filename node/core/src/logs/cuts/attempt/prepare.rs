@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{ConditionOutcome, Cut, Event, LogAnswer, LogReport, LogRequest};
+use starling_storage::{Ballot, ConditionOutcome, Cut, Event, LogAnswer, LogReport, LogRequest};
 
 use super::{Attempt, End, Phase, Progress};
 use crate::base::limits::LOG_BYTES_MAX;
@@ -116,8 +116,9 @@ impl Attempt {
             // What it has copied is no part of that cut.
             self.progress(beyond).copied_to = None;
             self.choose();
-        } else if let Some((_, node, cut)) = latest {
-            self.make(LogRequest::Accept { log, ballot, number, cut: cut.clone() }, Some(node));
+        } else if let Some((accepted_in, node, cut)) = latest {
+            let request = LogRequest::Accept { log, ballot, number, cut: cut.clone() };
+            self.make(request, Some((node, accepted_in)));
         } else {
             self.ask_newest();
         }
@@ -153,7 +154,7 @@ impl Attempt {
     }
 
     /// Has this node's storage make or accept the cut.
-    fn make(&mut self, request: LogRequest, source: Option<NodeId>) {
+    fn make(&mut self, request: LogRequest, source: Option<(NodeId, Ballot)>) {
         self.phase = Phase::Making { request: Box::new(request.clone()), source };
         self.ask(self.own, request);
     }
@@ -189,6 +190,7 @@ impl Attempt {
         if **request != *asked {
             return;
         }
+        let (source, accepted_in) = source.unzip();
         match (asked, answer) {
             (_, Some(LogAnswer::Proposed { cut, outcomes })) => {
                 let stamps = self.inputs.writes.iter().map(|it| it.write.first());
@@ -201,10 +203,14 @@ impl Attempt {
                 self.propose(cut);
             }
             (LogRequest::Accept { cut, .. }, Some(LogAnswer::Accepted)) => {
+                let id = accepted_in.map(|ballot| (self.number, ballot));
+                if let Some(own_cut) = self.inputs.undecided.take_if(|it| Some(it.id) == id) {
+                    self.outcomes = own_cut.outcomes;
+                }
                 self.propose(cut.clone());
             }
-            (_, Some(LogAnswer::Lacks(stamps))) => self.fetch(&stamps, *source),
-            (_, Some(LogAnswer::Logged(_))) => self.fetch(&[], *source),
+            (_, Some(LogAnswer::Lacks(stamps))) => self.fetch(&stamps, source),
+            (_, Some(LogAnswer::Logged(_))) => self.fetch(&[], source),
             _ => self.finish(End::Failed),
         }
     }

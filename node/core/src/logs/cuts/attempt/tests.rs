@@ -233,6 +233,7 @@ impl World {
             is_awaited,
             is_compared: true,
             stands_back: self.random.random_bool(0.2),
+            undecided: None,
         };
         self.attempts[node] = Some(Attempt::new(plan));
     }
@@ -370,6 +371,7 @@ fn one_replica_needs_nobody() {
         is_awaited: false,
         is_compared: true,
         stands_back: false,
+        undecided: None,
     };
     let mut replica = Replica { closed: up_to, pending: [stamp(3)].into(), ..Replica::default() };
     let mut end = |plan| {
@@ -413,6 +415,7 @@ fn with_conditional_write() -> Attempt {
         is_awaited: false,
         is_compared: true,
         stands_back: false,
+        undecided: None,
     })
 }
 
@@ -498,6 +501,7 @@ fn a_cut_passes_an_event_that_nobody_can_deliver() {
             is_awaited: false,
             is_compared: true,
             stands_back,
+            undecided: None,
         });
         let join = next(&mut attempt);
         for node in [1, 2] {
@@ -542,6 +546,7 @@ fn a_refused_replica_takes_a_higher_round() {
         is_awaited: false,
         is_compared: true,
         stands_back: false,
+        undecided: None,
     });
     let asked = attempt.poll_output().unwrap().request;
     assert!(
@@ -568,6 +573,7 @@ fn a_report_for_a_watermark_does_not_end_an_attempt() {
         is_awaited: true,
         is_compared: true,
         stands_back: false,
+        undecided: None,
     });
     let request = LogRequest::Prepare { log: LOG, ballot, decided: (0, Ballot::default()) };
     attempt.handle_answer(now, own, &request, Some(replica.serve(&request)));
@@ -611,6 +617,7 @@ fn cut_with_witness(answer: &LogAnswer, held: &[Stamp]) -> Vec<(Stamp, Marks)> {
         is_awaited: true,
         is_compared: true,
         stands_back: false,
+        undecided: None,
     });
     let mut replicas = [voter.clone(), voter, witness];
     while let Some(Ask { to, copies, request, .. }) = attempt.poll_output() {
