@@ -5,6 +5,7 @@ use starling_clock::Stamp;
 use super::Search;
 use super::files::Depth;
 use super::trace::{Target, Trace, Wanted};
+use crate::batch::SEQUENCES;
 use crate::engine::Storage;
 use crate::{Error, Event, EventId, KeyspaceId, LogId, RequestId};
 
@@ -100,7 +101,7 @@ impl Storage {
     /// How far a client that numbers its requests one by one has come before `next`, as far as this
     /// replica remembers: `next` if the request right before it has made an event. Otherwise one
     /// past an earlier request with an event from `since` on, not necessarily the last; 0 if none
-    /// is found.
+    /// is found. The numbers wrap: the one before 0 is [`SEQUENCES`] - 1.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -111,16 +112,24 @@ impl Storage {
         since: Stamp,
     ) -> Result<u64, Error> {
         // Requests are indexed by hash, so they are probed at growing distances.
-        for distance in (0..u64::BITS).map(|bit| 1 << bit) {
-            let sequence = next.sequence.saturating_sub(distance);
+        let distances = (0..SEQUENCES.ilog2()).map(|bit| 1 << bit);
+        let before_wrap = distances.clone().filter(|distance| *distance < next.sequence);
+        let beyond_wrap = distances.filter(|distance| next.sequence < *distance);
+        let probed = before_wrap
+            .map(|distance| next.sequence - distance)
+            .chain([0])
+            .chain(beyond_wrap.map(|distance| SEQUENCES + next.sequence - distance));
+        for sequence in probed {
             let wanted = Wanted::Request(RequestId { sequence, ..next });
             let search = Search { wanted, near: None, first: 0, depth: Depth::All };
             let traces = self.repetitions.find(&self.changes, search)?;
             let made = traces.iter().filter(|it| it.keyspace == keyspace).map(|it| it.stamp).max();
             match made {
-                Some(stamp) if distance == 1 || since <= stamp => return Ok(sequence + 1),
-                None if 0 < sequence => {}
-                _ => break,
+                Some(stamp) if sequence + 1 == next.sequence || since <= stamp => {
+                    return Ok(sequence + 1);
+                }
+                Some(_) => break,
+                None => {}
             }
         }
         Ok(0)

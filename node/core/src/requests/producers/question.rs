@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::batch::SEQUENCES;
 use starling_storage::{KeyspaceId, RequestId};
 
 use super::sequences::{RECENT_MS, Turn};
@@ -59,16 +60,20 @@ impl Question {
         keyspace: KeyspaceId,
         first: RequestId,
     ) -> Option<Result<(), Rejected>> {
-        let waiting = self.waiting.get_or_insert_with(|| ask(asker, keyspace, first));
+        // The members answer 0 if they know no record, so the number after a wrap counts as 2^31.
+        let sequence = if first.sequence == 0 { SEQUENCES } else { first.sequence };
+        let next = RequestId { sequence, ..first };
+        let waiting = self.waiting.get_or_insert_with(|| ask(asker, keyspace, next));
+        let is_next = self.reached.values().any(|reached| *reached == sequence);
         let reached = self.reached.values().copied().max().unwrap_or_default();
         let is_certain = self.enough <= self.reached.len();
         let is_over = waiting.is_empty() || self.deadline <= asker.kernel.now.mono;
-        if reached != first.sequence && !is_certain && !is_over {
+        if !is_next && !is_certain && !is_over {
             return None;
         }
         asker.questions.forget_all();
         Some(match reached {
-            _ if reached == first.sequence => Ok(()),
+            _ if is_next => Ok(()),
             // After a sequence error, some clients renumber records that may be stored.
             _ if self.turn == (Turn::Ask { is_ahead: true }) => Err(Rejected::Early),
             0 if self.turn.may_begin() => Ok(()),

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use starling_storage::batch::SEQUENCES;
+
 use crate::clock::instant::Instant;
 use crate::requests::batch::Source;
 
@@ -45,14 +47,19 @@ pub(super) struct Sequences(BTreeMap<u64, Known>);
 #[derive(Debug, Default)]
 struct Known {
     epoch: i16,
-    /// The records before this number are written.
-    next: u64,
+    /// The records before this number are written; `None` until this node has written one.
+    next: Option<u64>,
     /// The batch with the lowest number that was begun here and is not written, and when.
     open: Option<(u64, Instant)>,
     /// When the last batch came.
     seen: Instant,
     /// The same in the epoch before, until a batch of this one is written.
     seen_before: Option<Instant>,
+}
+
+/// Whether the number `one` comes before `other`. After the greatest number comes 0.
+fn precedes(one: u64, other: u64) -> bool {
+    (1..SEQUENCES / 2).contains(&(other.wrapping_sub(one) % SEQUENCES))
 }
 
 impl Sequences {
@@ -72,11 +79,15 @@ impl Sequences {
         }
         known.seen = now;
         let is_before = |&(open, since): &(u64, Instant)| {
-            open < first && now.since_ms(since) < REPEATED_WITHIN_MS
+            precedes(open, first) && now.since_ms(since) < REPEATED_WITHIN_MS
         };
         let before = known.open.filter(is_before);
         known.open = before.or(Some((first, now)));
-        if first <= known.next {
+        let is_due = match known.next {
+            Some(next) => first == next || precedes(first, next),
+            None => first == 0 && before.is_none(),
+        };
+        if is_due {
             Turn::Write
         } else if before.is_none()
             && known.seen_before.is_some_and(|it| now.since_ms(it) < RECENT_MS)
@@ -97,7 +108,7 @@ impl Sequences {
     /// The records before `next` are written.
     pub(super) fn finish(&mut self, source: Source, next: u64) {
         if let Some(known) = self.0.get_mut(&source.id).filter(|it| it.epoch == source.epoch) {
-            (known.next, known.open, known.seen_before) = (next, None, None);
+            (known.next, known.open, known.seen_before) = (Some(next % SEQUENCES), None, None);
         }
     }
 }
@@ -120,6 +131,21 @@ mod tests {
         assert_eq!(known.begin(now, SOURCE, 10), Turn::Write);
         let later = now.plus_ms(REPEATED_WITHIN_MS);
         assert_eq!(known.begin(later, SOURCE, 20), Turn::Ask { is_ahead: false });
+    }
+
+    #[test]
+    fn a_gap_is_noticed_where_the_numbers_wrap() {
+        let (mut known, now) = (Sequences::default(), Instant(0));
+        known.begin(now, SOURCE, SEQUENCES - 6);
+        known.finish(SOURCE, SEQUENCES - 2);
+        for first in [0, 2] {
+            assert_eq!(known.begin(now, SOURCE, first), Turn::Ask { is_ahead: false });
+            known.refuse(SOURCE, first);
+        }
+        assert_eq!(known.begin(now, SOURCE, SEQUENCES - 2), Turn::Write);
+        assert_eq!(known.begin(now, SOURCE, 0), Turn::Ask { is_ahead: true });
+        known.finish(SOURCE, SEQUENCES);
+        assert_eq!(known.begin(now, SOURCE, 0), Turn::Write);
     }
 
     #[test]
