@@ -255,6 +255,9 @@ pub struct KafkaConfig {
     pub request_size_max: usize,
     /// Whether a topic is created when a client that may create it asks for it.
     pub create_topics_on_use: bool,
+    /// The partitions of a topic that is created on use, or without a number. By default as many as
+    /// for any keyspace.
+    pub default_partitions: Option<u32>,
     /// Whether consumers get the headers `starling.stamp`, `starling.late` and `starling.again`.
     pub add_headers: bool,
     /// Whether a new topic has a key index, unless its setting `starling.key.index` says otherwise.
@@ -299,6 +302,7 @@ impl Default for KafkaConfig {
             connections_max: 10_000,
             request_size_max: 100 << 20,
             create_topics_on_use: false,
+            default_partitions: None,
             add_headers: true,
             key_index: true,
         }
@@ -405,6 +409,9 @@ pub struct LimitsConfig {
     pub peer_queue_bytes: usize,
     /// How often replicas compare their data, in milliseconds.
     pub anti_entropy_interval_ms: u64,
+    /// A consumer group without members is deleted with its offsets once it has been unused for
+    /// this long, in milliseconds. By default groups are kept.
+    pub group_idle_ms_max: Option<u64>,
 }
 
 impl Default for LimitsConfig {
@@ -419,6 +426,7 @@ impl Default for LimitsConfig {
             client_queue_bytes: 4 << 20,
             peer_queue_bytes: 64 << 20,
             anti_entropy_interval_ms: 60_000,
+            group_idle_ms_max: None,
         }
     }
 }

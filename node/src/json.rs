@@ -140,6 +140,11 @@ pub fn written(written: &Written) -> Map<String, Value> {
     ])
 }
 
+/// The result of an erasure.
+pub fn erased(erased: starling_client::Erased) -> Value {
+    json!({ "keys": erased.keys, "existed": erased.existed })
+}
+
 /// How far erased values have left the disks.
 pub fn erasures(status: &ErasureStatus) -> Value {
     let nodes = status.nodes.iter().map(|(node, told)| match told {

@@ -215,6 +215,20 @@ impl View {
         Ok(Some(Horizon { gone, oldest: kept.events.first().map_or(erased, |it| it.stamp) }))
     }
 
+    /// The newest version of the key that retention has dropped here. Unlike [`Self::horizon`], this
+    /// does not count erased versions, which stay as deletes.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn newest_dropped(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error> {
+        Ok(self.tree.horizon(log.partition, log.keyspace, key)?.map(|horizon| horizon.gone))
+    }
+
+    /// The replaced and deleted entries of an index are erased if they are older than this stamp.
+    pub fn obsolete_before(&self, keyspace: KeyspaceId) -> Stamp {
+        self.logs.erasures().obsolete(keyspace)
+    }
+
     /// Up to this stamp, all replicas of the log have had the same events.
     pub fn tombstone_floor(&self, log: LogId) -> Stamp {
         self.tree.floors.as_ref().map_or(Stamp::ZERO, |it| it.of(log.partition, log.keyspace))

@@ -77,6 +77,8 @@ mutations! {
         "a read of a topic's key asks only the partition that the key hashes to";
     JudgeHomeOnly: "topics", "key_away_from_home",
         "a conditional write to a topic overlooks records in other partitions";
+    WriteHomeOnly: "topics", "key_away_from_home",
+        "a write to a topic goes to the partition that its key hashes to, wherever its records are";
     CompactLast: "topics", "compaction",
         "compaction removes the last record of a key";
     ExpireLateWrite: "expiry", "late_under_expiry",

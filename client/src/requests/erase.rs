@@ -8,8 +8,8 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::codec::{Blob, List};
 use starling_wire::{
-    ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErrorCode, Freshness, IndexRequest, IndexResponse,
-    Level, Request, RequestId, Response,
+    ERASE_KEYS_MAX, ERASED_PUT_HEADER, EraseRequest, EraseResponse, ErrorCode, Freshness,
+    IndexRequest, IndexResponse, Level, Request, RequestId, Response,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -17,13 +17,14 @@ use super::{Boxed, Handle, Options, Scan, check_key, refuse, shared_options};
 use crate::changes::{Changes, ChangesEvent, Start};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::event::Version;
 use crate::time::{self, Deadline};
 
 /// The size of the keys at which a request is sent. Every node accepts a request of this size,
 /// whatever its payload limit.
 const REQUEST_BYTES: usize = 100 << 10;
-/// The number of deletes at which a request is sent. Erasing a key of a topic writes one delete in
-/// each partition.
+/// The number of deletes at which a request is sent. Erasing a key of a topic may write one delete
+/// in each partition.
 const DELETES_MAX: usize = 8192;
 
 #[derive(Clone, Debug)]
@@ -52,6 +53,12 @@ pub struct Erased {
     /// How many keys were deleted: all keys that were named, or all that were found with the
     /// prefix.
     pub keys: u64,
+    /// How many of those keys had a value or a history. If that is fewer than expected, check the
+    /// keyspace and the spelling.
+    ///
+    /// `None` if it is unknown: in a topic without a key index, for a prefix in a dropped keyspace,
+    /// if an earlier attempt had already erased a key, or with nodes before release 0.5.
+    pub existed: Option<u64>,
 }
 
 impl Erase {
@@ -84,9 +91,9 @@ impl Erase {
         self
     }
 
-    /// Sends the erasure. Returns how many keys it has erased, even if it fails.
+    /// Sends the erasure. Returns how much it has erased, even if it fails.
     #[doc(hidden)] // for HTTP
-    pub async fn send_counting(self) -> (u64, Result<(), ClientError>) {
+    pub async fn send_counting(self) -> (Erased, Result<(), ClientError>) {
         let Self { keyspace, subject, name, options } = self;
         let timeout = options.timeout.unwrap_or(keyspace.client.config.request_timeout);
         let mut eraser = Eraser {
@@ -97,7 +104,7 @@ impl Erase {
             last_duration: Duration::ZERO,
             waiting: BTreeSet::new(),
             bytes: 0,
-            erased: 0,
+            erased: Erased { keys: 0, existed: Some(0) },
             last_change: None,
         };
         let result = match (Box::pin(eraser.run(subject)).await, eraser.last_change) {
@@ -127,8 +134,8 @@ impl IntoFuture for Erase {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let (keys, result) = self.send_counting().await;
-            result.map(|()| Erased { keys })
+            let (erased, result) = self.send_counting().await;
+            result.map(|()| erased)
         })
     }
 }
@@ -144,8 +151,22 @@ struct Eraser {
     /// The keys of the next request, and their size.
     waiting: BTreeSet<Blob>,
     bytes: usize,
-    erased: u64,
+    erased: Erased,
     last_change: Option<RequestId>,
+}
+
+/// A node's answer to one request of an erasure.
+struct Answer {
+    request: RequestId,
+    /// Everything that was acknowledged before the request has a smaller stamp.
+    before: Stamp,
+    existed: Option<u32>,
+}
+
+/// Whether consumers that have read up to this version of a key know of its erasure. Those who have
+/// read an erased put may have got its value.
+fn is_told(version: &Version) -> bool {
+    version.is_erased() && version.header(ERASED_PUT_HEADER).is_none()
 }
 
 impl Eraser {
@@ -166,12 +187,14 @@ impl Eraser {
             }
             Subject::Prefix(prefix) => {
                 check_key(&prefix)?;
-                let (_, before) = self.send(EraseRequest::Keys(List::default())).await?;
+                let Answer { before, .. } = self.send(EraseRequest::Keys(List::default())).await?;
                 self.add_all_with(&prefix.0).await?;
                 self.flush().await?;
                 // Erase the prefix itself as well: logs can hold keys that no scan finds any more.
                 self.last_change = Some(
-                    self.send(EraseRequest::Prefix { prefix, before: before.into() }).await?.0,
+                    self.send(EraseRequest::Prefix { prefix, before: before.into() })
+                        .await?
+                        .request,
                 );
             }
         }
@@ -181,7 +204,15 @@ impl Eraser {
     /// Adds every key with this prefix for which consumers have not yet seen an erasure.
     async fn add_all_with(&mut self, prefix: &Bytes) -> Result<(), ClientError> {
         let Handle { client, name } = self.keyspace.clone();
-        let definition = Client { inner: client.clone() }.keyspace_definition(&name).await?;
+        let cluster = Client { inner: client.clone() };
+        let definition = cluster.keyspace_definition(&name).await?;
+        if definition.is_none()
+            && cluster.dropped_keyspaces().await?.iter().any(|it| it.name == name.0)
+        {
+            // A dropped keyspace cannot be read.
+            self.erased.existed = None;
+            return Ok(());
+        }
         let can_scan = definition.is_none_or(|(_, it)| it.has_key_index());
         // A stream from the greatest possible stamp only waits for the writes in flight.
         let start = if can_scan {
@@ -197,7 +228,7 @@ impl Eraser {
             .await?;
         while let Some(event) = changes.next().await? {
             if let ChangesEvent::Change(change) = event
-                && !change.version.is_erased()
+                && !is_told(&change.version)
             {
                 self.add(&change.key).await?;
             }
@@ -206,7 +237,7 @@ impl Eraser {
         let mut pages = scan.with_deletes().level(Level::Quorum).timeout(self.timeout).pages();
         while can_scan && let Some(rows) = pages.next().await? {
             for row in rows {
-                if !row.version.is_erased() {
+                if !is_told(&row.version) {
                     self.add(&row.key).await?;
                 }
             }
@@ -245,9 +276,19 @@ impl Eraser {
         }
         let count = keys.len() as u64;
         let began = time::now();
-        self.last_change = Some(self.send(EraseRequest::Keys(keys.into_iter().collect())).await?.0);
+        let keys: List<Blob> = keys.into_iter().collect();
+        let answer = match self.send(EraseRequest::CountedKeys(keys.clone())).await {
+            // A node before release 0.5 cannot count.
+            Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => {
+                self.send(EraseRequest::Keys(keys)).await?
+            }
+            answer => answer?,
+        };
+        self.last_change = Some(answer.request);
         self.last_duration = began.elapsed();
-        self.erased += count;
+        self.erased.keys += count;
+        self.erased.existed =
+            self.erased.existed.zip(answer.existed).map(|(sum, more)| sum + u64::from(more));
         Ok(())
     }
 
@@ -261,9 +302,11 @@ impl Eraser {
         left < 2 * self.last_duration
     }
 
-    async fn send(&self, request: EraseRequest) -> Result<(RequestId, Stamp), ClientError> {
+    async fn send(&self, request: EraseRequest) -> Result<Answer, ClientError> {
         let (name, has_own_bound) = match &request {
-            EraseRequest::Keys(keys) => (self.name.map(|name| id_of_part(name, keys)), false),
+            EraseRequest::Keys(keys) | EraseRequest::CountedKeys(keys) => {
+                (self.name.map(|name| id_of_part(name, keys)), false)
+            }
             _ => (None, true),
         };
         let request = Request::Erase { keyspace: self.keyspace.name.clone(), request };
@@ -273,10 +316,12 @@ impl Eraser {
             .changes_something()
             .named(name, name.is_some());
         let mut call = if has_own_bound { call.past_callers_limit() } else { call };
-        match call.run().await? {
-            Response::Erase(EraseResponse::Erased(stamp)) => Ok((call.id(), stamp.0)),
-            other => Err(call.unexpected_response(&other)),
-        }
+        let (before, existed) = match call.run().await? {
+            Response::Erase(EraseResponse::Erased(before)) => (before, None),
+            Response::Erase(EraseResponse::Counted { before, existed }) => (before, existed),
+            other => return Err(call.unexpected_response(&other)),
+        };
+        Ok(Answer { request: call.id(), before: before.0, existed })
     }
 
     async fn clear_indexes(&self) -> Result<(), ClientError> {

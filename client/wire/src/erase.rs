@@ -25,7 +25,10 @@ pub enum EraseRequest {
     /// Erases the replaced and deleted entries of an index, whose keyspace this is.
     Obsolete,
     /// Applies erasures of another keyspace to the one that is being restored under this name.
+    /// The command line of release 0.4 sends this.
     Restored(Blob),
+    /// As `Keys`, but answered with [`EraseResponse::Counted`].
+    CountedKeys(List<Blob>),
 }
 
 /// A request about all erasures of the cluster.
@@ -52,5 +55,12 @@ pub enum EraseResponse {
         erasures: Blob,
         /// About all that this node has.
         report: ErasureReport,
+    },
+    /// The keys are erased.
+    Counted {
+        /// As in `Erased`.
+        before: WireStamp,
+        /// How many of the keys had a value or a history; `None` if the node cannot tell.
+        existed: Option<u32>,
     },
 }

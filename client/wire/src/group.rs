@@ -91,6 +91,14 @@ pub enum GroupRequest {
     Delete,
     /// List all groups. The request's group is ignored.
     List,
+    /// Get an id for a new member, which then joins with that id. So the member can leave the group
+    /// even before its `Join` is answered.
+    Introduce {
+        /// The client's name, for people.
+        client: Text,
+        /// How long the id stays valid without a `Join`, in milliseconds.
+        session_ms: u32,
+    },
 }
 
 /// A member of a group.
@@ -182,4 +190,6 @@ pub enum GroupResponse {
     Refused(GroupRefusal),
     /// The names of all groups.
     Groups(List<Text>),
+    /// The id of a new member.
+    Introduced(Text),
 }

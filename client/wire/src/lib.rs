@@ -76,9 +76,10 @@ pub use ring::{
     RingRequest, RingResponse, RingRole, RingStatus,
 };
 pub use starling_event::{
-    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ERASED_HEADER, Erasure, ErasureReport,
-    KEY_SIZE_MAX, Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance, PurgeStage, Rejected,
-    RejectionReason, RequestId, Role, TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ERASED_HEADER, ERASED_PUT_HEADER, Erasure,
+    ErasureReport, KEY_SIZE_MAX, Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance,
+    PurgeStage, Rejected, RejectionReason, RequestId, Role, TTL_HEADER, TTL_MS_MAX, Ttl,
+    UPDATE_STEPS_MAX, sibling,
 };
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,

@@ -524,6 +524,12 @@ impl Request {
             {
                 2
             }
+            Self::AppendWithAliases { .. }
+            | Self::Health
+            | Self::KeyspaceFacts { .. }
+            | Self::RequireLogins(_)
+            | Self::Group { request: GroupRequest::Introduce { .. }, .. }
+            | Self::Erase { request: crate::EraseRequest::CountedKeys(_), .. } => 4,
             Self::Write { .. }
             | Self::Get { .. }
             | Self::History { .. }
@@ -558,10 +564,6 @@ impl Request {
             | Self::Range { .. }
             | Self::Append { .. }
             | Self::Load => 2,
-            Self::AppendWithAliases { .. }
-            | Self::Health
-            | Self::KeyspaceFacts { .. }
-            | Self::RequireLogins(_) => 4,
         }
     }
 }

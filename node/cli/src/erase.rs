@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use serde_json::json;
-use starling_client::{Client, ErasureStatus, NodeErasures, NodeId, PurgeStage};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use starling_client::{
+    Client, ClientError, Erased, ErasureStatus, Level, NodeErasures, NodeId, PurgeStage, Row,
+};
+use starling_event::{ERASED_HEADER, ERASED_PUT_HEADER, Erasure};
 use starling_node::io::time::Clock;
 use starling_node::json;
 
@@ -13,6 +16,7 @@ use super::output::{Out, count, printable};
 use super::{Failure, confirm};
 
 const POLL: Duration = Duration::from_millis(200);
+const DELETES_AT_ONCE: usize = 64;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).multiple(true))]
@@ -55,11 +59,11 @@ pub(super) async fn run(
         None => (!args.keys.is_empty()).then(|| keyspace.erase_keys(args.keys)),
     };
     if let Some(erase) = erase {
-        let keys = tokio::select! {
-            erased = erase => erased?.keys,
+        let erased = tokio::select! {
+            erased = erase => erased?,
             () = interrupt() => return Err(Failure::Interrupted("only a part may be erased: run the command again".to_owned())),
         };
-        out.value(&json!({ "keys": keys }), || format!("erased {}\n", count(keys, "key")))?;
+        out.value(&json::erased(erased), || describe(erased, keyspace.name()))?;
     }
     if args.now {
         tokio::select! {
@@ -70,6 +74,63 @@ pub(super) async fn run(
         show(out, &client.erasure_status().await?)
     } else {
         Ok(())
+    }
+}
+
+/// Writes the erasure's delete for each key whose newest version is an erased put. That happens if a
+/// keyspace is restored to a time before an erasure, or was dropped during one. Without the delete,
+/// consumers that have read the put would keep its value.
+pub(crate) async fn tell_consumers(client: &Client, name: &str) -> Result<(), ClientError> {
+    if client.keyspace_definition(name).await?.is_none_or(|(_, it)| !it.has_key_index()) {
+        return Ok(());
+    }
+    let keyspace = &client.keyspace(name);
+    let mut pages = keyspace.scan("").with_deletes().level(Level::Quorum).pages();
+    while let Some(mut rows) = pages.next().await? {
+        rows.retain(|Row { version, .. }| {
+            version.is_erased() && version.header(ERASED_PUT_HEADER).is_some()
+        });
+        let tell = async |Row { key, version }| {
+            let is_generated = key.starts_with(b"~");
+            let delete = keyspace.delete(key).header(ERASED_HEADER, "true");
+            match delete.if_version(version.stamp).await {
+                // A record without a key cannot be deleted, and consumers know no key of it.
+                Err(ClientError::Refused(_)) if is_generated => Ok(()),
+                // A newer write has replaced the put, for consumers too.
+                Ok(_) | Err(ClientError::Conflict { .. }) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
+        stream::iter(rows).map(Ok).try_for_each_concurrent(DELETES_AT_ONCE, tell).await?;
+    }
+    Ok(())
+}
+
+/// Does [`tell_consumers`] for a keyspace that is back after a drop, if it has any erasures.
+pub(crate) async fn tell_consumers_after_undrop(
+    client: &Client,
+    name: &str,
+) -> Result<(), ClientError> {
+    let erasures = client.erasures_unless(0).await?.unwrap_or_default();
+    let hash = Erasure::hash_name(name);
+    // An erasure that names a partition has always had its delete.
+    if erasures.iter().any(|it| it.name == hash && it.partition.is_none()) {
+        tell_consumers(client, name).await?;
+    }
+    Ok(())
+}
+
+/// Names the keyspace if keys were missing, because a forgotten `-k` is the likely cause.
+fn describe(Erased { keys, existed, .. }: Erased, keyspace: &str) -> String {
+    let keyspace = printable(keyspace.as_bytes());
+    match existed {
+        Some(0) => format!("found nothing to erase in keyspace {keyspace}\n"),
+        Some(existed) if existed < keys => format!(
+            "erased {existed} of {}: keyspace {keyspace} had nothing of the rest\n",
+            count(keys, "key")
+        ),
+        None if keys == 0 => format!("erased the prefix in keyspace {keyspace}\n"),
+        _ => format!("erased {}\n", count(keys, "key")),
     }
 }
 

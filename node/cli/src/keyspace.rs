@@ -235,6 +235,7 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
         Command::Drop(args) => drop_keyspace(client, out, args).await,
         Command::Undrop { name } => {
             client.undrop_keyspace(&name).await?;
+            crate::erase::tell_consumers_after_undrop(client, &name).await?;
             let json = json!({ "undropped": json::keyspace(&find(client, &name).await?) });
             out.value(&json, || format!("keyspace {name} is back\n"))
         }

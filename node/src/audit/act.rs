@@ -181,7 +181,9 @@ fn of_step(keyspace: &str, step: KeyspaceStep) -> Act {
 
 fn of_erasure(keyspace: &str, request: &EraseRequest) -> Act {
     let detail = match request {
-        EraseRequest::Keys(keys) => format!("keys: {}", keys.len()),
+        EraseRequest::Keys(keys) | EraseRequest::CountedKeys(keys) => {
+            format!("keys: {}", keys.len())
+        }
         EraseRequest::Prefix { prefix, .. } => format!("a prefix of {} bytes", prefix.len()),
         EraseRequest::Obsolete => "old entries of an index".to_owned(),
         EraseRequest::Restored(_) => "earlier erasures, for a restore".to_owned(),

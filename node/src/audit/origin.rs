@@ -52,7 +52,7 @@ impl Origin {
     }
 
     /// Without the port, which a client changes with every connection.
-    pub(super) fn host(self) -> Option<IpAddr> {
+    pub(crate) fn host(self) -> Option<IpAddr> {
         self.address.map(|address| address.ip())
     }
 }

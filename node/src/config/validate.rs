@@ -49,6 +49,9 @@ impl Config {
         range("http.connections_max", self.http.connections_max as u64, 1, 1 << 20)?;
         range("kafka.request_size_max", self.kafka.request_size_max as u64, 1 << 20, 256 << 20)?;
         range("kafka.connections_max", self.kafka.connections_max as u64, 1, 1 << 20)?;
+        if let Some(count) = self.kafka.default_partitions {
+            range("kafka.default_partitions", count.into(), 1, self.cluster.partitions.into())?;
+        }
         let gossip = &self.gossip;
         range("gossip.probe_interval_ms", gossip.probe_interval_ms, 10, 60_000)?;
         let timeout_ms_max = gossip.probe_interval_ms / 2;
@@ -160,6 +163,9 @@ impl Config {
         range("limits.subscriptions_max", limits.subscriptions_max as u64, 1, 1 << 20)?;
         range("limits.client_queue_bytes", limits.client_queue_bytes as u64, 64 << 10, 1 << 32)?;
         range("limits.peer_queue_bytes", limits.peer_queue_bytes as u64, 64 << 10, 1 << 32)?;
+        if let Some(idle_ms) = limits.group_idle_ms_max {
+            range("limits.group_idle_ms_max", idle_ms, 1000, 36_500 * 24 * 3_600_000)?;
+        }
         let anti_entropy_ms = limits.anti_entropy_interval_ms;
         range("limits.anti_entropy_interval_ms", anti_entropy_ms, 10, 24 * 3_600_000)
     }

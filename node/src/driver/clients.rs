@@ -309,7 +309,18 @@ fn answer_query(query: Query, state: &State) {
         Query::Coordinators { groups, answer } => {
             _ = answer.send(groups.iter().map(|group| core.coordinator(group)).collect());
         }
-        Query::LogOffsets { logs, answer } => _ = answer.send(state.storage.log_offsets(&logs)),
+        Query::LogOffsets { logs, answer } => {
+            _ = answer.send(state.storage.reader().log_offsets(&logs));
+        }
+        Query::ObsoleteBefore { keyspace, answer } => {
+            _ = answer.send(state.storage.reader().obsolete_before(keyspace));
+        }
+        Query::Predecessors { log, events, bytes_max, answer } => {
+            let reader = state.storage.reader().clone();
+            tokio::task::spawn_blocking(move || {
+                _ = answer.send(reader.predecessors(log, &events, bytes_max).ok());
+            });
+        }
         Query::ClockLast(answer) => _ = answer.send(core.clock_last()),
     }
 }

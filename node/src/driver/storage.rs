@@ -19,14 +19,11 @@
 //!
 //! [`Writer`] and [`Reader`] interpret the requests.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use starling_storage::{
-    DamageLog, Deadline, Error, ErrorKind, FoundBy, Job, LogId, Progress, Scrub,
-};
+use starling_storage::{DamageLog, Deadline, Error, ErrorKind, FoundBy, Job, Progress, Scrub};
 use tokio::sync::Notify;
 
 use super::mailbox::{Mailbox, Taken};
@@ -168,9 +165,9 @@ impl StorageThreads {
         may_be.then(|| self.reader.try_execute(request))?
     }
 
-    /// See [`Reader::log_offsets`].
-    pub(super) fn log_offsets(&self, logs: &[LogId]) -> Vec<Range<u64>> {
-        self.reader.log_offsets(logs)
+    /// Reads storage outside the core's requests. Some of its methods wait for the disk.
+    pub(super) fn reader(&self) -> &Reader {
+        &self.reader
     }
 
     /// The queue of events from the threads.

@@ -14,10 +14,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, MutexGuard};
 
-use starling_clock::{HybridTime, NodeId};
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_core::executor::Predecessor;
 use starling_core::producers::{Batch, Produced};
 use starling_core::types::{ConnectionId, SubscriptionId};
-use starling_event::LogId;
+use starling_event::{KeyspaceId, LogId};
 use starling_wire::{ErrorCode, GroupOffset, Header, Request, Response, WireError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -82,9 +84,28 @@ pub(crate) enum Command {
 /// A question about what changes too often to be in a snapshot.
 pub(crate) enum Query {
     Metrics(oneshot::Sender<Metrics>),
-    GroupOffsets { most: usize, answer: oneshot::Sender<Vec<(String, GroupOffset)>> },
-    Coordinators { groups: Vec<String>, answer: oneshot::Sender<Vec<Option<NodeId>>> },
-    LogOffsets { logs: Vec<LogId>, answer: oneshot::Sender<Vec<std::ops::Range<u64>>> },
+    GroupOffsets {
+        most: usize,
+        answer: oneshot::Sender<Vec<(String, GroupOffset)>>,
+    },
+    Coordinators {
+        groups: Vec<String>,
+        answer: oneshot::Sender<Vec<Option<NodeId>>>,
+    },
+    LogOffsets {
+        logs: Vec<LogId>,
+        answer: oneshot::Sender<Vec<std::ops::Range<u64>>>,
+    },
+    ObsoleteBefore {
+        keyspace: KeyspaceId,
+        answer: oneshot::Sender<Stamp>,
+    },
+    Predecessors {
+        log: LogId,
+        events: Vec<(Bytes, Stamp)>,
+        bytes_max: usize,
+        answer: oneshot::Sender<Option<Vec<Predecessor>>>,
+    },
     ClockLast(oneshot::Sender<HybridTime>),
 }
 

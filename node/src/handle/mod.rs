@@ -38,9 +38,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use starling_clock::{HybridTime, NodeId};
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_core::executor::Predecessor;
 use starling_core::types::{ConnectionId, Instant};
-use starling_event::LogId;
+use starling_event::{KeyspaceId, LogId};
 use starling_wire::{
     ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, NodeProcess, Request, RequestId,
     Response, RingRequest, RingResponse, WireError,
@@ -385,6 +387,22 @@ impl Handle {
     /// The range of offsets of each log on this node. The caller checks the client's rights.
     pub(crate) async fn log_offsets(&self, logs: Vec<LogId>) -> Option<Vec<Range<u64>>> {
         self.query(|answer| Query::LogOffsets { logs, answer }).await
+    }
+
+    /// The stamp before which this node has erased the old entries of an index.
+    pub(crate) async fn obsolete_before(&self, keyspace: KeyspaceId) -> Option<Stamp> {
+        self.query(|answer| Query::ObsoleteBefore { keyspace, answer }).await
+    }
+
+    /// See [`starling_core::executor::Reader::predecessors`]; `None` if they cannot be read. The
+    /// caller checks the client's rights, and has read the events from this node's log.
+    pub(crate) async fn predecessors(
+        &self,
+        log: LogId,
+        events: Vec<(Bytes, Stamp)>,
+        bytes_max: usize,
+    ) -> Option<Vec<Predecessor>> {
+        self.query(|answer| Query::Predecessors { log, events, bytes_max, answer }).await?
     }
 
     /// Notes that a Kafka client is waiting for a topic that does not exist.

@@ -11,6 +11,7 @@
 //!   append.
 //! - A new index, or one whose log has had a gap, is built in place from the current values. The
 //!   indexer follows the log meanwhile, so a build may take longer than the log's retention.
+//! - The entries of an erased key are erased too, whatever becomes of the client that erased the key.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use starling_core::keyspaces::IndexSpec;
 
 use tokio::time::{sleep, timeout};
 
+use super::erased::ErasedEntries;
 use super::layout::{self, Keys, Stage, VALUE_BYTES_MAX, Value};
 use super::writer::{Batch, KEYS_MAX, Writer};
 use super::{Index, Service, ailing, refused};
@@ -62,6 +64,7 @@ struct Indexer<'a> {
     ailing: Vec<NodeId>,
     /// How long to wait for an event before the published progress is checked.
     idle: Duration,
+    erased: ErasedEntries,
 }
 
 /// Indexes one partition forever, and resumes from the stored state after each error.
@@ -108,7 +111,7 @@ impl<'a> Indexer<'a> {
         index: Index,
         partition: u32,
     ) -> Result<Self, ClientError> {
-        let writer = Writer::open(index.entries.clone(), partition).await?;
+        let mut writer = Writer::open(index.entries.clone(), partition).await?;
         let ailing = ailing::members(&index.handle.snapshot());
         let mut changes = changes_of(&index, partition);
         if writer.version.is_some() {
@@ -116,7 +119,8 @@ impl<'a> Indexer<'a> {
                 changes.resume(writer.state.checkpoint.parse().map_err(|_| layout::foreign())?);
         }
         let changes = index.subscribe(changes).await?;
-        Ok(Self { service, index, writer, changes, ailing, idle: IDLE_FIRST })
+        let erased = ErasedEntries::new(&index, &mut writer)?;
+        Ok(Self { service, index, writer, changes, ailing, idle: IDLE_FIRST, erased })
     }
 
     /// Follows the log and builds the index. Returns only with an error.
@@ -186,6 +190,7 @@ impl<'a> Indexer<'a> {
     fn take(&mut self, event: Option<ChangesEvent>, batch: &mut Batch) -> Result<(), ClientError> {
         match event.ok_or_else(|| refused(ErrorCode::Unavailable, "the changes have ended"))? {
             ChangesEvent::Change(change) if !change.hidden => {
+                self.erased.note(&change.version, &mut self.writer);
                 batch.add(&change.key, self.value(&change.version));
             }
             ChangesEvent::Gap { .. } => {
@@ -268,12 +273,18 @@ impl<'a> Indexer<'a> {
         state.progress.next =
             checkpoint.cursor().offsets.get(&state.progress.partition).copied().unwrap_or_default();
         state.checkpoint = checkpoint.to_string();
-        self.writer.commit(batch).await
+        self.writer.commit(batch).await?;
+        self.erased.note_stored(self.index.handle.mono(), &mut self.writer);
+        self.erased.erase_if_due(self.service, &mut self.writer).await;
+        Ok(())
     }
 
     async fn check_progress(&mut self) -> Result<(), ClientError> {
         let told = self.index.entries.get(self.writer.keys.progress()).level(Level::Quorum).await?;
-        if told.is_some_and(|it| it.payload == layout::encode(&self.writer.state.progress)) {
+        let is_told =
+            told.is_some_and(|it| it.payload == layout::encode(&self.writer.state.progress));
+        let has_erased = self.erased.erase_if_due(self.service, &mut self.writer).await;
+        if is_told && !has_erased {
             return Ok(());
         }
         self.commit(Batch::default()).await

@@ -57,6 +57,19 @@ pub(super) struct State {
     pub(super) checkpoint: String,
     /// The last key that the current stage has processed.
     pub(super) after: Option<Vec<u8>>,
+    /// Set while the deleted entries of erased keys may still have to be erased themselves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unerased: Option<Unerased>,
+}
+
+/// Which append has last deleted entries of erased keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Unerased {
+    /// The one that stores this state, whose stamp is not known before.
+    ThisAppend,
+    /// An earlier one, with this packed time.
+    Time(u64),
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {

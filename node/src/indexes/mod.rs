@@ -20,6 +20,7 @@
 mod ailing;
 mod cursor;
 mod entries;
+mod erased;
 mod freshness;
 mod indexer;
 mod layout;

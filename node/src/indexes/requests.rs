@@ -10,11 +10,9 @@ use starling_client::{
 };
 use starling_core::keyspaces::IndexSpec;
 use starling_core::{Keyspace, Refusal};
-use starling_wire::{
-    EraseRequest, Freshness, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX,
-    Request,
-};
+use starling_wire::{Freshness, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX};
 
+use super::erased::erase_obsolete;
 use super::layout::{SEPARATOR, Stage};
 use super::writer::Writer;
 use super::{BATCHES_MAX, STALLED, Service, freshness, query, refused};
@@ -27,7 +25,6 @@ const LOG_BYTES: u64 = 8 << 20;
 /// Each indexed partition takes a subscription, and most of a node's subscriptions must remain
 /// available to consumers.
 const PARTITIONS_PER_NODE_MAX: usize = 256;
-const ERASE_TIMEOUT_MS: u32 = 5000;
 
 pub(super) async fn answer(
     service: &Service,
@@ -47,6 +44,12 @@ pub(super) async fn answer(
     }
     if snapshot.is_cut_off {
         return Err(ClientError::Refused(Refusal::CutOff.into()));
+    }
+    if let IndexRequest::Forget(wanted) = &request
+        && snapshot.keyspaces.get(keyspace).is_none()
+        && let Some(dropped) = snapshot.keyspaces.last_dropped(keyspace)
+    {
+        return forget(service, dropped, Vec::new(), wanted.clone(), timeout).await;
     }
     let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
     let mut specs = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec);
@@ -121,9 +124,7 @@ async fn forget(
         return Ok(IndexResponse::Behind { freshness: wanted, is_building: true });
     }
     for spec in specs {
-        let request =
-            Request::Erase { keyspace: spec.keyspace().into(), request: EraseRequest::Obsolete };
-        service.ask(request, ERASE_TIMEOUT_MS).await?;
+        erase_obsolete(service, &spec.keyspace()).await?;
     }
     Ok(IndexResponse::Done)
 }

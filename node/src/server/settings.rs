@@ -141,6 +141,7 @@ pub(super) fn core_config(
             subscriptions_max: config.limits.subscriptions_max,
             request_timeout_ms_max: config.limits.request_timeout_ms_max.into(),
             anti_entropy_interval_ms: config.limits.anti_entropy_interval_ms,
+            group_idle_ms_max: config.limits.group_idle_ms_max,
             topic_history_ms: config.storage.changes_age_ms_max,
             ..starling_core::limits::Limits::default()
         },

@@ -26,6 +26,7 @@ pub(crate) fn shared(config: &Config) -> BTreeMap<String, String> {
         ("storage.interval_ms", storage.interval_ms.to_string()),
         (PAYLOAD_SIZE_MAX, limits.payload_size_max.to_string()),
         ("limits.request_timeout_ms_max", limits.request_timeout_ms_max.to_string()),
+        ("limits.group_idle_ms_max", or_unset(limits.group_idle_ms_max)),
         ("gossip.probe_interval_ms", gossip.probe_interval_ms.to_string()),
         ("gossip.probe_timeout_ms", gossip.probe_timeout_ms.to_string()),
         ("gossip.suspicion_multiplier", gossip.suspicion_multiplier.to_string()),
@@ -47,11 +48,16 @@ pub(crate) fn shared(config: &Config) -> BTreeMap<String, String> {
             ("kafka.security", security.to_owned()),
             ("kafka.request_size_max", kafka.request_size_max.to_string()),
             ("kafka.create_topics_on_use", kafka.create_topics_on_use.to_string()),
+            ("kafka.default_partitions", or_unset(kafka.default_partitions.map(u64::from))),
             ("kafka.add_headers", kafka.add_headers.to_string()),
             ("kafka.key_index", kafka.key_index.to_string()),
         ]);
     }
     values.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+fn or_unset(value: Option<u64>) -> String {
+    value.map_or_else(|| "not set".to_owned(), |value| value.to_string())
 }
 
 /// Stands for a list of names, whatever their order.

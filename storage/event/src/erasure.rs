@@ -12,8 +12,18 @@ use crate::{Action, Annotation, Attributes, Event, KEY_SIZE_MAX, KeyspaceId, Rea
 
 /// The header of a delete that stands for an erasure, or for an erased event. Its value is `true`.
 pub const ERASED_HEADER: &str = "starling.erased";
-/// All headers of such a delete.
-pub const ERASED_HEADERS: [(&str, Option<&[u8]>); 1] = [(ERASED_HEADER, Some(b"true"))];
+/// The further header of an erased event that was a put. Its value is `true`.
+pub const ERASED_PUT_HEADER: &str = "starling.erased.put";
+
+/// All headers of an erased event. They tell whether it was a put, because consumers that read the
+/// event before its erasure have a value to forget.
+pub const fn erased_headers(was_put: bool) -> &'static [(&'static str, Option<&'static [u8]>)] {
+    if was_put {
+        &[(ERASED_HEADER, Some(b"true")), (ERASED_PUT_HEADER, Some(b"true"))]
+    } else {
+        &[(ERASED_HEADER, Some(b"true"))]
+    }
+}
 
 /// Which events of a keyspace an erasure is about. Keys are hashed, because every node and backup keeps this for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,6 +163,18 @@ impl PurgeStage {
     }
 }
 
+impl Attributes {
+    /// Whether a delete with these attributes is an erasure, or an erased event.
+    pub fn is_erased(&self) -> bool {
+        self.headers.iter().any(|(name, _)| name == ERASED_HEADER)
+    }
+
+    /// Whether a delete with these attributes was a put before it was erased.
+    pub fn is_erased_put(&self) -> bool {
+        self.is_erased() && self.headers.iter().any(|(name, _)| name == ERASED_PUT_HEADER)
+    }
+}
+
 impl Event {
     /// Takes away the value and the headers of an event that is not a batch. Returns whether that has changed it.
     pub fn redact(&mut self) -> bool {
@@ -161,10 +183,11 @@ impl Event {
         if annotation.role.is_expiry() {
             return false;
         }
-        // Kafka's clients search logs by this time.
-        let produced_ms = Attributes::decode(&self.attributes).ok().and_then(|it| it.produced_ms);
+        let before = Attributes::decode(&self.attributes).unwrap_or_default();
+        let headers = erased_headers(self.action == Action::Put || before.is_erased_put());
         let mut attributes = annotation.alone().to_vec();
-        Attributes::put(produced_ms, ERASED_HEADERS.into_iter(), &mut attributes);
+        // Kafka's clients search logs by the producer's time.
+        Attributes::put(before.produced_ms, headers.iter().copied(), &mut attributes);
         let is_same = self.action == Action::Delete
             && self.payload.is_empty()
             && self.attributes == attributes;

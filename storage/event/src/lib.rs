@@ -33,7 +33,9 @@ pub use annotation::{Annotation, Part, Role, SHORT_SPAN_MAX, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use content::known_to_differ;
 pub use cut::{Ballot, Cut, LogId, Marks};
-pub use erasure::{ERASED_HEADER, ERASED_HEADERS, Erasure, ErasureReport, PurgeStage, Scope};
+pub use erasure::{
+    ERASED_HEADER, ERASED_PUT_HEADER, Erasure, ErasureReport, PurgeStage, Scope, erased_headers,
+};
 pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};
 pub use kind::Kind;
 pub use partitioning::Partitioning;

@@ -26,7 +26,7 @@ pub use events::{
 };
 pub use read::{Batch, BatchError, Head, Record};
 pub(crate) use redact::redact;
-pub use write::{NewRecord, Writer, at_offset};
+pub use write::{NewRecord, Writer, at_offset, placeholder};
 
 /// Bytes of a batch before its records.
 pub const HEADER_SIZE: usize = 61;

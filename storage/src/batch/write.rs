@@ -21,6 +21,19 @@ pub fn at_offset(batch: &Bytes, offset: u64) -> [Bytes; 2] {
     [start.into(), batch.slice(batch.len().min(16)..)]
 }
 
+/// A batch that takes a consumer past `offset` without giving it a record. It is the marker with
+/// which Kafka ends a transaction: clients skip that, whereas they stop at an empty batch.
+#[must_use]
+pub fn placeholder(offset: u64) -> Bytes {
+    const TRANSACTIONAL: i16 = 1 << 4;
+    const CONTROL: i16 = 1 << 5;
+    // Both begin with their version. The key says "commit", and the value has a coordinator's epoch.
+    let (key, value) = (Some(&[0, 0, 0, 1][..]), Some(&[0; 6][..]));
+    let mut writer = Writer::new(offset, 0).numbered(0, 0, -1);
+    writer.push(NewRecord { offset, time_ms: 0, key, value, headers: &[] });
+    writer.seal(TRANSACTIONAL | CONTROL)
+}
+
 /// A size or count as the protocol's numbers.
 fn signed(size: usize) -> i64 {
     i64::try_from(size).expect("what is in memory")
@@ -170,11 +183,12 @@ impl Writer {
 
     /// The batch that replaces a stored one of `size` bytes. Not every consumer has lz4, so it is compressed only if it
     /// might otherwise outgrow the limits that the stored one has kept.
-    pub(crate) fn finish_within(self, size: usize) -> Bytes {
+    #[must_use]
+    pub fn finish_within(self, size: usize) -> Bytes {
         if self.out.len() <= size.max(1 << 20) { self.finish() } else { self.finish_lz4() }
     }
 
-    fn seal(mut self, compression: i16) -> Bytes {
+    fn seal(mut self, attributes: i16) -> Bytes {
         assert!(0 < self.count, "clients stop at an empty batch");
         let size = i32::try_from(self.out.len() - 12).expect("answers are bounded");
         let span = i32::try_from(self.last.0 - self.first.0).expect("answers are bounded");
@@ -186,7 +200,7 @@ impl Writer {
         head.push(2);
         head.extend_from_slice(&[0; 4]);
         // With the times of producers.
-        head.extend_from_slice(&compression.to_be_bytes());
+        head.extend_from_slice(&attributes.to_be_bytes());
         head.extend_from_slice(&span.to_be_bytes());
         head.extend_from_slice(&self.first.1.to_be_bytes());
         head.extend_from_slice(&self.last.1.to_be_bytes());

@@ -34,7 +34,7 @@ pub struct TopicHistory {
 /// A producer's batch, or a native write of one record.
 #[derive(Clone, Debug)]
 pub struct TopicWrite {
-    /// The partition that it belongs into.
+    /// The partition that a batch was sent to. For a native write, the one that its key hashes to.
     pub partition: u32,
     /// The request id of its first record.
     pub request: RequestId,

@@ -78,6 +78,11 @@ impl Script {
         self.await_answer(id);
     }
 
+    pub(crate) fn delete_key(&mut self, id: u64, topic: &'static str, key: Bytes) {
+        let id = self.world.write_key(self.index(id), topic, (key, None), None);
+        self.await_answer(id);
+    }
+
     pub(crate) fn read_keys(&mut self, id: u64, topic: &'static str, request: Request) {
         let id = self.world.read_keys(self.index(id), topic, request);
         self.await_answer(id);

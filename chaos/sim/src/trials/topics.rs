@@ -87,6 +87,7 @@ pub(super) fn key_away_from_home(seed: u64) -> History {
     script.send_batch(1, (TOPIC, 1 - home), None, &["k0"]);
     script.read_keys(2, TOPIC, get(TOPIC, "k0".into()));
     script.put_if(3, TOPIC, "k0".into(), Condition::Absent);
+    script.delete_key(1, TOPIC, "k0".into());
     script.finish()
 }
 

@@ -202,13 +202,11 @@ impl Round {
             Some(until) if is_unknown => Hedge::Unknown { until },
             _ => Hedge::Refused,
         };
-        match self.held.take() {
-            Some(first) => self.end_with(first),
-            None => {
-                let due = policy.after(self.asked_at, policy.silence_after_failed_hedge());
-                Next::Continue(Action::Wait(due.max(context.now)))
-            }
+        if let Some(first) = self.held.take() {
+            return self.end_with(first);
         }
+        let due = policy.after(self.asked_at, policy.silence_after_failed_hedge());
+        Next::Continue(Action::Wait(due.max(context.now)))
     }
 
     fn wait(&self, context: Context<'_>, policy: &RetryPolicy) -> Next {

@@ -13,6 +13,7 @@ pub(crate) fn requests(before: WireStamp) -> impl Iterator<Item = Request> {
         EraseRequest::Prefix { prefix: blob(), before },
         EraseRequest::Obsolete,
         EraseRequest::Restored(blob()),
+        EraseRequest::CountedKeys(vec![blob()].into()),
     ];
     let of_all = [ErasuresRequest::Status, ErasuresRequest::Hurry, ErasuresRequest::List(300)];
     erase
@@ -21,7 +22,7 @@ pub(crate) fn requests(before: WireStamp) -> impl Iterator<Item = Request> {
         .chain(of_all.map(Request::Erasures))
 }
 
-pub(crate) fn responses(stamp: WireStamp) -> [Response; 3] {
+pub(crate) fn responses(stamp: WireStamp) -> [Response; 4] {
     use PurgeStage::{ChangeLog, Done, Hints, Indexes, Repair, Rewriting, Scheduled};
     let report = |stage| ErasureReport { count: 300, digest: 9, stored: 2, purged: 1, stage };
     let reports =
@@ -30,6 +31,7 @@ pub(crate) fn responses(stamp: WireStamp) -> [Response; 3] {
         EraseResponse::Erased(stamp),
         EraseResponse::Status((1..).zip(reports).collect()),
         EraseResponse::Page { erasures: vec![7].into(), report: report(Done) },
+        EraseResponse::Counted { before: stamp, existed: Some(300) },
     ]
     .map(Response::Erase)
 }

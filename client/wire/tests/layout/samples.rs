@@ -209,6 +209,7 @@ fn group_requests() -> Vec<GroupRequest> {
         GroupRequest::Describe,
         GroupRequest::Delete,
         GroupRequest::List,
+        GroupRequest::Introduce { client: "ann".into(), session_ms: 300 },
     ]
 }
 
@@ -255,6 +256,7 @@ fn group_responses() -> Vec<GroupResponse> {
         },
         GroupResponse::Assigned(vec![3].into()),
         GroupResponse::Done,
+        GroupResponse::Introduced("ann-1".into()),
         GroupResponse::Groups(vec!["billing".into()].into()),
         GroupResponse::Offsets(vec![group_offset()].into()),
     ]);

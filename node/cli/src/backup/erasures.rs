@@ -1,13 +1,12 @@
 //! The erasures that a target knows. They belong to no series, and are never pruned: a restore applies them to any backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 use starling_client::Client;
 use starling_event::{Erasure, Scope};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::manifest::Keyspace;
 use super::target::Target;
 use crate::Failure;
 
@@ -89,9 +88,19 @@ impl Erasures {
         Ok(())
     }
 
-    /// Those of all keyspaces with the name of this one, since a restore gives it another id.
-    pub(super) fn of(&self, keyspace: &Keyspace) -> Vec<Erasure> {
-        let name = Erasure::hash_name(&keyspace.name);
-        self.known.iter().filter(|it| it.name == name).copied().collect()
+    /// Those of all keyspaces with one of these names. Ids cannot tell, since a restore changes them.
+    pub(super) fn of_names(&self, names: &[&str]) -> Vec<Erasure> {
+        let names: Vec<u64> = names.iter().map(|name| Erasure::hash_name(name)).collect();
+        self.known.iter().filter(|it| names.contains(&it.name)).copied().collect()
+    }
+
+    /// By the hash of a keyspace's name, the time of its latest erasure in milliseconds.
+    pub(super) fn latest_ms(&self) -> BTreeMap<u64, u64> {
+        let mut latest = BTreeMap::<_, u64>::new();
+        for Erasure { name, before, .. } in &self.known {
+            let ms = latest.entry(*name).or_default();
+            *ms = before.time.physical_ms().max(*ms);
+        }
+        latest
     }
 }

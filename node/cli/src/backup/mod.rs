@@ -19,6 +19,7 @@ mod partition;
 mod point;
 mod progress;
 mod prune;
+mod redaction;
 mod replay;
 mod restore;
 mod round;

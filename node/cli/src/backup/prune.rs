@@ -12,12 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use serde_json::json;
 use starling_core::keyspaces::{DEFAULT_KEYSPACE, GROUPS};
+use starling_event::Erasure;
 use starling_node::io::time::wall_ms;
 use starling_node::units;
 
 use super::TargetArg;
 use super::catalog::{self, Backup};
 use super::choice::Choice;
+use super::erasures::Erasures;
 use super::manifest::Hex;
 use super::series::Series;
 use super::target::Target;
@@ -53,13 +55,46 @@ pub(super) async fn run(out: Out, target: &Target, args: &PruneArgs) -> Result<(
         }
         deleted.push(series.number);
     }
-    let kept = all.len() - deleted.len();
-    out.value(&json!({ "deleted": deleted, "kept": kept, "dry_run": dry_run }), || {
+    let kept: Vec<_> = all.into_iter().filter(|it| !deleted.contains(&it.number)).collect();
+    let with_erased = with_erased_values(out, target, &kept).await?;
+    let kept = kept.len();
+    let json = json!({
+        "deleted": deleted, "kept": kept, "with_erased_values": with_erased, "dry_run": dry_run,
+    });
+    out.value(&json, || {
         let verb = if dry_run { "would delete" } else { "deleted" };
         let line = |number| format!("{verb} series {number}\n");
         let lines: String = deleted.iter().map(line).collect();
         format!("{lines}{kept} series kept\n")
     })
+}
+
+/// The numbers of the series that began before an erasure in one of their keyspaces. It warns of each.
+async fn with_erased_values(
+    out: Out,
+    target: &Target,
+    kept: &[Series<'_>],
+) -> Result<Vec<u64>, Failure> {
+    let latest_ms = &Erasures::read(target).await?.latest_ms();
+    let mut numbers = Vec::new();
+    for series in kept.iter().filter(|_| !latest_ms.is_empty()) {
+        let mut catalog = Vec::new();
+        catalog::add(&mut catalog, *series).await?;
+        let erased_in = catalog.iter().flat_map(|Backup { began_ms, inventory, .. }| {
+            let names = inventory.with_data().map(|it| it.name.as_str());
+            names.filter(move |name| latest_ms.get(&Erasure::hash_name(name)) >= Some(began_ms))
+        });
+        let names: Vec<&str> = erased_in.collect::<BTreeSet<_>>().into_iter().collect();
+        if !names.is_empty() {
+            out.complain(&format!(
+                "series {} is kept, and may have values that were erased later, in keyspace {}",
+                series.number,
+                names.join(", ")
+            ));
+            numbers.push(series.number);
+        }
+    }
+    Ok(numbers)
 }
 
 /// The series that may go. It says why other old ones stay.

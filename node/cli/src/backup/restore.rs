@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
-//! - Nodes have the erasures before any event, so no erased value reaches a disk.
+//! - Erased values are taken out before an event is sent, so none reaches a node.
 //! - Groups have their offsets before clients see a keyspace.
 //! - The keyspace `default` is replaced only if it was never written to.
 //! - It succeeds only once no node lacks records of the restored logs.
@@ -28,6 +28,7 @@ use super::choice::Choice;
 use super::erasures::Erasures;
 use super::point::{Contents, Point};
 use super::progress::Progress;
+use super::redaction::Redaction;
 use super::replay::Replay;
 use super::series::Series;
 use super::settings;
@@ -35,6 +36,7 @@ use super::system::{self, Restored};
 use super::target::Target;
 use crate::Failure;
 use crate::client::interrupt;
+use crate::erase;
 use crate::keyspace::find;
 use crate::output::{Out, count};
 
@@ -160,13 +162,18 @@ async fn restore(
         }
     }
     let mut restored = Vec::with_capacity(plans.len());
+    let mut redactions = Vec::with_capacity(plans.len());
+    let ring = client.last_topology().partitions;
     for plan in &plans {
-        restored.push(begin(client, plan, erasures).await?);
+        restored.push(begin(client, plan).await?);
+        let keyspace = &plan.point.keyspace;
+        let erasures = erasures.of_names(&[&keyspace.name, plan.name]);
+        redactions.push(Redaction::new(keyspace, &erasures, ring));
     }
     let size =
         plans.iter().flat_map(|plan| plan.point.partitions.values()).map(Contents::size).sum();
     let progress = Progress::new(out, Some(size));
-    let filled = fill(client, &mut restored, &progress).await;
+    let filled = fill(client, &mut restored, &redactions, &progress).await;
     progress.clear();
     filled?;
     for keyspace in &restored {
@@ -192,6 +199,9 @@ async fn restore(
     let all: Vec<&str> =
         with_logs(points).map(|it| args.name.as_deref().unwrap_or(&it.keyspace.name)).collect();
     for (point, keyspace) in with_logs(points).zip(&all) {
+        if !erasures.of_names(&[&point.keyspace.name, keyspace]).is_empty() {
+            erase::tell_consumers(client, keyspace).await?;
+        }
         create_indexes(client, out, keyspace, &point.keyspace.indexes).await?;
     }
     await_whole_logs(client, &all).await?;
@@ -302,11 +312,7 @@ async fn plan<'a>(
     Ok(plans)
 }
 
-async fn begin<'a>(
-    client: &Client,
-    plan: &Plan<'a>,
-    erasures: &Erasures,
-) -> Result<Restored<'a>, Failure> {
+async fn begin<'a>(client: &Client, plan: &Plan<'a>) -> Result<Restored<'a>, Failure> {
     let Plan { point, name, source, replication, replaces } = *plan;
     let keyspace = &point.keyspace;
     let until_ms = point.at_ms;
@@ -319,7 +325,6 @@ async fn begin<'a>(
     let begin =
         BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
     let restore = Restore::begin(client, name, keyspace.id.0, begin).await?;
-    restore.erase(&erasures.of(keyspace)).await?;
     Ok(Restored { point, name, restore, ends: BTreeMap::new() })
 }
 
@@ -327,13 +332,15 @@ async fn begin<'a>(
 async fn fill(
     client: &Client,
     keyspaces: &mut [Restored<'_>],
+    redactions: &[Redaction],
     progress: &Progress,
 ) -> Result<(), Failure> {
     let page_bytes_max = client.last_topology().payload_size_max.clamp(PAGE_BYTES.0, PAGE_BYTES.1);
     let page_bytes_max = usize::try_from(page_bytes_max).unwrap_or_default();
     let all = keyspaces.iter().enumerate().flat_map(|(index, Restored { point, restore, .. })| {
         (0..point.keyspace.partitions).map(move |partition| async move {
-            let replay = Replay { restore, point, partition, page_bytes_max, progress };
+            let redaction = &redactions[index];
+            let replay = Replay { restore, point, redaction, partition, page_bytes_max, progress };
             replay.run().await.map(|end| (index, partition, end))
         })
     });

@@ -1,13 +1,18 @@
 //! Erasing. The simulator and `starling-chaos life` cross it with faults and ring changes.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
 use starling_client::ErrorCode;
+use starling_wire::{EraseRequest, Request, Response};
 
 use crate::harness::cluster::{Cluster, fails};
+use crate::harness::until;
 use crate::http::metrics;
 use crate::http_data::ask;
+use crate::support::Stream;
 
 /// No four of their bytes come twice, so compression keeps the middle of the first one in each block.
 pub(crate) const SECRET: &str = "q8ZxK2mVw7RbT4nLc9YdH3sJ";
@@ -141,6 +146,108 @@ async fn no_restore_or_undrop_brings_a_value_back() {
 }
 
 #[tokio::test]
+async fn an_erasure_says_how_many_of_its_keys_existed() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 2");
+    let table = cluster.client().await.keyspace("t");
+    table.put("long", vec![0; 500_000]).await.unwrap();
+    table.put("deleted", "v").await.unwrap();
+    table.delete("deleted").await.unwrap();
+    assert_eq!(cluster.succeeds("erase long"), "found nothing to erase in keyspace default\n");
+    assert_eq!(
+        cluster.succeeds("erase -k t long deleted never"),
+        "erased 2 of 3 keys: keyspace t had nothing of the rest\n"
+    );
+    assert_eq!(table.erase("long").await.unwrap().existed, Some(0));
+}
+
+/// The last event of each key in a keyspace's log that has one partition.
+fn last_events(cluster: &Cluster, name: &str) -> BTreeMap<String, Value> {
+    let changes = cluster.succeeds(&format!("--json changes {name}"));
+    assert!(!changes.contains(SECRET));
+    let events = changes.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    events.filter_map(|event| Some((event["key"].as_str()?.to_owned(), event))).collect()
+}
+
+/// Whether an event is the delete of an erasure, and not just an erased put.
+fn tells_of_erasure(event: &Value) -> bool {
+    event["erased"] == true && !event.to_string().contains("starling.erased.put")
+}
+
+#[tokio::test]
+async fn keys_of_a_dropped_keyspace_are_erased_and_its_consumers_are_told() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 1");
+    cluster.succeeds("index create -k t i --field street");
+    for (key, text) in [("ada", SECRET), ("bob/1", SECRET), ("eve", PUBLIC)] {
+        cluster.succeeds(&format!(r#"put -k t {key} {{"street":"{text}"}}"#));
+    }
+    assert_eq!(cluster.succeeds("query -k t i --keys").lines().count(), 3);
+    cluster.client().await.drop_keyspace("t").await.unwrap();
+    assert_eq!(cluster.succeeds("erase -k t ada"), "erased 1 key\n");
+    assert_eq!(
+        cluster.succeeds("erase -k t --prefix bob/ -y"),
+        "erased the prefix in keyspace t\n"
+    );
+    cluster.succeeds("erase --now");
+    assert_eq!(files_with(&cluster.data_dir(1), SECRET), [""; 0].map(PathBuf::from));
+    cluster.succeeds("keyspace undrop t");
+    let last = last_events(&cluster, "t");
+    assert_eq!(last.values().map(tells_of_erasure).collect::<Vec<_>>(), [true, true, false]);
+    assert_eq!(cluster.succeeds("query -k t i --keys"), "eve\n");
+}
+
+#[tokio::test]
+async fn a_restore_applies_the_erasures_of_both_names_and_adds_none() {
+    let cluster = Cluster::start(&[]);
+    for command in [
+        "keyspace create people -p 1",
+        &format!("put -k people ada {SECRET}"),
+        &format!("put -k people bob {SECRET}"),
+        &format!("put -k people eve {PUBLIC}"),
+        "backup create saved",
+        "backup restore saved -k people --as customers",
+        "erase -k people ada",
+        "erase -k customers bob",
+    ] {
+        cluster.succeeds(command);
+    }
+    for _ in 0..2 {
+        cluster.succeeds("keyspace drop customers --yes");
+        cluster.succeeds("backup restore saved -k people --as customers");
+        let last = last_events(&cluster, "customers");
+        assert_eq!(last.values().map(tells_of_erasure).collect::<Vec<_>>(), [true, true, false]);
+    }
+    assert_eq!(cluster.client().await.erasure_status().await.unwrap().erasures, Some(2));
+
+    let with_erased_values = |command: &str| {
+        let pruned: Value = serde_json::from_str(&cluster.succeeds(command)).unwrap();
+        pruned["with_erased_values"].as_array().unwrap().len()
+    };
+    cluster.succeeds("backup create saved --full");
+    assert_eq!(with_erased_values("--json backup prune saved --keep 30d"), 1);
+    assert_eq!(with_erased_values("--json backup prune saved --keep 1ms --dropped"), 0);
+}
+
+#[tokio::test]
+async fn the_nodes_clear_an_index_if_the_client_of_an_erasure_dies_first() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 2");
+    cluster.succeeds("index create -k t i --field street");
+    cluster.succeeds(&format!(r#"put -k t ada {{"street":"{SECRET}"}}"#));
+    assert_eq!(cluster.succeeds("query -k t i --keys"), "ada\n");
+    let request = EraseRequest::Keys(vec![b"ada".to_vec().into()].into());
+    let connection = cluster.nodes[&1].client().await;
+    let mut stream = Stream::open(&connection).await;
+    let erased = stream.ask(1, Request::Erase { keyspace: "t".into(), request }).await;
+    assert!(matches!(erased, Response::Erase(_)), "{erased:?}");
+    let client = cluster.client().await;
+    until(async || client.erasure_status().await.unwrap().erasures == Some(2)).await;
+    cluster.succeeds("erase --now");
+    assert_eq!(files_with(&cluster.data_dir(1), SECRET), [""; 0].map(PathBuf::from));
+}
+
+#[tokio::test]
 async fn a_stream_goes_on_after_its_erasure_and_bad_requests_erase_nothing() {
     let cluster = Cluster::start(&[]);
     cluster.succeeds("keyspace create s -p 1 --conditional-only");
@@ -156,15 +263,17 @@ async fn a_stream_goes_on_after_its_erasure_and_bad_requests_erase_nothing() {
     }
     assert_eq!(streams.history(long.clone()).collect().await.unwrap().len(), 3);
 
-    assert_eq!(post(&format!(r#"{{"keys":["{long}"]}}"#)).await, (200, r#"{"keys":1}"#.to_owned()));
+    let erased = r#"{"keys":1,"existed":1}"#;
+    assert_eq!(post(&format!(r#"{{"keys":["{long}"]}}"#)).await, (200, erased.to_owned()));
     assert!(streams.append(long.clone()).expect(appended.version).event("stale").await.is_err());
     assert_eq!(
         streams.append(long.clone()).expect(None).event("new").await.unwrap().revision,
         Some(4)
     );
     let many = (0..2500).map(|it| format!("{it:100}"));
-    assert_eq!(streams.erase_keys(many).await.unwrap().keys, 2500);
-    assert_eq!(post(r#"{"prefix":"k"}"#).await.1, r#"{"keys":1}"#);
+    let none = streams.erase_keys(many).await.unwrap();
+    assert_eq!((none.keys, none.existed), (2500, Some(0)));
+    assert_eq!(post(r#"{"prefix":"k"}"#).await.1, erased);
 }
 
 #[tokio::test]

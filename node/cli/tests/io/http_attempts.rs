@@ -92,7 +92,7 @@ async fn a_repeated_erasure_spares_later_values_even_if_no_node_remembers_its_an
     succeed(&node, &format!("PUT {key}"), &[], "new").await;
     assert_eq!(node.terminate(), Some(0));
     let node = start(&dir, &[]);
-    assert_eq!(erase(&node).await, r#"{"keys":1}"#);
+    assert!(erase(&node).await.starts_with(r#"{"keys":1,"#));
     assert_eq!(succeed(&node, &format!("GET {key}"), &[], "").await, "new");
 }
 

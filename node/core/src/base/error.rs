@@ -156,6 +156,9 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("the node that decides on conditional writes of this key cannot be asked: try again")]
     NotAsked,
+    /// Nothing happened.
+    #[error("too few replicas can tell which partition of the topic has this key: try again")]
+    KeyNotPlaced,
     /// Nothing happened for this repetition.
     #[error(
         "too few replicas can tell whether an earlier attempt of this request took effect: try again, or use another node"
@@ -329,6 +332,7 @@ impl Refusal {
             Self::NotHome { .. } => ErrorCode::NotHome,
             Self::Overloaded { .. }
             | Self::NotAsked
+            | Self::KeyNotPlaced
             | Self::TooManyRepetitions
             | Self::KeyspacesBusy
             | Self::TooLate

@@ -183,6 +183,9 @@ pub struct Limits {
     /// How long a new topic keeps replaced versions if its logs have no age of their own, in
     /// milliseconds: as long as the node keeps its changes.
     pub topic_history_ms: u64,
+    /// A consumer group without members is deleted once it has been unused for this long, in
+    /// milliseconds; `None`: never.
+    pub group_idle_ms_max: Option<u64>,
     /// How often the driver of a ring change asks the members how far they are, in milliseconds.
     pub move_poll_ms: u64,
     /// A joint epoch without progress for this long falls back to copying, in milliseconds.
@@ -206,6 +209,7 @@ impl Default for Limits {
             retry_ms: (100, 5000),
             hedge_after_ms: 20,
             anti_entropy_interval_ms: 60_000,
+            group_idle_ms_max: None,
             anti_entropy_timeout_ms: 10_000,
             anti_entropy_first_ms: 3000,
             anti_entropy_pause_ms: 5,

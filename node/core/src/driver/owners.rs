@@ -92,7 +92,7 @@ owners! {
         check: core.backups.invariants(&core.kernel),
     }
     writes: Writes = Writes::new(ids) => {
-        tables: [puts, lookups, imports, across, ordered],
+        tables: [puts, lookups, imports, searches, ordered],
         pending: core.cuts.has_verdicts() || core.cuts.may_offer(&core.kernel),
         turn: {
             core.writes.drive(&mut core.kernel, &mut core.stamps, &mut core.handoff, &mut core.cuts);
@@ -165,7 +165,7 @@ owners! {
     groups: Groups = Groups::new(seed) => {
         pending: core.groups.has_requests() || !core.kernel.own_answers.is_empty(),
         turn: core.drain_groups(),
-        timer: core.groups.poll_timeout(),
+        timer: core.groups.poll_timeout(&core.kernel),
         timeout: core.groups.handle_timeout(&mut core.kernel),
     }
     status: Status = Status::new(profile, ids) => {
@@ -188,7 +188,7 @@ owners! {
     }
     erasing: Erasing = Erasing::new(erasures, ids) => {
         tables: [requests, calls, spread.flights],
-        pending: core.writes.has_deleted(),
+        pending: core.writes.has_news_of_erasures(),
         turn: core.erasing.drive(&mut core.kernel, &mut core.writes, &mut core.tombstones),
         timeout: core.erasing.handle_timeout(&core.kernel),
     }

@@ -146,6 +146,13 @@ impl Keyspaces {
         self.by_id.values().find(|it| it.is_restoring() && it.settings.name.as_str() == name)
     }
 
+    /// Of the dropped keyspaces with this name, the one that an undrop would bring back.
+    pub fn last_dropped(&self, name: &str) -> Option<&Arc<Keyspace>> {
+        let named = self.by_id.values().filter(|it| it.settings.name.as_str() == name);
+        let dropped = named.filter(|it| matches!(it.lifecycle.stage, Stage::Dropped { .. }));
+        dropped.max_by_key(|keyspace| keyspace.dropped_ms())
+    }
+
     /// Of the dropped keyspaces that may be purged, the one that was dropped first.
     pub(crate) fn first_dropped(&self) -> Option<&Arc<Keyspace>> {
         let dropped = self.by_id.values().filter(|keyspace| keyspace.dropped_ms().is_some());

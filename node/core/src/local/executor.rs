@@ -14,6 +14,7 @@
 //! - Damage found by a request is in the engine's damage log before the request is answered.
 
 mod held;
+mod predecessors;
 mod range;
 mod read;
 mod records;
@@ -34,6 +35,7 @@ use crate::keyspaces::Retentions;
 use crate::local::storage::META_CLOCK;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
 use held::Held;
+pub use predecessors::Predecessor;
 use read::{read, read_cached};
 
 /// The name by which the setting `log.level` selects this module.
@@ -504,6 +506,26 @@ impl Reader {
     pub fn log_offsets(&self, logs: &[LogId]) -> Vec<std::ops::Range<u64>> {
         let view = lock(&self.view);
         logs.iter().map(|log| view.log_offsets(*log)).collect()
+    }
+
+    /// See [`View::obsolete_before`]. Never waits for the disk.
+    pub fn obsolete_before(&self, keyspace: KeyspaceId) -> Stamp {
+        lock(&self.view).obsolete_before(keyspace)
+    }
+
+    /// What these events of a log have replaced. The events are given by key and stamp. Only the
+    /// first ones are answered if the replaced values have more than `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// A version cannot be read.
+    pub fn predecessors(
+        &self,
+        log: LogId,
+        events: &[(Bytes, Stamp)],
+        bytes_max: usize,
+    ) -> Result<Vec<Predecessor>, StorageFailure> {
+        let view = lock(&self.view).clone();
+        predecessors::find(&view, log, events, bytes_max).map_err(|it| failure(&self.damage, &it))
     }
 
     /// Executes one request of the read lanes.

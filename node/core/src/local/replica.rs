@@ -160,12 +160,15 @@ pub fn storage_request(
         ReadQuery::KeyspaceDigests { partition, up_to } => {
             StorageRequest::KeyspaceDigests { partition, up_to: up_to.0 }
         }
-        ReadQuery::Attempt { keyspace, ref key, client, sequence } => StorageRequest::Attempt {
-            partition: partition_of(keyspace, key)?,
-            keyspace: KeyspaceId(keyspace),
-            key: key.0.clone(),
-            request: RequestId { client, sequence },
-        },
+        ReadQuery::Attempt { keyspace, ref key, client, sequence }
+        | ReadQuery::AttemptIn { keyspace, ref key, client, sequence, .. } => {
+            StorageRequest::Attempt {
+                partition: partition_of(keyspace, key)?,
+                keyspace: KeyspaceId(keyspace),
+                key: key.0.clone(),
+                request: RequestId { client, sequence },
+            }
+        }
         ReadQuery::Reached { keyspace, client, next, since } => StorageRequest::Reached {
             keyspace: KeyspaceId(keyspace),
             next: RequestId { client, sequence: next },
@@ -194,7 +197,8 @@ fn is_in_bounds(query: &ReadQuery) -> bool {
         }
         ReadQuery::Get { key, .. }
         | ReadQuery::GetIn { key, .. }
-        | ReadQuery::Attempt { key, .. } => key_fits(key),
+        | ReadQuery::Attempt { key, .. }
+        | ReadQuery::AttemptIn { key, .. } => key_fits(key),
         ReadQuery::Range(query) => query.keys.is_in_bounds() && limit_fits(query.rows),
         ReadQuery::Versions { key, limit, .. } | ReadQuery::VersionsIn { key, limit, .. } => {
             key_fits(key) && limit_fits(*limit)

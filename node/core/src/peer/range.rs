@@ -131,7 +131,9 @@ impl ReadQuery {
     #[must_use]
     pub fn partition(&self) -> Option<u32> {
         match *self {
-            Self::GetIn { partition, .. } | Self::VersionsIn { partition, .. } => Some(partition),
+            Self::GetIn { partition, .. }
+            | Self::VersionsIn { partition, .. }
+            | Self::AttemptIn { partition, .. } => Some(partition),
             _ => None,
         }
     }
@@ -157,6 +159,9 @@ impl ReadQuery {
             }
             Self::Versions { keyspace, key, from, to, descending, limit } => {
                 Self::VersionsIn { partition, keyspace, key, from, to, descending, limit }
+            }
+            Self::Attempt { keyspace, key, client, sequence } => {
+                Self::AttemptIn { partition, keyspace, key, client, sequence }
             }
             other => other,
         }

@@ -140,6 +140,19 @@ pub enum ReadQuery {
     GetAcross(Box<GetAcross>),
     /// See `StorageRequest::RangeAcross`.
     RangeAcross(Box<RangeAcross>),
+    /// As `Attempt`, in a partition of a topic. This query needs `Features::has_placed_writes`.
+    AttemptIn {
+        /// The partition of the ring.
+        partition: u32,
+        /// Keyspace id.
+        keyspace: u64,
+        /// Key.
+        key: Blob,
+        /// The client that made the request.
+        client: u64,
+        /// The client's number of the request.
+        sequence: u64,
+    },
 }
 
 impl ReadQuery {
@@ -149,6 +162,7 @@ impl ReadQuery {
             Self::Get { keyspace, .. }
             | Self::Versions { keyspace, .. }
             | Self::Attempt { keyspace, .. }
+            | Self::AttemptIn { keyspace, .. }
             | Self::Reached { keyspace, .. }
             | Self::GetIn { keyspace, .. }
             | Self::VersionsIn { keyspace, .. }

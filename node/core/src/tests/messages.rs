@@ -176,6 +176,7 @@ fn reads() -> Samples {
             keyspace, partitions: list(2), keys: KeyRange::after(key().0, None), rows: 3, bytes: 4,
             all_deletes: true
         })),
+        AttemptIn { partition: 2, keyspace, key: key(), client: 3, sequence: 4 },
     ];
     let answers = samples![ReadAnswer:
         Event { event: Some(event()), cut: false, horizon },

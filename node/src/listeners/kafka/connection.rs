@@ -24,6 +24,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::answer::{Asked, Parsed, SMALL_MAX, carry_out, finish, parse, produce, ready};
 use super::error::ConnectionError;
+use super::groups::Hosts;
 use super::memory::{Memory, Share};
 use super::messages::{Code, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticateRequest};
 use super::protocol::{Pieces, Wire, Writer};
@@ -59,6 +60,7 @@ const RIGHTS_POLL: Duration = Duration::from_millis(20);
 pub(super) async fn serve(
     context: &Context,
     config: Arc<KafkaConfig>,
+    hosts: Hosts,
     stream: TcpStream,
 ) -> Result<(), ConnectionError> {
     stream.set_nodelay(true)?;
@@ -75,7 +77,7 @@ pub(super) async fn serve(
         } else {
             Login::Done(Principal::Anonymous)
         };
-        return converse(context, config, stream, presence, login).await;
+        return converse(context, config, hosts, stream, presence, login).await;
     }
     // The latest certificate counts, as it may have been renewed.
     let mut credentials = context.credentials.clone();
@@ -101,7 +103,7 @@ pub(super) async fn serve(
             tracing::info!("closed a Kafka client's connection: its certificate is not accepted any more");
             Err(ConnectionError::Distrusted)
         }
-        ended = converse(context, config, stream, presence, login) => ended,
+        ended = converse(context, config, hosts, stream, presence, login) => ended,
     }
 }
 
@@ -112,6 +114,7 @@ fn log_certificate<E: std::error::Error>(error: &E) {
 async fn converse(
     context: &Context,
     config: Arc<KafkaConfig>,
+    hosts: Hosts,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     presence: Presence,
     login: Login,
@@ -121,7 +124,7 @@ async fn converse(
     let (handle, memory) = (context.handle.clone(), context.budgets.kafka.clone());
     let session = handle.session(who);
     let (known, lanes) = Default::default();
-    let kafka = &Kafka { handle, memory, config, session, presence, known, lanes };
+    let kafka = &Kafka { handle, memory, config, hosts, session, presence, known, lanes };
     let (mut reading, mut writing) = tokio::io::split(stream);
     let open = &Semaphore::new(REQUESTS_MAX as usize);
     let (answers, answered) = mpsc::channel(REQUESTS_MAX as usize);

@@ -8,8 +8,11 @@
 //!
 //! Invariants:
 //!
-//! - A delete has a row in `before`, as sinks fail without one. If the key had no value, or history
-//!   does not keep it, the row has only the key, as Debezium's own rows have by default.
+//! - The envelopes are a changelog: `c` where the key had no row, `u` and `d` only where it had one.
+//! - An erased put stays a change of its row, with only the key in it. A fetch cannot know whether
+//!   its consumer has read the put before the erasure, and this way the erasure's `d` suits both.
+//! - `u` and `d` have a row in `before`, as sinks fail without one. If history does not keep that
+//!   row, it has only the key, as Debezium's own rows have by default.
 
 use std::collections::BTreeMap;
 
@@ -18,24 +21,68 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use starling_clock::Stamp;
-use starling_wire::codec::{Blob, Text};
-use starling_wire::{Action, Level, LogEvent, Request, Response, Version};
+use starling_core::Keyspace;
+use starling_core::executor::Predecessor;
+use starling_event::{Attributes, LogId, tombstone_stamp};
+use starling_wire::{Action, Annotation, LogEvent, Role, Version};
 
 use super::Kafka;
 use super::encode::Encoded;
 use super::messages::Code;
-use crate::handle::header;
 use crate::json;
-use starling_event::tombstone_stamp;
-use starling_wire::{Annotation, Role};
 
-const TIMEOUT_MS: u32 = 10_000;
-/// Keys that are read at the same time.
-const READS_MAX: usize = 256;
-/// Earlier versions are read until they have this many bytes. The last ones may have more.
+/// Earlier versions are read until they have this many bytes. The last one may have more.
 const BEFORE_BYTES_MAX: usize = 4 << 20;
-/// More keys are read at a time as long as this is what they bring, in bytes.
-const READ_BYTES: usize = 1 << 20;
+
+/// What a version of a key means for the key's row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum RowState {
+    /// The key has never had a row.
+    Unwritten,
+    Deleted,
+    Value(Bytes),
+    /// The key has a row, whose value was erased or is no longer kept.
+    ValueGone,
+    /// Retention has dropped all knowledge of it.
+    Unknown,
+}
+
+impl RowState {
+    fn of(action: Action, attributes: &Bytes, payload: &Bytes) -> Self {
+        if action == Action::Put {
+            Self::Value(payload.clone())
+        } else if Attributes::decode(attributes).is_ok_and(|it| it.is_erased_put()) {
+            Self::ValueGone
+        } else {
+            Self::Deleted
+        }
+    }
+
+    fn of_version(version: &Version) -> Self {
+        Self::of(version.action, &version.attributes.0, &version.payload.0)
+    }
+
+    fn of_predecessor(predecessor: Predecessor, keyspace: &Keyspace) -> Self {
+        // A replica that has copied a short history does not know what was dropped before.
+        let settings = &keyspace.settings;
+        let is_short = settings.history_versions_max.is_some()
+            || (settings.history_age_ms_max.is_some() && !keyspace.is_topic());
+        match predecessor {
+            Predecessor::Version(it) => Self::of(it.action, &it.attributes, &it.payload),
+            Predecessor::Nothing if !is_short => Self::Unwritten,
+            Predecessor::Dropped => Self::ValueGone,
+            Predecessor::Nothing | Predecessor::Unknown => Self::Unknown,
+        }
+    }
+
+    fn row<'a>(&'a self, key: &'a Value) -> Option<Row<'a>> {
+        match self {
+            Self::Value(payload) => Some(Row::of(payload)),
+            Self::ValueGone => Some(Row::OnlyKey(Key { key })),
+            Self::Unwritten | Self::Deleted | Self::Unknown => None,
+        }
+    }
+}
 
 #[derive(Serialize)]
 struct Key<'a> {
@@ -47,7 +94,21 @@ struct Key<'a> {
 enum Row<'a> {
     Object(&'a RawValue),
     Other { value: Value },
-    Unknown(Key<'a>),
+    OnlyKey(Key<'a>),
+}
+
+impl<'a> Row<'a> {
+    fn of(payload: &'a [u8]) -> Self {
+        let is_object = payload.trim_ascii_start().first() == Some(&b'{');
+        match serde_json::from_slice(payload) {
+            Ok(object) if is_object => Self::Object(object),
+            _ => {
+                let value =
+                    serde_json::from_slice(payload).unwrap_or_else(|_| json::bytes(payload));
+                Self::Other { value }
+            }
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -65,6 +126,9 @@ struct Source<'a> {
     /// The delete is an expiry.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     expired: bool,
+    /// The event is an erasure, or was erased.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    erased: bool,
 }
 
 #[derive(Serialize)]
@@ -77,171 +141,135 @@ struct Envelope<'a> {
     transaction: Option<()>,
 }
 
-/// The row of a version; `None` for a delete.
-fn row(version: &Version) -> Option<Row<'_>> {
-    (version.action == Action::Put).then(|| {
-        let payload = &version.payload[..];
-        let is_object = payload.trim_ascii_start().first() == Some(&b'{');
-        match serde_json::from_slice(payload) {
-            Ok(object) if is_object => Row::Object(object),
-            _ => {
-                let value =
-                    serde_json::from_slice(payload).unwrap_or_else(|_| json::bytes(payload));
-                Row::Other { value }
-            }
-        }
-    })
-}
-
-/// The keys and envelopes of events in a partition of a keyspace: of the first ones if the versions
-/// that they have replaced are large.
+/// The records for events in a partition of a keyspace; `None` for an event that changes no row.
+/// Only the first events are answered if the versions that they have replaced are large.
 ///
 /// # Errors
 /// Earlier versions of the keys cannot be read now.
 pub(super) async fn encode(
     kafka: &Kafka,
-    keyspace: &str,
+    keyspace: &Keyspace,
     partition: u32,
     events: &[LogEvent],
-) -> Result<Vec<Encoded>, Code> {
-    let cluster = &kafka.handle.snapshot().cluster.clone();
-    let before = before(kafka, keyspace, events).await?;
-    let envelopes = events.iter().zip(&before).map(|(event, before)| {
-        let LogEvent { offset, key, version, .. } = event;
-        let key = &json::bytes(key);
-        let is_delete = version.action != Action::Put;
-        let before = before.as_ref().and_then(row);
-        let before = before.or(is_delete.then_some(Row::Unknown(Key { key })));
-        let op = match (version.action, &before) {
-            (Action::Put, None) => "c",
-            (Action::Put, Some(_)) => "u",
-            _ => "d",
-        };
-        let ts_ms = version.stamp.0.time.physical_ms();
+) -> Result<Vec<Option<Encoded>>, Code> {
+    let (cluster, ring) = {
+        let snapshot = kafka.handle.snapshot();
+        (snapshot.cluster.clone(), snapshot.partitions)
+    };
+    let ring_partition = keyspace.partitioning(ring).ring_partition(partition);
+    let before = states_before(kafka, keyspace, ring_partition, events).await?;
+    let records = events.iter().zip(&before).map(|(event, before)| {
+        let LogEvent { offset, version, .. } = event;
         let source = Source {
             version: env!("CARGO_PKG_VERSION"),
             connector: "starling",
-            name: cluster,
-            ts_ms,
+            name: &cluster,
+            ts_ms: version.stamp.0.time.physical_ms(),
             snapshot: "false",
-            db: cluster,
-            table: keyspace,
+            db: &cluster,
+            table: &keyspace.settings.name,
             partition,
             offset: *offset,
             stamp: version.stamp.0.to_string(),
             expired: Annotation::of(&version.attributes).role.is_expiry(),
+            erased: version.action != Action::Put
+                && Attributes::decode(&version.attributes).is_ok_and(|it| it.is_erased()),
         };
-        let after = row(version);
-        let envelope = Envelope { before, after, source, op, ts_ms, transaction: None };
-        let json = |value: Result<Vec<u8>, _>| Bytes::from(value.expect("it can be encoded"));
-        Encoded {
-            key: Some(json(serde_json::to_vec(&Key { key }))),
-            value: Some(json(serde_json::to_vec(&envelope))),
-        }
+        record(&json::bytes(&event.key), before, &RowState::of_version(version), source)
     });
-    Ok(envelopes.collect())
+    Ok(records.collect())
 }
 
-/// The version of its key that each of the first events has replaced, where history keeps it.
-async fn before(
+/// The record for the change of a key's row, if a consumer has to know of it.
+fn record(key: &Value, before: &RowState, after: &RowState, source: Source<'_>) -> Option<Encoded> {
+    let json = |value: Result<Vec<u8>, _>| Bytes::from(value.expect("it can be encoded"));
+    let encoded_key = Some(json(serde_json::to_vec(&Key { key })));
+    let (op, before, after) = match (before.row(key), after.row(key)) {
+        (None, Some(after)) => ("c", None, Some(after)),
+        (Some(before), Some(after)) => ("u", Some(before), Some(after)),
+        (Some(before), None) => ("d", Some(before), None),
+        // In doubt, no sink may be left with a row that was deleted.
+        (None, None) if *before == RowState::Unknown => {
+            ("d", Some(Row::OnlyKey(Key { key })), None)
+        }
+        // A consumer may have kept a copy of the deleted row. A tombstone tells it of the erasure,
+        // and is no change to those who count rows.
+        (None, None) if *before == RowState::Deleted && source.erased => {
+            return Some(Encoded { key: encoded_key, value: None });
+        }
+        (None, None) => return None,
+    };
+    let envelope = Envelope { before, after, op, ts_ms: source.ts_ms, source, transaction: None };
+    Some(Encoded { key: encoded_key, value: Some(json(serde_json::to_vec(&envelope))) })
+}
+
+/// The state of its key before each of the first events.
+async fn states_before(
     kafka: &Kafka,
-    keyspace: &str,
+    keyspace: &Keyspace,
+    partition: u32,
     events: &[LogEvent],
-) -> Result<Vec<Option<Version>>, Code> {
-    // An event that comes late may have replaced an older one than the last in the log.
-    let mut seen = BTreeMap::<&Blob, &Version>::new();
-    let mut found = Vec::with_capacity(events.len());
-    let mut asked = Vec::new();
-    for (place, LogEvent { key, version, .. }) in events.iter().enumerate() {
-        let last = seen.insert(key, version).filter(|last| last.stamp.0 < end(version));
-        found.push(last.cloned());
-        if last.is_none() {
-            let request = Request::History {
-                keyspace: Text::from(keyspace),
-                key: key.clone(),
-                from: Stamp::ZERO.into(),
-                to: end(version).into(),
-                descending: true,
-                // The event itself is the first.
-                limit: 2,
-                level: Some(Level::One),
-            };
-            asked.push((place, request));
-        }
-    }
-    let mut asked = asked.into_iter().peekable();
-    let (mut count, mut bytes) = (1, 0);
-    while let Some((next, _)) = asked.peek() {
-        if BEFORE_BYTES_MAX <= bytes {
-            found.truncate(*next);
-            break;
-        }
-        let (places, requests): (Vec<usize>, Vec<Request>) = asked.by_ref().take(count).unzip();
-        let requests = requests.into_iter().map(|request| (header(TIMEOUT_MS), request));
-        let before = bytes;
-        for (place, answer) in places.into_iter().zip(kafka.session.send(requests)) {
-            found[place] = replaced(answer.await.ok(), end(&events[place].version))?;
-            bytes += found[place].as_ref().map_or(0, |version| version.payload.len());
-        }
-        let is_little = bytes - before < READ_BYTES;
-        count = if is_little { READS_MAX.min(2 * count) } else { count.div_ceil(2) };
-    }
-    Ok(found)
+) -> Result<Vec<RowState>, Code> {
+    let mut last_of_key = BTreeMap::new();
+    let earlier: Vec<Option<&Version>> =
+        events.iter().map(|event| last_of_key.insert(&event.key, &event.version)).collect();
+    let firsts = events.iter().zip(&earlier).filter(|(_, earlier)| earlier.is_none());
+    let firsts = firsts.map(|(event, _)| (event.key.0.clone(), stamp_in_history(&event.version)));
+    let log = LogId { keyspace: keyspace.id, partition };
+    let stored = kafka.handle.predecessors(log, firsts.collect(), BEFORE_BYTES_MAX).await;
+    let mut stored = stored.ok_or(Code::StorageError)?.into_iter();
+    let states = earlier.into_iter().map_while(|earlier| match earlier {
+        Some(version) => Some(RowState::of_version(version)),
+        None => stored.next().map(|it| RowState::of_predecessor(it, keyspace)),
+    });
+    Ok(states.collect())
 }
 
 /// The stamp of an event among the versions of its key: for an expiry, that of its tombstone.
-fn end(event: &Version) -> Stamp {
+fn stamp_in_history(event: &Version) -> Stamp {
     match Annotation::of(&event.attributes).role {
         Role::Expiry { of } => tombstone_stamp(of),
         _ => event.stamp.0,
     }
 }
 
-/// The newest version before `stamp` in the answer to a request for a history.
-fn replaced(answer: Option<Response>, stamp: Stamp) -> Result<Option<Version>, Code> {
-    match answer {
-        Some(Response::History { versions, .. }) => {
-            Ok(versions.0.into_iter().find(|version| version.stamp.0 < stamp))
-        }
-        Some(Response::NotKept { .. }) => Ok(None),
-        _ => Err(Code::RequestTimedOut),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use starling_clock::{HybridTime, NodeId};
-    use starling_wire::RequestId;
-    use starling_wire::codec::WireAttributes;
-
     use super::*;
 
     #[test]
-    fn an_event_whose_history_is_gone_has_replaced_nothing() {
-        let gone = Response::NotKept { oldest: Stamp::MAX.into() };
-        assert_eq!(replaced(Some(gone), Stamp::ZERO), Ok(None));
-        assert_eq!(replaced(None, Stamp::ZERO), Err(Code::RequestTimedOut));
+    fn objects_are_rows_and_other_values_are_in_one() {
+        let json = |payload: &str| serde_json::to_string(&Row::of(payload.as_bytes())).unwrap();
+        assert_eq!(json(r#" {"price": 1.10, "id": 7}"#), r#"{"price": 1.10, "id": 7}"#);
+        assert_eq!(json("paid"), r#"{"value":"paid"}"#);
+        assert_eq!(json("[1, 2]"), r#"{"value":[1,2]}"#);
+        assert_eq!(json("{broken"), r#"{"value":"{broken"}"#);
     }
 
     #[test]
-    fn objects_are_rows_and_other_values_are_in_one() {
-        let json = |action, payload: &'static str| {
-            let version = Version {
-                stamp: Stamp::new(HybridTime::new(1, 0), NodeId(1)).into(),
-                request: RequestId { client: 1, sequence: 1 },
-                action,
-                attributes: WireAttributes::default(),
-                payload: Bytes::from_static(payload.as_bytes()).into(),
+    fn a_delete_is_sent_unless_the_key_is_known_to_have_no_row() {
+        let op = |before, after| {
+            let source = Source {
+                version: "",
+                connector: "",
+                name: "",
+                ts_ms: 0,
+                snapshot: "",
+                db: "",
+                table: "",
+                partition: 0,
+                offset: 0,
+                stamp: String::new(),
+                expired: false,
+                erased: false,
             };
-            serde_json::to_string(&row(&version)).unwrap()
+            let envelope = record(&"k".into(), &before, &after, source)?.value?;
+            Some(serde_json::from_slice::<Value>(&envelope).unwrap()["op"].take())
         };
-        assert_eq!(
-            json(Action::Put, r#" {"price": 1.10, "id": 7}"#),
-            r#"{"price": 1.10, "id": 7}"#
-        );
-        assert_eq!(json(Action::Put, "paid"), r#"{"value":"paid"}"#);
-        assert_eq!(json(Action::Put, "[1, 2]"), r#"{"value":[1,2]}"#);
-        assert_eq!(json(Action::Put, "{broken"), r#"{"value":"{broken"}"#);
-        assert_eq!(json(Action::Delete, ""), "null");
+        assert_eq!(op(RowState::Unknown, RowState::Deleted), Some("d".into()));
+        assert_eq!(op(RowState::ValueGone, RowState::Deleted), Some("d".into()));
+        assert_eq!(op(RowState::Unwritten, RowState::Deleted), None);
+        assert_eq!(op(RowState::Deleted, RowState::Deleted), None);
+        assert_eq!(op(RowState::Unknown, RowState::Value(Bytes::new())), Some("c".into()));
     }
 }

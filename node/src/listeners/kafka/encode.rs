@@ -15,25 +15,12 @@ use starling_storage::batch::{
 };
 use starling_wire::{Action, LogEvent};
 
+use super::headers::{self, AGAIN_HEADER, EXPIRED_HEADER, LATE_HEADER, STAMP_HEADER};
 use super::protocol::Pieces;
 use super::stamp_text::StampText;
 
 /// About what an event takes up besides its key, value and attributes.
 const EVENT_BYTES: usize = 50;
-/// Header of records with the stamp of the event.
-const STAMP_HEADER: &str = "starling.stamp";
-/// Header of records that may come after newer ones of their key. It is empty, not null: some
-/// clients cannot read that.
-const LATE_HEADER: &str = "starling.late";
-/// Header of records that repeat an earlier one after another event of their key.
-const AGAIN_HEADER: &str = "starling.again";
-/// Header of the tombstone of a value that has expired. It is empty.
-const EXPIRED_HEADER: &str = "starling.expired";
-
-/// Headers that the node adds. Those of producers are dropped: a consumer may produce what it read.
-pub(super) fn is_reserved(header: &str) -> bool {
-    [STAMP_HEADER, LATE_HEADER, AGAIN_HEADER, EXPIRED_HEADER, KEYLESS_HEADER].contains(&header)
-}
 
 /// About how many bytes an event takes up as a record.
 pub(super) fn record_size(event: &LogEvent) -> usize {
@@ -202,12 +189,12 @@ impl Form {
             let added = [(STAMP_HEADER, Some(stamp.of(own)))];
             let added = &added[..usize::from(self.adds_headers())];
             // Nothing is allocated for a record without headers of its own.
-            let all: Vec<_>;
+            let mut all: Vec<_>;
             let headers = if record.header_count == 0 {
                 added
             } else {
-                let own = record.headers().filter(|(name, _)| !is_reserved(name));
-                all = own.chain(added.iter().copied()).collect();
+                all = headers::for_consumer(record.headers(), self.adds_headers());
+                all.extend(added);
                 &all
             };
             let (time_ms, key, value) = (record.time_ms, record.key, record.value);
@@ -226,8 +213,8 @@ impl Form {
         let time_ms = time_ms(event, &attributes);
         let is_keyless = attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER);
         let stamp = self.adds_headers().then(|| event.version.stamp.0.to_string());
-        let own = attributes.headers.iter().filter(|(name, _)| !is_reserved(name));
-        let mut headers: Vec<_> = own.map(|(name, it)| (name.as_str(), it.as_deref())).collect();
+        let stored = attributes.headers.iter().map(|(name, it)| (name.as_str(), it.as_deref()));
+        let mut headers = headers::for_consumer(stored, self.adds_headers());
         if let Some(stamp) = &stamp {
             headers.push((STAMP_HEADER, Some(stamp.as_bytes())));
             if event.marks.0.has(Marks::LATE) {

@@ -38,6 +38,7 @@ mod fetch;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod groups;
+mod headers;
 mod log_dirs;
 mod logs;
 mod memory;
@@ -144,6 +145,7 @@ struct Kafka {
     handle: Handle,
     memory: Memory,
     config: Arc<KafkaConfig>,
+    hosts: groups::Hosts,
     session: Session,
     presence: tcp::Presence,
     known: fetch::Known,
@@ -206,16 +208,19 @@ impl KafkaListener {
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
         let (config, mut connections) = (Arc::new(self.config), Tasks::default());
+        let hosts = groups::Hosts::default();
         loop {
             match self.listener.accept().await {
                 Ok((stream, address)) => {
                     if let Some(admitted) = context.handle.admit_connection(Protocol::Kafka) {
                         let workers = context.workers.clone();
                         let (context, config) = (context.clone(), Arc::clone(&config));
+                        let hosts = hosts.clone();
                         connections.spawn(workers.serve(stream, move |stream| async move {
                             let _admitted = admitted;
                             let origin = Origin::new(Listener::Kafka, Some(address));
-                            let served = origin.scope(connection::serve(&context, config, stream));
+                            let served =
+                                origin.scope(connection::serve(&context, config, hosts, stream));
                             if let Err(error) = served.await {
                                 error.log(address);
                             }

@@ -162,7 +162,7 @@ fn created_topic(kafka: &Kafka, NewTopic { spec, own }: &NewTopic) -> CreatedTop
 }
 
 /// The numbers of partitions and replicas of a topic's keyspace.
-fn shape(topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
+fn shape(kafka: &Kafka, topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
     let refuse = |code, message: &str| Err((code, Some(message.to_owned())));
     if !topic.assignments.is_empty() {
         return refuse(
@@ -172,7 +172,7 @@ fn shape(topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
     }
     // -1 stands for the default, which a keyspace calls 0.
     let partitions = match topic.partitions {
-        -1 => 0,
+        -1 => kafka.config.default_partitions.unwrap_or(0),
         count @ 1.. => count.cast_unsigned(),
         _ => return refuse(Code::InvalidPartitions, "a topic has at least one partition"),
     };
@@ -193,7 +193,7 @@ fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Ou
     if kafka.keyspace(&topic.name).is_ok() {
         return Err((Code::TopicAlreadyExists, Some(format!("topic {} exists", topic.name))));
     }
-    let (mut spec, own) = (shape(&topic)?, settings::parse(topic.settings)?);
+    let (mut spec, own) = (shape(kafka, &topic)?, settings::parse(topic.settings)?);
     let snapshot = kafka.handle.snapshot();
     let (members, partitions) = (snapshot.storing, snapshot.partitions);
     let replicas = members.min(REPLICATION_MAX.into());

@@ -31,7 +31,7 @@ pub(super) fn check(topic: &Topic<'_>, log: &Log) -> Vec<Violation> {
     let mut placed = Vec::new();
     for entry in log.entries.values().filter(|entry| !is_forgotten(&entry.seen)) {
         let why = match topic.origin(&entry.key, &entry.seen) {
-            Ok((write, _)) if write.partition != log.partition => {
+            Ok((write, _)) if write.is_batch() && write.partition != log.partition => {
                 "it was sent to another partition"
             }
             Ok((write, place)) => {

@@ -2,10 +2,12 @@
 //! of its key, in whichever partition that is. A conditional write counts as a read of the version
 //! that it expects, and a conflict as one of the version that it names.
 //!
+//! A native write goes to a partition that has its key, or to the key's own if there is none.
+//!
 //! Not judged: records that replicas may have lost (G1), and those without a key once they may have
 //! left the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeBounds};
 
 use bytes::Bytes;
@@ -35,13 +37,18 @@ struct Keys<'a> {
     deletes: BTreeMap<Bytes, Vec<(u64, Stamp)>>,
     /// The greatest stamp of each record in the logs.
     logged: BTreeMap<RequestId, Stamp>,
+    /// The partition whose log has each native write.
+    placed: BTreeMap<RequestId, u32>,
+    /// For each key, the partitions to which producers have sent it.
+    produced: BTreeMap<Bytes, BTreeSet<u32>>,
 }
 
 pub(super) fn check(topic: &Topic<'_>, logs: &[Log]) -> Vec<Violation> {
     let keys = Keys::new(topic, logs);
     let reads = topic.history.reads.iter().find_map(|read| keys.judge_read(read));
     let conditions = topic.history.writes.iter().find_map(|write| keys.judge_condition(write));
-    reads.into_iter().chain(conditions).collect()
+    let places = topic.history.writes.iter().find_map(|write| keys.judge_place(write));
+    reads.into_iter().chain(conditions).chain(places).collect()
 }
 
 impl<'a> Keys<'a> {
@@ -52,7 +59,14 @@ impl<'a> Keys<'a> {
             acked: BTreeMap::new(),
             deletes: BTreeMap::new(),
             logged: BTreeMap::new(),
+            placed: BTreeMap::new(),
+            produced: BTreeMap::new(),
         };
+        for log in logs {
+            let requests = log.entries.values().map(|it| it.seen.request);
+            let is_native = |it: &_| topic.sent.get(it).is_some_and(|(write, _)| !write.is_batch());
+            keys.placed.extend(requests.filter(is_native).map(|it| (it, log.partition)));
+        }
         for Seen { request, stamp, .. } in
             logs.iter().flat_map(|log| log.entries.values()).map(|it| &it.seen)
         {
@@ -63,6 +77,9 @@ impl<'a> Keys<'a> {
             let ack = write.ack();
             for (place, record) in (0..).zip(&write.records) {
                 let (key, seen) = topic.record(write, place, ack.map_or(Stamp::ZERO, |(_, it)| it));
+                if write.is_batch() {
+                    keys.produced.entry(key.clone()).or_default().insert(write.partition);
+                }
                 if record.value.is_none() && write.attempts.iter().any(Attempt::may_have_happened) {
                     let known =
                         keys.logged.get(&seen.request).copied().max(ack.map(|_| seen.stamp));
@@ -166,6 +183,29 @@ impl<'a> Keys<'a> {
         ))
     }
 
+    /// A native write that has parted a key from its records.
+    fn judge_place(&self, write: &TopicWrite) -> Option<Violation> {
+        let partition = *self.placed.get(&write.request)?;
+        let key = write.records[0].key.as_ref()?;
+        if self.produced.get(key).is_some_and(|it| it.contains(&partition)) {
+            return None;
+        }
+        // Only a native write that found no record can have begun to use the key's own partition.
+        let is_native_of_key =
+            |it: &&TopicWrite| !it.is_batch() && it.records[0].key.as_ref() == Some(key);
+        let first = self.topic.history.writes.iter().find(is_native_of_key)?;
+        let until_us = write.attempts[0].to_us.unwrap_or(self.topic.facts.history.ended_us);
+        let was_there =
+            |it: &Acked<'_>| it.at_us <= first.from_us() && self.excuse(it, until_us).is_none();
+        let is_wrong = partition != write.partition
+            || self.acked.get(key).is_some_and(|acked| acked.iter().any(was_there));
+        is_wrong.then(|| {
+            let what =
+                format!("it has a write of {}, but no producer's record", key.escape_ascii());
+            self.topic.violation(Guarantee::OneLog, (partition, until_us), &what, &[write.request])
+        })
+    }
+
     /// A record that a read must not have missed, if it has found this version of a key, or no value.
     fn missed(
         &self,
@@ -191,7 +231,21 @@ impl<'a> Keys<'a> {
     }
 
     fn excuse(&self, acked: &Acked<'_>, until_us: u64) -> Option<Excuse> {
-        let (Topic { facts, history, .. }, partition) = (self.topic, acked.write.partition);
+        let write = acked.write;
+        if write.is_batch() {
+            return self.excuse_in(write.partition, acked, until_us);
+        }
+        // If no log shows where a native write went, it may be in any partition of its key.
+        let produced = write.records[0].key.as_ref().and_then(|key| self.produced.get(key));
+        let mut possible = produced.into_iter().flatten().chain([&write.partition]);
+        match self.placed.get(&write.request) {
+            Some(partition) => self.excuse_in(*partition, acked, until_us),
+            None => possible.find_map(|partition| self.excuse_in(*partition, acked, until_us)),
+        }
+    }
+
+    fn excuse_in(&self, partition: u32, acked: &Acked<'_>, until_us: u64) -> Option<Excuse> {
+        let Topic { facts, history, .. } = self.topic;
         let log = &self.logs[partition as usize];
         let offset =
             log.entries.values().find(|it| it.seen.stamp == acked.stamp).map_or(0, |it| it.offset);

@@ -6,11 +6,13 @@ mod counts;
 mod erasing;
 mod expiry;
 mod fetches;
+mod groups;
 mod limits;
 mod records;
 mod retention;
 mod rights;
 mod settings;
+mod sinks;
 mod tools;
 mod topics;
 
@@ -319,27 +321,6 @@ async fn offsets_are_found_by_the_times_with_a_meaning() {
         let told = &told["Topics"][0]["Partitions"][0];
         assert_eq!([&told["Offset"], &told["ErrorCode"]], [offset, code], "{time}");
     }
-}
-
-#[tokio::test]
-async fn a_delete_in_an_envelope_always_has_a_row() {
-    let (rig, mut broker) = Rig::start(&[]).await;
-    let client = rig.client().await;
-    broker.ask("CreateTopics", 5, json!({ "Topics": [topic("one", 1, 1)] })).await;
-    let keyspace = client.keyspace("one");
-    in_time(keyspace.put("a", r#"{"paid":1}"#)).await.unwrap();
-    for key in ["a", "a", "never"] {
-        in_time(keyspace.delete(key)).await.unwrap();
-    }
-    // The end is told once all writes are in the log.
-    let end = json!({ "Name": "one", "Partitions": [{ "Timestamp": -1 }] });
-    broker.ask("ListOffsets", 1, json!({ "Topics": [end] })).await;
-    let topic = json!({ "Topic": "one.debezium", "Partitions": [{ "PartitionMaxBytes": 99_999 }] });
-    let fetched = broker.ask("Fetch", 4, json!({ "Topics": [topic] })).await;
-    let records = fetched["Responses"][0]["Partitions"][0]["Records"].as_str().unwrap();
-    let rows = records.split(r#"{"before":"#).skip(1);
-    let rows: Vec<_> = rows.map(|rest| rest.split_once(r#","after""#).unwrap().0).collect();
-    assert_eq!(rows, ["null", r#"{"paid":1}"#, r#"{"key":"a"}"#, r#"{"key":"never"}"#]);
 }
 
 #[tokio::test]

@@ -75,9 +75,13 @@ impl Groups {
                 self.read_members(group, term - 1);
             }
             (&Purpose::Members(term), Response::Value { version }) => {
+                known.used_ms = version.as_ref().map_or(0, records::used_ms);
                 let generation = version.and_then(|it| records::decode_members(&it.payload));
                 if let Some(generation) = generation {
                     known.members.resume(kernel.now.mono, generation);
+                    if !known.members.is_empty() {
+                        known.note_used(kernel);
+                    }
                     // Those of `term` stay until the next coordinator has found newer ones.
                     let before = records::members_key(group, term.saturating_sub(1));
                     self.write(group, Purpose::Unawaited, (before, None), None);
@@ -94,6 +98,7 @@ impl Groups {
                     return;
                 }
                 known.is_ready = true;
+                known.ready_at = kernel.now.mono;
                 for asked in std::mem::take(&mut known.waiting) {
                     self.serve(kernel, group, asked);
                 }
@@ -132,6 +137,7 @@ impl Group {
             if let Some((of, term, offset)) = records::decode_offset(&row.version.payload)
                 && of == group
             {
+                self.used_ms = self.used_ms.max(row.version.stamp.0.time.physical_ms());
                 let place = (offset.keyspace.clone(), offset.partition);
                 let newest = self.offsets.entry(place).or_insert((0, offset.clone()));
                 if newest.0 <= term {

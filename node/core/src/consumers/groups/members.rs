@@ -24,6 +24,7 @@ use starling_wire::{
 };
 
 use super::instances::{self, Arrival};
+use super::introductions::Introductions;
 use super::records::NO_OFFSET;
 use super::subscriptions::{self, CONSUMER};
 use crate::base::types::{Client, Instant};
@@ -100,6 +101,7 @@ pub(super) fn size_of(protocols: &List<GroupProtocol>) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct Members {
     by_id: BTreeMap<String, Member>,
+    pub(super) introductions: Introductions,
     generation: u32,
     /// Which blocks of numbers belong to the coordinator's term.
     turn: u64,
@@ -130,7 +132,7 @@ impl Members {
             let texts = 2 * id.len() + last.client.len() + last.kind.len() + instance;
             OVERHEAD + texts + size_of(&last.protocols) + assignment.len()
         };
-        self.kind.len() + self.by_id.iter().map(member).sum::<usize>()
+        self.kind.len() + self.introductions.size() + self.by_id.iter().map(member).sum::<usize>()
     }
 
     /// The next answer.
@@ -173,15 +175,18 @@ impl Members {
         if !self.fits(&join, holder.as_deref().unwrap_or(&id)) {
             return self.refuse(client, GroupRefusal::OtherProtocol);
         }
+        let is_new =
+            id.is_empty() || (join.instance.is_none() && self.introductions.take(now, &id));
         if id.is_empty() {
             id = arrival.id(&join.client, join.instance.as_ref().map(|it| it.0.as_str()));
             if let Some(holder) = holder {
                 return self.succeed(now, client, join, (holder, id));
             }
-            if MEMBERS_MAX <= self.by_id.len() {
-                return self.refuse(client, GroupRefusal::Full);
-            }
-        } else if let Err(refusal) = self.check_member(&id, join.instance.as_ref()) {
+        }
+        if is_new && MEMBERS_MAX <= self.by_id.len() {
+            return self.refuse(client, GroupRefusal::Full);
+        }
+        if !is_new && let Err(refusal) = self.check_member(&id, join.instance.as_ref()) {
             return self.refuse(client, refusal);
         }
         let is_known = self.by_id.get(&id).is_some_and(|it| it.last.protocols == join.protocols);
@@ -338,6 +343,9 @@ impl Members {
         id: &str,
         instance: Option<&Text>,
     ) -> Result<(), GroupRefusal> {
+        if self.introductions.take(now, id) {
+            return Ok(());
+        }
         let of_instance = instance.and_then(|instance| self.of_instance(instance));
         let id = if id.is_empty() { of_instance.unwrap_or_default() } else { id.to_owned() };
         self.check_member(&id, instance)?;

@@ -16,7 +16,9 @@
 
 mod commits;
 mod election;
+mod expiry;
 mod instances;
+mod introductions;
 mod members;
 pub mod records;
 mod requests;
@@ -34,10 +36,12 @@ use starling_wire::{
 
 use crate::base::error::Refusal;
 use crate::base::types::{Client, ConnectionId, Instant, OWN};
+use crate::clock::instant::earlier;
 use crate::clock::limit::Limit;
 use crate::runtime::kernel::Kernel;
 use commits::Check;
 pub(crate) use election::coordinator;
+use expiry::Sweep;
 use members::{Members, OVERHEAD};
 use records::NO_OFFSET;
 pub use subscriptions::CONSUMER;
@@ -74,6 +78,12 @@ enum Purpose {
     List(Client),
     /// Taking the name of a deleted group from its term.
     Forget(Client),
+    /// Listing all groups, to find those that have expired.
+    SweepList,
+    /// Having a group read, to see whether it has expired.
+    SweepDescribe,
+    /// Deleting a group that has expired.
+    SweepDelete,
 }
 
 /// A client's request about a group.
@@ -98,6 +108,10 @@ struct Group {
     term: u64,
     /// The offsets were read.
     is_ready: bool,
+    /// When that happened.
+    ready_at: Instant,
+    /// When a member was last heard of, or an offset committed, in milliseconds since the Unix epoch.
+    used_ms: u64,
     members: Members,
     /// By keyspace and partition, with the term that wrote them.
     offsets: BTreeMap<Place, (u64, GroupOffset)>,
@@ -113,6 +127,10 @@ impl Group {
         self.is_ready && self.members.is_empty() && self.checks.is_empty()
     }
 
+    fn note_used(&mut self, kernel: &Kernel) {
+        self.used_ms = self.used_ms.max(kernel.time.known_ms(kernel.now));
+    }
+
     /// About how many bytes it takes up.
     fn size(&self) -> usize {
         let offsets = self.offsets.values().map(|(_, offset)| OVERHEAD + offset.note.len());
@@ -123,7 +141,12 @@ impl Group {
     /// Whether none of the requests that wait makes a group.
     fn is_asked_only(&self) -> bool {
         let makes = |request: &GroupRequest| {
-            matches!(request, GroupRequest::Join { .. } | GroupRequest::Commit { member: None, .. })
+            matches!(
+                request,
+                GroupRequest::Introduce { .. }
+                    | GroupRequest::Join { .. }
+                    | GroupRequest::Commit { member: None, .. }
+            )
         };
         !self.waiting.iter().any(|asked| makes(&asked.request))
     }
@@ -141,6 +164,7 @@ fn size_of(request: &GroupRequest) -> usize {
             let texts = client.len() + kind.len() + instance.as_ref().map_or(0, |it| it.len());
             OVERHEAD + texts + members::size_of(protocols)
         }
+        GroupRequest::Introduce { client, .. } => introductions::ID_BYTES + client.len(),
         GroupRequest::Sync { assignments, .. } => {
             assignments.iter().map(|(_, assignment)| assignment.len()).sum()
         }
@@ -171,11 +195,12 @@ pub(crate) struct Groups {
     wake_at: Option<Instant>,
     /// Groups that were found so far for clients who want all.
     listed: BTreeMap<(ConnectionId, u64), Vec<Text>>,
+    sweep: Sweep,
 }
 
 impl Groups {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { client: seed.max(1), ..Self::default() }
+        Self { client: seed.max(1), sweep: Sweep::new(), ..Self::default() }
     }
 
     /// The offsets of each group that is coordinated here.
@@ -204,7 +229,7 @@ impl Groups {
         let Asked { client, ref request, .. } = asked;
         if *request == GroupRequest::List {
             self.listed.insert((client.connection, client.id), Vec::new());
-            self.read_groups(client, None);
+            self.read_groups(Purpose::List(client), None);
             return Ok(());
         }
         if !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
@@ -278,8 +303,12 @@ impl Groups {
     /// A request of the node's own was answered.
     pub(crate) fn handle_answer(&mut self, kernel: &mut Kernel, id: u64, response: Response) {
         let (group, purpose) = self.asked.remove(&id).expect("it was asked, and is answered once");
-        if let Purpose::List(client) = purpose {
-            return self.handle_listed(kernel, client, response);
+        match purpose {
+            Purpose::List(client) => return self.handle_listed(kernel, client, response),
+            Purpose::SweepList => return self.handle_sweep_list(kernel, response),
+            Purpose::SweepDescribe => return self.handle_sweep_described(kernel, &group),
+            Purpose::SweepDelete => return self.sweep_next(kernel),
+            _ => {}
         }
         if let Purpose::Forget(client) = purpose {
             // If the term was raised meanwhile, a new group has the name.
@@ -304,12 +333,9 @@ impl Groups {
         let groups = self.listed.get_mut(&place).expect("it was begun");
         let response = match response {
             Response::Page { rows, cursor } => {
-                let named =
-                    rows.iter().filter_map(|row| records::decode_term(&row.version.payload));
-                let named = named.map(|(_, group)| group).filter(|group| !group.is_empty());
-                groups.extend(named.map(Text));
+                groups.extend(records::group_names(&rows).map(Text));
                 if cursor.is_some() {
-                    return self.read_groups(client, cursor);
+                    return self.read_groups(Purpose::List(client), cursor);
                 }
                 groups.sort_unstable_by(|one, other| one.0.cmp(&other.0));
                 Response::Group(GroupResponse::Groups(std::mem::take(groups).into()))
@@ -347,12 +373,13 @@ impl Groups {
     }
 
     /// When to call [`Self::handle_timeout`].
-    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.wake_at
+    pub(crate) fn poll_timeout(&self, kernel: &Kernel) -> Option<Instant> {
+        earlier(self.wake_at, self.sweep.poll_timeout(kernel))
     }
 
-    /// Removes members that have fallen silent.
+    /// Removes members that have fallen silent, and groups that have expired.
     pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel) {
+        self.sweep_if_due(kernel);
         let now = kernel.now.mono;
         if self.wake_at.is_none_or(|at| now < at) {
             return;

@@ -15,9 +15,9 @@
 //!   the greatest term holds.
 
 use bytes::Bytes;
-use starling_event::Reader;
+use starling_event::{Attributes, Reader};
 use starling_wire::codec::{self, Text};
-use starling_wire::{GroupOffset, KeyspaceSettings};
+use starling_wire::{GroupOffset, KeyspaceSettings, Row, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::members::Generation;
@@ -27,6 +27,9 @@ pub use crate::keyspaces::GROUPS;
 
 /// The offset of a partition whose commit was taken back, as Kafka's clients do with -1.
 pub const NO_OFFSET: u64 = u64::MAX;
+
+/// The header of stored members that says when their group was last used.
+const USED_HEADER: &str = "used";
 
 /// The settings of that keyspace. Only the newest offsets count.
 pub fn keyspace() -> KeyspaceSettings {
@@ -72,6 +75,29 @@ pub(super) fn encode_members(generation: &Generation) -> Bytes {
 /// The members; `None` if another version of the program has written them.
 pub(super) fn decode_members(value: &[u8]) -> Option<Generation> {
     codec::decode(value).ok()
+}
+
+/// The attributes of members, for a group that was last used at this time.
+pub(super) fn attributes_of_members(used_ms: u64) -> Bytes {
+    let used = used_ms.to_string();
+    let mut out = Vec::new();
+    Attributes::put(None, [(USED_HEADER, Some(used.as_bytes()))].into_iter(), &mut out);
+    out.into()
+}
+
+/// When the group of these stored members was last used. Release 0.4 does not record that, so the
+/// time of the write stands in.
+pub(super) fn used_ms(members: &Version) -> u64 {
+    let headers = Attributes::decode(&members.attributes).unwrap_or_default().headers;
+    let used = headers.into_iter().find(|(name, _)| name == USED_HEADER).and_then(|it| it.1);
+    let used = used.and_then(|digits| str::from_utf8(&digits).ok()?.parse().ok());
+    used.unwrap_or(members.stamp.0.time.physical_ms())
+}
+
+/// The names of the groups among these terms. Deleted groups have none.
+pub(super) fn group_names(terms: &[Row]) -> impl Iterator<Item = String> {
+    let decoded = terms.iter().filter_map(|row| decode_term(&row.version.payload));
+    decoded.map(|(_, group)| group).filter(|group| !group.is_empty())
 }
 
 /// What the keys of a group's offsets begin with.

@@ -6,7 +6,6 @@ use starling_wire::{Action, Condition, Cursor, Header, Level, Request, RequestId
 
 use super::records::{self, GROUPS};
 use super::{Groups, Purpose};
-use crate::base::types::Client;
 
 /// Rows per page when offsets are read.
 const PAGE_ROWS: u32 = 1000;
@@ -48,17 +47,7 @@ impl Groups {
         (key, value): (Bytes, Option<Bytes>),
         condition: Option<Condition>,
     ) {
-        let write = Request::Write {
-            keyspace: GROUPS.into(),
-            key: key.into(),
-            action: if value.is_some() { Action::Put } else { Action::Delete },
-            attributes: WireAttributes::default(),
-            payload: value.unwrap_or_default().into(),
-            level: Some(Level::Quorum),
-            durability: None,
-            condition,
-        };
-        self.ask(group, purpose, write);
+        self.ask(group, purpose, write(key, value, Bytes::new(), condition));
     }
 
     pub(super) fn read_members(&mut self, group: &str, term: u64) {
@@ -70,8 +59,27 @@ impl Groups {
         self.ask(group, Purpose::Offsets, scan(prefix, cursor));
     }
 
-    pub(super) fn read_groups(&mut self, client: Client, cursor: Option<Cursor>) {
-        self.ask("", Purpose::List(client), scan(records::term_key("").into(), cursor));
+    pub(super) fn read_groups(&mut self, purpose: Purpose, cursor: Option<Cursor>) {
+        self.ask("", purpose, scan(records::term_key("").into(), cursor));
+    }
+}
+
+/// A put, or a delete if there is no value.
+pub(super) fn write(
+    key: Bytes,
+    value: Option<Bytes>,
+    attributes: Bytes,
+    condition: Option<Condition>,
+) -> Request {
+    Request::Write {
+        keyspace: GROUPS.into(),
+        key: key.into(),
+        action: if value.is_some() { Action::Put } else { Action::Delete },
+        attributes: WireAttributes(attributes),
+        payload: value.unwrap_or_default().into(),
+        level: Some(Level::Quorum),
+        durability: None,
+        condition,
     }
 }
 

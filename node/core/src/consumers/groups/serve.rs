@@ -8,13 +8,11 @@ use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Requ
 use super::commits::Then;
 use super::instances::Arrival;
 use super::members::Join;
+use super::requests::write;
 use super::{Asked, Groups, Purpose, records, refuse};
-use crate::base::error::Refusal;
 use crate::clock::instant::earlier;
 use crate::runtime::kernel::Kernel;
 
-/// Most offsets in a commit.
-const OFFSETS_MAX: usize = 10_000;
 /// Shortest and longest session of a member, and longest time to join again, in milliseconds.
 const SESSION_MS: std::ops::RangeInclusive<u64> = 1000..=1_800_000;
 
@@ -36,11 +34,19 @@ impl Groups {
         let Some(known) = self.open.get_mut(group) else {
             return refuse(kernel, client, GroupRefusal::Moved(None));
         };
+        if is_use(&request) {
+            known.note_used(kernel);
+        }
+        let drawn = RequestId { client: self.client, sequence: number }.hash();
+        let arrival = Arrival { order: (known.term, number), drawn };
         let members = &mut known.members;
         let done = match request {
+            GroupRequest::Introduce { client: name, session_ms } => {
+                let id = arrival.id(&name, None);
+                members.introductions.add(now, id.clone(), bounded(session_ms));
+                Some(Ok(GroupResponse::Introduced(id.into())))
+            }
             request @ GroupRequest::Join { .. } => {
-                let drawn = RequestId { client: self.client, sequence: number }.hash();
-                let arrival = Arrival { order: (known.term, number), drawn };
                 members.join(now, client, join_of(request), arrival);
                 None
             }
@@ -57,17 +63,12 @@ impl Groups {
             }
             GroupRequest::Commit { member, offsets } => {
                 let is_spare = member.is_none() && members.can_spare(&offsets);
-                match if is_spare { Ok(()) } else { members.may_commit(now, member.as_ref()) } {
-                    Err(refusal) => Some(Err(refusal)),
-                    Ok(()) if OFFSETS_MAX < offsets.len() => {
-                        let refusal = Refusal::OutOfBounds("too many offsets in one commit");
-                        return kernel.refuse(client, refusal);
-                    }
-                    Ok(()) => {
-                        let writes = records_of(group, known.term, &offsets);
-                        self.check(group, number, client, writes, Then::Commit(offsets));
-                        None
-                    }
+                if !is_spare && let Err(refusal) = members.may_commit(now, member.as_ref()) {
+                    Some(Err(refusal))
+                } else {
+                    let writes = records_of(group, known.term, &offsets);
+                    self.check(group, number, client, writes, Then::Commit(offsets));
+                    None
                 }
             }
             GroupRequest::Offsets => {
@@ -101,10 +102,20 @@ impl Groups {
         if let Some(generation) = known.members.poll_generation() {
             // If all have left, the next coordinator must not look for earlier ones.
             let key = records::members_key(group, known.term);
+            let attributes = records::attributes_of_members(known.used_ms);
             let value = Some(records::encode_members(&generation));
-            self.write(group, Purpose::Unawaited, (key, value), None);
+            self.ask(group, Purpose::Unawaited, write(key, value, attributes, None));
         }
     }
+}
+
+/// Whether a request shows that its group is in use, unlike the questions of operators.
+fn is_use(request: &GroupRequest) -> bool {
+    !matches!(request, GroupRequest::Offsets | GroupRequest::Describe | GroupRequest::Delete)
+}
+
+fn bounded(timeout_ms: u32) -> u64 {
+    u64::from(timeout_ms).clamp(*SESSION_MS.start(), *SESSION_MS.end())
 }
 
 /// What a member asks for, within the bounds on its timeouts.
@@ -114,7 +125,6 @@ fn join_of(request: GroupRequest) -> Join {
     else {
         unreachable!("the caller has matched it");
     };
-    let bounded = |ms: u32| u64::from(ms).clamp(*SESSION_MS.start(), *SESSION_MS.end());
     let (session_ms, rebalance_ms) = (bounded(session_ms), bounded(rebalance_ms));
     Join { member, instance, client, kind, protocols, session_ms, rebalance_ms }
 }

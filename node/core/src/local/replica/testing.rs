@@ -151,7 +151,8 @@ impl Model {
                 ReplicaAnswer::Scanned { events, covered: covered.filter(|_| more) }
             }
             ReadQuery::Reached { .. } => unreachable!("no read asks that"),
-            ReadQuery::Attempt { key, client, sequence, .. } => {
+            ReadQuery::Attempt { key, client, sequence, .. }
+            | ReadQuery::AttemptIn { key, client, sequence, .. } => {
                 let request = RequestId { client: *client, sequence: *sequence };
                 let mut events = self.versions(key);
                 events.retain(|event| event.request == request);

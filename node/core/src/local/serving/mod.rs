@@ -237,7 +237,7 @@ impl Serving {
             |id| kernel.inherited(id),
         );
         let answer = request.is_none().then(|| ReadAnswer::Invalid);
-        let is_attempt = matches!(query, ReadQuery::Attempt { .. });
+        let is_attempt = matches!(query, ReadQuery::Attempt { .. } | ReadQuery::AttemptIn { .. });
         self.flights.launch(Served::Read(ServedRead { from, op, request, answer, is_attempt }));
     }
 
@@ -295,6 +295,7 @@ fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
         ReadQuery::PartitionEvents { partition, .. }
         | ReadQuery::GetIn { partition, .. }
         | ReadQuery::VersionsIn { partition, .. }
+        | ReadQuery::AttemptIn { partition, .. }
         | ReadQuery::KeyspaceDigests { partition, .. } => *partition < partitions,
     }
 }

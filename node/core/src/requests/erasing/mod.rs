@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! plan     what a client wants erased, checked
+//! keys     where its keys are, and how many exist
 //! request  takes a plan through its deletes and rounds
 //! round    one question to all members that can be reached
 //! spread   brings the erasures to the others, before they serve reads
@@ -14,6 +15,7 @@
 //! - A cluster without erasures sends no message about them.
 
 mod backlog;
+mod keys;
 mod plan;
 mod request;
 mod round;
@@ -91,7 +93,7 @@ impl Erasing {
         kernel.check_contact()?;
         // The other kinds name the stamps that they erase up to, so a late attempt does no harm.
         let limit = match request {
-            EraseRequest::Keys(_) => Limit::admit(kernel, header)?,
+            EraseRequest::Keys(_) | EraseRequest::CountedKeys(_) => Limit::admit(kernel, header)?,
             _ => Limit::NONE,
         };
         let plan = ErasurePlan::check(kernel, header, keyspace, request)?;
@@ -187,6 +189,11 @@ impl Erasing {
         while let Some((flight, log, stamp)) = writes.poll_deleted() {
             if let Some(request) = self.requests.tell(flight) {
                 request.handle_deleted(log, stamp);
+            }
+        }
+        while let Some((flight, key, found)) = writes.poll_searched() {
+            if let Some(request) = self.requests.tell(flight) {
+                request.handle_searched(&key, found);
             }
         }
         drive_ready!(self.requests, kernel, |asker, request| {

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::batch::{KEYLESS_MARKER, RecordKeys};
-use starling_storage::{Action, Erasure, Event, Expected, LogId, OrderedWrite, RequestId, Scope};
+use starling_storage::{Action, Erasure, Event, Expected, KeyspaceId, LogId, OrderedWrite, Scope};
 use starling_wire::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, Header};
 
+use super::keys::{Key, Keys};
 use crate::base::error::Refusal;
 use crate::base::quorum::{Count, Quorum};
 use crate::keyspaces::{Keyspace, is_internal};
@@ -22,9 +23,10 @@ use crate::runtime::kernel::{Kernel, check_key};
 pub(super) struct ErasurePlan {
     keyspace: Arc<Keyspace>,
     header: Header,
-    /// The keys that get a delete, by their ring partition. The partition is `None` in a topic,
-    /// where a key may be in any partition.
-    keys: BTreeMap<Option<u32>, BTreeSet<Bytes>>,
+    /// The keys that get a delete.
+    pub(super) keys: Keys,
+    /// The client wants to know how many of its keys existed.
+    pub(super) is_counted: bool,
     /// The scopes that are erased without a delete, each with the stamp before which it is erased
     /// at most.
     others: Vec<(Scope, Stamp)>,
@@ -41,13 +43,18 @@ impl ErasurePlan {
             EraseRequest::Restored(_) => {
                 kernel.keyspaces.restoring(name).cloned().ok_or(Refusal::NotImporting)?
             }
-            _ => kernel.keyspace(name)?,
+            _ => kernel.keyspace(name).or_else(|refusal| {
+                // Its values could come back with it.
+                let dropped = kernel.keyspaces.last_dropped(name).cloned();
+                dropped.filter(|_| kernel.knows_all_keyspaces()).ok_or(refusal)
+            })?,
         };
-        let mut plan =
-            Self { keyspace, header: *header, keys: BTreeMap::new(), others: Vec::new() };
+        let is_counted = matches!(request, EraseRequest::CountedKeys(_));
+        let mut keys = BTreeSet::new();
+        let mut others = Vec::new();
         match request {
-            EraseRequest::Obsolete if plan.keyspace.is_index() => {
-                plan.others.push((Scope::Obsolete, Stamp::MAX));
+            EraseRequest::Obsolete if keyspace.is_index() => {
+                others.push((Scope::Obsolete, Stamp::MAX));
             }
             EraseRequest::Obsolete => {
                 return Err(Refusal::OutOfBounds("the keyspace is not that of an index"));
@@ -57,13 +64,16 @@ impl ErasurePlan {
                     "the keys of the cluster's own keyspaces cannot be erased",
                 ));
             }
-            EraseRequest::Keys(keys) => {
-                plan.add_keys(kernel, keys.0.into_iter().map(|key| key.0).collect())?;
+            EraseRequest::Keys(named) | EraseRequest::CountedKeys(named) => {
+                keys = checked_keys(header, named.0.into_iter().map(|key| key.0).collect())?;
+                // A record without a key needs no delete, because consumers know no key to delete.
+                let keyless = keys.extract_if(.., |key| is_generated(&keyspace, key));
+                others.extend(keyless.map(|key| (Scope::Key(Scope::hash(&key)), Stamp::MAX)));
             }
             EraseRequest::Prefix { prefix, before } => {
                 check_key(&prefix)?;
                 let length = u16::try_from(prefix.len()).expect("it is no longer than a key");
-                plan.others.push((Scope::Prefix(length, Scope::hash(&prefix)), before.0));
+                others.push((Scope::Prefix(length, Scope::hash(&prefix)), before.0));
             }
             EraseRequest::Restored(bytes) => {
                 let erasures = (bytes.len() <= ERASE_KEYS_MAX * Erasure::SIZE)
@@ -74,47 +84,23 @@ impl ErasurePlan {
                 let erasures = erasures.ok_or(Refusal::Malformed(
                     "a restore takes up to 1,024 erasures of keys at a time",
                 ))?;
-                plan.others.extend(erasures.iter().map(|it| (it.scope, it.before)));
+                others.extend(erasures.iter().map(|it| (it.scope, it.before)));
             }
         }
-        Ok(plan)
+        let partitions = all_partitions(kernel, &keyspace);
+        let mut keys = Keys::new(kernel, &keyspace, header.request, keys, &partitions, is_counted);
+        keys.existed.take_if(|_| !others.is_empty());
+        Ok(Self { keyspace, header: *header, keys, is_counted, others })
     }
 
-    fn add_keys(&mut self, kernel: &Kernel, keys: Vec<Bytes>) -> Result<(), Refusal> {
-        if ERASE_KEYS_MAX < keys.len() || ERASE_BYTES_MAX < keys.iter().map(Bytes::len).sum() {
-            return Err(Refusal::OutOfBounds(
-                "a request erases at most 1,024 keys, of 512 KiB together",
-            ));
-        }
-        if !self.header.request.is_named() {
-            return Err(Refusal::Malformed("an erasure needs a request id whose client is not 0"));
-        }
-        for key in keys {
-            check_key(&key)?;
-            if self.keyspace.is_topic()
-                && (key == KEYLESS_MARKER || RecordKeys::is_of_keyspace(&key, self.keyspace.id))
-            {
-                // A record without a key needs no delete, because consumers know no key to delete.
-                self.others.push((Scope::Key(Scope::hash(&key)), Stamp::MAX));
-            } else {
-                self.keys.entry(kernel.only_place(self.keyspace.id, &key)).or_default().insert(key);
-            }
-        }
-        Ok(())
+    pub(super) fn keyspace(&self) -> KeyspaceId {
+        self.keyspace.id
     }
 
-    fn all_partitions(&self, kernel: &Kernel) -> Vec<u32> {
-        let partitioning = kernel.cluster.partitioning(&self.keyspace);
-        (0..partitioning.count()).map(|it| partitioning.ring_partition(it)).collect()
-    }
-
-    /// The ring partitions that get deletes.
-    pub(super) fn partitions(&self, kernel: &Kernel) -> Vec<u32> {
-        self.keys
-            .keys()
-            .copied()
-            .collect::<Option<_>>()
-            .unwrap_or_else(|| self.all_partitions(kernel))
+    /// The ring partitions that get deletes, once the keys are searched.
+    pub(super) fn partitions(&self) -> Vec<u32> {
+        let all = self.keys.all.values().flat_map(|key| &key.partitions).copied();
+        all.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Checks that the nodes for which `counts` holds form every relevant majority. Then each read
@@ -124,9 +110,10 @@ impl ErasurePlan {
         kernel: &Kernel,
         counts: impl Fn(NodeId) -> bool,
     ) -> Result<(), Refusal> {
-        let has_only_keys = self.others.is_empty() && !self.keys.is_empty();
+        let is_anywhere =
+            self.keyspace.is_topic() || !self.others.is_empty() || self.keys.all.is_empty();
         let partitions =
-            if has_only_keys { self.partitions(kernel) } else { self.all_partitions(kernel) };
+            if is_anywhere { all_partitions(kernel, &self.keyspace) } else { self.partitions() };
         let homes = partitions.into_iter().filter_map(|partition| {
             kernel.homes_of(LogId { keyspace: self.keyspace.id, partition })
         });
@@ -139,19 +126,14 @@ impl ErasurePlan {
 
     /// The deletes for one of [`Self::partitions`].
     pub(super) fn deletes(&self, partition: u32) -> OrderedWrite {
-        let keys = self.keys.get(&None).unwrap_or_else(|| &self.keys[&Some(partition)]);
-        // Each partition needs its own request ids: replicas treat events with the same request and
-        // key as tries of one write, even in different partitions.
-        let client = RequestId { client: self.header.request.hash(), sequence: partition.into() }
-            .hash()
-            .max(1);
-        let delete = |(key, sequence): (&Bytes, u64)| {
+        let keys = self.keys.all.iter().filter(|(_, key)| key.partitions.contains(&partition));
+        let delete = |(name, key): (&Bytes, &Key)| {
             let mut event = Event {
                 partition,
                 keyspace: self.keyspace.id,
-                key: key.clone(),
+                key: name.clone(),
                 stamp: Stamp::ZERO,
-                request: RequestId { client, sequence },
+                request: self.keys.id_of_delete(key, partition),
                 repeated: 0 < self.header.attempt,
                 action: Action::Delete,
                 attributes: Bytes::new(),
@@ -160,10 +142,9 @@ impl ErasurePlan {
             event.redact();
             event
         };
-        OrderedWrite::Records(
-            keys.iter().zip(0..).map(delete).collect(),
-            vec![Expected::Older; keys.len()],
-        )
+        let deletes: Vec<Event> = keys.map(delete).collect();
+        let expected = vec![Expected::Older; deletes.len()];
+        OrderedWrite::Records(deletes, expected)
     }
 
     /// The erasures to send to all members. `began` is a stamp after all earlier writes, and
@@ -183,13 +164,14 @@ impl ErasurePlan {
             .iter()
             .map(|&(scope, before)| erasure(None, scope, before.min(began)))
             .collect();
-        for (&partition, keys) in &self.keys {
-            let before = partition
-                .map_or_else(|| deleted.values().min(), |it| deleted.get(&it))
-                .expect("all are deleted");
-            erasures.extend(
-                keys.iter().map(|key| erasure(partition, Scope::Key(Scope::hash(key)), *before)),
-            );
+        for (name, key) in &self.keys.all {
+            let before = key.partitions.iter().map(|partition| deleted[partition]).min();
+            let scope = Scope::Key(Scope::hash(name));
+            erasures.push(erasure(
+                kernel.only_place(keyspace, name),
+                scope,
+                before.unwrap_or(began),
+            ));
         }
         // Also erase in dropped and restoring keyspaces of the same name, because an undrop or a
         // restore may put one of them in this keyspace's place.
@@ -198,7 +180,7 @@ impl ErasurePlan {
             .stored()
             .filter(|it| it.settings.name == self.keyspace.settings.name && it.id != keyspace);
         let own = erasures.clone();
-        for other in hidden.filter(|_| self.keyspace.is_live()) {
+        for other in hidden.filter(|_| !self.keyspace.is_restoring()) {
             erasures.extend(own.iter().map(|it| Erasure {
                 keyspace: other.id,
                 partition: None,
@@ -207,4 +189,27 @@ impl ErasurePlan {
         }
         erasures
     }
+}
+
+fn checked_keys(header: &Header, keys: Vec<Bytes>) -> Result<BTreeSet<Bytes>, Refusal> {
+    if ERASE_KEYS_MAX < keys.len() || ERASE_BYTES_MAX < keys.iter().map(Bytes::len).sum() {
+        return Err(Refusal::OutOfBounds(
+            "a request erases at most 1,024 keys, of 512 KiB together",
+        ));
+    }
+    if !header.request.is_named() {
+        return Err(Refusal::Malformed("an erasure needs a request id whose client is not 0"));
+    }
+    keys.iter().try_for_each(check_key)?;
+    Ok(keys.into_iter().collect())
+}
+
+/// Whether a key stands for a topic's records without one.
+fn is_generated(keyspace: &Keyspace, key: &Bytes) -> bool {
+    keyspace.is_topic() && (key == KEYLESS_MARKER || RecordKeys::is_of_keyspace(key, keyspace.id))
+}
+
+fn all_partitions(kernel: &Kernel, keyspace: &Keyspace) -> Vec<u32> {
+    let partitioning = kernel.cluster.partitioning(keyspace);
+    (0..partitioning.count()).map(|it| partitioning.ring_partition(it)).collect()
 }

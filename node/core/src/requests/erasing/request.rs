@@ -1,9 +1,11 @@
 //! [`Request`]: a client's erasure, or its question how far all members are.
 //!
-//! 1. A round finds a time after all that the members have seen.
+//! 1. A round finds a time after all that the members have seen. Meanwhile the keys are searched.
 //! 2. Each key gets a delete with a later stamp, through a cut. That tells consumers, and ends the updates that would
 //!    carry its value on.
 //! 3. A round erases all before those deletes.
+//! 4. Keys of a topic that were in no partition are searched again. Those that have appeared meanwhile
+//!    go through steps 2 and 3.
 //!
 //! Invariants:
 //!
@@ -12,17 +14,21 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{ErasureReport, LogId};
-use starling_wire::{EraseResponse, Response};
+use starling_wire::{EraseResponse, Level, Response};
 
 use super::plan::ErasurePlan;
 use super::round::Round;
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
 use crate::clock::limit::Limit;
+use crate::requests::reads::answer::ReadFailure;
+use crate::requests::reads::route::ReadParams;
 use crate::requests::writes::Writes;
 use crate::requests::writes::ordered::{self, Bounds, LOST, Origin};
+use crate::requests::writes::search::{Places, Search, Seeker};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Next;
 use crate::runtime::kernel::Kernel;
@@ -38,6 +44,7 @@ enum Step {
     Asking,
     Deleting { waiting: Vec<u32>, open: usize, deleted: BTreeMap<u32, Stamp> },
     Telling,
+    SearchingAgain,
     Failed(Refusal),
 }
 
@@ -53,6 +60,7 @@ pub(crate) struct Request {
     round: Round,
     /// The result of the first round.
     began: Stamp,
+    has_searched_again: bool,
 }
 
 impl Work for Request {
@@ -87,6 +95,7 @@ impl Request {
             step: Step::Asking,
             round: Round::default(),
             began: Stamp::ZERO,
+            has_searched_again: false,
         }
     }
 
@@ -101,11 +110,21 @@ impl Request {
             step: Step::Asking,
             round,
             began: Stamp::ZERO,
+            has_searched_again: false,
         }
     }
 
     pub(super) fn report_of(&self, node: NodeId) -> Option<ErasureReport> {
         self.round.reports.get(&node).copied()
+    }
+
+    /// The search for a key has ended.
+    pub(super) fn handle_searched(&mut self, key: &Bytes, found: Result<Places, ReadFailure>) {
+        let Some(plan) = &mut self.plan else { return };
+        if plan.keys.handle_searched(key, found).is_err() {
+            self.step =
+                Step::Failed(if self.has_searched_again { LOST } else { Refusal::KeyNotPlaced });
+        }
     }
 
     /// The deletes of a log have ended.
@@ -114,7 +133,9 @@ impl Request {
         *open -= 1;
         match stamp {
             Ok(stamp) => _ = deleted.insert(log.partition, stamp),
-            Err(refusal) if *open == 0 && deleted.is_empty() => self.step = Step::Failed(refusal),
+            Err(refusal) if *open == 0 && deleted.is_empty() && !self.has_searched_again => {
+                self.step = Step::Failed(refusal);
+            }
             Err(_) => self.step = Step::Failed(LOST),
         }
     }
@@ -128,7 +149,7 @@ impl Request {
                     (self.round.reports.len(), asker.kernel.reachable_members().count());
                 asker.kernel.refuse(self.client, Refusal::Timeout { acks, needed });
             }
-            None if matches!(self.step, Step::Deleting { .. }) => {
+            None if matches!(self.step, Step::Deleting { .. } | Step::SearchingAgain) => {
                 return Next::Wait(Some(self.deadline));
             }
             None => return Next::Wait(Some(self.deadline.min(self.round.ask_at))),
@@ -142,27 +163,38 @@ impl Request {
         writes: &mut Writes,
     ) -> Option<Result<EraseResponse, Refusal>> {
         let now = asker.kernel.now.mono;
-        let Some(plan) = &self.plan else {
+        let Some(plan) = &mut self.plan else {
             let is_over = self.round.drive(asker) || self.deadline <= now;
             let reports = asker.kernel.cluster.members().map(|node| (node.0, self.report_of(node)));
             return is_over.then(|| Ok(EraseResponse::Status(reports.collect())));
         };
+        let deleting = |waiting| Step::Deleting { waiting, open: 0, deleted: BTreeMap::new() };
         loop {
+            if !matches!(self.step, Step::Failed(_)) {
+                search(asker, writes, plan, self.deadline);
+            }
             match &mut self.step {
                 Step::Failed(refusal) => return Some(Err(refusal.clone())),
+                Step::Asking => {
+                    (is_done(&mut self.round, asker, plan) && plan.keys.are_searched())
+                        .then_some(())?;
+                    if !self.limit.allows(self.round.time) {
+                        return Some(Err(Refusal::TooLate));
+                    }
+                    self.began = Stamp::new(self.round.time, NodeId(u64::MAX));
+                    self.step = deleting(plan.partitions());
+                }
                 Step::Deleting { waiting, open, deleted } => {
-                    let bounds = Bounds {
-                        seen: self.began.time,
-                        until: self.limit.0,
-                        timeout_ms: self.deadline.since_ms(now),
-                    };
+                    let timeout_ms = self.deadline.since_ms(now);
+                    let bounds = Bounds { seen: self.began.time, until: self.limit.0, timeout_ms };
                     while *open < LOGS_MAX
                         && let Some(partition) = waiting.pop()
                     {
+                        let origin = Origin::Erasure { flight: asker.id };
                         ordered::launch(
                             writes,
                             asker.kernel,
-                            Origin::Erasure { flight: asker.id },
+                            origin,
                             plan.deletes(partition),
                             bounds,
                         );
@@ -174,24 +206,44 @@ impl Request {
                         Round::new(plan.erasures(asker.kernel, self.began, deleted), false);
                     self.step = Step::Telling;
                 }
-                step @ (Step::Asking | Step::Telling) => {
-                    self.round.drive(asker).then_some(())?;
-                    plan.check_majorities(asker.kernel, |node| self.round.is_stored_at(node))
-                        .ok()?;
-                    if matches!(step, Step::Telling) {
-                        return Some(Ok(EraseResponse::Erased(self.began.into())));
+                Step::Telling => {
+                    is_done(&mut self.round, asker, plan).then_some(())?;
+                    if self.has_searched_again || !plan.keys.search_absent_again() {
+                        return Some(Ok(response(plan, self.began)));
                     }
-                    if !self.limit.allows(self.round.time) {
-                        return Some(Err(Refusal::TooLate));
+                    self.has_searched_again = true;
+                    self.step = Step::SearchingAgain;
+                }
+                Step::SearchingAgain => {
+                    plan.keys.are_searched().then_some(())?;
+                    let partitions = plan.partitions();
+                    if partitions.is_empty() {
+                        return Some(Ok(response(plan, self.began)));
                     }
-                    self.began = Stamp::new(self.round.time, NodeId(u64::MAX));
-                    *step = Step::Deleting {
-                        waiting: plan.partitions(asker.kernel),
-                        open: 0,
-                        deleted: BTreeMap::new(),
-                    };
+                    self.step = deleting(partitions);
                 }
             }
         }
+    }
+}
+
+/// Begins as many searches for the plan's keys as there is room for.
+fn search(asker: &mut Asker<'_>, writes: &mut Writes, plan: &mut ErasurePlan, deadline: Instant) {
+    let params = ReadParams { keyspace: plan.keyspace(), level: Level::Quorum, deadline };
+    while let Some(key) = plan.keys.poll_search() {
+        Search::begin(writes, asker.kernel, params, key, Seeker::Erasure(asker.id));
+    }
+}
+
+/// Drives a round. Returns whether all members have answered it, and majorities have it on disk.
+fn is_done(round: &mut Round, asker: &mut Asker<'_>, plan: &ErasurePlan) -> bool {
+    round.drive(asker) && plan.check_majorities(asker.kernel, |it| round.is_stored_at(it)).is_ok()
+}
+
+fn response(plan: &ErasurePlan, began: Stamp) -> EraseResponse {
+    if plan.is_counted {
+        EraseResponse::Counted { before: began.into(), existed: plan.keys.existed }
+    } else {
+        EraseResponse::Erased(began.into())
     }
 }

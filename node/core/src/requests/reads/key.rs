@@ -101,6 +101,8 @@ pub struct ReadPlan {
     question: Question,
     quorum: Quorum,
     payloads: Payloads,
+    /// The ring partition to read, if it is not the key's own.
+    pub(super) partition: Option<u32>,
     /// Events that do not count: some replica has a later one of their request.
     replaced: BTreeSet<Stamp>,
 }
@@ -137,11 +139,24 @@ impl ReadPlan {
         } else {
             quorum
         };
-        Self { keyspace, key, question, quorum, payloads: Payloads::All, replaced: BTreeSet::new() }
+        Self {
+            keyspace,
+            key,
+            question,
+            quorum,
+            payloads: Payloads::All,
+            partition: None,
+            replaced: BTreeSet::new(),
+        }
     }
 
     pub(super) fn of_payloads(self, payloads: Payloads) -> Self {
         Self { payloads, ..self }
+    }
+
+    /// Reads the key in this ring partition of a topic, instead of its own.
+    pub(crate) fn in_partition(self, partition: Option<u32>) -> Self {
+        Self { partition, ..self }
     }
 
     fn is_of_key(&self, event: &Event) -> bool {

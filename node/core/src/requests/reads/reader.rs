@@ -114,7 +114,11 @@ impl Reader {
     ) -> Option<Result<ReadValue, ReadFailure>> {
         match self {
             Self::Spread(spread) => spread.drive(asker),
-            reader => reader.drive_part(asker, 0, &[]),
+            Self::Read(read) => {
+                let partition = read.plan().partition;
+                self.drive_part(asker, 0, partition.as_slice())
+            }
+            Self::Scan(_) | Self::Range(_) => self.drive_part(asker, 0, &[]),
         }
     }
 

@@ -52,7 +52,7 @@ pub(crate) struct ReadParams {
 
 impl ReadParams {
     /// Begins to read a key at the replicas of a log.
-    pub(super) fn key(
+    pub(crate) fn key(
         self,
         kernel: &Kernel,
         log: LogId,

@@ -155,6 +155,15 @@ impl Spread {
         }
     }
 
+    /// Leaves out these ring partitions.
+    pub(crate) fn without(mut self, partitions: &[u32]) -> Self {
+        for part in &mut self.waiting {
+            part.retain(|partition| !partitions.contains(partition));
+        }
+        self.waiting.retain(|part| !part.is_empty());
+        self
+    }
+
     pub(super) fn of_payloads(self, payloads: Payloads) -> Self {
         Self { payloads, ..self }
     }

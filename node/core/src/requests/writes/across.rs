@@ -1,43 +1,40 @@
-//! A conditional write to a topic first reads its key in all partitions, because a cut sees only
-//! its own.
+//! An ordered write to a topic first [searches](super::search) all partitions for its key, because a
+//! cut sees only its own.
 //!
 //! Invariants:
 //!
-//! - All conditional writes of a key go to one partition, whose cuts order them.
+//! - The write goes to the partition of the key's newest event. So while no producer moves the key,
+//!   all its ordered writes go to one partition, whose cuts order them.
 //! - The write goes there even if its condition has failed: an earlier attempt may have happened.
+//! - A repeated write first *probes* each other partition to which an earlier attempt may have gone,
+//!   with a condition that never holds. That cut either finds the attempt, or rules it out for good.
 
+use starling_clock::{HybridTime, Stamp};
 use starling_storage::{Action, Event, Expected, OrderedWrite};
 use starling_wire::{Level, Response};
 
 use super::Writes;
-use super::ordered::{self, Bounds};
-use crate::base::error::Refusal;
-use crate::base::types::Client;
-use crate::requests::reads::answer::ReadValue;
-use crate::requests::reads::newest_at;
-use crate::requests::reads::reader::{Reader, Reading, Receiver};
+use super::ordered::{self, Bounds, Origin};
+use super::search::{Places, Search, Seeker};
+use crate::base::types::{Client, Instant};
+use crate::requests::reads::answer::ReadFailure;
 use crate::requests::reads::route::ReadParams;
-use crate::requests::reads::spread::Spread;
 use crate::runtime::kernel::Kernel;
 
-/// A write that waits for the read.
+/// A write that waits for its search, or for a probe.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     client: Client,
     write: OrderedWrite,
     bounds: Bounds,
-    params: ReadParams,
+    deadline: Instant,
+    /// The stamp of the newest event that the search has found.
+    newest: Option<Stamp>,
+    /// The ring partitions that are yet to be probed.
+    unprobed: Vec<u32>,
 }
 
-impl Receiver for Waiting {
-    fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
-        let (keyspace, key) =
-            (kernel.keyspaces.get_id(self.params.keyspace)?, &self.write.events()[0].key);
-        Some(Spread::of_key(kernel, keyspace, self.params, key, newest_at(None)).into())
-    }
-}
-
-/// Begins the read for a client that is admitted.
+/// Begins the search for a client that is admitted.
 pub(super) fn begin(
     writes: &mut Writes,
     kernel: &mut Kernel,
@@ -47,40 +44,73 @@ pub(super) fn begin(
 ) {
     let deadline = kernel.now.mono.plus_ms(bounds.timeout_ms);
     let params = ReadParams { keyspace: write.log().keyspace, level: Level::Quorum, deadline };
-    let mut receiver = Waiting { client, write, bounds, params };
-    let Some(reader) = receiver.read_again(kernel) else {
-        return kernel.refuse(client, Refusal::KeyspaceDropped);
-    };
-    writes.bytes += receiver.write.size();
-    writes.across.launch(Reading { reader, receiver });
+    let key = write.events()[0].key.clone();
+    writes.bytes += write.size();
+    let waiting = Waiting { client, write, bounds, deadline, newest: None, unprobed: Vec::new() };
+    Search::begin(writes, kernel, params, key, Seeker::Ordered(Box::new(waiting)));
 }
 
-/// Drives the reads that are ready.
-pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
-    while let Some((waiting, found)) = Reading::next_ended(&mut writes.across, kernel) {
-        let Waiting { client, mut write, mut bounds, params } = waiting;
-        writes.bytes -= write.size();
-        let newest = match found {
-            Ok(ReadValue::Newest(newest)) => newest,
-            Ok(_) => unreachable!("the newest event is always kept"),
-            Err(failure) => {
-                kernel.answer(client, Response::Error(failure.into()));
-                continue;
-            }
+impl Waiting {
+    /// Whether an earlier attempt may have gone to another partition.
+    pub(super) fn is_repeated(&self, kernel: &Kernel) -> bool {
+        self.write.events()[0].repeated && kernel.features().has_placed_writes()
+    }
+
+    /// The search has ended.
+    pub(super) fn resume(
+        mut self: Box<Self>,
+        writes: &mut Writes,
+        kernel: &mut Kernel,
+        found: Result<Places, ReadFailure>,
+    ) {
+        writes.bytes -= self.write.size();
+        let places = match found {
+            Ok(places) => places,
+            Err(failure) => return kernel.answer(self.client, Response::Error(failure.into())),
         };
-        let newest = newest.map(|it| it.expired(kernel.time.ttl_ms(kernel.now)).unwrap_or(it));
-        let stamp = newest.as_ref().map(|newest| newest.stamp);
-        if let (_, [expected, ..]) = write.parts_mut() {
-            *expected = at_home(*expected, newest.as_ref());
+        if kernel.features().has_placed_writes() {
+            let (target, others) =
+                places.route(self.write.log().partition, self.is_repeated(kernel));
+            move_to(&mut self.write, target);
+            self.unprobed = others;
         }
-        bounds.seen = bounds.seen.max(stamp.unwrap_or_default().time);
-        bounds.timeout_ms = params.deadline.since_ms(kernel.now.mono);
-        ordered::resume(writes, kernel, client, write, bounds, stamp);
+        let now_ms = kernel.time.ttl_ms(kernel.now);
+        let newest = places.newest.map(|it| it.expired(now_ms).unwrap_or(it));
+        self.newest = newest.as_ref().map(|newest| newest.stamp);
+        if let (_, [expected, ..]) = self.write.parts_mut() {
+            *expected = within_partition(*expected, newest.as_ref());
+        }
+        self.bounds.seen = self.bounds.seen.max(self.newest.unwrap_or_default().time);
+        self.proceed(writes, kernel);
+    }
+
+    /// Begins the next probe, or else the write itself.
+    pub(super) fn proceed(mut self: Box<Self>, writes: &mut Writes, kernel: &Kernel) {
+        let bounds = Bounds { timeout_ms: self.deadline.since_ms(kernel.now.mono), ..self.bounds };
+        let origin = Origin::Client(self.client);
+        if let Some(partition) = self.unprobed.pop() {
+            let mut probe = self.write.clone();
+            move_to(&mut probe, partition);
+            if let (_, [expected, ..]) = probe.parts_mut() {
+                *expected = Expected::Never;
+            }
+            // A probe writes nothing, so the client's limit does not concern it.
+            let bounds = Bounds { until: HybridTime::MAX, ..bounds };
+            ordered::launch(writes, kernel, origin, probe, bounds).probes_for = Some(self);
+        } else {
+            ordered::launch(writes, kernel, origin, self.write, bounds).newest = self.newest;
+        }
     }
 }
 
-/// What the key's own partition has to check, if this was its newest event anywhere.
-fn at_home(expected: Expected, newest: Option<&Event>) -> Expected {
+fn move_to(write: &mut OrderedWrite, partition: u32) {
+    for event in write.parts_mut().0 {
+        event.partition = partition;
+    }
+}
+
+/// What the partition of the write has to check, if this was its newest event anywhere.
+fn within_partition(expected: Expected, newest: Option<&Event>) -> Expected {
     let stamp = newest.map(|newest| newest.stamp);
     let is_met = match expected {
         Expected::Absent => newest.is_none_or(|newest| newest.action == Action::Delete),

@@ -1,16 +1,23 @@
-//! A repeated write first looks for the event of an earlier attempt, so that it makes no second one.
+//! What a plain write looks up before it begins. In a topic, it [searches](super::search) for the
+//! partition of its key. A repeated write looks for the event of an earlier attempt, so that it makes
+//! no second one.
 
 use starling_clock::Stamp;
+use starling_storage::{Event, LogId};
 use starling_wire::Level;
 
 use super::Writes;
 use super::put::{PutPlan, Start};
 use super::put_work::{PutWork, WriteJob, route};
+use super::search::{Places, Search, Seeker};
+use crate::base::error::Refusal;
 use crate::clock::instant::Instant;
+use crate::keyspaces::Keyspace;
 use crate::requests::reads::answer::{ReadFailure, ReadValue};
 use crate::requests::reads::gather::Candidates;
 use crate::requests::reads::key::{Question, Read, ReadPlan};
 use crate::requests::reads::reader::{Reader, Reading, Receiver};
+use crate::requests::reads::route::ReadParams;
 use crate::runtime::kernel::Kernel;
 
 /// A repeated write that first looks for the event of an earlier attempt.
@@ -22,12 +29,15 @@ pub(crate) struct Retry {
     /// cannot be written again then. Instead the key is read at the write's level, which leaves its
     /// newest event on as many replicas as the write needs.
     dropped: Option<Stamp>,
+    /// In a topic: the ring partitions in which to look next, from the last to the first. The write
+    /// goes to the first one if no partition has an earlier attempt.
+    next_partitions: Vec<u32>,
 }
 
 impl Receiver for Retry {
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
-        let homes = kernel.homes_of(self.plan.event.log())?;
-        (self.plan.replicas, self.plan.needed) = route(kernel, homes, self.job.level);
+        let partition = self.plan.event.partition;
+        move_to(kernel, &self.job, &mut self.plan, partition)?;
         self.reader(kernel)
     }
 
@@ -60,7 +70,10 @@ impl Retry {
             let crossing = quorum.crossing(is_awaited);
             (Question::Attempt { request: plan.event.request }, crossing)
         };
-        let read = ReadPlan::new(plan.event.keyspace, plan.event.key.clone(), question, quorum);
+        let Event { keyspace, ref key, partition, .. } = plan.event;
+        let is_elsewhere = kernel.place(keyspace, key) != Some(partition);
+        let read = ReadPlan::new(keyspace, key.clone(), question, quorum)
+            .in_partition(is_elsewhere.then_some(partition));
         let candidates = Candidates {
             nodes: candidates,
             // Leaves half of the time to what follows.
@@ -75,13 +88,70 @@ impl Retry {
         if let Some(reader) = self.reader(kernel) {
             writes.lookups.launch(Reading { reader, receiver: self });
         } else {
-            writes.puts.launch(PutWork::new(self.job, self.plan, otherwise));
+            launch(writes, kernel, self.job, self.plan, otherwise);
         }
     }
 }
 
-pub(super) fn begin_retry(writes: &mut Writes, kernel: &Kernel, job: WriteJob, plan: PutPlan) {
-    Retry { job, plan, dropped: None }.read(writes, kernel, Start::Fresh);
+/// Begins a write that was admitted.
+pub(super) fn begin(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    keyspace: &Keyspace,
+    job: WriteJob,
+    plan: PutPlan,
+) {
+    if keyspace.is_topic() && 1 < keyspace.partitions() && kernel.features().has_placed_writes() {
+        let deadline = halfway(kernel.now.mono, plan.deadline);
+        let params = ReadParams { keyspace: keyspace.id, level: Level::Quorum, deadline };
+        let key = plan.event.key.clone();
+        Search::begin(writes, kernel, params, key, Seeker::Put(Box::new((job, plan))));
+    } else if plan.event.repeated {
+        let retry = Retry { job, plan, dropped: None, next_partitions: Vec::new() };
+        retry.read(writes, kernel, Start::Fresh);
+    } else {
+        writes.puts.launch(PutWork::new(job, plan, Start::Fresh));
+    }
+}
+
+/// The search for the key of a write to a topic has ended. `places` is `None` if it has failed.
+pub(super) fn place(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    job: WriteJob,
+    mut plan: PutPlan,
+    places: Option<Places>,
+) {
+    let places = places.or_else(|| (!needs_majority(&job, &plan)).then(Places::default));
+    let next_partitions = places.and_then(|places| {
+        let (target, others) = places.route(plan.event.partition, plan.event.repeated);
+        let mut partitions = [vec![target], others].concat();
+        move_to(kernel, &job, &mut plan, partitions.pop()?)?;
+        Some(partitions)
+    });
+    match next_partitions {
+        Some(next_partitions) if plan.event.repeated => {
+            Retry { job, plan, dropped: None, next_partitions }.read(writes, kernel, Start::Fresh);
+        }
+        Some(_) => launch(writes, kernel, job, plan, Start::Fresh),
+        None => {
+            writes.bytes -= job.size;
+            writes.finish(kernel, job, &Err(Refusal::KeyNotPlaced));
+        }
+    }
+}
+
+/// Whether the level of a write takes a majority. Lower levels choose availability.
+pub(super) fn needs_majority(job: &WriteJob, plan: &PutPlan) -> bool {
+    job.level != Level::Any && plan.needed.quorum().is_majority()
+}
+
+/// Directs a write to the current replicas of a ring partition; `None` if its keyspace is gone.
+fn move_to(kernel: &Kernel, job: &WriteJob, plan: &mut PutPlan, partition: u32) -> Option<()> {
+    let homes = kernel.homes_of(LogId { keyspace: plan.event.keyspace, partition })?;
+    plan.event.partition = partition;
+    (plan.replicas, plan.needed) = route(kernel, homes, job.level);
+    Some(())
 }
 
 /// A read of a retry has ended. If the search missed the event, the request makes a second one,
@@ -93,12 +163,12 @@ pub(super) fn continue_retry(
     retry: Retry,
     found: Result<ReadValue, ReadFailure>,
 ) {
-    let Retry { mut job, mut plan, dropped } = retry;
-    let is_majority = job.level != Level::Any && plan.needed.quorum().is_majority();
-    let mut start = match (dropped, found) {
+    let Retry { mut job, mut plan, dropped, mut next_partitions } = retry;
+    let is_majority = needs_majority(&job, &plan);
+    let start = match (dropped, found) {
         (None, Ok(ReadValue::NotKept { oldest })) => {
             writes.dedup.note_found(job.request, job.token, None);
-            let retry = Retry { job, plan, dropped: Some(oldest) };
+            let retry = Retry { job, plan, dropped: Some(oldest), next_partitions: Vec::new() };
             return retry.read(writes, kernel, Start::Uncertain);
         }
         (None, Ok(ReadValue::Versions { mut events, .. })) => {
@@ -120,6 +190,27 @@ pub(super) fn continue_retry(
         (_, Err(_)) if is_majority || dropped.is_some() => Start::Uncertain,
         _ => Start::Fresh,
     };
+    if matches!(start, Start::Fresh)
+        && let Some(partition) = next_partitions.pop()
+        && move_to(kernel, &job, &mut plan, partition).is_some()
+    {
+        return Retry { job, plan, dropped, next_partitions }.read(
+            writes,
+            kernel,
+            Start::Uncertain,
+        );
+    }
+    launch(writes, kernel, job, plan, start);
+}
+
+/// Begins the write itself, after its lookups.
+fn launch(
+    writes: &mut Writes,
+    kernel: &Kernel,
+    job: WriteJob,
+    mut plan: PutPlan,
+    mut start: Start,
+) {
     // An epoch that has begun meanwhile may have too few replicas alive.
     if plan.replicas.is_empty() || !plan.needed.quorum().can_be_met(|_| false) {
         start = Start::Uncertain;

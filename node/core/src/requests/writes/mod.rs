@@ -20,6 +20,7 @@ mod lookup;
 pub(crate) mod ordered;
 pub mod put;
 mod put_work;
+pub(crate) mod search;
 pub(crate) mod update;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -46,10 +47,11 @@ use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, check_key};
 use dedup::{Dedup, Repeated, Repeater, Subject};
 use latency::Latency;
-use lookup::{Retry, begin_retry, continue_retry};
+use lookup::{Retry, continue_retry};
 use ordered::{Appended, OrderedWork};
-use put::{PutPlan, Start, Written};
+use put::{PutPlan, Written};
 use put_work::{PutWork, WriteJob, route};
+use search::{Search, Searched};
 
 /// A client's write, as received.
 pub(crate) struct WriteRequest {
@@ -68,7 +70,7 @@ pub(crate) struct WriteRequest {
 pub(crate) struct Writes {
     pub(crate) puts: Flights<PutWork>,
     pub(crate) lookups: Flights<Reading<Retry>>,
-    pub(crate) across: Flights<Reading<across::Waiting>>,
+    pub(crate) searches: Flights<Reading<Search>>,
     pub(crate) ordered: Flights<OrderedWork>,
     pub(crate) imports: Flights<import::Batch>,
     /// The finished pieces of producers' batches.
@@ -77,6 +79,8 @@ pub(crate) struct Writes {
     expired: VecDeque<(LogId, bool)>,
     /// The finished deletes of erasures.
     deleted: VecDeque<ordered::Deleted>,
+    /// The finished searches of erasures.
+    searched: VecDeque<Searched>,
     dedup: Dedup,
     forwarded: ordered::Forwarded,
     pub(crate) latency: Latency,
@@ -93,12 +97,13 @@ impl Writes {
         Self {
             puts: Flights::new(ids),
             lookups: Flights::new(ids),
-            across: Flights::new(ids),
+            searches: Flights::new(ids),
             ordered: Flights::new(ids),
             imports: Flights::new(ids),
             appended: VecDeque::new(),
             expired: VecDeque::new(),
             deleted: VecDeque::new(),
+            searched: VecDeque::new(),
             dedup: Dedup::default(),
             forwarded: ordered::Forwarded::default(),
             latency: Latency::default(),
@@ -122,8 +127,13 @@ impl Writes {
         self.appended.pop_front()
     }
 
-    pub(crate) fn has_deleted(&self) -> bool {
-        !self.deleted.is_empty()
+    pub(crate) fn has_news_of_erasures(&self) -> bool {
+        !self.deleted.is_empty() || !self.searched.is_empty()
+    }
+
+    /// The next finished search of an erasure.
+    pub(crate) fn poll_searched(&mut self) -> Option<Searched> {
+        self.searched.pop_front()
     }
 
     /// The next finished deletes of an erasure.
@@ -229,11 +239,7 @@ impl Writes {
             size,
             differs: false,
         };
-        if 0 < header.attempt {
-            begin_retry(self, kernel, job, plan);
-        } else {
-            self.puts.launch(PutWork::new(job, plan, Start::Fresh));
-        }
+        lookup::begin(self, kernel, &keyspace, job, plan);
         Ok(())
     }
 
@@ -269,6 +275,7 @@ impl Writes {
         handoff: &mut Handoff,
         cuts: &mut Cuts,
     ) {
+        search::drive(self, kernel);
         while let Some((retry, found)) = Reading::next_ended(&mut self.lookups, kernel) {
             continue_retry(self, kernel, retry, found);
         }
@@ -276,7 +283,6 @@ impl Writes {
             self.drive_put(asker, work, stamps, handoff, cuts)
         });
         drive_ready!(self.imports, kernel, |asker, batch| import::drive(self, asker, batch));
-        across::drive(self, kernel);
         ordered::drive_all(self, kernel, stamps, cuts);
     }
 

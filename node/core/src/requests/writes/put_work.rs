@@ -45,7 +45,7 @@ pub(crate) struct PutWork {
 
 /// The client of a write, and its options.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WriteJob {
+pub(crate) struct WriteJob {
     pub(super) client: Client,
     pub(super) request: RequestId,
     /// Distinguishes this execution of the request from others with the same request id.

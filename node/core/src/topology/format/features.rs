@@ -145,6 +145,11 @@ impl Features {
         5 <= self.format
     }
 
+    /// Clients' writes to a topic go to the partition that has their key's records.
+    pub const fn has_placed_writes(self) -> bool {
+        5 <= self.format
+    }
+
     /// The cursor of a query can say when the query began, so that every node can find the rows
     /// that have moved since.
     pub const fn has_dated_query_cursors(self) -> bool {

@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::conditions::Conditions;
 use super::idempotency::IdempotencyKey;
@@ -41,22 +40,22 @@ pub(super) async fn erase(
     let body = target.data.0.room.read(body, BODY_BYTES_MAX).await?;
     let NoText(wanted) = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected keys or a prefix: {error}")))?;
-    let keys = match wanted {
+    let erased = match wanted {
         Wanted { keys: Some(NoText(keys)), prefix: None } => {
             let mut erase = target.keyspace.erase_keys(keys.into_iter().map(|it| it.0));
             if let Some(name) = IdempotencyKey::of(&headers) {
                 erase = erase.repeating(name.derived_id(target.keyspace.name(), "erase", &[]));
             }
-            erase.await?.keys
+            erase.await?
         }
         Wanted { keys: None, prefix: Some(prefix) } => {
-            let (keys, result) = target.keyspace.erase_prefix(prefix.0).send_counting().await;
-            result.map_err(|error| Problem::from(error).erased(keys))?;
-            keys
+            let (erased, result) = target.keyspace.erase_prefix(prefix.0).send_counting().await;
+            result.map_err(|error| Problem::from(error).erased(erased.keys))?;
+            erased
         }
         _ => return Err(Problem::malformed("expected either keys or a prefix")),
     };
-    target.data.json(json!({ "keys": keys }))
+    target.data.json(json::erased(erased))
 }
 
 pub(super) async fn status(

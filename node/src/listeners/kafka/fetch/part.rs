@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use starling_event::{Annotation, Marks};
+use starling_storage::batch::placeholder;
 use starling_wire::{LogBatch, LogEvent};
 
 use crate::listeners::kafka::encode::{Encoded, Form, Room, record_size};
@@ -31,7 +32,10 @@ pub(super) struct Part {
     /// The range of offsets that the log had when the request arrived.
     pub(super) offsets: Range<u64>,
     /// Replacement keys and values for the events, if they are sent in envelopes.
-    pub(super) replaced: Vec<Encoded>,
+    replaced: Vec<Encoded>,
+    /// The offset of the last event that was read, if that event has no envelope. The consumer must
+    /// still get past it.
+    skipped: Option<u64>,
     /// The events, encoded as record batches.
     pub(super) records: Pieces,
 }
@@ -83,13 +87,25 @@ impl Part {
     }
 
     /// Keeps the first `count` events, and leaves the rest for the next request.
-    pub(super) fn keep(&mut self, count: usize) {
+    fn keep(&mut self, count: usize) {
         if let Some(next) = self.events.get(count) {
             // A batch may begin before the offset that was asked for.
             self.next = next.offset.max(self.from);
             self.visible = self.next;
             self.events.truncate(count);
+            self.skipped = None;
         }
+    }
+
+    /// Sends these records instead of the first events, and leaves the other events for the next
+    /// request. An event whose record is `None` is skipped.
+    pub(super) fn replace(&mut self, records: Vec<Option<Encoded>>) {
+        self.keep(records.len());
+        let is_last_skipped = records.last().is_some_and(Option::is_none);
+        self.skipped = self.events.last().filter(|_| is_last_skipped).map(|last| last.offset);
+        let all = std::mem::take(&mut self.events).into_iter().zip(records);
+        (self.events, self.replaced) =
+            all.filter_map(|(event, record)| Some((event, record?))).unzip();
     }
 
     /// Encodes the events as records, for an answer that already has `size` of at most `size_max`
@@ -103,6 +119,7 @@ impl Part {
             Ok(batches) => {
                 self.keep(batches.events);
                 self.records = batches.bytes;
+                self.records.extend(self.skipped.map(placeholder));
             }
             Err(_) => self.error = Code::StorageError,
         }

@@ -131,13 +131,15 @@ impl Topic {
     /// Wraps the events in Debezium envelopes, if the topic is served in that form.
     pub(super) async fn wrap(&mut self, kafka: &Kafka) {
         let Some(table) = kafka.table_of(&self.name) else { return };
-        for part in &mut self.parts {
+        let keyspace = kafka.keyspace(table).ok().filter(|it| it.id.0 == self.keyspace);
+        for part in self.parts.iter_mut().filter(|part| !part.events.is_empty()) {
             let partition = part.partition.cast_unsigned();
-            match debezium::encode(kafka, table, partition, &part.events).await {
-                Ok(encoded) => {
-                    part.keep(encoded.len());
-                    part.replaced = encoded;
-                }
+            let records = match &keyspace {
+                Some(keyspace) => debezium::encode(kafka, keyspace, partition, &part.events).await,
+                None => Err(Code::UnknownTopicOrPartition),
+            };
+            match records {
+                Ok(records) => part.replace(records),
                 Err(code) => {
                     part.error = code;
                     part.events = Vec::new();

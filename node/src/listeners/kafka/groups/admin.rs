@@ -45,7 +45,7 @@ pub(super) async fn described(kafka: &Kafka, group: String) -> DescribedGroup {
         Ok(GroupResponse::Described { state, kind, protocol, members }) => {
             state_name(state).clone_into(&mut shown.state);
             (shown.kind, shown.protocol) = (kind.0, protocol.0);
-            shown.members = members.0.into_iter().map(member).collect();
+            shown.members = members.0.into_iter().map(|it| member(kafka, it)).collect();
         }
         Err(Code::InvalidGroupId) => DEAD.clone_into(&mut shown.state),
         other => shown.error = other.err().unwrap_or(Code::Unknown),
@@ -62,12 +62,12 @@ pub(super) async fn described(kafka: &Kafka, group: String) -> DescribedGroup {
     shown
 }
 
-fn member(member: GroupMember) -> DescribedMember {
+fn member(kafka: &Kafka, member: GroupMember) -> DescribedMember {
     DescribedMember {
+        host: kafka.hosts.text(&member.member),
         member: member.member.0,
         instance: member.instance.map(|instance| instance.0),
         client: member.client.0,
-        host: String::new(),
         metadata: member.metadata.0,
         assignment: member.assignment.0,
     }

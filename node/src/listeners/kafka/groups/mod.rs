@@ -3,6 +3,7 @@
 
 pub(super) mod admin;
 pub(super) mod commits;
+mod hosts;
 
 use starling_wire::codec::{Blob, Text};
 use starling_wire::{
@@ -16,6 +17,8 @@ use super::messages::{
     LeftMember, SyncGroupRequest, SyncGroupResponse,
 };
 use super::{Kafka, code_of, metadata};
+use crate::audit::Origin;
+pub(super) use hosts::Hosts;
 
 /// How long reading all groups may take, in milliseconds.
 const TIMEOUT_MS: u32 = 10_000;
@@ -26,6 +29,8 @@ const NO_TRANSACTIONS: &str =
     "Starling has no transactions: remove transactional.id, and use at_least_once in Kafka Streams";
 /// The first version in which a leader can be told that the assignments stand.
 const KEEPS_ASSIGNMENTS: i16 = 9;
+/// The first version in which a new member is given its id before it joins (KIP-394).
+const GETS_ID_FIRST: i16 = 4;
 
 fn refused(refusal: GroupRefusal) -> Code {
     match refusal {
@@ -88,6 +93,28 @@ pub(super) async fn find(
     FindCoordinatorResponse { throttle_ms: 0, error, message, broker, host, port, coordinators }
 }
 
+/// Notes that this connection belongs to a member.
+fn note_host(kafka: &Kafka, member: &str) {
+    if let Some(host) = Origin::current().host() {
+        kafka.hosts.note(member, host);
+    }
+}
+
+fn not_joined(error: Code) -> JoinGroupResponse {
+    JoinGroupResponse { error, generation: -1, ..JoinGroupResponse::default() }
+}
+
+/// Gives a new member the id with which it joins next.
+async fn introduce(kafka: &Kafka, group: &str, client: Text, session_ms: u32) -> JoinGroupResponse {
+    match ask(kafka, group, GroupRequest::Introduce { client, session_ms }).await {
+        Ok(GroupResponse::Introduced(member)) => {
+            note_host(kafka, &member);
+            JoinGroupResponse { member: member.0, ..not_joined(Code::MemberIdRequired) }
+        }
+        other => not_joined(other.err().unwrap_or(Code::Unknown)),
+    }
+}
+
 /// Makes the client with this name a member.
 pub(super) async fn join(
     kafka: &Kafka,
@@ -95,6 +122,11 @@ pub(super) async fn join(
     request: JoinGroupRequest,
     version: i16,
 ) -> JoinGroupResponse {
+    let client = Text(name.unwrap_or_default());
+    let session_ms = u32::try_from(request.session_ms).unwrap_or_default();
+    if GETS_ID_FIRST <= version && request.member.is_empty() && request.instance.is_none() {
+        return introduce(kafka, &request.group, client, session_ms).await;
+    }
     let protocol = |it: super::messages::JoinProtocol| GroupProtocol {
         name: Text(it.name),
         metadata: Blob(it.metadata),
@@ -104,14 +136,15 @@ pub(super) async fn join(
     let join = GroupRequest::Join {
         member: Text(request.member),
         instance: request.instance.map(Text),
-        client: Text(name.unwrap_or_default()),
+        client,
         kind: Text(request.kind),
         protocols: request.protocols.into_iter().map(protocol).collect(),
-        session_ms: u32::try_from(request.session_ms).unwrap_or_default(),
+        session_ms,
         rebalance_ms: u32::try_from(rebalance_ms).unwrap_or_default(),
     };
     match ask(kafka, &request.group, join).await {
         Ok(GroupResponse::Joined { member, generation, leader, protocol, members }) => {
+            note_host(kafka, &member);
             let joined = |it: starling_wire::GroupMember| JoinedMember {
                 member: it.member.0,
                 instance: it.instance.map(|instance| instance.0),
@@ -134,11 +167,7 @@ pub(super) async fn join(
                 ..JoinGroupResponse::default()
             }
         }
-        other => JoinGroupResponse {
-            error: other.err().unwrap_or(Code::Unknown),
-            generation: -1,
-            ..JoinGroupResponse::default()
-        },
+        other => not_joined(other.err().unwrap_or(Code::Unknown)),
     }
 }
 
@@ -162,9 +191,12 @@ pub(super) async fn sync(kafka: &Kafka, request: SyncGroupRequest) -> SyncGroupR
 
 /// Keeps a member in its group.
 pub(super) async fn heartbeat(kafka: &Kafka, request: HeartbeatRequest) -> HeartbeatResponse {
-    let (member, generation) = (Text(request.member), request.generation.cast_unsigned());
+    let (member, generation) = (Text(request.member.clone()), request.generation.cast_unsigned());
     let heartbeat = GroupRequest::Heartbeat { member, generation };
     let error = ask(kafka, &request.group, heartbeat).await.err().unwrap_or_default();
+    if error == Code::None {
+        note_host(kafka, &request.member);
+    }
     HeartbeatResponse { throttle_ms: 0, error }
 }
 

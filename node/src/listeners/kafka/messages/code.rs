@@ -51,6 +51,7 @@ pub(in crate::listeners::kafka) enum Code {
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
     UnsupportedCompressionType = 76,
+    MemberIdRequired = 79,
     GroupMaxSizeReached = 81,
     FencedInstanceId = 82,
     GroupSubscribedToTopic = 86,

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::decoded::{Decoded, Numbers};
 use super::write::Target;
 use crate::listeners::kafka::batch;
-use crate::listeners::kafka::encode::is_reserved;
+use crate::listeners::kafka::headers::{is_reserved, without_copied};
 use crate::listeners::kafka::memory::Share;
 use crate::listeners::kafka::messages::Code;
 
@@ -102,7 +102,7 @@ impl Place {
     fn record(self, batch: &Batch, record: &Sent<'_>, request: RequestId) -> Result<Record, Code> {
         super::check_ttl(record, self.can_expire)?;
         let share = |part| batch.share(part);
-        let own = record.headers().filter(|(name, _)| !is_reserved(name));
+        let own = without_copied(record).into_iter().filter(|(name, _)| !is_reserved(name));
         let headers = own.chain(record.key.is_none().then_some((KEYLESS_HEADER, None)));
         let headers = headers.map(|(name, value)| (name.to_owned(), value.map(share))).collect();
         let attributes = Attributes { produced_ms: u64::try_from(record.time_ms).ok(), headers };

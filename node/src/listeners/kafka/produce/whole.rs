@@ -7,12 +7,12 @@
 
 use bytes::Bytes;
 use starling_core::producers::Record;
-use starling_storage::batch::{Batch, Head, Writer};
+use starling_storage::batch::{Batch, Head, NewRecord, Writer};
 
 use super::decoded::{Decoded, Numbers};
 use super::write::Target;
-use crate::listeners::kafka::batch;
 use crate::listeners::kafka::messages::Code;
+use crate::listeners::kafka::{batch, headers};
 
 /// Batches whose records may take more than this are checked on another thread, in bytes.
 const SMALL_MAX: usize = 256 << 10;
@@ -69,9 +69,10 @@ async fn check(target: &Target<'_>, bytes: &Bytes) -> Result<(Head, Option<Bytes
 
 impl Rules {
     fn check(self, bytes: &Bytes, size_max: usize) -> Result<Option<Bytes>, Code> {
-        let (mut count, mut is_in_order) = (0, true);
+        let (mut count, mut is_in_order, mut has_copied_headers) = (0, true, false);
         let batch = batch::check(bytes, size_max, |record| {
             is_in_order &= record.place == count;
+            has_copied_headers |= headers::has_copied(record);
             count += 1;
             // Topics and times to live come with the same data format.
             super::check_ttl(record, true)?;
@@ -86,29 +87,36 @@ impl Rules {
         if is_in_order
             && i64::from(batch.head.last_place) + 1 == count
             && !batch.has_several_frames()
+            && !has_copied_headers
         {
             return Ok(None);
         }
-        let mended = renumbered(&batch).filter(|it| it.len() <= self.payload_size_max);
+        let mended =
+            rewritten(&batch, self.payload_size_max).filter(|it| it.len() <= self.payload_size_max);
         mended.map(Some).ok_or(Code::MessageTooLarge)
     }
 }
 
-/// The records of a valid batch at the places 0, 1, ..
-fn renumbered(batch: &Batch) -> Option<Bytes> {
+/// The records of a valid batch at the places 0, 1, .., without the headers that their producer has
+/// only copied. The batch is compressed only if it would otherwise be larger than `size_max`.
+fn rewritten(batch: &Batch, size_max: usize) -> Option<Bytes> {
     let mut writer = None;
-    for (place, record) in (0..).zip(batch.records().flatten()) {
-        writer
-            .get_or_insert_with(|| Writer::like(&batch.head, record.time_ms))
-            .copy(place, &record);
+    for (offset, record) in (0..).zip(batch.records().flatten()) {
+        let (time_ms, key, value) = (record.time_ms, record.key, record.value);
+        let headers = &headers::without_copied(&record);
+        writer.get_or_insert_with(|| Writer::like(&batch.head, time_ms)).push(NewRecord {
+            offset,
+            time_ms,
+            key,
+            value,
+            headers,
+        });
     }
-    writer.map(Writer::finish)
+    writer.map(|writer| writer.finish_within(size_max))
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_storage::batch::NewRecord;
-
     use super::*;
 
     const RULES: Rules = Rules { payload_size_max: 1000, needs_keys: false };

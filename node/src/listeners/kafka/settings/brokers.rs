@@ -37,7 +37,7 @@ pub(super) fn describe(kafka: &Kafka, broker: &str) -> Result<Vec<DescribedSetti
     };
     let listener = member.and_then(|it| Some(format!("{protocol}://{}", it.kafka.as_ref()?)));
     let new = KeyspaceSpec::named("new").complete(snapshot.storing);
-    let partitions = new.ok().map(|it| it.partitions.to_string());
+    let partitions = config.default_partitions.or(new.ok().map(|it| it.partitions));
     let replicas = default_replication(snapshot.storing);
     let shown = |value: &dyn ToString| Some(value.to_string());
     let all = [
@@ -56,7 +56,7 @@ pub(super) fn describe(kafka: &Kafka, broker: &str) -> Result<Vec<DescribedSetti
         ("message.max.bytes", INT, shown(&limits.payload_size_max)),
         ("min.insync.replicas", INT, shown(&majority(replicas))),
         ("node.id", INT, shown(&id)),
-        ("num.partitions", INT, partitions),
+        ("num.partitions", INT, partitions.map(|count| count.to_string())),
     ];
     let describe = |(name, kind, value): (&str, Kind, Option<String>)| DescribedSetting {
         name: name.to_owned(),

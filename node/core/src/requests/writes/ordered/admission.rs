@@ -1,7 +1,7 @@
 //! Validates and starts ordered writes, whether they come from clients, peers, producers, expiry or
 //! erasures.
 
-use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_clock::{HybridTime, NodeId};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Annotation, Expected, OrderedWrite};
 use starling_wire::{Condition, Header};
@@ -68,22 +68,6 @@ pub(in crate::requests::writes) fn admit(
         None => _ = launch(writes, kernel, Origin::Client(client), write, bounds),
     }
     Ok(())
-}
-
-/// Continues a client's write to a topic after its key was looked up in all partitions. `newest` is
-/// the newest event that the lookup found.
-pub(in crate::requests::writes) fn resume(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    client: Client,
-    write: OrderedWrite,
-    bounds: Bounds,
-    newest: Option<Stamp>,
-) {
-    let flight = launch(writes, kernel, Origin::Client(client), write, bounds);
-    if let Some(work) = writes.ordered.tell(flight) {
-        work.newest = newest;
-    }
 }
 
 /// Starts a write that has no stamp limits from a client. Depending on `origin`, its outcome comes

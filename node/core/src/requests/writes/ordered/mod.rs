@@ -16,7 +16,7 @@ use starling_storage::{LogId, OrderedWrite};
 use starling_wire::codec::WireStamp;
 use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
-use super::Writes;
+use super::{Writes, across};
 use crate::base::error::Refusal;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
@@ -30,7 +30,7 @@ use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
-pub(super) use admission::{admit, handle, resume};
+pub(super) use admission::{admit, handle};
 pub(crate) use admission::{serve, submit};
 pub(super) use forwarded::Forwarded;
 pub(crate) use machine::{Bounds, LOST};
@@ -68,20 +68,24 @@ pub(crate) struct OrderedWork {
     machine: Coordinator,
     origin: Origin,
     /// In a topic: the newest event that the write's key had in any partition.
-    newest: Option<Stamp>,
+    pub(super) newest: Option<Stamp>,
+    /// Set if this is only a probe: the write that goes on unless the probe finds an earlier attempt.
+    pub(super) probes_for: Option<Box<across::Waiting>>,
 }
 
-pub(crate) fn launch(
-    writes: &mut Writes,
+pub(crate) fn launch<'a>(
+    writes: &'a mut Writes,
     kernel: &Kernel,
     origin: Origin,
     write: OrderedWrite,
     bounds: Bounds,
-) -> u64 {
+) -> &'a mut OrderedWork {
     writes.bytes += write.size();
     let is_own = !matches!(origin, Origin::Peer { .. });
     let machine = Coordinator::new(kernel.now.mono, write, bounds, is_own);
-    writes.ordered.launch(OrderedWork { machine, origin, newest: None })
+    let work = OrderedWork { machine, origin, newest: None, probes_for: None };
+    let flight = writes.ordered.launch(work);
+    writes.ordered.tell(flight).expect("it was just launched")
 }
 
 impl Work for OrderedWork {
@@ -166,7 +170,12 @@ fn drive(
     if 0 < machine.queued {
         cuts.withdraw(asker.kernel, log, asker.id);
     }
-    work.answer(writes, asker.kernel, result);
+    match work.probes_for.take() {
+        Some(write) if matches!(result, Ok(Settled::Conflict(_))) => {
+            write.proceed(writes, asker.kernel);
+        }
+        _ => work.answer(writes, asker.kernel, result),
+    }
     Next::Done
 }
 
