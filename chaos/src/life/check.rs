@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::cluster::Access;
 use super::failure::{Outcome, ensure};
-use super::judge::{self, Entry, Reader};
+use super::judge::{self, Entry, Logs, Reader};
 use super::model::Space;
 use super::read;
 use super::retention::Retention;
@@ -17,9 +17,8 @@ impl Space {
         let checked = async {
             // First, while the index may still be behind.
             self.check_index(access).await?;
-            self.check_changes(access).await?;
-            self.check_fetches(access).await?;
-            self.check_keys(access).await?;
+            let consumed = [self.check_changes(access).await?, self.check_fetches(access).await?];
+            self.check_keys(access, &consumed).await?;
             self.check_commits(access).await
         };
         checked.await.map_err(|problem| problem.at(&self.title()))
@@ -35,7 +34,7 @@ impl Space {
                     will_go && record.offset == Some(entry.offset)
                 })
             };
-            if !served.iter().any(is_doomed) {
+            if !served.values().flatten().any(is_doomed) {
                 break;
             }
             tokio::time::sleep(10 * POLL).await;
@@ -48,7 +47,7 @@ impl Space {
     }
 
     /// Reads the logs until all puts have reached them; returns what they serve.
-    pub(super) async fn check_changes(&mut self, access: &Access) -> Outcome<Vec<Entry>> {
+    pub(super) async fn check_changes(&mut self, access: &Access) -> Outcome<Logs> {
         let (keyspace, first_ms) = (access.client.keyspace(self.name()), access.clock.now_ms());
         let mut pause = POLL;
         loop {
@@ -73,14 +72,15 @@ impl Space {
                 is_whole &= awaited == 0;
             }
             if is_whole {
-                return Ok(logs.into_values().flatten().collect());
+                return Ok(logs);
             }
             tokio::time::sleep(pause).await;
             pause += POLL;
         }
     }
 
-    async fn check_fetches(&mut self, access: &Access) -> Outcome {
+    async fn check_fetches(&mut self, access: &Access) -> Outcome<Logs> {
+        let mut consumed = Logs::new();
         for partition in 0..self.definition.partitions() {
             let (began_ms, end) = (access.clock.now_ms(), self.end(partition));
             let what = format!("partition {partition} up to offset {end} by Kafka's protocol");
@@ -88,17 +88,19 @@ impl Space {
             let entries = insist(&what, fetch).await?;
             self.apply_retention(access.clock.now_ms(), access.change_log_bytes);
             judge::log(self, partition, Reader::Kafka, &entries, began_ms)?;
+            consumed.insert(partition, entries);
         }
-        Ok(())
+        Ok(consumed)
     }
 
-    async fn check_keys(&mut self, access: &Access) -> Outcome {
+    async fn check_keys(&mut self, access: &Access, consumed: &[Logs]) -> Outcome {
         if !self.definition.has_key_index() {
             return Ok(());
         }
         let (keyspace, began_ms) = (access.client.keyspace(self.name()), access.clock.now_ms());
         let rows = insist("a scan", async || read::values(&keyspace).await).await?;
         judge::values(self, &rows, began_ms..access.clock.now_ms())?;
+        consumed.iter().try_for_each(|it| judge::sink(self, it, &rows))?;
         let mut found = Vec::new();
         for key in self.histories().into_keys() {
             let what = format!("the history of {key:?}");

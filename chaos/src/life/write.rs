@@ -36,7 +36,7 @@ impl Space {
         let (mut keys, mut reached) = (BTreeSet::new(), BTreeSet::new());
         while reached.len() < self.definition.partitions() as usize {
             let key = self.draw_key();
-            reached.insert(self.definition.partition_of(&key));
+            reached.insert(self.partition_of(&key));
             keys.insert(key);
         }
         let mut wave = Vec::new();
@@ -85,6 +85,12 @@ impl Space {
         Ok(())
     }
 
+    /// The partition of a key's records. The producer of a topic does not place keys as the nodes would.
+    pub(super) fn partition_of(&self, key: &[u8]) -> u32 {
+        let shift = u32::from(self.definition.is_topic());
+        (self.definition.partition_of(key) + shift) % self.definition.partitions()
+    }
+
     fn draw_key(&mut self) -> Bytes {
         format!("k{}", self.random.random_range(0..KEYS)).into()
     }
@@ -104,7 +110,7 @@ impl Space {
             }
             wave.push(Record {
                 serial,
-                partition: self.definition.partition_of(key),
+                partition: self.partition_of(key),
                 key: has_key.then(|| key.clone()),
                 value: is_put.then(|| value.into()),
                 ..Record::default()

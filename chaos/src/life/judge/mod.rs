@@ -2,8 +2,11 @@
 
 mod keys;
 mod logs;
+mod sinks;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -12,6 +15,7 @@ use super::model::{Record, Space};
 
 pub(super) use keys::{history, values};
 pub(super) use logs::{Reader, awaited, learn, log};
+pub(super) use sinks::sink;
 
 /// Replicas of every keyspace.
 pub(super) const REPLICAS: usize = 3;
@@ -38,6 +42,9 @@ pub(super) struct Entry {
     pub(super) is_again: bool,
     pub(super) event: Event,
 }
+
+/// What a consumer has read, by partition.
+pub(super) type Logs = BTreeMap<u32, Vec<Entry>>;
 
 /// The disks of all nodes together hold at most half as much again as they must.
 pub(super) fn disks(used: &[usize], kept_bytes: usize, change_log_bytes: usize) -> Outcome {

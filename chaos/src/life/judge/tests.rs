@@ -53,6 +53,18 @@ fn a_topic_keeps_any_size_and_a_loss_names_its_offsets() {
 }
 
 #[test]
+fn a_consumer_must_end_with_the_scan_in_every_partition() {
+    let space = space(Kind::Payments);
+    let agrees =
+        |logs: Vec<Vec<Entry>>| sink(&space, &(0..).zip(logs).collect(), &events([8, 9])).is_ok();
+    assert!(agrees(vec![entries(0..10)]));
+    assert!(!agrees(vec![entries(0..9)]));
+    let mut stray_delete = entries([8]);
+    stray_delete[0].event.value = None;
+    assert!(!agrees(vec![entries(0..10), stray_delete]));
+}
+
+#[test]
 fn another_keyspace_keeps_its_newest_bytes_without_holes() {
     let mut space = space(Kind::Orders);
     assert!(accepts(&mut space, &entries(0..10), 0));

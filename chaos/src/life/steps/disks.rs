@@ -48,7 +48,7 @@ impl Life<'_> {
         space.pour(&self.access, 2 * MEMTABLE_BYTES, LARGE).await?;
         let keyspace = self.access.client.keyspace(space.name());
         let homes = self.access.client.homes(space.name()).await?;
-        let homes = &homes[space.definition.partition_of(&key) as usize];
+        let homes = &homes[space.partition_of(&key) as usize];
         let mut index = self.cluster.victim();
         while !homes.contains(&self.cluster.node(index).id) {
             index = self.cluster.victim();
