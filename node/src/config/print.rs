@@ -41,6 +41,8 @@ impl Config {
         all.http.metrics_token_file.get_or_insert_with(|| "/etc/starling/metrics.token".into());
         all.kafka.listen.get_or_insert_with(|| address("127.0.0.1:9092"));
         all.kafka.advertise.get_or_insert_with(|| address("192.0.2.1:9092"));
+        all.kafka.default_partitions.get_or_insert(16);
+        all.limits.group_idle_ms_max.get_or_insert(604_800_000);
         all
     }
 }

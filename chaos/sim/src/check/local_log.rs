@@ -84,7 +84,9 @@ fn numbering(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Viola
         }
         let place = (facts.name(event.keyspace), &event.key);
         let may_repeat = || match event.role() {
-            Role::Plain | Role::Expiry { .. } => comes_again(facts, node, place, event.stamp),
+            Role::Plain | Role::Expiry { .. } => {
+                comes_again(facts, node, place, event.partition, event.stamp)
+            }
             Role::Batch { .. } => facts.placement.may_have_dropped(node, place.0, event.partition),
             Role::Record | Role::Expired { .. } => true,
         };
@@ -106,21 +108,24 @@ fn numbering(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Viola
 
 /// Whether merges may have dropped an event whose change they left, and the node got it once more:
 /// its tombstone floors do not count after its disk was repaired.
-fn comes_again(facts: &Facts<'_>, node: NodeId, place: (&str, &Bytes), stamp: Stamp) -> bool {
-    if has_moved(facts, node, place) {
+fn comes_again(
+    facts: &Facts<'_>,
+    node: NodeId,
+    place: (&str, &Bytes),
+    partition: u32,
+    stamp: Stamp,
+) -> bool {
+    if has_moved(facts, node, place.0, partition) {
         return true;
     }
     let logs: BTreeSet<u64> =
         facts.history.tails.iter().filter(|it| it.node == node).map(|it| it.log).collect();
-    let is_hidden = |partition| facts.may_be_hidden(place, partition, stamp, u64::MAX);
-    1 < logs.len() && facts.history.ring_partition(place.0, place.1).is_some_and(is_hidden)
+    1 < logs.len() && facts.may_be_hidden(place, partition, stamp, u64::MAX)
 }
 
-/// Whether the node may have dropped the partition of a key; counts that as an excuse.
-fn has_moved(facts: &Facts<'_>, node: NodeId, (keyspace, key): (&str, &Bytes)) -> bool {
-    let partition = facts.history.ring_partition(keyspace, key);
-    let has_moved =
-        partition.is_some_and(|it| facts.placement.may_have_dropped(node, keyspace, it));
+/// Whether the node may have dropped a ring partition; counts that as an excuse.
+fn has_moved(facts: &Facts<'_>, node: NodeId, keyspace: &str, partition: u32) -> bool {
+    let has_moved = facts.placement.may_have_dropped(node, keyspace, partition);
     facts.count("changes at the end", Some(Excuse::Moved), usize::from(has_moved));
     has_moved
 }
@@ -154,7 +159,7 @@ fn completeness(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Vi
             && !held.contains(&id_of(change))
             && !facts.may_be_dropped(place, stamp, u64::MAX)
             && !facts.may_be_hidden(place, event.partition, stamp, u64::MAX)
-            && !has_moved(facts, node, place)
+            && !has_moved(facts, node, place.0, event.partition)
     })?;
     let what = format!(
         "node {node}'s change log has {} of {} at place {}, and its tables do not",
@@ -176,10 +181,14 @@ fn counting(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Violat
         let write = (event.request, event.keyspace, &event.key);
         let Some(before) = counted.insert(write, change) else { continue };
         let place = (facts.name(event.keyspace), &event.key);
-        if before.event.stamp == event.stamp && comes_again(facts, node, place, event.stamp) {
+        if before.event.stamp == event.stamp
+            && comes_again(facts, node, place, event.partition, event.stamp)
+        {
             continue;
         }
-        if !is_recognized(facts, node, before, change) || has_moved(facts, node, place) {
+        if !is_recognized(facts, node, before, change)
+            || has_moved(facts, node, place.0, event.partition)
+        {
             continue;
         }
         let what = format!(
@@ -255,7 +264,10 @@ fn tails(facts: &Facts<'_>) -> Option<Violation> {
         // Another node may not have known yet that it was dropped.
         if let Some(before) = known.filter(is_kept)
             && !dropped.contains(keyspace.as_str())
-            && !comes_again(facts, item.node, place, *stamp)
+            && !facts
+                .history
+                .ring_partition(place.0, place.1)
+                .is_some_and(|partition| comes_again(facts, item.node, place, partition, *stamp))
         {
             let what = format!(
                 "a consumer of node {} was sent {stamp} of {} twice",
