@@ -38,6 +38,11 @@ fn ordered_writes_are_settled_although_only_a_slow_replica_accepts_their_offers(
 }
 
 #[test]
+fn proposers_on_both_sides_of_a_cut_link_take_turns() {
+    passes("silent_node", [74]);
+}
+
+#[test]
 fn a_node_with_a_stalled_disk_says_so_until_the_disk_is_back() {
     let mut world = Script::new(1, 3);
     let stall = world.stall_disk(2);

@@ -20,6 +20,8 @@ const CUT_MS: u64 = 50;
 const CUT_ROUND_TRIPS: u64 = 8;
 /// A rival has had its turn after this many cuts: the first may be the one that it has interrupted.
 const RIVAL_CUTS: u64 = 2;
+/// A rival that has asked for this many reports without making a cut is held back.
+const RIVAL_REPORTS: u32 = 3;
 /// The rounds that an attempt skips for each earlier failure, once it has been refused.
 const ROUNDS_SKIPPED: u64 = 16;
 /// Failed attempts double the wait for the next one up to this many times.
@@ -49,6 +51,8 @@ struct RivalTurn {
     cuts: u64,
     /// The turn ends once the log has this many cuts; 0 if there has been no turn.
     last_cut: u64,
+    /// How many reports the rival has asked for since `cuts` last changed.
+    reports: u32,
 }
 
 /// Why a log with pending events has no attempt.
@@ -115,7 +119,7 @@ impl Backoff {
     pub(super) fn note_outbid(&mut self, now: Instant, patience: Patience, cuts: u64) {
         // The rival may have to catch up first, and behind a cut link its cuts are not seen here.
         let until = now.plus_ms(2 * patience.cut_ms);
-        self.rival_turn = RivalTurn { until, cuts, last_cut: cuts + RIVAL_CUTS };
+        self.rival_turn = RivalTurn { until, cuts, last_cut: cuts + RIVAL_CUTS, reports: 0 };
         self.since = Some(now);
     }
 
@@ -126,6 +130,16 @@ impl Backoff {
             self.note_outbid(now, patience, cuts);
         }
         self.since = Some(now);
+    }
+
+    /// The rival has asked for a report, which ends before an ordered write of this replica. If it
+    /// keeps asking, it cannot make a cut before that write is in one, so its turn ends.
+    pub(super) fn note_report_to_rival(&mut self, now: Instant) {
+        let turn = &mut self.rival_turn;
+        turn.reports += 1;
+        if RIVAL_REPORTS <= turn.reports {
+            turn.until = turn.until.min(now);
+        }
     }
 
     /// This replica begins an attempt.
@@ -145,6 +159,7 @@ impl Backoff {
         let turn = &mut self.rival_turn;
         if now < turn.until && turn.cuts < cuts {
             turn.cuts = cuts;
+            turn.reports = 0;
             turn.until = now.plus_ms(patience.cut_ms);
         }
         now < turn.until && cuts < turn.last_cut

@@ -360,6 +360,13 @@ impl LogState {
         }
     }
 
+    /// Another replica has asked for a report, for the next cut of this node's log.
+    pub(super) fn handle_rival_prepare(&mut self, cx: &mut Context<'_>) {
+        if let Some(backoff) = self.backoff.as_mut().filter(|_| !self.queue.is_empty()) {
+            backoff.note_report_to_rival(cx.now);
+        }
+    }
+
     /// Handles a replica that no longer has events that this node needs for a cut. See
     /// [`Undelivered::note`].
     pub(super) fn miss(&mut self, cx: &mut Context<'_>, stamps: &[Stamp], has_compared: bool) {
@@ -459,18 +466,21 @@ impl LogState {
         let next = attempt.next_offset();
         let cuts = attempt.cuts();
         let is_offer = attempt.is_offer();
-        let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());
+        let ballot = attempt.ballot();
+        let undelivered = attempt.is_undeliverable().then_some(ballot);
         // An offer that found nothing to cut has changed nothing, so this node keeps its lead.
         let is_led = end == End::Decided || (is_offer && end == End::Idle);
-        if let Some(position) =
-            attempt.logged().filter(|it| is_led && it.ballot == attempt.ballot())
-        {
+        if let Some(position) = attempt.logged().filter(|it| is_led && it.ballot == ballot) {
             cx.leads.note_decided(cx.log, position);
         }
         self.activity = Activity::Idle;
         cx.has_news = true;
         cx.is_urgent = end != End::Decided;
         self.is_fresh |= !self.queue.is_empty();
+        if is_offer && end == End::Failed && !self.queue.is_empty() {
+            // A replica that has declined may have begun a ballot since, and then gets its turn.
+            self.backoff.get_or_insert_default().note_promised(ballot);
+        }
         if is_offer && matches!(end, End::Idle | End::Failed) {
             // An attempt with reports follows.
             return;

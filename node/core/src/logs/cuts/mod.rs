@@ -338,7 +338,14 @@ impl Cuts {
             _ => None,
         };
         if let Some((log, (decided, position))) = request.log().zip(progress) {
-            self.update(kernel, log, |state, cx| state.handle_served(cx, peer, decided, position));
+            let is_rival =
+                matches!(request, LogRequest::Prepare { .. }) && decided == position.cuts;
+            self.update(kernel, log, |state, cx| {
+                state.handle_served(cx, peer, decided, position);
+                if is_rival {
+                    state.handle_rival_prepare(cx);
+                }
+            });
         }
         let mut answer = votes::as_voter(kernel, answer)?;
         if let LogAnswer::Report(report) = &mut answer {
