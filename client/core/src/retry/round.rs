@@ -213,7 +213,8 @@ impl Round {
         let wait = match self.hedge {
             Hedge::Unsent => self.hedge_delay,
             Hedge::Waiting { .. } => policy.silence(),
-            Hedge::Unknown { .. } | Hedge::Refused => policy.silence_after_failed_hedge(),
+            // A node that is being cut off still answers a few requests at first.
+            Hedge::Unknown { .. } | Hedge::Refused => policy.silence_after_failed_hedge() / 2,
         };
         Next::Continue(Action::Wait(policy.after(context.now, wait)))
     }

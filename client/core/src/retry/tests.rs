@@ -285,7 +285,7 @@ fn a_silent_node_is_given_up_sooner_once_the_hedge_has_failed() {
 
     let mut rig = Rig::hedged(None, 5_000);
     assert_eq!(rig.at(81, error(Role::Hedge, ErrorCode::Overloaded)), "wait until 500");
-    assert_eq!(rig.at(500, Event::Timeout { sent: true, progress: (1, 0) }), "wait until 1000");
+    assert_eq!(rig.at(500, Event::Timeout { sent: true, progress: (1, 0) }), "wait until 750");
 }
 
 #[test]
