@@ -128,7 +128,7 @@ impl Search {
 pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
     while let Some((mut search, result)) = Reading::next_ended(&mut writes.searches, kernel) {
         match result {
-            Ok(ReadValue::Newest(Some(event))) => {
+            Ok(ReadValue::Newest(Some(event))) if kernel.homes_of(event.log()).is_some() => {
                 search.found.partitions.push(event.partition);
                 search.found.newest.get_or_insert(event);
                 if search.wants_all(kernel) {
