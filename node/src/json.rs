@@ -15,7 +15,7 @@ use starling_client::{
     Appended, Attributes, Bytes, Change, ErasureStatus, EventInfo, KeyspaceDefinition,
     KeyspaceSettings, LogRetention, RequestId, Row, Stamp, Version, Written,
 };
-use starling_wire::{TTL_HEADER, Ttl};
+use starling_wire::{ERASED_PUT_HEADER, TTL_HEADER, Ttl};
 
 use crate::io::time::utc;
 use crate::units::{self, UnitError};
@@ -100,7 +100,9 @@ pub fn headers(attributes: &Attributes) -> Value {
     let header = |(name, value): &(String, Option<Bytes>)| {
         json!([name, value.as_ref().map(|value| bytes(value))])
     };
-    attributes.headers.iter().map(header).collect()
+    // Programs know an erased event by its single header.
+    let shown = attributes.headers.iter().filter(|(name, _)| name != ERASED_PUT_HEADER);
+    shown.map(header).collect()
 }
 
 /// The fields of an event without its key.

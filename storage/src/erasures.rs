@@ -173,25 +173,6 @@ impl Erasures {
     }
 }
 
-/// Applies erasures to events outside any storage, such as those of a backup.
-#[derive(Debug)]
-pub struct Redactor(Erasures);
-
-impl Redactor {
-    /// Applies `erasures` to the events of `keyspace`, whichever keyspace each erasure names.
-    #[must_use]
-    pub fn new(keyspace: KeyspaceId, erasures: &[Erasure]) -> Self {
-        let known = Erasures::default();
-        known.add(&erasures.iter().map(|it| Erasure { keyspace, ..*it }).collect::<Vec<_>>());
-        Self(known)
-    }
-
-    /// Removes erased values from an event; returns whether it had any.
-    pub fn redact(&self, event: &mut Event) -> bool {
-        self.0.redact(event)
-    }
-}
-
 /// The logs and the ranges of stamps that a set of erasures affects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extent {

@@ -59,7 +59,6 @@ pub use damage::{
 pub use damaged_files::DamagedFiles;
 pub use disk::{CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk, SyncTimes};
 pub use engine::{Due, Earlier, Job, KeyspaceUsage, LogBytes, Storage, Usage};
-pub use erasures::Redactor;
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;

@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
-use starling_wire::{BackupRequest, BackupResponse, Request, Response, Text};
+use starling_wire::{
+    BackupRequest, BackupResponse, ERASE_KEYS_MAX, EraseRequest, Erasure, Request, Response, Text,
+};
 
 use crate::call::{Call, Target};
 use crate::client::Client;
@@ -60,6 +62,18 @@ impl Restore {
     /// The id that the keyspace has now.
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// Applies erasures of other keyspaces to this one, whatever is written to it afterwards.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub async fn erase(&self, erasures: &[Erasure]) -> Result<(), ClientError> {
+        for page in erasures.chunks(ERASE_KEYS_MAX) {
+            let request = EraseRequest::Restored(Erasure::encode_all(page).into());
+            self.call(&Request::Erase { keyspace: self.keyspace.clone(), request }).run().await?;
+        }
+        Ok(())
     }
 
     /// Not marked as a write: it may be repeated at once, whatever became of an earlier attempt.

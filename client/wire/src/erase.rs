@@ -25,7 +25,6 @@ pub enum EraseRequest {
     /// Erases the replaced and deleted entries of an index, whose keyspace this is.
     Obsolete,
     /// Applies erasures of another keyspace to the one that is being restored under this name.
-    /// The command line of release 0.4 sends this.
     Restored(Blob),
     /// As `Keys`, but answered with [`EraseResponse::Counted`].
     CountedKeys(List<Blob>),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Annotation, Event, KeyspaceId, LogId, Marks, RequestId, Role};
+use starling_event::{Annotation, Event, KeyspaceId, Marks, RequestId, Role};
 use starling_storage::batch::{Batch, BatchError, SIZE_LIMIT, Writer, index_entries};
 use starling_wire::{LogEvent, Row, Version, WireAttributes};
 
@@ -58,15 +58,10 @@ pub(super) fn rest(mut event: LogEvent, first: u64) -> Result<LogEvent, BatchErr
 }
 
 /// What a batch of this keyspace adds to the key index.
-pub(super) fn versions(keyspace: u64, row: Row) -> impl Iterator<Item = Row> {
-    let batch = event_of(LogId { keyspace: KeyspaceId(keyspace), partition: 0 }, row);
-    index_entries(&batch).into_iter().map(row_of)
-}
-
-pub(super) fn event_of(LogId { keyspace, partition }: LogId, Row { key, version }: Row) -> Event {
-    Event {
-        partition,
-        keyspace,
+pub(super) fn versions(keyspace: u64, Row { key, version }: Row) -> impl Iterator<Item = Row> {
+    let batch = Event {
+        partition: 0,
+        keyspace: KeyspaceId(keyspace),
         key: key.0,
         stamp: version.stamp.0,
         request: version.request,
@@ -74,13 +69,13 @@ pub(super) fn event_of(LogId { keyspace, partition }: LogId, Row { key, version 
         action: version.action,
         attributes: version.attributes.0,
         payload: version.payload.0,
-    }
-}
-
-pub(super) fn row_of(event: Event) -> Row {
-    let Event { key, stamp, request, action, attributes, payload, .. } = event;
-    let (stamp, attributes, payload) = (stamp.into(), WireAttributes(attributes), payload.into());
-    Row { key: key.into(), version: Version { stamp, request, action, attributes, payload } }
+    };
+    index_entries(&batch).into_iter().map(|event| {
+        let Event { key, stamp, request, action, attributes, payload, .. } = event;
+        let (stamp, attributes, payload) =
+            (stamp.into(), WireAttributes(attributes), payload.into());
+        Row { key: key.into(), version: Version { stamp, request, action, attributes, payload } }
+    })
 }
 
 #[cfg(test)]

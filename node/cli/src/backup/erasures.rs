@@ -88,10 +88,18 @@ impl Erasures {
         Ok(())
     }
 
-    /// Those of all keyspaces with one of these names. Ids cannot tell, since a restore changes them.
-    pub(super) fn of_names(&self, names: &[&str]) -> Vec<Erasure> {
-        let names: Vec<u64> = names.iter().map(|name| Erasure::hash_name(name)).collect();
-        self.known.iter().filter(|it| names.contains(&it.name)).copied().collect()
+    /// Those for a keyspace that is restored from `old_name` as `new_name`. Ids cannot tell, since a
+    /// restore changes them.
+    pub(super) fn for_restore(&self, old_name: &str, new_name: &str) -> Vec<Erasure> {
+        let [old, new] = [old_name, new_name].map(Erasure::hash_name);
+        // An earlier restore under the new name has copied the erasures of its source, which may have
+        // been an unrelated keyspace. Only those that were made under that name itself count.
+        let of_others = self.known.iter().filter(|it| it.name != new);
+        let of_others: BTreeSet<_> = of_others.map(|it| (it.scope, it.before)).collect();
+        let applies = |it: &&Erasure| {
+            it.name == old || (it.name == new && !of_others.contains(&(it.scope, it.before)))
+        };
+        self.known.iter().filter(applies).copied().collect()
     }
 
     /// By the hash of a keyspace's name, the time of its latest erasure in milliseconds.

@@ -19,7 +19,6 @@ mod partition;
 mod point;
 mod progress;
 mod prune;
-mod redaction;
 mod replay;
 mod restore;
 mod round;

@@ -19,7 +19,6 @@ use super::manifest::Block;
 use super::partition::is_stale_put;
 use super::point::{Contents, Point};
 use super::progress::Progress;
-use super::redaction::Redaction;
 use crate::Failure;
 use starling_storage::Annotation;
 
@@ -30,7 +29,6 @@ const READS: usize = 4;
 pub(super) struct Replay<'a> {
     pub(super) restore: &'a Restore,
     pub(super) point: &'a Point<'a>,
-    pub(super) redaction: &'a Redaction,
     pub(super) partition: u32,
     /// The bytes that nodes take in a request of several events.
     pub(super) page_bytes_max: usize,
@@ -104,7 +102,6 @@ impl Replay<'_> {
         offset: Option<u64>,
         (row, marks): (Row, Marks),
     ) -> Result<(), Failure> {
-        let row = self.redaction.apply(self.partition, row);
         let is_full =
             self.page_bytes_max < page.bytes + row.size() || page.events.len() == CUT_EVENTS_MAX;
         if !page.events.is_empty() && (is_full || page.first.is_some() != offset.is_some()) {

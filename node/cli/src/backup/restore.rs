@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
-//! - Erased values are taken out before an event is sent, so none reaches a node.
+//! - Nodes have the erasures before any event, so no erased value reaches a disk.
 //! - Groups have their offsets before clients see a keyspace.
 //! - The keyspace `default` is replaced only if it was never written to.
 //! - It succeeds only once no node lacks records of the restored logs.
@@ -28,7 +28,6 @@ use super::choice::Choice;
 use super::erasures::Erasures;
 use super::point::{Contents, Point};
 use super::progress::Progress;
-use super::redaction::Redaction;
 use super::replay::Replay;
 use super::series::Series;
 use super::settings;
@@ -70,6 +69,10 @@ pub(crate) struct RestoreArgs {
     /// Restore from this series of backups, for example because another series is damaged.
     #[arg(long, value_name = "NUMBER")]
     series: Option<u64>,
+    /// For each key that was erased after the restored time, add the erasure's delete to the log.
+    /// Consumers that go on where they were need it to forget the key.
+    #[arg(long)]
+    repeat_erasures: bool,
 }
 
 /// A keyspace that is to be restored.
@@ -162,18 +165,13 @@ async fn restore(
         }
     }
     let mut restored = Vec::with_capacity(plans.len());
-    let mut redactions = Vec::with_capacity(plans.len());
-    let ring = client.last_topology().partitions;
     for plan in &plans {
-        restored.push(begin(client, plan).await?);
-        let keyspace = &plan.point.keyspace;
-        let erasures = erasures.of_names(&[&keyspace.name, plan.name]);
-        redactions.push(Redaction::new(keyspace, &erasures, ring));
+        restored.push(begin(client, plan, erasures).await?);
     }
     let size =
         plans.iter().flat_map(|plan| plan.point.partitions.values()).map(Contents::size).sum();
     let progress = Progress::new(out, Some(size));
-    let filled = fill(client, &mut restored, &redactions, &progress).await;
+    let filled = fill(client, &mut restored, &progress).await;
     progress.clear();
     filled?;
     for keyspace in &restored {
@@ -199,7 +197,7 @@ async fn restore(
     let all: Vec<&str> =
         with_logs(points).map(|it| args.name.as_deref().unwrap_or(&it.keyspace.name)).collect();
     for (point, keyspace) in with_logs(points).zip(&all) {
-        if !erasures.of_names(&[&point.keyspace.name, keyspace]).is_empty() {
+        if args.repeat_erasures {
             erase::tell_consumers(client, keyspace).await?;
         }
         create_indexes(client, out, keyspace, &point.keyspace.indexes).await?;
@@ -312,7 +310,11 @@ async fn plan<'a>(
     Ok(plans)
 }
 
-async fn begin<'a>(client: &Client, plan: &Plan<'a>) -> Result<Restored<'a>, Failure> {
+async fn begin<'a>(
+    client: &Client,
+    plan: &Plan<'a>,
+    erasures: &Erasures,
+) -> Result<Restored<'a>, Failure> {
     let Plan { point, name, source, replication, replaces } = *plan;
     let keyspace = &point.keyspace;
     let until_ms = point.at_ms;
@@ -325,6 +327,7 @@ async fn begin<'a>(client: &Client, plan: &Plan<'a>) -> Result<Restored<'a>, Fai
     let begin =
         BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
     let restore = Restore::begin(client, name, keyspace.id.0, begin).await?;
+    restore.erase(&erasures.for_restore(&keyspace.name, name)).await?;
     Ok(Restored { point, name, restore, ends: BTreeMap::new() })
 }
 
@@ -332,15 +335,13 @@ async fn begin<'a>(client: &Client, plan: &Plan<'a>) -> Result<Restored<'a>, Fai
 async fn fill(
     client: &Client,
     keyspaces: &mut [Restored<'_>],
-    redactions: &[Redaction],
     progress: &Progress,
 ) -> Result<(), Failure> {
     let page_bytes_max = client.last_topology().payload_size_max.clamp(PAGE_BYTES.0, PAGE_BYTES.1);
     let page_bytes_max = usize::try_from(page_bytes_max).unwrap_or_default();
     let all = keyspaces.iter().enumerate().flat_map(|(index, Restored { point, restore, .. })| {
         (0..point.keyspace.partitions).map(move |partition| async move {
-            let redaction = &redactions[index];
-            let replay = Replay { restore, point, redaction, partition, page_bytes_max, progress };
+            let replay = Replay { restore, point, partition, page_bytes_max, progress };
             replay.run().await.map(|end| (index, partition, end))
         })
     });

@@ -1,12 +1,11 @@
 //! Erasing. The simulator and `starling-chaos life` cross it with faults and ring changes.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use starling_client::ErrorCode;
-use starling_wire::{EraseRequest, Request, Response};
+use starling_client::{ErrorCode, Row};
+use starling_wire::{ERASED_PUT_HEADER, EraseRequest, Request, Response};
 
 use crate::harness::cluster::{Cluster, fails};
 use crate::harness::until;
@@ -161,17 +160,13 @@ async fn an_erasure_says_how_many_of_its_keys_existed() {
     assert_eq!(table.erase("long").await.unwrap().existed, Some(0));
 }
 
-/// The last event of each key in a keyspace's log that has one partition.
-fn last_events(cluster: &Cluster, name: &str) -> BTreeMap<String, Value> {
-    let changes = cluster.succeeds(&format!("--json changes {name}"));
-    assert!(!changes.contains(SECRET));
-    let events = changes.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    events.filter_map(|event| Some((event["key"].as_str()?.to_owned(), event))).collect()
-}
-
-/// Whether an event is the delete of an erasure, and not just an erased put.
-fn tells_of_erasure(event: &Value) -> bool {
-    event["erased"] == true && !event.to_string().contains("starling.erased.put")
+/// For each key, whether its last event is the delete of an erasure, and not just an erased put.
+async fn told_of_erasure(cluster: &Cluster, name: &str) -> Vec<bool> {
+    assert!(!cluster.succeeds(&format!("changes {name}")).contains(SECRET));
+    let scan = cluster.client().await.keyspace(name).scan("").with_deletes();
+    let is_told =
+        |row: &Row| row.version.is_erased() && row.version.header(ERASED_PUT_HEADER).is_none();
+    scan.collect().await.unwrap().iter().map(is_told).collect()
 }
 
 #[tokio::test]
@@ -192,19 +187,20 @@ async fn keys_of_a_dropped_keyspace_are_erased_and_its_consumers_are_told() {
     cluster.succeeds("erase --now");
     assert_eq!(files_with(&cluster.data_dir(1), SECRET), [""; 0].map(PathBuf::from));
     cluster.succeeds("keyspace undrop t");
-    let last = last_events(&cluster, "t");
-    assert_eq!(last.values().map(tells_of_erasure).collect::<Vec<_>>(), [true, true, false]);
+    assert_eq!(told_of_erasure(&cluster, "t").await, [true, true, false]);
     assert_eq!(cluster.succeeds("query -k t i --keys"), "eve\n");
 }
 
 #[tokio::test]
-async fn a_restore_applies_the_erasures_of_both_names_and_adds_none() {
+async fn a_restore_applies_the_erasures_of_both_names_and_prune_warns_of_them() {
     let cluster = Cluster::start(&[]);
     for command in [
         "keyspace create people -p 1",
         &format!("put -k people ada {SECRET}"),
         &format!("put -k people bob {SECRET}"),
         &format!("put -k people eve {PUBLIC}"),
+        "keyspace create other -p 1",
+        "put -k other ada unrelated",
         "backup create saved",
         "backup restore saved -k people --as customers",
         "erase -k people ada",
@@ -212,13 +208,12 @@ async fn a_restore_applies_the_erasures_of_both_names_and_adds_none() {
     ] {
         cluster.succeeds(command);
     }
-    for _ in 0..2 {
-        cluster.succeeds("keyspace drop customers --yes");
-        cluster.succeeds("backup restore saved -k people --as customers");
-        let last = last_events(&cluster, "customers");
-        assert_eq!(last.values().map(tells_of_erasure).collect::<Vec<_>>(), [true, true, false]);
-    }
-    assert_eq!(cluster.client().await.erasure_status().await.unwrap().erasures, Some(2));
+    cluster.succeeds("keyspace drop customers --yes");
+    cluster.succeeds("backup restore saved -k people --as customers --repeat-erasures");
+    assert_eq!(told_of_erasure(&cluster, "customers").await, [true, true, false]);
+    cluster.succeeds("keyspace drop customers --yes");
+    cluster.succeeds("backup restore saved -k other --as customers");
+    assert!(cluster.succeeds("get -k customers ada").starts_with("unrelated"));
 
     let with_erased_values = |command: &str| {
         let pruned: Value = serde_json::from_str(&cluster.succeeds(command)).unwrap();

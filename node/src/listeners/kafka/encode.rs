@@ -15,7 +15,7 @@ use starling_storage::batch::{
 };
 use starling_wire::{Action, LogEvent};
 
-use super::headers::{self, AGAIN_HEADER, EXPIRED_HEADER, LATE_HEADER, STAMP_HEADER};
+use super::headers::{AGAIN_HEADER, EXPIRED_HEADER, LATE_HEADER, STAMP_HEADER, is_reserved};
 use super::protocol::Pieces;
 use super::stamp_text::StampText;
 
@@ -189,12 +189,12 @@ impl Form {
             let added = [(STAMP_HEADER, Some(stamp.of(own)))];
             let added = &added[..usize::from(self.adds_headers())];
             // Nothing is allocated for a record without headers of its own.
-            let mut all: Vec<_>;
+            let all: Vec<_>;
             let headers = if record.header_count == 0 {
                 added
             } else {
-                all = headers::for_consumer(record.headers(), self.adds_headers());
-                all.extend(added);
+                let own = record.headers().filter(|(name, _)| !is_reserved(name));
+                all = own.chain(added.iter().copied()).collect();
                 &all
             };
             let (time_ms, key, value) = (record.time_ms, record.key, record.value);
@@ -213,8 +213,8 @@ impl Form {
         let time_ms = time_ms(event, &attributes);
         let is_keyless = attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER);
         let stamp = self.adds_headers().then(|| event.version.stamp.0.to_string());
-        let stored = attributes.headers.iter().map(|(name, it)| (name.as_str(), it.as_deref()));
-        let mut headers = headers::for_consumer(stored, self.adds_headers());
+        let own = attributes.headers.iter().filter(|(name, _)| !is_reserved(name));
+        let mut headers: Vec<_> = own.map(|(name, it)| (name.as_str(), it.as_deref())).collect();
         if let Some(stamp) = &stamp {
             headers.push((STAMP_HEADER, Some(stamp.as_bytes())));
             if event.marks.0.has(Marks::LATE) {

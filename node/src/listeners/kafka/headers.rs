@@ -1,9 +1,9 @@
 //! The headers that the node adds to consumers' records, and what becomes of them when a producer
 //! sends them back. Stream processors and mirrors pass on all headers of what they have read.
 //!
-//! Invariant: a header that a producer has only copied expires nothing, and marks no erasure.
-
-use std::collections::BTreeMap;
+//! Invariant: a header that a producer has only copied expires nothing, and marks no erasure. The
+//! node adds its stamp after a record's own headers. So the headers before a stamp are copied, and
+//! those after it are the producer's.
 
 use starling_event::{ERASED_HEADER, ERASED_PUT_HEADER, TTL_HEADER};
 use starling_storage::batch::{KEYLESS_HEADER, Record};
@@ -20,9 +20,6 @@ pub(super) const LATE_HEADER: &str = "starling.late";
 pub(super) const AGAIN_HEADER: &str = "starling.again";
 /// Header of the tombstone of a value that has expired. It is empty.
 pub(super) const EXPIRED_HEADER: &str = "starling.expired";
-/// Accompanies each [`TTL_HEADER`] that a consumer gets, with the same value. So a copied time to
-/// live can be told from one that a producer asks for, whatever the order of the headers.
-const SERVED_TTL_HEADER: &str = "starling.served.ttl";
 
 /// Whether only the node may set this header.
 pub(super) fn is_reserved(name: &str) -> bool {
@@ -32,51 +29,25 @@ pub(super) fn is_reserved(name: &str) -> bool {
             | LATE_HEADER
             | AGAIN_HEADER
             | EXPIRED_HEADER
-            | SERVED_TTL_HEADER
             | KEYLESS_HEADER
             | ERASED_PUT_HEADER
     )
 }
 
-/// The stored headers of a record as a consumer gets them.
-pub(super) fn for_consumer<'a>(
-    stored: impl Iterator<Item = Header<'a>>,
-    adds_headers: bool,
-) -> Vec<Header<'a>> {
-    let mut headers = Vec::new();
-    for (name, value) in stored.filter(|(name, _)| !is_reserved(name)) {
-        headers.push((name, value));
-        if name == TTL_HEADER && adds_headers {
-            headers.push((SERVED_TTL_HEADER, value));
-        }
-    }
-    headers
-}
-
 /// Whether a producer's record has copied headers that would have an effect.
 pub(super) fn has_copied(record: &Record<'_>) -> bool {
-    let has = |wanted| record.headers().any(|(name, _)| name == wanted);
-    has(SERVED_TTL_HEADER) || (has(ERASED_HEADER) && has(STAMP_HEADER))
+    let mut names = record.headers().map(|(name, _)| name);
+    names.any(has_effect) && names.any(|name| name == STAMP_HEADER)
 }
 
 /// The headers of a producer's record without those that [`has_copied`] looks for.
 pub(super) fn without_copied<'a>(record: &Record<'a>) -> Vec<Header<'a>> {
-    let mut served_ttls = BTreeMap::<_, usize>::new();
-    for (_, value) in record.headers().filter(|(name, _)| *name == SERVED_TTL_HEADER) {
-        *served_ttls.entry(value).or_default() += 1;
-    }
-    let is_copy = record.headers().any(|(name, _)| name == STAMP_HEADER);
-    let mut is_copied = |(name, value): &Header<'a>| match *name {
-        SERVED_TTL_HEADER => true,
-        ERASED_HEADER | ERASED_PUT_HEADER => is_copy,
-        TTL_HEADER => match served_ttls.get_mut(value) {
-            Some(left @ 1..) => {
-                *left -= 1;
-                true
-            }
-            _ => false,
-        },
-        _ => false,
-    };
-    record.headers().filter(|header| !is_copied(header)).collect()
+    let stamps = record.headers().enumerate().filter(|(_, (name, _))| *name == STAMP_HEADER);
+    let copied = stamps.last().map_or(0, |(place, _)| place);
+    let kept = record.headers().enumerate().filter(|(at, it)| copied <= *at || !has_effect(it.0));
+    kept.map(|(_, header)| header).collect()
+}
+
+fn has_effect(name: &str) -> bool {
+    matches!(name, TTL_HEADER | ERASED_HEADER | ERASED_PUT_HEADER)
 }

@@ -120,7 +120,6 @@ async fn copied_headers_expire_and_erase_nothing_but_a_producer_can_add_a_time_t
         |ttl: &'static str| [headers_of(0), vec![("starling.ttl", Some(ttl.as_bytes()))]].concat();
     let sent = [
         ("copy", headers_of(0)),
-        ("reversed", headers_of(0).into_iter().rev().collect()),
         ("same", with_ttl("1h")),
         ("other", with_ttl("2h")),
         ("tombstone", headers_of(2)),
@@ -134,9 +133,7 @@ async fn copied_headers_expire_and_erase_nothing_but_a_producer_can_add_a_time_t
     for name in ["out", "t"] {
         assert_eq!(broker.produce(name, 0, &sent).await.0, 0);
         let output = client.keyspace(name);
-        for (key, ttl) in
-            [("copy", None), ("reversed", None), ("same", Some("1h")), ("other", Some("2h"))]
-        {
+        for (key, ttl) in [("copy", None), ("same", Some("1h")), ("other", Some("2h"))] {
             let value = output.get(key).await.unwrap().unwrap();
             assert_eq!(value.header("starling.ttl").cloned(), ttl.map(Bytes::from), "{name} {key}");
             assert_eq!(value.header("own").unwrap(), "kept");
