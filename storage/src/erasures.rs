@@ -6,7 +6,7 @@
 //!   takes effect at once, and no file written afterwards contains the erased values.
 //! - On a node without erasures, the check costs one atomic load per event.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -14,8 +14,10 @@ use starling_clock::Stamp;
 
 use crate::{Erasure, Event, KeyspaceId, LogId, Scope, batch};
 
-/// The stamp before which events are erased, by the hash of a key or a prefix.
-type Stamps = BTreeMap<u128, Stamp>;
+/// The hash of each erased key or prefix, with the stamp before which its events are erased. A later
+/// erasure does not replace an earlier one, because another keyspace may have inherited only that.
+type Stamps = BTreeSet<(u128, Stamp)>;
+type ByKeyspace = BTreeMap<KeyspaceId, KeyspaceErasures>;
 
 /// The stamps before which the events of one keyspace are erased.
 #[derive(Debug, Default)]
@@ -23,8 +25,10 @@ struct KeyspaceErasures {
     keys: Stamps,
     /// The erased prefixes, grouped by length.
     prefixes: BTreeMap<u16, Stamps>,
+    /// The keyspaces whose erasures this one has [inherited](Scope::Inherited), each up to a stamp.
+    donors: BTreeMap<KeyspaceId, Stamp>,
     obsolete: Stamp,
-    /// The greatest stamp in `keys` and `prefixes`.
+    /// The greatest stamp in `keys`, `prefixes` and `donors`.
     latest: Stamp,
     /// The greatest stamp among the erasures whose values may still be on the disk.
     unpurged: Stamp,
@@ -33,19 +37,44 @@ struct KeyspaceErasures {
 }
 
 impl KeyspaceErasures {
-    fn before(&self, key: &[u8]) -> Stamp {
-        let of_prefix = |(length, stamps): (&u16, &Stamps)| {
-            stamps.get(&Scope::hash(key.get(..usize::from(*length))?)).copied()
+    /// The stamp of the key's latest erasure up to `until`, without inherited erasures.
+    fn own_before(&self, key: &[u8], until: Stamp) -> Stamp {
+        let latest = |stamps: &Stamps, bytes: &[u8]| {
+            let hash = Scope::hash(bytes);
+            stamps.range((hash, Stamp::ZERO)..=(hash, until)).next_back().map(|it| it.1)
         };
-        let of_key = self.keys.get(&Scope::hash(key)).copied().unwrap_or_default();
+        let of_prefix =
+            |(length, stamps): (&u16, &Stamps)| latest(stamps, key.get(..usize::from(*length))?);
+        let of_key = latest(&self.keys, key).unwrap_or_default();
         self.prefixes.iter().filter_map(of_prefix).fold(of_key, Stamp::max)
+    }
+
+    fn before(&self, all: &ByKeyspace, key: &[u8]) -> Stamp {
+        let inherited = self
+            .donors
+            .iter()
+            .filter_map(|(donor, until)| Some(all.get(donor)?.own_before(key, *until)));
+        inherited.fold(self.own_before(key, Stamp::MAX), Stamp::max)
+    }
+
+    fn own_unpurged(&self) -> Stamp {
+        self.unpurged.max(self.hidden)
+    }
+
+    /// Includes the donors, because their erasures may arrive after the record that inherits them.
+    fn unpurged(&self, all: &ByKeyspace) -> Stamp {
+        let inherited = self
+            .donors
+            .iter()
+            .filter_map(|(donor, until)| Some(all.get(donor)?.own_unpurged().min(*until)));
+        inherited.fold(self.own_unpurged(), Stamp::max)
     }
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     has_any: AtomicBool,
-    keyspaces: RwLock<BTreeMap<KeyspaceId, KeyspaceErasures>>,
+    keyspaces: RwLock<ByKeyspace>,
 }
 
 /// See the module documentation. Clones share the erasures.
@@ -79,17 +108,20 @@ impl Erasures {
         for &Erasure { keyspace, scope, before, .. } in erasures {
             self.0.has_any.store(true, Ordering::Release);
             let known = all.entry(keyspace).or_default();
-            let stamp = match scope {
-                Scope::Key(hash) => known.keys.entry(hash).or_default(),
+            match scope {
+                Scope::Key(hash) => _ = known.keys.insert((hash, before)),
                 Scope::Prefix(length, hash) => {
-                    known.prefixes.entry(length).or_default().entry(hash).or_default()
+                    known.prefixes.entry(length).or_default().insert((hash, before));
+                }
+                Scope::Inherited(donor) => {
+                    let until = known.donors.entry(donor).or_default();
+                    *until = before.max(*until);
                 }
                 Scope::Obsolete => {
                     known.obsolete = known.obsolete.max(before);
                     continue;
                 }
-            };
-            *stamp = before.max(*stamp);
+            }
             known.latest = known.latest.max(before);
             note(known, before);
         }
@@ -111,49 +143,45 @@ impl Erasures {
     fn look<T: Default>(
         &self,
         keyspace: KeyspaceId,
-        look: impl FnOnce(&KeyspaceErasures) -> T,
+        look: impl FnOnce(&KeyspaceErasures, &ByKeyspace) -> T,
     ) -> T {
         if !self.0.has_any.load(Ordering::Acquire) {
             return T::default();
         }
-        self.0
-            .keyspaces
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&keyspace)
-            .map(look)
-            .unwrap_or_default()
+        let all = self.0.keyspaces.read().unwrap_or_else(PoisonError::into_inner);
+        all.get(&keyspace).map(|known| look(known, &all)).unwrap_or_default()
     }
 
     /// The stamp before which the key's events are erased.
     pub(crate) fn before(&self, keyspace: KeyspaceId, key: &[u8]) -> Stamp {
-        self.look(keyspace, |known| known.before(key))
+        self.look(keyspace, |known, all| known.before(all, key))
     }
 
     /// From this stamp on, no event of the keyspace is erased.
     pub(crate) fn latest(&self, keyspace: KeyspaceId) -> Stamp {
-        self.look(keyspace, |known| known.latest)
+        self.look(keyspace, |known, _| known.latest)
     }
 
     /// From this stamp on, no event of the keyspace on this disk has an erased value.
     pub(crate) fn unpurged(&self, keyspace: KeyspaceId) -> Stamp {
-        self.look(keyspace, |known| known.unpurged.max(known.hidden))
+        self.look(keyspace, KeyspaceErasures::unpurged)
     }
 
     /// The stamp of the keyspace's latest erasure of [`Scope::Obsolete`].
     pub(crate) fn obsolete(&self, keyspace: KeyspaceId) -> Stamp {
-        self.look(keyspace, |known| known.obsolete)
+        self.look(keyspace, |known, _| known.obsolete)
     }
 
     /// Removes erased values from an event; returns whether it had any.
     #[inline]
     pub(crate) fn redact(&self, event: &mut Event) -> bool {
-        self.look(event.keyspace, |known| {
+        self.look(event.keyspace, |known, all| {
             if event.is_batch() {
-                event.first_stamp() < known.latest && batch::redact(event, |key| known.before(key))
+                event.first_stamp() < known.latest
+                    && batch::redact(event, |key| known.before(all, key))
             } else {
                 event.stamp < known.latest
-                    && event.stamp < known.before(&event.key)
+                    && event.stamp < known.before(all, &event.key)
                     && event.redact()
             }
         })
@@ -182,12 +210,23 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    pub(crate) fn of(erasures: &[Erasure]) -> Self {
+    /// The extent of the `new` erasures. That includes the keyspaces which have inherited one of them
+    /// by one of the `earlier` erasures.
+    pub(crate) fn of(earlier: &[Erasure], new: &[Erasure]) -> Self {
+        let mut oldest = BTreeMap::<KeyspaceId, Stamp>::new();
+        for erasure in new {
+            let stamp = oldest.entry(erasure.keyspace).or_insert(erasure.before);
+            *stamp = erasure.before.min(*stamp);
+        }
+        let inherits_new = |erasure: &&Erasure| match erasure.scope {
+            Scope::Inherited(donor) => oldest.get(&donor).is_some_and(|it| *it <= erasure.before),
+            Scope::Key(_) | Scope::Prefix(..) | Scope::Obsolete => false,
+        };
         let mut extent = Self::default();
-        for erasure in erasures {
+        for erasure in earlier.iter().filter(inherits_new).chain(new) {
             let stamp = match erasure.scope {
                 Scope::Obsolete => extent.obsolete.entry(erasure.keyspace).or_default(),
-                Scope::Key(_) | Scope::Prefix(..) => {
+                Scope::Key(_) | Scope::Prefix(..) | Scope::Inherited(_) => {
                     extent.stamps.entry((erasure.keyspace, erasure.partition)).or_default()
                 }
             };
@@ -201,5 +240,64 @@ impl Extent {
         let of =
             |partition| self.stamps.get(&(log.keyspace, partition)).copied().unwrap_or_default();
         of(None).max(of(Some(log.partition)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_clock::{HybridTime, NodeId};
+
+    use super::*;
+
+    const DONOR: KeyspaceId = KeyspaceId(1);
+    const HEIR: KeyspaceId = KeyspaceId(2);
+
+    fn stamp(ms: u64) -> Stamp {
+        Stamp::new(HybridTime::new(ms, 0), NodeId(1))
+    }
+
+    fn erasure(keyspace: KeyspaceId, scope: Scope, ms: u64) -> Erasure {
+        Erasure { keyspace, name: 7, partition: None, scope, before: stamp(ms) }
+    }
+
+    fn of_key(key: &[u8], ms: u64) -> Erasure {
+        erasure(DONOR, Scope::Key(Scope::hash(key)), ms)
+    }
+
+    #[test]
+    fn a_keyspace_inherits_exactly_the_erasures_up_to_its_stamp() {
+        let other = KeyspaceId(3);
+        let all = [
+            erasure(HEIR, Scope::Inherited(DONOR), 20),
+            erasure(other, Scope::Inherited(HEIR), 40),
+            of_key(b"twice", 10),
+            of_key(b"twice", 30),
+            of_key(b"later", 30),
+            erasure(DONOR, Scope::Prefix(2, Scope::hash(b"p/")), 20),
+        ];
+        let erasures = Erasures::default();
+        erasures.add(&Erasure::decode_all(&Erasure::encode_all(&all)).unwrap());
+        let stamps = |keyspace| {
+            ["twice", "later", "p/1"].map(|key| erasures.before(keyspace, key.as_bytes()))
+        };
+        assert_eq!(stamps(DONOR), [stamp(30), stamp(30), stamp(20)]);
+        assert_eq!(stamps(HEIR), [stamp(10), Stamp::ZERO, stamp(20)]);
+        assert_eq!(stamps(other), [Stamp::ZERO; 3]);
+        assert_eq!(erasures.latest(HEIR), stamp(20));
+    }
+
+    #[test]
+    fn an_inherited_erasure_that_arrives_late_is_purged_from_the_heir_too() {
+        let earlier = [erasure(HEIR, Scope::Inherited(DONOR), 20)];
+        let erasures = Erasures::default();
+        erasures.add(&earlier);
+        erasures.set_unpurged(&[]);
+        assert_eq!(erasures.unpurged(HEIR), Stamp::ZERO);
+        erasures.add(&[of_key(b"ada", 10)]);
+        assert_eq!(erasures.unpurged(HEIR), stamp(10));
+
+        let log = LogId { keyspace: HEIR, partition: 5 };
+        assert_eq!(Extent::of(&earlier, &[of_key(b"ada", 10)]).before(log), stamp(20));
+        assert_eq!(Extent::of(&earlier, &[of_key(b"ada", 30)]).before(log), Stamp::ZERO);
     }
 }

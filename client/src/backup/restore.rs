@@ -7,8 +7,10 @@
 
 use std::time::Duration;
 
+use starling_clock::Stamp;
 use starling_wire::{
-    BackupRequest, BackupResponse, ERASE_KEYS_MAX, EraseRequest, Erasure, Request, Response, Text,
+    BackupRequest, BackupResponse, ERASE_KEYS_MAX, EraseRequest, Erasure, ErrorCode, Request,
+    Response, Text,
 };
 
 use crate::call::{Call, Target};
@@ -74,6 +76,26 @@ impl Restore {
             self.call(&Request::Erase { keyspace: self.keyspace.clone(), request }).run().await?;
         }
         Ok(())
+    }
+
+    /// As [`Self::erase`], for all erasures up to `until` that the cluster has of the keyspace with
+    /// the id `donor`. Returns `false` if the nodes or their data format are too old for that.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub async fn inherit(&self, donor: u64, until: Stamp) -> Result<bool, ClientError> {
+        let request = EraseRequest::Inherit { donor, until: until.into() };
+        let request = Request::Erase { keyspace: self.keyspace.clone(), request };
+        let mut call = self.call(&request);
+        match call.run().await {
+            Ok(_) => Ok(true),
+            Err(ClientError::Refused(error))
+                if matches!(error.code, ErrorCode::Malformed | ErrorCode::OutOfBounds) =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Not marked as a write: it may be repeated at once, whatever became of an earlier attempt.

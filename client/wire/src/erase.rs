@@ -28,6 +28,13 @@ pub enum EraseRequest {
     Restored(Blob),
     /// As `Keys`, but answered with [`EraseResponse::Counted`].
     CountedKeys(List<Blob>),
+    /// As `Restored`, for erasures that the cluster has already, which it then does not copy.
+    Inherit {
+        /// The id of the keyspace that has the erasures. It need not exist any more.
+        donor: u64,
+        /// Only the erasures with stamps up to this one.
+        until: WireStamp,
+    },
 }
 
 /// A request about all erasures of the cluster.

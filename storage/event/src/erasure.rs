@@ -34,6 +34,10 @@ pub enum Scope {
     Prefix(u16, u128),
     /// Those that were replaced or deleted, with their keys. The keys of a secondary index contain values.
     Obsolete,
+    /// Those that another keyspace's erasures of keys and prefixes would cover in this one. Only the
+    /// erasures count whose stamps are at most [`Erasure::before`]. So a restore needs one record
+    /// for any number of erasures. What the other keyspace has inherited itself does not count.
+    Inherited(KeyspaceId),
 }
 
 impl Scope {
@@ -61,6 +65,9 @@ pub struct Erasure {
 impl Erasure {
     /// Its size when encoded, in bytes.
     pub const SIZE: usize = 54;
+    /// The partition that marks [`Scope::Inherited`]. Programs of release 0.4 take such a record for
+    /// the erasure of a key that nobody has, and store it in backups unchanged.
+    const INHERITED: u32 = u32::MAX - 1;
 
     /// The hash of a keyspace's name. DO NOT CHANGE: it is stored.
     pub fn hash_name(name: &str) -> u64 {
@@ -71,14 +78,16 @@ impl Erasure {
     pub fn encode_all(erasures: &[Self]) -> Bytes {
         let mut out = Vec::with_capacity(erasures.len() * Self::SIZE);
         for erasure in erasures {
-            let (length, hash) = match erasure.scope {
-                Scope::Key(hash) => (0, hash),
-                Scope::Prefix(length, hash) => (length, hash),
-                Scope::Obsolete => (u16::MAX, 0),
+            let partition = erasure.partition.unwrap_or(u32::MAX);
+            let (partition, length, hash) = match erasure.scope {
+                Scope::Key(hash) => (partition, 0, hash),
+                Scope::Prefix(length, hash) => (partition, length, hash),
+                Scope::Obsolete => (partition, u16::MAX, 0),
+                Scope::Inherited(donor) => (Self::INHERITED, 0, u128::from(donor.0)),
             };
             out.extend(erasure.keyspace.0.to_le_bytes());
             out.extend(erasure.name.to_le_bytes());
-            out.extend(erasure.partition.unwrap_or(u32::MAX).to_le_bytes());
+            out.extend(partition.to_le_bytes());
             out.extend(length.to_le_bytes());
             out.extend(hash.to_le_bytes());
             out.extend(erasure.before.to_bytes());
@@ -96,13 +105,17 @@ impl Erasure {
         let mut from = Reader(bytes);
         let keyspace = KeyspaceId(from.u64().ok()?);
         let name = from.u64().ok()?;
-        let partition = Some(from.u32().ok()?).filter(|it| *it != u32::MAX);
+        let partition = from.u32().ok()?;
         let scope = match (from.u16().ok()?, u128::from_le_bytes(from.array().ok()?)) {
+            (0, donor) if partition == Self::INHERITED => {
+                Scope::Inherited(KeyspaceId(u64::try_from(donor).ok()?))
+            }
             (0, hash) => Scope::Key(hash),
             (u16::MAX, 0) => Scope::Obsolete,
             (length, hash) if usize::from(length) <= KEY_SIZE_MAX => Scope::Prefix(length, hash),
             _ => return None,
         };
+        let partition = (partition < Self::INHERITED).then_some(partition);
         Some(Self { keyspace, name, partition, scope, before: from.stamp().ok()? })
     }
 

@@ -276,7 +276,8 @@ impl Storage {
         self.sharer.pause();
         self.rotate_tree()?;
         self.changes.begin_segment(now_ms)?;
-        let extent = Extent::of(&self.erasures()[self.purges.swept()..]);
+        let (earlier, new) = self.erasures().split_at(self.purges.swept());
+        let extent = Extent::of(earlier, new);
         self.purges.pass = Some(Pass {
             goal: Coverage { count: self.erasures().len(), changes: self.changes.next() },
             has_floors: self.has_floors(&extent),

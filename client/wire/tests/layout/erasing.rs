@@ -14,6 +14,7 @@ pub(crate) fn requests(before: WireStamp) -> impl Iterator<Item = Request> {
         EraseRequest::Obsolete,
         EraseRequest::Restored(blob()),
         EraseRequest::CountedKeys(vec![blob()].into()),
+        EraseRequest::Inherit { donor: 300, until: before },
     ];
     let of_all = [ErasuresRequest::Status, ErasuresRequest::Hurry, ErasuresRequest::List(300)];
     erase

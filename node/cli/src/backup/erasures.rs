@@ -7,6 +7,7 @@ use starling_client::Client;
 use starling_event::{Erasure, Scope};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::inheritance::Inheritance;
 use super::target::Target;
 use crate::Failure;
 
@@ -82,24 +83,10 @@ impl Erasures {
         Ok(())
     }
 
-    /// Adds those of the cluster, which may be later than the last backup.
-    pub(super) async fn add_those_of(&mut self, client: &Client) -> Result<(), Failure> {
-        self.known.extend(client.erasures_unless(0).await?.into_iter().flatten());
-        Ok(())
-    }
-
-    /// Those for a keyspace that is restored from `old_name` as `new_name`. Ids cannot tell, since a
-    /// restore changes them.
-    pub(super) fn for_restore(&self, old_name: &str, new_name: &str) -> Vec<Erasure> {
-        let [old, new] = [old_name, new_name].map(Erasure::hash_name);
-        // An earlier restore under the new name has copied the erasures of its source, which may have
-        // been an unrelated keyspace. Only those that were made under that name itself count.
-        let of_others = self.known.iter().filter(|it| it.name != new);
-        let of_others: BTreeSet<_> = of_others.map(|it| (it.scope, it.before)).collect();
-        let applies = |it: &&Erasure| {
-            it.name == old || (it.name == new && !of_others.contains(&(it.scope, it.before)))
-        };
-        self.known.iter().filter(applies).copied().collect()
+    /// The target's erasures, and those of the cluster, which may be later than the last backup.
+    pub(super) async fn with_those_of(self, client: &Client) -> Result<Inheritance, Failure> {
+        let of_cluster = client.erasures_unless(0).await?.unwrap_or_default();
+        Ok(Inheritance::new(self.known.into_iter().collect(), of_cluster))
     }
 
     /// By the hash of a keyspace's name, the time of its latest erasure in milliseconds.

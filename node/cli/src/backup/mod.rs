@@ -2,8 +2,8 @@
 //!
 //! `node/BACKUP.md` describes the format. `manifest`, `block`, `series` and `erasures` read and write it in a `target`;
 //! `create` takes backups with `writer`, `round`, `partition` and `journal`; `choice` finds them in the
-//! `catalog`; `restore` brings them back with `point`, `settings`, `replay` and `system`; `upkeep` and
-//! `prune` need no cluster.
+//! `catalog`; `restore` brings them back with `point`, `settings`, `inheritance`, `replay` and `system`;
+//! `upkeep` and `prune` need no cluster.
 
 mod batches;
 mod block;
@@ -13,6 +13,7 @@ mod create;
 mod erasures;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
+mod inheritance;
 mod journal;
 mod manifest;
 mod partition;
@@ -89,10 +90,10 @@ pub(crate) async fn run(connect: &ConnectArgs, command: Command) -> Result<(), F
         Command::Restore(args) => {
             let target = open(&args.target)?;
             let points = args.points(out, &target).await?;
-            let mut erasures = Erasures::read(&target).await?;
+            let erasures = Erasures::read(&target).await?;
             erasures.check()?;
             let restore = async |client: &_| {
-                erasures.add_those_of(client).await?;
+                let erasures = erasures.with_those_of(client).await?;
                 restore::run(client, out, &args, &points, &erasures).await
             };
             connected(connect, connect.connect(), restore).await

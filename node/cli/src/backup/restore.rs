@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::TargetArg;
 use super::choice::Choice;
-use super::erasures::Erasures;
+use super::inheritance::Inheritance;
 use super::point::{Contents, Point};
 use super::progress::Progress;
 use super::replay::Replay;
@@ -130,7 +130,7 @@ pub(super) async fn run(
     out: Out,
     args: &RestoreArgs,
     points: &[Point<'_>],
-    erasures: &Erasures,
+    erasures: &Inheritance,
 ) -> Result<(), Failure> {
     let at_ms = points.iter().map(|point| point.at_ms).max().unwrap_or_default();
     let how = if points.iter().all(|point| point.at_ms == at_ms) {
@@ -151,7 +151,7 @@ async fn restore(
     out: Out,
     args: &RestoreArgs,
     points: &[Point<'_>],
-    erasures: &Erasures,
+    erasures: &Inheritance,
     at_ms: u64,
 ) -> Result<(), Failure> {
     let plans = plan(client, out, args, points).await?;
@@ -313,7 +313,7 @@ async fn plan<'a>(
 async fn begin<'a>(
     client: &Client,
     plan: &Plan<'a>,
-    erasures: &Erasures,
+    erasures: &Inheritance,
 ) -> Result<Restored<'a>, Failure> {
     let Plan { point, name, source, replication, replaces } = *plan;
     let keyspace = &point.keyspace;
@@ -327,7 +327,7 @@ async fn begin<'a>(
     let begin =
         BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
     let restore = Restore::begin(client, name, keyspace.id.0, begin).await?;
-    restore.erase(&erasures.for_restore(&keyspace.name, name)).await?;
+    erasures.apply(&restore, &keyspace.name, name).await?;
     Ok(Restored { point, name, restore, ends: BTreeMap::new() })
 }
 

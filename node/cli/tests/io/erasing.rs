@@ -225,6 +225,46 @@ async fn a_restore_applies_the_erasures_of_both_names_and_prune_warns_of_them() 
 }
 
 #[tokio::test]
+async fn restore_drills_do_not_pile_up_erasures() {
+    let cluster = Cluster::start(&[]);
+    for command in [
+        "keyspace create people -p 1",
+        &format!("put -k people ada {SECRET}"),
+        &format!("put -k people eve {PUBLIC}"),
+        "backup create saved",
+        "erase -k people ada b c d e f g h i j",
+        "backup restore saved -k people --as copy",
+        "backup create saved",
+    ] {
+        cluster.succeeds(command);
+    }
+    assert!(!cluster.succeeds("changes copy").contains(SECRET));
+    let saved = cluster.dir.path().join("saved");
+    // Returns how many erasures the cluster has afterwards.
+    let drill = async |cluster: &Cluster, source: &str, name: &str| {
+        cluster.succeeds(&format!("backup restore {} -k {source} --as {name}", saved.display()));
+        let changes = cluster.succeeds(&format!("changes {name}"));
+        assert!(!changes.contains(SECRET) && changes.contains(PUBLIC), "{changes}");
+        if source == "copy" {
+            // This backup has the erased put, but not the erasure's delete.
+            fails(&cluster.run(&format!("history -k {name} ada")), 10, "no such key");
+        }
+        cluster.succeeds(&format!("keyspace drop {name} --yes"));
+        cluster.client().await.erasure_status().await.unwrap().erasures.unwrap()
+    };
+    assert_eq!(drill(&cluster, "people", "monday").await, 12);
+    assert_eq!(drill(&cluster, "copy", "tuesday").await, 13);
+
+    let other = Cluster::start(&[]);
+    assert_eq!(drill(&other, "people", "monday").await, 10);
+    assert_eq!(drill(&other, "copy", "tuesday").await, 11);
+
+    let held_back = Cluster::start(&["--set", "cluster.format_max=4"]);
+    assert_eq!(drill(&held_back, "people", "monday").await, 10);
+    assert_eq!(drill(&held_back, "copy", "tuesday").await, 20);
+}
+
+#[tokio::test]
 async fn the_nodes_clear_an_index_if_the_client_of_an_erasure_dies_first() {
     let cluster = Cluster::start(&[]);
     cluster.succeeds("keyspace create t -p 2");

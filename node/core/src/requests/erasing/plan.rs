@@ -40,7 +40,7 @@ impl ErasurePlan {
         request: EraseRequest,
     ) -> Result<Self, Refusal> {
         let keyspace = match request {
-            EraseRequest::Restored(_) => {
+            EraseRequest::Restored(_) | EraseRequest::Inherit { .. } => {
                 kernel.keyspaces.restoring(name).cloned().ok_or(Refusal::NotImporting)?
             }
             _ => kernel.keyspace(name).or_else(|refusal| {
@@ -75,16 +75,15 @@ impl ErasurePlan {
                 let length = u16::try_from(prefix.len()).expect("it is no longer than a key");
                 others.push((Scope::Prefix(length, Scope::hash(&prefix)), before.0));
             }
-            EraseRequest::Restored(bytes) => {
-                let erasures = (bytes.len() <= ERASE_KEYS_MAX * Erasure::SIZE)
-                    .then(|| Erasure::decode_all(&bytes));
-                let erasures = erasures
-                    .flatten()
-                    .filter(|all| all.iter().all(|it| it.scope != Scope::Obsolete));
-                let erasures = erasures.ok_or(Refusal::Malformed(
-                    "a restore takes up to 1,024 erasures of keys at a time",
-                ))?;
-                others.extend(erasures.iter().map(|it| (it.scope, it.before)));
+            EraseRequest::Restored(bytes) => others = restored(&bytes)?,
+            EraseRequest::Inherit { donor, until } => {
+                // `Kernel::require` would make the client wait for the format, but it can send copies.
+                if !kernel.features().has_inherited_erasures() {
+                    return Err(Refusal::OutOfBounds(
+                        "erasures cannot be inherited in the cluster's data format",
+                    ));
+                }
+                others.push((Scope::Inherited(KeyspaceId(donor)), until.0));
             }
         }
         let partitions = all_partitions(kernel, &keyspace);
@@ -202,6 +201,19 @@ fn checked_keys(header: &Header, keys: Vec<Bytes>) -> Result<BTreeSet<Bytes>, Re
     }
     keys.iter().try_for_each(check_key)?;
     Ok(keys.into_iter().collect())
+}
+
+/// The scopes and stamps of the erasures that a restore has sent.
+fn restored(bytes: &[u8]) -> Result<Vec<(Scope, Stamp)>, Refusal> {
+    let erasures = (bytes.len() <= ERASE_KEYS_MAX * Erasure::SIZE)
+        .then(|| Erasure::decode_all(bytes))
+        .flatten()
+        .filter(|all| all.iter().all(|it| it.scope != Scope::Obsolete))
+        .ok_or(Refusal::Malformed("a restore takes up to 1,024 erasures of keys at a time"))?;
+    // Release 0.4 sends inheritances on without knowing them. Their donors may be of another
+    // cluster, and the events of their heirs were redacted before they were backed up.
+    let own = erasures.iter().filter(|it| !matches!(it.scope, Scope::Inherited(_)));
+    Ok(own.map(|it| (it.scope, it.before)).collect())
 }
 
 /// Whether a key stands for a topic's records without one.
