@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use starling_wire::{KeyspaceInfo, KeyspaceSettings, Layout, Request, Response, Topic};
+use starling_wire::{
+    KeyspaceInfo, KeyspaceOption, KeyspaceSettings, Layout, Request, Response, Topic,
+};
 
 use crate::call::Target;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::routing::Listed;
 use crate::ttl;
 
 /// The [settings](KeyspaceSettings) of a keyspace, together with how it places and keeps its
@@ -26,18 +29,19 @@ pub struct KeyspaceDefinition {
     settings: KeyspaceSettings,
     layout: Layout,
     ttl_ms: Option<u64>,
+    has_compacted_log: bool,
 }
 
 impl KeyspaceDefinition {
     /// Defines a keyspace with these settings.
     pub fn new(settings: KeyspaceSettings) -> Self {
-        Self { settings, layout: Layout::default(), ttl_ms: None }
+        Self::with_layout(settings, Layout::default())
     }
 
     /// Defines a keyspace with a layout in the form that nodes store.
     #[doc(hidden)] // for nodes and the command line
     pub fn with_layout(settings: KeyspaceSettings, layout: Layout) -> Self {
-        Self { settings, layout, ttl_ms: None }
+        Self { settings, layout, ttl_ms: None, has_compacted_log: false }
     }
 
     /// Chooses a key's partition by the part of the key before `separator`, which must be ASCII
@@ -58,6 +62,15 @@ impl KeyspaceDefinition {
         self
     }
 
+    /// Compacts the keyspace's log: its retention removes only events that a later event of their
+    /// key has replaced. So a consumer that starts at any time gets every key. Change it later with
+    /// [`Client::set_keyspace_compaction`].
+    #[must_use]
+    pub fn with_compacted_log(mut self) -> Self {
+        self.has_compacted_log = true;
+        self
+    }
+
     /// Makes the keyspace a topic, like those that Kafka clients create: each record stays in the
     /// partition that its producer sends it to. A topic's number of partitions need not be a power
     /// of two.
@@ -75,9 +88,9 @@ impl KeyspaceDefinition {
     /// can write to it, and its records cannot be read by key.
     #[must_use]
     pub fn without_key_index(self) -> Self {
-        let Self { settings, mut layout, ttl_ms } = self.topic();
-        layout.topic = layout.topic.map(|topic| Topic { has_key_index: false, ..topic });
-        Self { settings, layout, ttl_ms }
+        let mut topic = self.topic();
+        topic.layout.topic = topic.layout.topic.map(|it| Topic { has_key_index: false, ..it });
+        topic
     }
 
     /// The settings of the keyspace. For a topic, their `partitions` field is rounded up to a power
@@ -117,6 +130,11 @@ impl KeyspaceDefinition {
         self.layout.has_key_index()
     }
 
+    /// Whether the log is [compacted](Self::with_compacted_log).
+    pub fn has_compacted_log(&self) -> bool {
+        self.has_compacted_log || self.compaction_lag().is_some()
+    }
+
     /// For a compacted topic, the age that a record must reach before compaction may remove it.
     /// `None` for any other keyspace.
     pub fn compaction_lag(&self) -> Option<Duration> {
@@ -145,10 +163,14 @@ impl Client {
         &self,
         definition: KeyspaceDefinition,
     ) -> Result<u32, ClientError> {
-        let KeyspaceDefinition { settings, layout, ttl_ms } = definition;
+        let KeyspaceDefinition { settings, layout, ttl_ms, has_compacted_log } = definition;
         // Use the oldest request that can express the definition, so that nodes of earlier releases
         // accept it.
         let request = match ttl_ms {
+            _ if has_compacted_log => {
+                let options = KeyspaceOption::list(ttl_ms, has_compacted_log).into();
+                Request::KeyspaceDefine { settings, layout, options }
+            }
             None if layout == Layout::default() => Request::KeyspaceCreate { settings },
             None => Request::KeyspaceCreateWith { settings, layout },
             Some(ttl_ms) => Request::KeyspaceCreateExpiring { settings, layout, ttl_ms },
@@ -170,8 +192,11 @@ impl Client {
     pub async fn keyspace_definitions(
         &self,
     ) -> Result<Vec<(u64, KeyspaceDefinition)>, ClientError> {
-        let define = |(KeyspaceInfo { id, settings, .. }, layout, ttl_ms)| {
-            (id, KeyspaceDefinition { settings, layout, ttl_ms })
+        let define = |(KeyspaceInfo { id, settings, .. }, layout, options): Listed| {
+            let ttl_ms = KeyspaceOption::find(&options, KeyspaceOption::TTL_MS);
+            let has_compacted_log =
+                KeyspaceOption::find(&options, KeyspaceOption::COMPACTED_LOG).is_some();
+            (id, KeyspaceDefinition { settings, layout, ttl_ms, has_compacted_log })
         };
         Ok(self.inner.keyspaces().await?.into_iter().map(define).collect())
     }

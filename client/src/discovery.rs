@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use starling_clock::NodeId;
-use starling_wire::{ErrorCode, Layout, NodeStatus, Request, Response, Topology};
+use starling_wire::{
+    ErrorCode, KeyspaceOption, Layout, List, NodeStatus, Request, Response, Topology,
+};
 use tokio::sync::Notify;
 
 use crate::call::Target;
@@ -149,23 +151,33 @@ impl Inner {
 
     /// The keyspaces that a node knows, and whether those are all.
     async fn keyspaces_from(&self, target: Target<'_>) -> Result<(Vec<Listed>, bool), ClientError> {
-        let is_valid = |(info, layout, _): &Listed| layout.fits(&info.settings);
-        let mut call = self.call(&Request::KeyspaceLayouts, target);
-        match call.run().await {
-            Ok(Response::KeyspaceLayouts { keyspaces, is_complete })
-                if keyspaces.iter().all(is_valid) =>
-            {
-                return Ok((keyspaces.0, is_complete));
+        for request in [Request::KeyspaceDefinitions, Request::KeyspaceLayouts] {
+            let mut call = self.call(&request, target);
+            match call.run().await {
+                Ok(Response::KeyspaceDefinitions { keyspaces, is_complete })
+                    if keyspaces.iter().all(|(info, layout, _)| layout.fits(&info.settings)) =>
+                {
+                    return Ok((keyspaces.0, is_complete));
+                }
+                Ok(Response::KeyspaceLayouts { keyspaces, is_complete })
+                    if keyspaces.iter().all(|(info, layout, _)| layout.fits(&info.settings)) =>
+                {
+                    let listed = keyspaces.0.into_iter().map(|(info, layout, ttl_ms)| {
+                        (info, layout, KeyspaceOption::list(ttl_ms, false).into())
+                    });
+                    return Ok((listed.collect(), is_complete));
+                }
+                Ok(other) => return Err(call.unexpected_response(&other)),
+                // While a member does not know a request, no keyspace has what the request adds.
+                Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => {}
+                Err(error) => return Err(error),
             }
-            Ok(other) => return Err(call.unexpected_response(&other)),
-            // While a member does not know the request, no keyspace has a layout of its own.
-            Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => {}
-            Err(error) => return Err(error),
         }
         let mut call = self.call(&Request::KeyspaceList, target);
         match call.run().await? {
             Response::Keyspaces { keyspaces, is_complete } => {
-                let listed = keyspaces.0.into_iter().map(|info| (info, Layout::default(), None));
+                let listed =
+                    keyspaces.0.into_iter().map(|info| (info, Layout::default(), List::default()));
                 Ok((listed.collect(), is_complete))
             }
             other => Err(call.unexpected_response(&other)),

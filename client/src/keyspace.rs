@@ -9,7 +9,9 @@ use crate::changes::Changes;
 use crate::error::ClientError;
 use crate::group::Group;
 use crate::inner::Inner;
-use crate::requests::{Append, Erase, Get, Handle, History, Index, IndexInfo, Scan, Update, Write};
+use crate::requests::{
+    Append, Erase, Get, Handle, History, Index, IndexInfo, Republish, Scan, Update, Write,
+};
 
 /// A handle for reading and writing the keys of one keyspace. Clones are cheap.
 ///
@@ -155,6 +157,12 @@ impl Keyspace {
     /// ```
     pub fn changes(&self) -> Changes {
         Changes::new(self.handle.client.clone(), self.handle.name.0.clone())
+    }
+
+    /// Publishes the current value of every key again, for consumers that have started on a log
+    /// that lacks keys. Each key gets a new version, so event stores refuse it.
+    pub fn republish(&self) -> Republish {
+        Republish::new(self.handle.clone())
     }
 
     /// Prepares to join the consumer group `name`. A group divides the partitions of this keyspace

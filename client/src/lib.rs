@@ -106,8 +106,8 @@ pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
 pub use requests::{
     Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, IfDiffers, Index,
-    IndexInfo, KeyConflict, Query, QueryCursor, QueryPages, Receipt, Rejection, Scan, ScanPages,
-    Update, UpdateError, Updated, Write,
+    IndexInfo, KeyConflict, Query, QueryCursor, QueryPages, Receipt, Rejection, Republish,
+    Republished, Scan, ScanPages, Update, UpdateError, Updated, Write,
 };
 pub use ring::{
     NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,

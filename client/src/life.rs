@@ -99,6 +99,23 @@ impl Client {
         self.step_live(name, KeyspaceStep::Ttl(ttl.into().map(crate::ttl::milliseconds))).await
     }
 
+    /// Turns the [compaction](crate::KeyspaceDefinition::with_compacted_log) of a keyspace's log on
+    /// or off. Once it is off, the log's retention removes the last events of keys too. Needs data
+    /// format 5.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if the keyspace does not exist, or with
+    /// `KeyspaceSettingsInvalid` if the size of its log is bounded; another [`ClientError`] if a
+    /// request fails.
+    pub async fn set_keyspace_compaction(
+        &self,
+        name: &str,
+        is_compacted: bool,
+    ) -> Result<(), ClientError> {
+        let option = starling_wire::KeyspaceOption::compacted_log(is_compacted);
+        self.step_live(name, KeyspaceStep::Set(option)).await
+    }
+
     async fn step_live(&self, name: &str, step: KeyspaceStep) -> Result<(), ClientError> {
         let (states, _) = self.keyspace_states().await?;
         let found = states.iter().find(|state| state.name.as_str() == name && state.is_in_use());

@@ -17,7 +17,7 @@ use starling_client_core::Standing;
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_wire::codec::List;
-use starling_wire::{KeyspaceInfo, Layout, RingTable, Topology};
+use starling_wire::{KeyspaceInfo, KeyspaceOption, Layout, List, RingTable, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::transport::LocalNode;
@@ -27,7 +27,7 @@ use crate::transport::LocalNode;
 const READS_PER_TURN: usize = 32;
 
 /// A keyspace as nodes list it, with its time to live in milliseconds.
-pub(crate) type Listed = (KeyspaceInfo, Layout, Option<u64>);
+pub(crate) type Listed = (KeyspaceInfo, Layout, List<KeyspaceOption>);
 
 /// The home replicas of each partition of the ring.
 #[derive(Debug, PartialEq, Eq)]
@@ -302,7 +302,7 @@ mod tests {
         let name = "k".into();
         let settings =
             KeyspaceSettings { name, replication, partitions: 16, ..KeyspaceSettings::default() };
-        (KeyspaceInfo { id: 1, settings, ring_partition: 0 }, Layout::default(), None)
+        (KeyspaceInfo { id: 1, settings, ring_partition: 0 }, Layout::default(), List::default())
     }
 
     fn pick_all(routing: &Routing, key: &[u8], turn: usize) -> Vec<NodeId> {

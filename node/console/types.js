@@ -34,7 +34,8 @@
  *   keyspaces: {keyspace: string, lag: number}[]}} GroupSummary
  * @typedef {{keyspace: string, partition: number, offset: number | null, end: number, lag: number, lost: number,
  *   behind_ms: number | null, member: string | null}} Progress
- * @typedef {{state: string, members: {member: string, client: string}[], partitions: Progress[]}} Group
+ * @typedef {{state: string, members: {member: string, client: string}[], partitions: Progress[],
+ *   missed?: {keyspace: string, keys: number, checked: number}[]}} Group
  * @typedef {{cursor: string, partitions: {partition: number, from: number | null, to: number, end: number}[]}} Reset
  * @typedef {{node: number, table_bytes: number, change_bytes: number, archive_bytes: number, oldest: string | null,
  *   age_ms_max: number | null, partition_bytes_max: number | null, node_bytes_max: number | null, unenforced_bound: boolean,

@@ -1,6 +1,8 @@
 //! How far a consumer group is, and the offsets that it can be reset to. The same for
 //! `starling groups` and over HTTP.
 
+mod missed;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -13,6 +15,7 @@ use starling_client::{
 use crate::io::time::wall_ms;
 use crate::when::When;
 use crate::{envelopes, usage};
+pub use missed::Missed;
 
 /// Partitions whose next event is read at a time.
 const ASKED_MAX: usize = 16;
@@ -24,6 +27,8 @@ pub struct Description {
     pub info: GroupInfo,
     /// By keyspace and partition.
     pub progress: Vec<Progress>,
+    /// The keyspaces whose logs lacked keys when the group started.
+    pub missed: Vec<Missed>,
 }
 
 /// How far a group is in a partition.
@@ -76,6 +81,7 @@ pub async fn describe(
     let topics: BTreeSet<&String> =
         known.keys().chain(readers.keys()).map(|(topic, _)| topic).collect();
     let mut progress = Vec::new();
+    let mut missed = Vec::new();
     for topic in topics {
         let source = source_of(client, topic).await?;
         if !is_wanted(source) {
@@ -91,7 +97,10 @@ pub async fn describe(
         let own = known.iter().filter(|((name, _), it)| name == topic && it.id == latest.keyspace);
         let committed: BTreeMap<_, _> = own.map(|(_, it)| (it.partition, it.offset)).collect();
         let nexts = next_events(client, source, &latest, &committed).await?;
-        for ((&partition, &end), Next { lost, behind_ms }) in latest.offsets.iter().zip(nexts) {
+        let start = (!committed.is_empty()).then_some(group);
+        missed.extend(find_missed(client, source, start, &nexts).await?);
+        for ((&partition, &end), Next { lost, written_ms }) in latest.offsets.iter().zip(nexts) {
+            let behind_ms = written_ms.map(|ms| wall_ms().saturating_sub(ms));
             let (place, offset) = ((topic.clone(), partition), committed.get(&partition).copied());
             let member = readers.get(&place).map(|&member| member.clone());
             // Partitions that nobody has begun count too, if there is anything in them.
@@ -114,7 +123,26 @@ pub async fn describe(
             });
         }
     }
-    Ok(Some(Description { info, progress }))
+    Ok(Some(Description { info, progress, missed }))
+}
+
+/// The keys that a group has missed. `committed` names the group if it has committed in the
+/// keyspace. Otherwise it starts with `nexts`, the oldest events that the logs have now.
+async fn find_missed(
+    client: &Client,
+    keyspace: &str,
+    committed: Option<&str>,
+    nexts: &[Next],
+) -> Result<Option<Missed>, ClientError> {
+    let Some((id, definition)) = client.keyspace_definition(keyspace).await? else {
+        return Ok(None);
+    };
+    let oldest_ms = match committed {
+        Some(group) => client.group(group).start(id).await?,
+        None if nexts.iter().all(|next| next.lost == 0) => Vec::new(),
+        None => nexts.iter().map(|next| next.written_ms.unwrap_or_else(wall_ms)).collect(),
+    };
+    missed::search(client, &definition, &oldest_ms).await
 }
 
 /// The keyspace whose logs a topic shows.
@@ -159,7 +187,7 @@ async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, ClientE
 #[derive(Clone, Copy, Debug, Default)]
 struct Next {
     lost: u64,
-    behind_ms: Option<u64>,
+    written_ms: Option<u64>,
 }
 
 /// For each partition of `ends`, in its order.
@@ -197,8 +225,7 @@ async fn next_event(
         match event {
             ChangesEvent::Gap { from, to, .. } => next.lost += to.saturating_sub(from),
             ChangesEvent::Change(change) => {
-                let written_ms = change.version.stamp.time.physical_ms();
-                next.behind_ms = Some(wall_ms().saturating_sub(written_ms));
+                next.written_ms = Some(change.version.stamp.time.physical_ms());
                 break;
             }
             _ => {}

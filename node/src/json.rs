@@ -240,6 +240,7 @@ pub fn keyspace(keyspace: &KeyspaceDefinition) -> Map<String, Value> {
         json.extend(fields([("key_separator", char::from(separator).to_string().into())]));
     }
     json.extend(some_fields([("ttl_ms", keyspace.ttl().map(|ttl| milliseconds(ttl).into()))]));
+    json.extend(some_fields([("compacted", keyspace.has_compacted_log().then(|| true.into()))]));
     if let Some(topic) = keyspace.layout().topic {
         json.extend(fields([
             ("partitions", topic.partitions.into()),

@@ -77,6 +77,7 @@ impl Session {
             | Response::KeyspaceDropped { .. }
             | Response::Keyspaces { .. }
             | Response::KeyspaceLayouts { .. }
+            | Response::KeyspaceDefinitions { .. }
             | Response::Group(_)
             | Response::Release(_)
             | Response::Usage(_)

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_wire::{
-    GroupMember, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, GroupState, Text,
+    ErrorCode, GroupMember, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, GroupState,
+    Text,
 };
 
 use super::assign;
@@ -144,6 +145,21 @@ impl ConsumerGroup {
                 Ok(GroupInfo { state, protocol: protocol.0, members: members.0 })
             }
             _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// For each partition of the keyspace with this id, the time of its oldest event when the group
+    /// started. Empty if the logs had lost nothing by then, or the nodes have no record of it.
+    #[doc(hidden)] // for the command line
+    pub async fn start(&self, keyspace: u64) -> Result<Vec<u64>, ClientError> {
+        match ask(&self.client, &self.group, GroupRequest::Start { keyspace }, None).await {
+            Ok(GroupResponse::Start(oldest_ms)) => Ok(oldest_ms.0),
+            Ok(_) => Err(ClientError::unexpected()),
+            // The nodes are of an earlier release.
+            Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => {
+                Ok(Vec::new())
+            }
+            Err(error) => Err(error),
         }
     }
 

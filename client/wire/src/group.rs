@@ -99,6 +99,11 @@ pub enum GroupRequest {
         /// How long the id stays valid without a `Join`, in milliseconds.
         session_ms: u32,
     },
+    /// Show where the logs of a keyspace began when the group first committed in it.
+    Start {
+        /// The id of the keyspace.
+        keyspace: u64,
+    },
 }
 
 /// A member of a group.
@@ -192,4 +197,7 @@ pub enum GroupResponse {
     Groups(List<Text>),
     /// The id of a new member.
     Introduced(Text),
+    /// For each partition, the time of its oldest event when the group began, in milliseconds since
+    /// the Unix epoch. Empty if no log had lost events by then, or that is not known.
+    Start(List<u64>),
 }

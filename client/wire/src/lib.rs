@@ -29,6 +29,7 @@ mod layout;
 mod life;
 mod load;
 mod log;
+mod option;
 mod process;
 mod release;
 mod repetition;
@@ -60,6 +61,7 @@ pub use layout::{Layout, Topic};
 pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
+pub use option::KeyspaceOption;
 pub use process::NodeProcess;
 pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,
@@ -77,9 +79,9 @@ pub use ring::{
 };
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ERASED_HEADER, ERASED_PUT_HEADER, Erasure,
-    ErasureReport, KEY_SIZE_MAX, Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance,
-    PurgeStage, Rejected, RejectionReason, RequestId, Role, TTL_HEADER, TTL_MS_MAX, Ttl,
-    UPDATE_STEPS_MAX, sibling,
+    ErasureReport, KEY_SIZE_MAX, KEYLESS_HEADER, Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError,
+    Provenance, PurgeStage, Rejected, RejectionReason, RequestId, Role, SNAPSHOT_HEADER,
+    TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
 };
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,

@@ -69,6 +69,8 @@ pub enum KeyspaceStep {
     Ttl(Option<u64>),
     /// While a topic is compacted, remove a replaced record within this many milliseconds.
     CompactWithin(Option<u64>),
+    /// Set this option.
+    Set(crate::KeyspaceOption),
 }
 
 impl KeyspaceState {

@@ -496,6 +496,17 @@ pub enum Request {
     },
     /// Set or lift the requirement that every node asks its clients to log in.
     RequireLogins(bool),
+    /// As [`Self::KeyspaceCreateWith`], with options.
+    KeyspaceDefine {
+        /// Its settings.
+        settings: KeyspaceSettings,
+        /// Its layout.
+        layout: Layout,
+        /// Its options. Those that are not named have their defaults.
+        options: List<crate::KeyspaceOption>,
+    },
+    /// List all keyspaces with their layouts and options.
+    KeyspaceDefinitions,
 }
 
 impl Request {
@@ -528,7 +539,14 @@ impl Request {
             | Self::Health
             | Self::KeyspaceFacts { .. }
             | Self::RequireLogins(_)
-            | Self::Group { request: GroupRequest::Introduce { .. }, .. }
+            | Self::KeyspaceDefine { .. }
+            | Self::KeyspaceDefinitions
+            | Self::KeyspaceStep { step: KeyspaceStep::Set(_), .. }
+            | Self::Group {
+                request: GroupRequest::Introduce { .. } | GroupRequest::Start { .. },
+                ..
+            }
+            | Self::Erase { request: crate::EraseRequest::Inherit { .. }, .. }
             | Self::Erase { request: crate::EraseRequest::CountedKeys(_), .. } => 4,
             Self::Write { .. }
             | Self::Get { .. }

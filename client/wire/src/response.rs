@@ -205,6 +205,13 @@ pub enum Response {
         /// How many nodes have stored the change so far.
         nodes: u32,
     },
+    /// As [`Self::Keyspaces`], with the layout of each, and its options that are not the defaults.
+    KeyspaceDefinitions {
+        /// Sorted by name.
+        keyspaces: List<(KeyspaceInfo, Layout, List<crate::KeyspaceOption>)>,
+        /// As in [`Self::Keyspaces`].
+        is_complete: bool,
+    },
 }
 
 impl Response {

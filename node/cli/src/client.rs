@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::output::Out;
 use super::{
     Failure, append, certificates, changes, data, erase, export, groups, hot, import, index,
-    keyspace, ring, status, update, user,
+    keyspace, republish, ring, status, update, user,
 };
 use starling_node::config::Address;
 
@@ -182,6 +182,13 @@ pub(crate) enum ClientCommand {
     /// Each event appears once, and the events of a partition appear in the order of its log. The
     /// log is the same at every node. An event enters it a few milliseconds after it was written.
     Changes(changes::ChangesArgs),
+    /// Publish the current value of every key again, for consumers of a log that has lost keys.
+    ///
+    /// Each key gets a new version with the same value, headers and expiry, and with the header
+    /// `starling.snapshot`. So a conditional write that expects the previous version conflicts, and
+    /// event stores (--conditional-only) refuse the command. Other programs can keep writing at
+    /// quorum: no old value follows a newer one.
+    Republish(republish::RepublishArgs),
     /// Show the state of the cluster.
     ///
     /// For health checks: the exit code is 0 if all nodes are healthy, 15 if a node is down,
@@ -245,6 +252,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
         ClientCommand::Import(args) => import::run(client, out, *args).await,
         ClientCommand::Export(args) => export::run(client, out, args).await,
         ClientCommand::Changes(args) => changes::run(client, out, args).await,
+        ClientCommand::Republish(args) => republish::run(client, out, args).await,
         ClientCommand::Status(args) => status::status(client, out, args, connect.timeout).await,
         ClientCommand::Hot(args) => hot::run(client, out, args).await,
         ClientCommand::Ring(args) => ring::run(client, out, args).await,

@@ -7,7 +7,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 use starling_client::Client;
-use starling_node::groups::{self, Description, Place, Progress};
+use starling_node::envelopes::keyspace_of;
+use starling_node::groups::{self, Description, Missed, Place, Progress};
 use starling_node::units::duration_text;
 
 use super::Failure;
@@ -93,7 +94,8 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
 }
 
 async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure> {
-    let Some(Description { info, progress }) = groups::describe(client, group, &|_| true).await?
+    let Some(Description { info, progress, missed }) =
+        groups::describe(client, group, &|_| true).await?
     else {
         return Err(Failure::Missing(format!("consumer group {group:?}")));
     };
@@ -102,7 +104,29 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
         let state = groups::state_name(info.state);
         out.raw(format!("{state}, {members}\n").as_bytes())?;
     }
-    progress.iter().try_for_each(|it| out.value(&json!(it), || progress_text(it)))
+    for partition in &progress {
+        let mut json = json!(partition);
+        let is_of = |it: &&Missed| {
+            it.keyspace == partition.keyspace
+                || keyspace_of(&partition.keyspace) == Some(&it.keyspace)
+        };
+        if let Some(missed) = missed.iter().find(is_of) {
+            json["missed"] = json!(missed);
+        }
+        out.value(&json, || progress_text(partition))?;
+    }
+    if out.is_json() {
+        return Ok(());
+    }
+    missed.iter().try_for_each(|it| out.raw(missed_text(it).as_bytes()))
+}
+
+fn missed_text(Missed { keyspace, keys, checked }: &Missed) -> String {
+    format!(
+        "The group started on a log that lacks keys: it never got {keys} of the {} checked in {keyspace}.\n\
+         To send them, run `starling republish -k {keyspace}`. To keep them in the log, first run `starling keyspace alter {keyspace} --compact`.\n",
+        count(*checked, "key")
+    )
 }
 
 fn progress_text(progress: &Progress) -> String {

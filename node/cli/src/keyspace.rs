@@ -58,6 +58,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub(crate) struct CreateArgs {
     /// The name of the keyspace: 1 to 249 of the characters A-Z, a-z, 0-9, '-', '_' and '.'.
     name: String,
@@ -113,6 +114,10 @@ pub(crate) struct CreateArgs {
     /// unless --log-age is given. Older events are deleted permanently.
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     log_size: Option<u64>,
+    /// Keep the last event of each key in the change stream beyond --log-age, so that a consumer
+    /// that starts at any time gets every key.
+    #[arg(long, conflicts_with = "log_size")]
+    compact: bool,
     /// Expire values after this time (such as 30m), unless a write sets its own time to live
     /// [default: forever].
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
@@ -120,6 +125,7 @@ pub(crate) struct CreateArgs {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub(crate) struct AlterArgs {
     /// The name of the keyspace.
     name: String,
@@ -152,6 +158,13 @@ pub(crate) struct AlterArgs {
     /// deleted permanently.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
+    /// Keep the last event of each key in the change stream beyond its age. `starling republish`
+    /// brings back the keys that the stream has already lost.
+    #[arg(long)]
+    compact: bool,
+    /// Let the age of the change stream remove the last events of keys again.
+    #[arg(long, conflicts_with = "compact")]
+    no_compact: bool,
     /// Expire values that are written from now on after this time (such as 30m), or keep them
     /// `forever`, unless a write sets its own time to live.
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
@@ -322,8 +335,10 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceDefiniti
 
 async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure> {
     let changes = args.settings();
+    let compaction = (args.compact || args.no_compact).then_some(args.compact);
     let AlterArgs { name, replication, options, protect, unprotect, ttl, .. } = args;
-    let is_altered = !changes.is_empty() || protect || unprotect || ttl.is_some();
+    let is_altered =
+        !changes.is_empty() || protect || unprotect || ttl.is_some() || compaction.is_some();
     let usage = |what: &str| Err(Failure::Usage(what.to_owned()));
     if !is_altered && replication.is_none() {
         return usage("nothing to change: `starling keyspace alter --help` lists the settings");
@@ -332,13 +347,7 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
     } else if options.dry_run && is_altered {
         return usage("--dry-run is for --replication alone: leave out the other settings");
     }
-    let mut keyspace = if changes.is_empty() {
-        find(client, &name).await?
-    } else {
-        let settings = client.alter_keyspace(&name, changes).await?;
-        let found = find(client, &name).await?;
-        KeyspaceDefinition::with_layout(settings, found.layout()).with_ttl(found.ttl())
-    };
+    let mut keyspace = alter_settings(client, &name, changes, compaction).await?;
     if let Some(ttl) = ttl.map(units::ttl_length) {
         client.set_keyspace_ttl(&name, ttl).await?;
         keyspace = keyspace.with_ttl(ttl);
@@ -362,6 +371,33 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
     let change = client.ring().set_replication(&name, replication);
     let goal = ring::Goal::Replication { keyspace: name, replication };
     ring::carry_out(client, out, change, &goal, &options).await
+}
+
+/// Changes settings, and turns compaction on or off. Returns the keyspace as it is then.
+async fn alter_settings(
+    client: &Client,
+    name: &str,
+    changes: Vec<KeyspaceSetting>,
+    compaction: Option<bool>,
+) -> Result<KeyspaceDefinition, Failure> {
+    let before = find(client, name).await?;
+    // Compaction comes first, so that a shorter age takes no keys. But a bound of size has to go
+    // before it, and a topic derives its compaction from its age.
+    let comes_last = before.is_topic() || before.settings().log_bytes.is_some();
+    if let Some(is_compacted) = compaction.filter(|_| !comes_last) {
+        client.set_keyspace_compaction(name, is_compacted).await?;
+    }
+    let mut settings = before.settings().clone();
+    if !changes.is_empty() {
+        settings = client.alter_keyspace(name, changes).await?;
+    }
+    if let Some(is_compacted) = compaction.filter(|_| comes_last) {
+        client.set_keyspace_compaction(name, is_compacted).await?;
+        return find(client, name).await;
+    }
+    let altered = KeyspaceDefinition::with_layout(settings, before.layout()).with_ttl(before.ttl());
+    let is_compacted = compaction.unwrap_or(before.has_compacted_log());
+    Ok(if is_compacted { altered.with_compacted_log() } else { altered })
 }
 
 async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), Failure> {
@@ -441,6 +477,9 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
     if args.topic {
         keyspace = if args.no_key_index { keyspace.without_key_index() } else { keyspace.topic() };
     }
+    if args.compact {
+        keyspace = keyspace.with_compacted_log();
+    }
     let nodes = client.define_keyspace(keyspace.clone()).await?;
     // The nodes choose how much history a topic keeps.
     if args.topic
@@ -463,7 +502,7 @@ fn layout_text(keyspace: &KeyspaceDefinition) -> String {
     let words = [
         (keyspace.is_topic(), ", a topic"),
         (!keyspace.has_key_index(), " without a key index"),
-        (keyspace.compaction_lag().is_some(), ", compacted"),
+        (keyspace.has_compacted_log(), ", compacted"),
     ];
     let topic = words.iter().filter(|(holds, _)| *holds).map(|(_, words)| *words);
     topic.collect::<String>() + &keyspace.key_separator().map(separator).unwrap_or_default()

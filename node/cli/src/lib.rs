@@ -44,6 +44,7 @@ mod page;
 mod raw_json;
 mod release;
 mod remarks;
+mod republish;
 pub mod resume;
 pub mod ring;
 pub mod rows;

@@ -6,7 +6,7 @@ import { get, pathOf, request } from "../api.js";
 import { show } from "../bytes.js";
 import { h } from "../dom.js";
 import { count, duration, number, sum } from "../format.js";
-import { askName, card, data, field, form, heading, link, live, table } from "../widgets.js";
+import { askName, card, data, field, form, heading, link, live, notice, table } from "../widgets.js";
 import { lagChart, stateBadge } from "./groups.js";
 
 /** @param {string} name @param {string} keyspace @param {string} to */
@@ -30,7 +30,7 @@ export function group(query, signal) {
   const to = h("input", { required: true, placeholder: "earliest, latest, 5m, or a time", size: 28 });
   const load = async () => {
     /** @type {Group} */
-    const { state, members, partitions } = await get(pathOf("groups", name));
+    const { state, members, partitions, missed = [] } = await get(pathOf("groups", name));
     keyspace.defaultValue = partitions[0]?.keyspace ?? "";
     const rows = partitions.map((it) => [
       `${it.keyspace} / ${it.partition}`,
@@ -41,7 +41,12 @@ export function group(query, signal) {
       data(show(it.member ?? "")),
     ]);
     const present = table(["Member", "Client"], members.map((it) => [data(show(it.member)), show(it.client)]), "Nobody is consuming.");
+    const warnings = missed.map((it) => {
+      const found = `It never got ${number(it.keys)} of the ${count(it.checked, "key")} checked in ${it.keyspace}.`;
+      return notice("warn", "The group started on a log that lacks keys", `${found} To send them, run: starling republish -k ${it.keyspace}`);
+    });
     return [
+      ...warnings,
       lagChart([{ group: name, lag: sum(partitions.map((it) => it.lag)) }]),
       card("Members", h("p", {}, stateBadge(state)), present),
       card("Partitions", table(["Partition", "#Offset", "#End", "#Lag", "#Behind", "Member"], rows, "It reads no keyspace that you may read.")),

@@ -97,9 +97,8 @@ impl<'a> Need<'a> {
             } => Self::In(Right::Read, keyspace),
             Request::KeyspaceCreate { settings }
             | Request::KeyspaceCreateWith { settings, .. }
-            | Request::KeyspaceCreateExpiring { settings, .. } => {
-                Self::In(Right::Admin, &settings.name)
-            }
+            | Request::KeyspaceCreateExpiring { settings, .. }
+            | Request::KeyspaceDefine { settings, .. } => Self::In(Right::Admin, &settings.name),
             Request::KeyspaceAlter { name, .. }
             | Request::KeyspaceDrop { name, .. }
             | Request::KeyspaceStep { name, .. }
@@ -140,6 +139,7 @@ impl<'a> Need<'a> {
             | Request::Health
             | Request::KeyspaceStates
             | Request::KeyspaceLayouts
+            | Request::KeyspaceDefinitions
             | Request::KeyspaceList => Self::Nothing,
         }
     }

@@ -82,7 +82,8 @@ impl Act {
         Some(match request {
             Request::KeyspaceCreate { settings }
             | Request::KeyspaceCreateWith { settings, .. }
-            | Request::KeyspaceCreateExpiring { settings, .. } => {
+            | Request::KeyspaceCreateExpiring { settings, .. }
+            | Request::KeyspaceDefine { settings, .. } => {
                 Self::in_keyspace("create keyspace", &settings.name)
             }
             Request::KeyspaceAlter { name, settings } => {
@@ -186,7 +187,9 @@ fn of_erasure(keyspace: &str, request: &EraseRequest) -> Act {
         }
         EraseRequest::Prefix { prefix, .. } => format!("a prefix of {} bytes", prefix.len()),
         EraseRequest::Obsolete => "old entries of an index".to_owned(),
-        EraseRequest::Restored(_) => "earlier erasures, for a restore".to_owned(),
+        EraseRequest::Restored(_) | EraseRequest::Inherit { .. } => {
+            "earlier erasures, for a restore".to_owned()
+        }
     };
     Act::in_keyspace("erase", keyspace).with(&detail)
 }

@@ -71,10 +71,14 @@ impl Asked {
             Request::Status => return Self { kind: "status", level: "" },
             Request::KeyspaceCreate { .. }
             | Request::KeyspaceCreateWith { .. }
-            | Request::KeyspaceCreateExpiring { .. } => {
+            | Request::KeyspaceCreateExpiring { .. }
+            | Request::KeyspaceDefine { .. } => {
                 return Self { kind: "keyspace_create", level: "" };
             }
-            Request::KeyspaceList | Request::KeyspaceLayouts | Request::KeyspaceStates => {
+            Request::KeyspaceList
+            | Request::KeyspaceLayouts
+            | Request::KeyspaceDefinitions
+            | Request::KeyspaceStates => {
                 return Self { kind: "keyspace_list", level: "" };
             }
             Request::KeyspaceAlter { .. } | Request::KeyspaceStep { .. } => {

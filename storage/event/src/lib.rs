@@ -42,6 +42,11 @@ pub use partitioning::Partitioning;
 pub use reader::Reader;
 pub use update::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
 
+/// Header of the events of records without a key.
+pub const KEYLESS_HEADER: &str = "starling.keyless";
+/// Header of a put that only publishes its key's value again. It has the stamp of that value.
+pub const SNAPSHOT_HEADER: &str = "starling.snapshot";
+
 /// The longest key, in bytes. The shortest is one byte.
 pub const KEY_SIZE_MAX: usize = 4096;
 /// The longest payload that the format supports, in bytes. The configured maximum is lower.

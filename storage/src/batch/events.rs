@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
+pub use starling_event::KEYLESS_HEADER;
 use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Event, KEY_SIZE_MAX, KeyspaceId, LogId, RequestId,
     Role, sibling,
@@ -23,8 +24,6 @@ use crate::{Attributes, TTL_HEADER, Ttl};
 
 /// The key of every batch and hole.
 pub const KEY: &[u8] = b"batch";
-/// Header of the events of records without a key.
-pub const KEYLESS_HEADER: &str = "starling.keyless";
 /// The key that has a version for each batch with such records. They are in the log alone, which
 /// nobody has to search if there is none.
 pub const KEYLESS_MARKER: &[u8] = b"~starling.keyless";

@@ -1,6 +1,6 @@
 //! Evaluates updates. Each update becomes a put of the value that results from its JSON patch.
 
-use starling_event::{Rejected, RejectionReason};
+use starling_event::{Rejected, RejectionReason, SNAPSHOT_HEADER};
 
 use super::CutBuilder;
 use super::conditions::Verdict;
@@ -57,6 +57,7 @@ fn apply(update: &Event, old: Option<&Event>, parsed: &mut usize) -> Result<Even
     let headers_of =
         |event: &Event| Attributes::decode(&event.attributes).unwrap_or_default().headers;
     let mut headers = headers_of(old);
+    headers.retain(|(name, _)| name != SNAPSHOT_HEADER);
     let mut timed = old;
     if let Some(ttl) = headers_of(update).into_iter().find(|(name, _)| name == TTL_HEADER) {
         headers.retain(|(name, _)| name != TTL_HEADER);

@@ -12,6 +12,7 @@ mod facts;
 mod fields;
 #[path = "../../../../scripts/releases/frozen.rs"]
 mod frozen;
+mod options;
 mod repetitions;
 mod ring;
 mod samples;

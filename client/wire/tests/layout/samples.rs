@@ -160,6 +160,7 @@ fn requests() -> Vec<Request> {
     requests.extend(ring::requests().into_iter().map(Request::Ring));
     requests.extend([Request::Users, Request::Load, Request::Process]);
     requests.extend(crate::facts::requests());
+    requests.extend(crate::options::requests());
     requests.extend(layout_requests());
     requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
@@ -402,6 +403,7 @@ fn responses() -> Vec<Response> {
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(crate::facts::responses());
+    responses.extend(crate::options::responses());
     responses.extend(crate::fields::responses(version()));
     [responses, crate::repetitions::responses(version().stamp)].concat()
 }

@@ -125,6 +125,9 @@ pub(super) struct Tip {
 pub(super) struct Older {
     /// The key and the stamp of the last one; `None`: at the beginning.
     pub(super) after: Option<(Base64, Base64)>,
+    /// Compaction has left holes in the log, so versions of any age are read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_compacted: bool,
 }
 
 /// Where events of one partition are in a pack.

@@ -2,7 +2,8 @@
 //!
 //! If a log no longer begins at offset 0, the versions from before it come from a replica's tables.
 //! Those are read while they change, which does no harm: every change is in the log, which is read
-//! before and after them.
+//! before and after them. The same is done for the versions that compaction has removed from the log,
+//! unless the keyspace is a topic, whose history is only as long as its log.
 //!
 //! Invariants:
 //!
@@ -12,6 +13,7 @@
 
 use starling_client::backup::{LogPart, PartitionReader};
 use starling_client::{Client, ClientError, HybridTime, NodeId, Stamp};
+use starling_core::keyspaces::KeyspaceSpec;
 use starling_event::{Action, Marks};
 use starling_wire::{Blob, KeyspaceState, LogEvent, WireStamp};
 use tokio::sync::mpsc::Sender;
@@ -35,6 +37,8 @@ pub(super) enum AtGap {
 /// The backup of a partition, while it is taken.
 pub(super) struct Partition<'a> {
     keyspace: &'a KeyspaceState,
+    /// Outside topics, the only batches of a log are the holes of its compaction.
+    is_topic: bool,
     number: u32,
     reader: PartitionReader,
     tip: Tip,
@@ -56,7 +60,20 @@ impl<'a> Partition<'a> {
     ) -> Self {
         let reader = PartitionReader::new(client, keyspace, number, (tip.next, tip.watermark_ms));
         let (sent, block) = (tip.clone(), Builder::default());
-        Self { keyspace, number, reader, tip, sent, anew: false, is_broken: false, block, pieces }
+        let is_topic =
+            KeyspaceSpec::decode(&keyspace.settings).is_none_or(|it| it.0.kind.is_topic());
+        Self {
+            keyspace,
+            is_topic,
+            number,
+            reader,
+            tip,
+            sent,
+            anew: false,
+            is_broken: false,
+            block,
+            pieces,
+        }
     }
 
     /// Reads beyond `until_ms`. Returns whether the log no longer continued the last backup.
@@ -105,6 +122,9 @@ impl<'a> Partition<'a> {
                             "partition {number} of keyspace {name:?}: {error}"
                         ))
                     })?;
+                    if !self.is_topic && batches::is_batch(&event.version) {
+                        self.tip.older = Some(Older { after: None, is_compacted: true });
+                    }
                     self.tip.pass(&event);
                     self.block.push(&event.key, &event.version, event.marks.0, Some(event.offset));
                 }
@@ -115,7 +135,8 @@ impl<'a> Partition<'a> {
     }
 
     async fn read_older(&mut self) -> Result<(), Failure> {
-        let before = self.tip.oldest_ms.map_or(Stamp::MAX, |ms| {
+        let is_compacted = self.tip.older.as_ref().is_some_and(|older| older.is_compacted);
+        let before = self.tip.oldest_ms.filter(|_| !is_compacted).map_or(Stamp::MAX, |ms| {
             Stamp::new(HybridTime::new((ms + 1).min(HybridTime::PHYSICAL_MS_MAX), 0), NodeId(0))
         });
         while let Some(older) = &self.tip.older {
@@ -126,7 +147,8 @@ impl<'a> Partition<'a> {
             let after = |(key, stamp): (Blob, WireStamp)| {
                 (Base64(key.0), Base64(stamp.0.to_bytes().to_vec().into()))
             };
-            self.tip.older = page.after.map(|place| Older { after: Some(after(place)) });
+            self.tip.older =
+                page.after.map(|place| Older { after: Some(after(place)), is_compacted });
             self.tip.since_ms = self.tip.since_ms.max(self.tip.watermark_ms).max(page.time_ms);
             if self.block.is_full() {
                 self.send().await?;
@@ -170,7 +192,7 @@ impl Tip {
         let ms = event.version.stamp.0.time.physical_ms();
         self.next = event.offset + batches::span(&event.version);
         let is_open =
-            self.older.is_some() || (0 < self.first && self.watermark_ms <= self.since_ms);
+            0 < self.first && (self.older.is_some() || self.watermark_ms <= self.since_ms);
         if !event.marks.0.has(Marks::LATE) {
             self.oldest_ms.get_or_insert(ms);
             self.watermark_ms = self.watermark_ms.max(ms);

@@ -13,13 +13,12 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use starling_client::Attributes;
+use starling_event::KEYLESS_HEADER;
 use starling_wire::{ATTRIBUTES_SIZE_MAX, KEY_SIZE_MAX};
 
 use super::error::excerpt;
 use super::{Row, RowError, read_line};
 
-/// Makes consumers of Kafka's protocol read the event without its key.
-const KEYLESS_HEADER: &str = "starling.keyless";
 /// Nodes add these to the records that they serve.
 const ADDED_HEADERS: [&str; 3] = ["starling.stamp", "starling.late", "starling.again"];
 

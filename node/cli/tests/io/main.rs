@@ -9,6 +9,7 @@
 mod admission;
 mod appends;
 mod backups;
+mod compaction;
 mod deploy;
 mod doubles;
 mod erasing;

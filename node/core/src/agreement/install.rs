@@ -275,9 +275,10 @@ impl Agreement {
         match keep.kept {
             Kept::Not { from } if from <= kernel.now.mono => {
                 keep.kept = Kept::Asked { open: 2, failed: false };
-                let retentions = StorageRequest::Keyspaces(
-                    kernel.keyspaces.retentions(kernel.cluster.epoch().partitions().count()),
-                );
+                let retentions = StorageRequest::Keyspaces(kernel.keyspaces.retentions(
+                    kernel.cluster.epoch().partitions().count(),
+                    kernel.limits.topic_history_ms,
+                ));
                 keep.next = self.next.clone().map(Box::new);
                 let (stamp, keyspaces) = match &keep.next {
                     Some(next) => (next.stamp, &next.keyspaces),

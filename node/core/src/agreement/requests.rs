@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use starling_storage::KeyspaceId;
 use starling_wire::{
-    Header, KeyspaceInfo, KeyspaceSettings, KeyspaceStep, Layout, Request, Response,
+    Header, KeyspaceInfo, KeyspaceOption, KeyspaceSettings, KeyspaceStep, Layout, Request, Response,
 };
 
 use super::{Agreement, nodes_for_keyspaces};
@@ -27,7 +27,9 @@ impl Agreement {
         request: Request,
     ) -> Result<(), Refusal> {
         let response = match request {
-            Request::KeyspaceList | Request::KeyspaceLayouts => list(kernel, &request),
+            Request::KeyspaceList | Request::KeyspaceLayouts | Request::KeyspaceDefinitions => {
+                list(kernel, &request)
+            }
             Request::KeyspaceStates => states(kernel)?,
             request => {
                 let change = change_of(kernel, request)?;
@@ -58,6 +60,12 @@ fn list(kernel: &Kernel, request: &Request) -> Response {
                 .collect(),
             is_complete,
         },
+        Request::KeyspaceDefinitions => Response::KeyspaceDefinitions {
+            keyspaces: keyspaces
+                .map(|it| (info(it), it.settings.to_layout(), it.settings.to_options().into()))
+                .collect(),
+            is_complete,
+        },
         _ => Response::Keyspaces { keyspaces: keyspaces.map(info).collect(), is_complete },
     }
 }
@@ -77,10 +85,15 @@ pub(crate) fn latest_time_ms(kernel: &Kernel) -> u64 {
 
 fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
     match request {
-        Request::KeyspaceCreate { settings } => create(kernel, settings, Layout::default(), None),
-        Request::KeyspaceCreateWith { settings, layout } => create(kernel, settings, layout, None),
+        Request::KeyspaceCreate { settings } => create(kernel, settings, Layout::default(), &[]),
+        Request::KeyspaceCreateWith { settings, layout } => create(kernel, settings, layout, &[]),
         Request::KeyspaceCreateExpiring { settings, layout, ttl_ms } => {
-            create(kernel, settings, layout, Some(ttl_ms))
+            let ttl = Setting::Ttl(Some(ttl_ms));
+            create(kernel, settings, layout, &[ttl])
+        }
+        Request::KeyspaceDefine { settings, layout, options } => {
+            let options = options.iter().map(|option| Setting::of(kernel, *option));
+            create(kernel, settings, layout, &options.collect::<Result<Vec<_>, _>>()?)
         }
         Request::KeyspaceAlter { name, settings } => {
             let (known, node_ms) = (kernel.keyspaces.get(&name), kernel.limits.topic_history_ms);
@@ -103,12 +116,42 @@ fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
     }
 }
 
+/// A [`KeyspaceOption`] that this node knows.
+#[derive(Clone, Copy, Debug)]
+enum Setting {
+    Ttl(Option<u64>),
+    CompactedLog(bool),
+}
+
+impl Setting {
+    fn of(kernel: &Kernel, KeyspaceOption { tag, value }: KeyspaceOption) -> Result<Self, Refusal> {
+        match (tag, value) {
+            (KeyspaceOption::TTL_MS, _) => Ok(Self::Ttl(Some(value).filter(|ms| *ms != 0))),
+            (KeyspaceOption::COMPACTED_LOG, 0 | 1) => {
+                kernel.require(Features::has_compacted_logs)?;
+                Ok(Self::CompactedLog(value == 1))
+            }
+            _ => Err(Refusal::KeyspaceSettingsInvalid(
+                "the node does not know an option of the keyspace: upgrade the nodes",
+            )),
+        }
+    }
+}
+
 fn create(
     kernel: &Kernel,
     settings: KeyspaceSettings,
     layout: Layout,
-    ttl_ms: Option<u64>,
+    options: &[Setting],
 ) -> Result<Change, Refusal> {
+    let mut ttl_ms = None;
+    let mut is_compacted = false;
+    for option in options {
+        match *option {
+            Setting::Ttl(ms) => ttl_ms = ms,
+            Setting::CompactedLog(is_on) => is_compacted = is_on,
+        }
+    }
     if ttl_ms.is_some() {
         kernel.require(Features::has_expiry)?;
     }
@@ -119,6 +162,9 @@ fn create(
     let mut spec = KeyspaceSpec::from_request(settings, layout, ttl_ms, members)?;
     if spec.history_versions_max.is_none() && spec.history_age_ms_max.is_none() {
         spec.history_age_ms_max = spec.default_history_ms(kernel.limits.topic_history_ms);
+    }
+    if is_compacted {
+        spec.set_compaction(true, kernel.limits.topic_history_ms);
     }
     // The defaults stay open, because the members may change before this is decided.
     check_partitions(kernel, spec.clone().complete(members)?.log_count())?;
@@ -142,6 +188,12 @@ fn change_of_step(
         }
         KeyspaceStep::Protect(is_protected) => Alteration::Protect(is_protected),
         KeyspaceStep::Ttl(ttl_ms) => Alteration::Ttl(ttl_ms),
+        KeyspaceStep::Set(option) => match Setting::of(kernel, option)? {
+            Setting::Ttl(ttl_ms) => Alteration::Ttl(ttl_ms),
+            Setting::CompactedLog(is_compacted) => {
+                Alteration::CompactLog { is_compacted, node_ms: kernel.limits.topic_history_ms }
+            }
+        },
         KeyspaceStep::Grow(count) => {
             check_partitions(kernel, count)?;
             Alteration::Grow(count)

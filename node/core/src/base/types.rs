@@ -27,7 +27,7 @@ use crate::topology::format::NodeFormats;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
-/// The connection of requests that the node makes itself.
+/// The connection of the requests that the node makes itself for consumer groups.
 pub(crate) const OWN: ConnectionId = ConnectionId(u64::MAX);
 
 /// The client that waits for an answer.

@@ -2,3 +2,4 @@
 
 pub mod changes;
 pub mod groups;
+pub(crate) mod state_table;

@@ -163,7 +163,7 @@ owners! {
         check: core.kernel.invariants(),
     }
     groups: Groups = Groups::new(seed) => {
-        pending: core.groups.has_requests() || !core.kernel.own_answers.is_empty(),
+        pending: core.groups.table.has_requests() || !core.kernel.own_answers.is_empty(),
         turn: core.drain_groups(),
         timer: core.groups.poll_timeout(&core.kernel),
         timeout: core.groups.handle_timeout(&mut core.kernel),

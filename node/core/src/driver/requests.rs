@@ -52,10 +52,12 @@ impl Core {
             }
             Request::KeyspaceList
             | Request::KeyspaceLayouts
+            | Request::KeyspaceDefinitions
             | Request::KeyspaceStates
             | Request::KeyspaceCreate { .. }
             | Request::KeyspaceCreateWith { .. }
             | Request::KeyspaceCreateExpiring { .. }
+            | Request::KeyspaceDefine { .. }
             | Request::KeyspaceAlter { .. }
             | Request::KeyspaceStep { .. }
             | Request::KeyspaceDrop { .. }
@@ -168,6 +170,7 @@ fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(
             | Request::Status
             | Request::KeyspaceList
             | Request::KeyspaceLayouts
+            | Request::KeyspaceDefinitions
             | Request::Release
             | Request::Usage
             | Request::Health

@@ -67,6 +67,7 @@ impl Core {
                 Requester::Backfill => {
                     self.backfill.handle_answer(kernel, &mut self.link, answered);
                 }
+                Requester::GroupStart => self.groups.handle_start(kernel, answered),
                 Requester::Nobody => {}
             }
             // Storage must get requests in the order in which they were made, and the next one must
@@ -126,8 +127,11 @@ impl Core {
         while let Some((id, response)) = self.kernel.own_answers.pop_front() {
             self.groups.handle_answer(&mut self.kernel, id, response);
         }
-        while let Some((client, header, request)) = self.groups.poll_request() {
+        while let Some((client, header, request)) = self.groups.table.poll_request() {
             self.handle_request(client, header, request);
+        }
+        while let Some(ask) = self.groups.poll_ask() {
+            self.link.ask(Requester::GroupStart, ask);
         }
     }
 

@@ -31,6 +31,13 @@ pub enum Alteration {
         /// The bound of its history, unless it has one.
         history_ms: u64,
     },
+    /// Keep the last event of each key beyond the retention of the logs, or no longer.
+    CompactLog {
+        /// Whether to keep them.
+        is_compacted: bool,
+        /// How long nodes keep their changes.
+        node_ms: u64,
+    },
     /// Set [`super::Enforced::compaction_lag_ms_max`].
     CompactWithin(Option<u64>),
     /// Let the log of this partition begin at this offset.
@@ -135,6 +142,11 @@ impl Keyspaces {
                 known.settings.check_ttl(ttl_ms)?;
                 spec.ttl_ms = ttl_ms;
             }
+            (&Alteration::CompactLog { is_compacted, node_ms }, _) => {
+                spec.set_compaction(is_compacted, node_ms);
+                spec.check()?;
+                spec.check_kind()?;
+            }
             (&Alteration::Protect(is_protected), _) => next.lifecycle.is_protected = is_protected,
             (&Alteration::DeleteRecords(partition, before), _) => {
                 if known.partitions() <= partition || OFFSET_MAX < before {
@@ -183,6 +195,7 @@ impl Keyspaces {
 #[cfg(test)]
 mod tests {
     use starling_clock::{HybridTime, NodeId};
+    use starling_storage::{LogRetention, RetentionRule};
     use starling_wire::{KeyspaceSettings, Layout, Topic};
 
     use super::*;
@@ -233,6 +246,35 @@ mod tests {
         );
         assert_eq!(known.settings.history_age_ms_max, Some(6));
         assert_eq!(Keyspaces::decode(&keyspaces.encode()), Some(keyspaces));
+    }
+
+    #[test]
+    fn a_compacted_log_loses_only_replaced_events_and_has_no_bound_of_size() {
+        let compact = |is_compacted| Alteration::CompactLog { is_compacted, node_ms: 7000 };
+        let set = |setting| Alteration::Settings(vec![setting]);
+        let kept = |keyspaces: &Keyspaces| {
+            let retention = keyspaces.retentions(64, 7000).remove(&keyspaces.get("t").unwrap().id);
+            let retention = retention.unwrap();
+            (retention.log.rule, retention.trims.first().and_then(|it| it.1.compaction_lag_ms))
+        };
+        let unbounded = RetentionRule::Own(LogRetention::default());
+        for topic in [None, Some(Topic::new(2))] {
+            let mut keyspaces = Keyspaces::new(3);
+            create(&mut keyspaces, Layout { separator: None, topic }).unwrap();
+            alter(&mut keyspaces, compact(true)).unwrap();
+            assert_eq!(kept(&keyspaces), (unbounded, Some(7000)));
+            assert_eq!(Keyspaces::decode(&keyspaces.encode()), Some(keyspaces));
+        }
+        let mut keyspaces = Keyspaces::new(3);
+        create(&mut keyspaces, Layout::default()).unwrap();
+        alter(&mut keyspaces, compact(true)).unwrap();
+        assert!(alter(&mut keyspaces, set(KeyspaceSetting::LogBytes(Some(9)))).is_err());
+        let short = KeyspaceSetting::LogRetention(starling_wire::LogRetention::AgeMs(5));
+        alter(&mut keyspaces, set(short)).unwrap();
+        assert_eq!(kept(&keyspaces), (unbounded, Some(5)));
+        alter(&mut keyspaces, compact(false)).unwrap();
+        assert_eq!(kept(&keyspaces).1, None);
+        assert_ne!(kept(&keyspaces).0, unbounded);
     }
 
     #[test]

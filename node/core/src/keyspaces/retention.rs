@@ -12,6 +12,9 @@ use starling_wire::KeyspaceSetting;
 use super::{Alteration, Change, Keyspace, Keyspaces};
 use crate::base::limits::OFFSET_MAX;
 
+/// The least time that compaction gets to remove an event, in milliseconds.
+const COMPACTION_MS_MIN: u64 = 20_000;
+
 /// How much a keyspace keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
@@ -61,6 +64,7 @@ impl Keyspace {
             bytes: own.bytes.filter(|_| self.settings.enforced.bytes),
         };
         let rule = match self.own_bounds() {
+            _ if self.settings.has_compacted_log => RetentionRule::Own(LogRetention::default()),
             None if self.is_topic() => RetentionRule::Topic,
             None => RetentionRule::Default,
             Some(own) if enforced(own) == own || mutation::is(Mutation::EnforceOldBounds) => {
@@ -73,15 +77,26 @@ impl Keyspace {
         LogPolicy { rule, filled_ms: ended.unwrap_or(0), is_dropped: self.dropped_ms().is_some() }
     }
 
+    /// How long a replaced event stays in its logs at least, and at most.
+    fn compaction_lags(&self, node_ms: u64) -> (Option<u64>, Option<u64>) {
+        let spec = &self.settings;
+        if !spec.has_compacted_log {
+            let least_ms = spec.kind.compaction_lag_ms();
+            return (least_ms, least_ms.and(spec.enforced.compaction_lag_ms_max));
+        }
+        let least_ms = spec.log_age_ms(node_ms);
+        // A deadline costs a pass over the whole log, so only an age that somebody chose gets one.
+        let own_ms = least_ms.filter(|_| spec.log_retention != starling_wire::LogRetention::Node);
+        (least_ms, own_ms.map(|ms| ms.saturating_add(ms.max(COMPACTION_MS_MIN))))
+    }
+
     /// What its logs lose beside their retention, by partition of a ring with this many.
-    fn trims(&self, ring: u32) -> Vec<(u32, LogTrim)> {
-        let compaction_lag_ms = self.settings.kind.compaction_lag_ms();
+    fn trims(&self, ring: u32, node_ms: u64) -> Vec<(u32, LogTrim)> {
+        let (compaction_lag_ms, compaction_lag_ms_max) = self.compaction_lags(node_ms);
         // This runs for all keyspaces whenever one changes, and most have nothing to trim.
         if compaction_lag_ms.is_none() && self.starts.is_empty() {
             return Vec::new();
         }
-        let compaction_lag_ms_max =
-            compaction_lag_ms.and(self.settings.enforced.compaction_lag_ms_max);
         let trim = |partition| {
             let start = self.starts.get(&partition).copied().unwrap_or(0);
             let trim = Some(LogTrim { start, compaction_lag_ms, compaction_lag_ms_max })
@@ -93,13 +108,14 @@ impl Keyspace {
 }
 
 impl Keyspaces {
-    /// The retention of each keyspace, in a ring of this many partitions.
-    pub fn retentions(&self, ring: u32) -> Retentions {
+    /// The retention of each keyspace, in a ring of this many partitions. `node_ms` is how long
+    /// nodes keep their changes.
+    pub fn retentions(&self, ring: u32, node_ms: u64) -> Retentions {
         let retention = |keyspace: &Keyspace| Retention {
             history: keyspace.retention(),
             log: keyspace.log_policy(),
             floor_start: keyspace.floor_start(),
-            trims: keyspace.trims(ring),
+            trims: keyspace.trims(ring, node_ms),
         };
         self.by_id.iter().map(|(&id, keyspace)| (id, retention(keyspace))).collect()
     }

@@ -98,6 +98,18 @@ impl KeyspaceSpec {
         require(
             self.history_versions_max != Some(0),
             "a history of no versions: the newest always stays",
+        )?;
+        self.check_compaction()
+    }
+
+    /// Checks that its retention allows for its compaction.
+    ///
+    /// # Errors
+    /// [`Refusal::KeyspaceSettingsInvalid`].
+    pub fn check_compaction(&self) -> Result<(), Refusal> {
+        require(
+            !self.has_compacted_log || self.log_bytes.is_none(),
+            "a compacted log keeps every key, so its size cannot be bounded",
         )
     }
 
@@ -108,6 +120,10 @@ impl KeyspaceSpec {
                 require(!self.conditional_only, "a topic cannot be conditional-only")
             }
         }?;
+        require(
+            !self.has_compacted_log || !(self.kind.is_topic() || is_system(&self.name)),
+            "the logs of the cluster's own keyspaces cannot be compacted",
+        )?;
         require(
             self.kind == Kind::PLAIN || !is_system(&self.name),
             "the cluster's own keyspaces place records by their keys",

@@ -37,6 +37,9 @@ pub struct KeyspaceSpec {
     pub log_retention: LogRetention,
     /// How much it keeps of each log.
     pub log_bytes: Option<u64>,
+    /// Whether its logs keep the last event of each key beyond their retention. Never set for a
+    /// topic, which is compacted by the rules of Kafka: see [`Kind::compaction_lag_ms`].
+    pub has_compacted_log: bool,
     /// Which bounds hold however little the node has stored.
     pub enforced: Enforced,
     /// The time to live of values that name none.
@@ -149,8 +152,34 @@ impl KeyspaceSpec {
         }
     }
 
+    /// Turns the compaction of its logs on or off. In a topic, the age of its logs becomes the time
+    /// for which replaced records stay. `node_ms` is how long nodes keep their changes.
+    pub(crate) fn set_compaction(&mut self, is_compacted: bool, node_ms: u64) {
+        let age_ms = self.log_age_ms(node_ms).unwrap_or(node_ms);
+        match &mut self.kind {
+            Kind::Keyed { .. } => self.has_compacted_log = is_compacted,
+            Kind::Topic { compaction_lag_ms, .. } if !is_compacted => *compaction_lag_ms = None,
+            Kind::Topic { compaction_lag_ms, .. } => {
+                compaction_lag_ms.get_or_insert(age_ms);
+                self.log_retention = LogRetention::Forever;
+                self.log_bytes = None;
+                self.enforced.age = false;
+                self.enforced.bytes = false;
+            }
+        }
+    }
+
+    /// The age of its logs in milliseconds; `None` if they are kept forever.
+    pub(super) fn log_age_ms(&self, node_ms: u64) -> Option<u64> {
+        match self.log_retention {
+            LogRetention::Node => Some(node_ms),
+            LogRetention::AgeMs(ms) => Some(ms),
+            LogRetention::Forever => None,
+        }
+    }
+
     /// Describes how it differs from the `wanted` one: in kind, or else in settings, or else in
-    /// time to live.
+    /// time to live or compaction.
     pub fn difference(&self, wanted: &Self) -> Option<String> {
         let contrast = |label: &str, own: String, wanted: String| {
             (own != wanted).then(|| format!("{label}{own}, not {wanted}"))
@@ -162,6 +191,11 @@ impl KeyspaceSpec {
         contrast("", self.describe_kind(), wanted.describe_kind())
             .or_else(|| (!settings.is_empty()).then(|| settings.join("; ")))
             .or_else(|| contrast("time to live ", ttl(self), ttl(wanted)))
+            // Programs that cannot ask for compaction still start after an operator has turned it on.
+            .or_else(|| {
+                let lacks = wanted.has_compacted_log && !self.has_compacted_log;
+                lacks.then(|| "its log is not compacted".to_owned())
+            })
     }
 
     fn describe_kind(&self) -> String {

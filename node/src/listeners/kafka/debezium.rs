@@ -9,6 +9,7 @@
 //! Invariants:
 //!
 //! - The envelopes are a changelog: `c` where the key had no row, `u` and `d` only where it had one.
+//! - A value that was published again is `r`, as a row of a snapshot is.
 //! - An erased put stays a change of its row, with only the key in it. A fetch cannot know whether
 //!   its consumer has read the put before the erasure, and this way the erasure's `d` suits both.
 //! - `u` and `d` have a row in `before`, as sinks fail without one. If history does not keep that
@@ -23,7 +24,7 @@ use serde_json::value::RawValue;
 use starling_clock::Stamp;
 use starling_core::Keyspace;
 use starling_core::executor::Predecessor;
-use starling_event::{Attributes, LogId, tombstone_stamp};
+use starling_event::{Attributes, LogId, SNAPSHOT_HEADER, tombstone_stamp};
 use starling_wire::{Action, Annotation, LogEvent, Role, Version};
 
 use super::Kafka;
@@ -165,7 +166,7 @@ pub(super) async fn encode(
             connector: "starling",
             name: &cluster,
             ts_ms: version.stamp.0.time.physical_ms(),
-            snapshot: "false",
+            snapshot: if is_republished(version, before) { "true" } else { "false" },
             db: &cluster,
             table: &keyspace.settings.name,
             partition,
@@ -180,11 +181,26 @@ pub(super) async fn encode(
     Ok(records.collect())
 }
 
+/// Whether an event only publishes its key's value again. The header alone does not prove that,
+/// because a program may have copied it to a new value.
+fn is_republished(version: &Version, before: &RowState) -> bool {
+    let is_same = match before {
+        RowState::Value(payload) => *payload == version.payload.0,
+        RowState::ValueGone | RowState::Unknown => true,
+        RowState::Unwritten | RowState::Deleted => false,
+    };
+    let is_marked = |attributes: Attributes| attributes.header(SNAPSHOT_HEADER).is_some();
+    is_same
+        && version.action == Action::Put
+        && Attributes::decode(&version.attributes).is_ok_and(is_marked)
+}
+
 /// The record for the change of a key's row, if a consumer has to know of it.
 fn record(key: &Value, before: &RowState, after: &RowState, source: Source<'_>) -> Option<Encoded> {
     let json = |value: Result<Vec<u8>, _>| Bytes::from(value.expect("it can be encoded"));
     let encoded_key = Some(json(serde_json::to_vec(&Key { key })));
     let (op, before, after) = match (before.row(key), after.row(key)) {
+        (_, Some(after)) if source.snapshot == "true" => ("r", None, Some(after)),
         (None, Some(after)) => ("c", None, Some(after)),
         (Some(before), Some(after)) => ("u", Some(before), Some(after)),
         (Some(before), None) => ("d", Some(before), None),

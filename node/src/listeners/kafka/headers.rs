@@ -1,11 +1,11 @@
 //! The headers that the node adds to consumers' records, and what becomes of them when a producer
 //! sends them back. Stream processors and mirrors pass on all headers of what they have read.
 //!
-//! Invariant: a header that a producer has only copied expires nothing, and marks no erasure. The
-//! node adds its stamp after a record's own headers. So the headers before a stamp are copied, and
+//! Invariant: a header that a producer has only copied expires nothing, and marks no erasure and no
+//! snapshot. The node adds its stamp after a record's own headers. So the headers before a stamp are copied, and
 //! those after it are the producer's.
 
-use starling_event::{ERASED_HEADER, ERASED_PUT_HEADER, TTL_HEADER};
+use starling_event::{ERASED_HEADER, ERASED_PUT_HEADER, SNAPSHOT_HEADER, TTL_HEADER};
 use starling_storage::batch::{KEYLESS_HEADER, Record};
 
 /// A name and a value.
@@ -49,5 +49,5 @@ pub(super) fn without_copied<'a>(record: &Record<'a>) -> Vec<Header<'a>> {
 }
 
 fn has_effect(name: &str) -> bool {
-    matches!(name, TTL_HEADER | ERASED_HEADER | ERASED_PUT_HEADER)
+    matches!(name, TTL_HEADER | ERASED_HEADER | ERASED_PUT_HEADER | SNAPSHOT_HEADER)
 }

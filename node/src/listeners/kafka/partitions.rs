@@ -108,7 +108,7 @@ fn trimmable(kafka: &Kafka, name: &str) -> Result<Arc<Keyspace>, Code> {
         (settings.log_retention, settings.log_bytes) == (LogRetention::Forever, None);
     if is_internal(name) {
         Err(Code::InvalidTopic)
-    } else if is_compacted && is_unbounded {
+    } else if settings.has_compacted_log || (is_compacted && is_unbounded) {
         // As in Kafka, a topic without the policy `delete` loses no key.
         Err(Code::PolicyViolation)
     } else {

@@ -208,3 +208,16 @@ async fn a_batch_after_a_gap_is_refused_where_the_numbers_wrap() {
         assert_eq!(codes, [0, 45, 45, 0, 45, 0, 0], "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_value_that_is_published_again_is_a_row_of_a_snapshot() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    create(&mut broker, "a", 1).await;
+    let keyspace = rig.client().await.keyspace("a");
+    broker.produce("a", 0, &batch(None, &[(Some("k"), r#"{"n":1}"#), (None, "no key")])).await;
+    assert_eq!(keyspace.republish().await.unwrap().keys, 1);
+    let copied = keyspace.get("k").await.unwrap().unwrap().attributes;
+    keyspace.put("k", r#"{"n":2}"#).attributes(copied).await.unwrap();
+    let expected = [json!([2, "r", null, { "n": 1 }]), json!([3, "u", { "n": 1 }, { "n": 2 }])];
+    assert_eq!(envelopes(&mut broker, 2).await.0, expected);
+}

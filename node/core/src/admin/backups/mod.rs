@@ -194,6 +194,9 @@ fn restored_spec(
     if spec.enforced != Enforced::default() {
         kernel.require(Features::has_short_retention)?;
     }
+    if spec.has_compacted_log {
+        kernel.require(Features::has_compacted_logs)?;
+    }
     if kernel.cluster.epoch().partitions().count() < spec.log_count() {
         let rule = "the keyspace has more partitions than this ring: restore into a cluster with a greater cluster.partitions";
         return Err(Refusal::KeyspaceSettingsInvalid(rule));

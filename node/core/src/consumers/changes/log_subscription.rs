@@ -74,8 +74,10 @@ pub struct LogPlan {
     pub action: Option<Action>,
     /// Whether to send events that are marked hidden.
     pub hidden: bool,
-    /// Whether to unpack producers' batches into records, and to skip holes.
+    /// Whether to unpack producers' batches into records.
     pub unpacks: bool,
+    /// Whether to send the holes that compaction has left.
+    pub holes: bool,
     /// Whether to send every new watermark.
     pub watermarks: bool,
     /// Whether to stay open at the end of the logs and send new events.
@@ -449,7 +451,7 @@ impl LogSubscription {
             }
             let event = change.event;
             let is_early = event.stamp < part.since && !marks.has(Marks::LATE);
-            let is_wanted = !is_early && (!self.plan.unpacks || !event.is_hole());
+            let is_wanted = !is_early && (self.plan.holes || !event.is_hole());
             if is_wanted && self.plan.wants(&event.key, event.action, marks) {
                 let event_size = event.key.len() + event.payload.len() + EVENT_OVERHEAD;
                 if !wanted.is_empty() && CHANGE_BATCH_BYTES_MAX < size + event_size {

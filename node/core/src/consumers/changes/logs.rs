@@ -234,6 +234,7 @@ impl Subscriptions {
             action: None,
             hidden: true,
             unpacks: false,
+            holes: false,
             watermarks: false,
             follow: true,
             complete_to: Stamp::ZERO,
@@ -293,7 +294,8 @@ impl Subscriptions {
         }
         let partitioning = kernel.cluster.partitioning(&keyspace);
         let partitions = in_order(partitions, partitioning.count())?;
-        let unpacks = keyspace.is_topic() && !wants_stored(&partitions);
+        let holes = wants_stored(&partitions);
+        let unpacks = keyspace.is_topic() && !holes;
         let mut served = Vec::new();
         let mut refused = Vec::new();
         for (partition, from) in partitions {
@@ -332,6 +334,7 @@ impl Subscriptions {
             action,
             hidden,
             unpacks,
+            holes,
             watermarks,
             follow,
             complete_to: if is_read && !follow { now } else { Stamp::ZERO },

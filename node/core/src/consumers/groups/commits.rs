@@ -4,12 +4,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use starling_mutation::{self as mutation, Mutation};
+use starling_storage::KeyspaceId;
 use starling_wire::codec::List;
 use starling_wire::{Condition, GroupOffset, GroupResponse, Response};
 
-use super::requests::get;
 use super::{Groups, Place, Purpose, records};
 use crate::base::types::Client;
+use crate::consumers::state_table::get;
 use crate::runtime::kernel::Kernel;
 
 /// Offsets of a commit that are written at the same time.
@@ -137,7 +138,7 @@ impl Groups {
                         return self.give_up(kernel, group, Some(kernel.node()));
                     }
                     Then::Commit(offsets) => {
-                        self.note(group, offsets);
+                        self.note(kernel, group, offsets);
                         GroupResponse::Done
                     }
                 };
@@ -152,16 +153,25 @@ impl Groups {
     }
 
     /// Notes committed offsets, and removes those of earlier terms.
-    fn note(&mut self, group: &str, offsets: List<GroupOffset>) {
+    fn note(&mut self, kernel: &Kernel, group: &str, offsets: List<GroupOffset>) {
         let known = self.open.get_mut(group).expect("the caller has it");
         let (own, mut replaced) = (known.term, Vec::new());
+        let mut begun = BTreeSet::new();
         for offset in offsets.0 {
+            let first = (offset.keyspace.clone(), 0);
+            let mut same_name = known.offsets.range(first.clone()..=(first.0, u32::MAX));
+            if !same_name.any(|(_, (_, earlier))| earlier.id == offset.id) {
+                begun.insert(KeyspaceId(offset.id));
+            }
             let before = known.offsets.insert(place(&offset), (own, offset));
             replaced.extend(before.filter(|(term, _)| *term < own));
         }
         for (term, offset) in replaced {
             let key = records::offset_key(group, term, &offset);
             self.write(group, Purpose::Unawaited, (key, None), None);
+        }
+        for keyspace in begun {
+            self.survey_start(kernel, group, keyspace);
         }
     }
 }

@@ -4,12 +4,13 @@
 use starling_clock::NodeId;
 use starling_wire::codec::List;
 use starling_wire::{
-    Condition, ErrorCode, GroupRefusal, GroupRequest, GroupResponse, Request, Response, Row,
+    Condition, ErrorCode, GroupRefusal, GroupRequest, GroupResponse, Response, Row,
 };
 
 use super::members::Members;
 use super::records::{self, GROUPS};
 use super::{Asked, Group, Groups, Purpose};
+use crate::consumers::state_table;
 use crate::runtime::kernel::Kernel;
 
 /// Coordinators before this one whose members are looked for.
@@ -44,10 +45,9 @@ impl Groups {
             }
             (Purpose::Read, Response::Error(error)) if error.code == ErrorCode::KeyspaceUnknown => {
                 if known.is_asked_only() {
-                    return self.find_keyspace(group);
+                    return self.ask(group, Purpose::Find, state_table::find());
                 }
-                let settings = records::keyspace();
-                self.ask(group, Purpose::Create, Request::KeyspaceCreate { settings });
+                self.ask(group, Purpose::Create, state_table::create());
             }
             (Purpose::Create, Response::KeyspaceCreated { .. })
             | (Purpose::Find, Response::KeyspaceAltered { .. }) => {

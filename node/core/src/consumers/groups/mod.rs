@@ -11,8 +11,6 @@
 //! - No request is carried out after its limit, so a delayed commit or join cannot undo a later one.
 //! - A coordinator that has lost its term answers nothing but [`GroupRefusal::Moved`].
 //! - A client is told that a group does not exist only if a majority has said so since it asked.
-//! - Groups use the database as any client does: their requests (`Groups::poll_request`) have the
-//!   connection `OWN`, and their answers come back through `Groups::handle_answer`.
 
 mod commits;
 mod election;
@@ -23,6 +21,7 @@ mod members;
 pub mod records;
 mod requests;
 mod serve;
+mod starts;
 mod subscriptions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -30,20 +29,22 @@ use std::collections::{BTreeMap, VecDeque};
 use starling_clock::NodeId;
 use starling_wire::codec::{List, Text};
 use starling_wire::{
-    ErrorCode, GROUP_SIZE_MAX, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Header,
-    Request, Response, WireError,
+    ErrorCode, GROUP_SIZE_MAX, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Response,
+    WireError,
 };
 
 use crate::base::error::Refusal;
 use crate::base::types::{Client, ConnectionId, Instant, OWN};
 use crate::clock::instant::earlier;
 use crate::clock::limit::Limit;
+use crate::consumers::state_table::{self, StateTable};
 use crate::runtime::kernel::Kernel;
 use commits::Check;
 pub(crate) use election::coordinator;
 use expiry::Sweep;
 use members::{Members, OVERHEAD};
 use records::NO_OFFSET;
+use starts::Starts;
 pub use subscriptions::CONSUMER;
 
 /// Most groups that a node coordinates.
@@ -57,7 +58,7 @@ const WAITING_MAX: usize = 2 * members::MEMBERS_MAX;
 
 /// What a request of the node's own is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Purpose {
+pub(crate) enum Purpose {
     /// Creating the keyspace of groups.
     Create,
     /// Asking a majority whether that keyspace exists.
@@ -76,6 +77,8 @@ enum Purpose {
     Unawaited,
     /// Listing all groups.
     List(Client),
+    /// Reading where the logs began when the group started.
+    Start(Client),
     /// Taking the name of a deleted group from its term.
     Forget(Client),
     /// Listing all groups, to find those that have expired.
@@ -176,21 +179,20 @@ fn size_of(request: &GroupRequest) -> usize {
         | GroupRequest::Offsets
         | GroupRequest::Describe
         | GroupRequest::Delete
+        | GroupRequest::Start { .. }
         | GroupRequest::List => 0,
     }
 }
 
 /// The consumer groups that this node coordinates.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Groups {
     open: BTreeMap<String, Group>,
     /// At least as many bytes as all groups take up, about.
     held: usize,
-    asked: BTreeMap<u64, (String, Purpose)>,
-    requests: VecDeque<(u64, Header, Request)>,
-    /// The id of the node's own requests, as a client.
-    client: u64,
-    last: u64,
+    /// The requests for stored state, each with its group.
+    pub(crate) table: StateTable<(String, Purpose)>,
+    starts: Starts,
     /// When a member may fall silent; it may be later.
     wake_at: Option<Instant>,
     /// Groups that were found so far for clients who want all.
@@ -200,23 +202,21 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { client: seed.max(1), sweep: Sweep::new(), ..Self::default() }
+        Self {
+            open: BTreeMap::new(),
+            held: 0,
+            table: StateTable::new(OWN, seed),
+            starts: Starts::default(),
+            wake_at: None,
+            listed: BTreeMap::new(),
+            sweep: Sweep::new(),
+        }
     }
 
     /// The offsets of each group that is coordinated here.
     pub(crate) fn offsets(&self) -> impl Iterator<Item = (&str, &GroupOffset)> {
         let open = self.open.iter().filter(|(_, group)| group.is_ready);
         open.flat_map(|(name, group)| group.committed().map(move |offset| (name.as_str(), offset)))
-    }
-
-    pub(crate) fn has_requests(&self) -> bool {
-        !self.requests.is_empty()
-    }
-
-    /// The next request that the node makes itself.
-    pub(crate) fn poll_request(&mut self) -> Option<(Client, Header, Request)> {
-        let (id, header, request) = self.requests.pop_front()?;
-        Some((Client::new(OWN, id), header, request))
     }
 
     /// A client's request.
@@ -234,6 +234,11 @@ impl Groups {
         }
         if !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
             return Err(Refusal::OutOfBounds("the name of a group has 1 to 255 bytes"));
+        }
+        if let GroupRequest::Start { keyspace } = *request {
+            let key = records::start_key(group, keyspace);
+            self.ask(group, Purpose::Start(client), state_table::get(key));
+            return Ok(());
         }
         if matches!(request, GroupRequest::Join { protocols, .. } if PROTOCOLS_MAX < protocols.len())
         {
@@ -255,7 +260,7 @@ impl Groups {
             if !self.has_room() {
                 return Err(Refusal::OutOfBounds("the node coordinates too many groups"));
             }
-            let opened = self.last;
+            let opened = self.table.last();
             let waiting = VecDeque::from([asked]);
             self.open.insert(group.to_owned(), Group { opened, waiting, ..Group::default() });
             self.read_term(group);
@@ -302,9 +307,10 @@ impl Groups {
 
     /// A request of the node's own was answered.
     pub(crate) fn handle_answer(&mut self, kernel: &mut Kernel, id: u64, response: Response) {
-        let (group, purpose) = self.asked.remove(&id).expect("it was asked, and is answered once");
+        let (group, purpose) = self.table.answered(id);
         match purpose {
             Purpose::List(client) => return self.handle_listed(kernel, client, response),
+            Purpose::Start(client) => return kernel.answer(client, starts::answer(response)),
             Purpose::SweepList => return self.handle_sweep_list(kernel, response),
             Purpose::SweepDescribe => return self.handle_sweep_described(kernel, &group),
             Purpose::SweepDelete => return self.sweep_next(kernel),

@@ -5,24 +5,26 @@
 //! | `term/` + group | the term (8 bytes), the group, or nothing after it was deleted | conditionally: each coordinator raises it |
 //! | `offset/` + hash of the group (16 digits) + `/` + hash of partition and keyspace (16 digits) + `/` + term (16 digits) | term (8), partition (4), offset (8), id of the keyspace (8), then group, keyspace and note | plainly, by the coordinator of that term |
 //! | `members/` + group + `/` + term (16 digits) | the last generation, in the encoding of messages | plainly, by the coordinator of that term |
+//! | `start/` + hash of the group (16 digits) + `/` + id of the keyspace (16 digits) | for each partition, the time of its oldest event when the group started (8) | plainly, after the first commit |
 //!
 //! Numbers are little-endian in values, and hexadecimal in keys. Texts follow their length (4
 //! bytes).
 //!
 //! Invariants:
 //!
-//! - Coordinators never write the same key, except that of the term. Of several offsets, the one of
+//! - Coordinators never write the same key, except those of the term and the start. Of several offsets, the one of
 //!   the greatest term holds.
 
 use bytes::Bytes;
 use starling_event::{Attributes, Reader};
 use starling_wire::codec::{self, Text};
-use starling_wire::{GroupOffset, KeyspaceSettings, Row, Version};
+use starling_wire::{GroupOffset, Row, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::members::Generation;
 use crate::base::fields::Writer;
 
+pub use crate::consumers::state_table::keyspace;
 pub use crate::keyspaces::GROUPS;
 
 /// The offset of a partition whose commit was taken back, as Kafka's clients do with -1.
@@ -30,12 +32,6 @@ pub const NO_OFFSET: u64 = u64::MAX;
 
 /// The header of stored members that says when their group was last used.
 const USED_HEADER: &str = "used";
-
-/// The settings of that keyspace. Only the newest offsets count.
-pub fn keyspace() -> KeyspaceSettings {
-    let history_versions_max = Some(1);
-    KeyspaceSettings { name: GROUPS.into(), history_versions_max, ..KeyspaceSettings::default() }
-}
 
 /// The key of a group's term.
 pub fn term_key(group: &str) -> Bytes {
@@ -45,6 +41,21 @@ pub fn term_key(group: &str) -> Bytes {
 /// The key of the settings that a keyspace has only as a topic of Kafka's protocol.
 pub fn topic_key(keyspace: u64) -> Bytes {
     format!("topic/{keyspace:016x}").into()
+}
+
+/// The key of the record of where a keyspace's logs began when the group started.
+pub(super) fn start_key(group: &str, keyspace: u64) -> Bytes {
+    format!("start/{:016x}/{keyspace:016x}", xxh3_64(group.as_bytes())).into()
+}
+
+/// The value of that record: the time of each partition's oldest event.
+pub(super) fn encode_start(oldest_ms: &[u64]) -> Bytes {
+    oldest_ms.iter().flat_map(|ms| ms.to_le_bytes()).collect()
+}
+
+/// Reverses [`encode_start`].
+pub(super) fn decode_start(value: &[u8]) -> Vec<u64> {
+    value.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect()
 }
 
 /// The value of a term.
@@ -170,6 +181,7 @@ mod tests {
             offset_key("mail", 2, &offset),
             members_key("mail", 2),
             topic_key(258),
+            start_key("mail", 258),
         ];
         assert_eq!(page::names("`_groups`", 1), keys);
         let source = page::source("consumers/groups/records.rs");

@@ -1,16 +1,16 @@
 //! Carries out the requests of clients, once this node coordinates their group.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, GroupResponse, RequestId, Response};
+use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Response};
 
 use super::commits::Then;
 use super::instances::Arrival;
 use super::members::Join;
-use super::requests::write;
-use super::{Asked, Groups, Purpose, records, refuse};
+use super::{Asked, Group, Groups, Purpose, records, refuse};
 use crate::clock::instant::earlier;
+use crate::consumers::state_table::write;
 use crate::runtime::kernel::Kernel;
 
 /// Shortest and longest session of a member, and longest time to join again, in milliseconds.
@@ -28,8 +28,8 @@ impl Groups {
             return kernel.refuse(client, refusal);
         }
         let now = kernel.now.mono;
-        self.last += 1;
-        let number = self.last;
+        let id = self.table.draw_id();
+        let number = id.sequence;
         // An earlier request may have ended it.
         let Some(known) = self.open.get_mut(group) else {
             return refuse(kernel, client, GroupRefusal::Moved(None));
@@ -37,8 +37,7 @@ impl Groups {
         if is_use(&request) {
             known.note_used(kernel);
         }
-        let drawn = RequestId { client: self.client, sequence: number }.hash();
-        let arrival = Arrival { order: (known.term, number), drawn };
+        let arrival = Arrival { order: (known.term, number), drawn: id.hash() };
         let members = &mut known.members;
         let done = match request {
             GroupRequest::Introduce { client: name, session_ms } => {
@@ -75,13 +74,11 @@ impl Groups {
                 self.check(group, number, client, VecDeque::new(), Then::Tell);
                 None
             }
-            GroupRequest::List => unreachable!("not a request about one group"),
+            GroupRequest::List | GroupRequest::Start { .. } => unreachable!("any node answers it"),
             GroupRequest::Describe => Some(Ok(members.described())),
             GroupRequest::Delete if !members.is_empty() => Some(Err(GroupRefusal::NotEmpty)),
             GroupRequest::Delete => {
-                let offsets = known.offsets.values();
-                let keys = offsets.map(|(term, it)| (records::offset_key(group, *term, it), None));
-                let keys = keys.collect();
+                let keys = known.stored_keys(group, kernel.features().has_group_starts());
                 self.check(group, number, client, keys, Then::Delete);
                 None
             }
@@ -106,6 +103,17 @@ impl Groups {
             let value = Some(records::encode_members(&generation));
             self.ask(group, Purpose::Unawaited, write(key, value, attributes, None));
         }
+    }
+}
+
+impl Group {
+    /// The deletes of the group's offsets, and of the records of where it started.
+    fn stored_keys(&self, name: &str, has_starts: bool) -> VecDeque<(Bytes, Option<Bytes>)> {
+        let offsets = self.offsets.values();
+        let keyspaces: BTreeSet<u64> = offsets.clone().map(|(_, it)| it.id).collect();
+        let starts = keyspaces.into_iter().filter(|_| has_starts);
+        let keys = offsets.map(|(term, it)| records::offset_key(name, *term, it));
+        keys.chain(starts.map(|id| records::start_key(name, id))).map(|key| (key, None)).collect()
     }
 }
 

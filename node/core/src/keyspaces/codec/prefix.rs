@@ -5,7 +5,7 @@
 //! | field | size | meaning |
 //! |---|---|---|
 //! | version | 1 | 3 |
-//! | flags | 1 | bit 0: a topic, bit 1: with a key index, bit 2: compacted. From data format 4 on, see [`Enforced`]: bit 3: age, bit 4: size, bit 5: deadline |
+//! | flags | 1 | bit 0: a topic, bit 1: with a key index, bit 2: compacted. From data format 4 on, see [`Enforced`]: bit 3: age, bit 4: size, bit 5: deadline. From data format 5 on, bit 6: a compacted log outside topics |
 //! | separator | 1 | or 0 |
 //! | partitions | 8, if bit 0 | how many it has (4), and began with (4) |
 //! | lag | 8, if bit 2 | milliseconds before a record is compacted away |
@@ -26,6 +26,7 @@ const COMPACTED: u8 = 4;
 const AGE: u8 = 8;
 const BYTES: u8 = 16;
 const DEADLINE: u8 = 32;
+const COMPACTED_LOG: u8 = 64;
 
 /// The most that the fields of all keyspaces take, in bytes.
 pub(super) const fn all_size_max(keyspaces: usize) -> usize {
@@ -35,8 +36,9 @@ pub(super) const fn all_size_max(keyspaces: usize) -> usize {
 impl KeyspaceSpec {
     /// Encodes all but the time to live, which is stored apart.
     pub fn encode(&self, starts: &Starts) -> Vec<u8> {
-        let Self { kind, enforced, .. } = *self;
-        if kind == Kind::PLAIN && starts.is_empty() && enforced == Enforced::default() {
+        let Self { kind, enforced, has_compacted_log, .. } = *self;
+        let is_plain = kind == Kind::PLAIN && !has_compacted_log;
+        if is_plain && starts.is_empty() && enforced == Enforced::default() {
             return settings::encode(self);
         }
         let (lag_ms, deadline_ms) = (kind.compaction_lag_ms(), enforced.compaction_lag_ms_max);
@@ -45,7 +47,8 @@ impl KeyspaceSpec {
             | flag(lag_ms.is_some(), COMPACTED)
             | flag(enforced.age, AGE)
             | flag(enforced.bytes, BYTES)
-            | flag(deadline_ms.is_some(), DEADLINE);
+            | flag(deadline_ms.is_some(), DEADLINE)
+            | flag(has_compacted_log, COMPACTED_LOG);
         let mut out = Writer::default();
         out.u8(VERSION).u8(flags).u8(kind.separator().unwrap_or(0));
         if let Kind::Topic { first_partitions, .. } = kind {
@@ -60,7 +63,7 @@ impl KeyspaceSpec {
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<(Self, Starts)> {
-        let [VERSION, flags @ 0..64, separator, rest @ ..] = bytes else {
+        let [VERSION, flags @ 0..128, separator, rest @ ..] = bytes else {
             return Some((settings::decode(bytes)?, Starts::new()));
         };
         let (mut from, separator) = (Reader(rest), Some(*separator).filter(|it| *it != 0));
@@ -83,7 +86,9 @@ impl KeyspaceSpec {
         let starts: Starts = from.list(|from| Ok((from.u32()?, from.u64()?))).ok()?;
         let plain = settings::decode(from.0)?;
         let logs = plain.partitions;
-        let spec = Self { kind, enforced, partitions: partitions.unwrap_or(logs), ..plain };
+        let partitions = partitions.unwrap_or(logs);
+        let has_compacted_log = flags & COMPACTED_LOG != 0;
+        let spec = Self { kind, enforced, partitions, has_compacted_log, ..plain };
         let fits = spec.log_count() == logs && starts.keys().all(|partition| *partition < logs);
         (fits && spec.check_kind().is_ok()).then_some((spec, starts))
     }

@@ -21,6 +21,7 @@ fn sample_settings() -> KeyspaceSpec {
         conditional_only: false,
         log_retention: LogRetention::AgeMs(3_600_000),
         log_bytes: Some(1 << 30),
+        has_compacted_log: false,
         kind: Kind::PLAIN,
         enforced: Enforced::default(),
         ttl_ms: None,
@@ -100,8 +101,10 @@ fn the_page_has_the_prefix_of_settings() {
     let spec = KeyspaceSpec { kind, partitions: 12, enforced, ..sample_settings() };
     let bytes = spec.encode(&[(2, 70)].into());
     page::check(&["Settings prefix", "Settings"], &bytes);
+    let table = KeyspaceSpec { has_compacted_log: true, log_bytes: None, ..sample_settings() };
+    let table = table.encode(&BTreeMap::new());
     page::check_flags("Settings prefix", "flags", |flags| {
-        KeyspaceSpec::decode(&changed(&bytes, 1, &[flags])).is_some()
+        [&bytes, &table].iter().any(|it| KeyspaceSpec::decode(&changed(it, 1, &[flags])).is_some())
     });
 }
 

@@ -1,7 +1,9 @@
 //! Converts keyspaces to and from the clients' protocol, which splits a [`KeyspaceSpec`] into
-//! settings, a layout and a time to live.
+//! settings, a layout and options.
 
-use starling_wire::{KeyspaceSettings, KeyspaceStage, KeyspaceState, Layout, Request, Topic};
+use starling_wire::{
+    KeyspaceOption, KeyspaceSettings, KeyspaceStage, KeyspaceState, Layout, Request, Topic,
+};
 
 use crate::base::error::Refusal;
 use crate::keyspaces::settings::{check_separator, require};
@@ -35,6 +37,7 @@ impl KeyspaceSpec {
             history_age_ms_max: settings.history_age_ms_max,
             log_retention: settings.log_retention,
             log_bytes: settings.log_bytes,
+            has_compacted_log: false,
             enforced: Enforced::default(),
             ttl_ms,
         }
@@ -66,6 +69,9 @@ impl KeyspaceSpec {
     pub fn to_request(&self) -> Request {
         let (settings, layout) = (self.to_settings(), self.to_layout());
         match self.ttl_ms {
+            _ if self.has_compacted_log => {
+                Request::KeyspaceDefine { settings, layout, options: self.to_options().into() }
+            }
             Some(ttl_ms) => Request::KeyspaceCreateExpiring { settings, layout, ttl_ms },
             None if self.kind == Kind::PLAIN => Request::KeyspaceCreate { settings },
             None => Request::KeyspaceCreateWith { settings, layout },
@@ -87,6 +93,11 @@ impl KeyspaceSpec {
             log_retention: self.log_retention,
             log_bytes: self.log_bytes,
         }
+    }
+
+    /// Its options that do not have their defaults.
+    pub fn to_options(&self) -> Vec<KeyspaceOption> {
+        KeyspaceOption::list(self.ttl_ms, self.has_compacted_log)
     }
 
     /// Its kind, as the protocol has it.

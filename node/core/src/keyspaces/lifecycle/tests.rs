@@ -66,7 +66,7 @@ fn a_dropped_keyspace_frees_its_name_and_comes_back_until_it_is_purged() {
     let old = rig.create("a");
     assert!(matches!(rig.step("a", old, LifecycleStep::Purge), Err(Refusal::Lifecycle(_))));
     rig.hide("a").unwrap();
-    assert!(rig.id("a").is_none() && rig.0.retentions(64).contains_key(&old));
+    assert!(rig.id("a").is_none() && rig.0.retentions(64, 1).contains_key(&old));
     let new = rig.create("a");
     assert!(matches!(rig.step("a", old, LifecycleStep::Undrop), Err(Refusal::NameTaken { .. })));
     rig.hide("a").unwrap();
@@ -80,7 +80,7 @@ fn a_dropped_keyspace_frees_its_name_and_comes_back_until_it_is_purged() {
         rig.step("a", new, LifecycleStep::Purge).unwrap();
     }
     assert_eq!(rig.id("a"), Some(old));
-    assert!(!rig.0.retentions(64).contains_key(&new));
+    assert!(!rig.0.retentions(64, 1).contains_key(&new));
     assert_eq!(rig.step("a", new, LifecycleStep::Undrop), Err(Refusal::KeyspaceDropped));
 }
 

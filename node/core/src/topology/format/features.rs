@@ -140,6 +140,11 @@ impl Features {
         5 <= self.format
     }
 
+    /// A restored keyspace can inherit the erasures of another one, instead of getting copies.
+    pub const fn has_inherited_erasures(self) -> bool {
+        5 <= self.format
+    }
+
     /// The cluster can store that it requires logins.
     pub const fn has_login_requirement(self) -> bool {
         5 <= self.format
@@ -147,6 +152,16 @@ impl Features {
 
     /// Clients' writes to a topic go to the partition that has their key's records.
     pub const fn has_placed_writes(self) -> bool {
+        5 <= self.format
+    }
+
+    /// A keyspace that is no topic can have a compacted log.
+    pub const fn has_compacted_logs(self) -> bool {
+        5 <= self.format
+    }
+
+    /// A consumer group records where the logs began when it started.
+    pub const fn has_group_starts(self) -> bool {
         5 <= self.format
     }
 

@@ -83,17 +83,21 @@ pub(super) async fn show(
     let client = data.client().await?;
     let _turn = data.0.pages.acquire().await.expect("never closed");
     let described = groups::describe(&client, &name, &|keyspace| data.may_read(keyspace)).await?;
-    let Description { info, progress } = described.ok_or_else(|| unknown(&name))?;
+    let Description { info, progress, missed } = described.ok_or_else(|| unknown(&name))?;
     let members = info.members.iter().map(|it| {
         let instance = it.instance.as_ref().map(|instance| instance.as_str());
         json!({ "member": it.member.as_str(), "client": it.client.as_str(), "instance": instance })
     });
-    data.json(json!({
+    let mut shown = json!({
         "group": name,
         "state": state_name(info.state),
         "members": members.collect::<Value>(),
         "partitions": progress,
-    }))
+    });
+    if !missed.is_empty() {
+        shown["missed"] = json!(missed);
+    }
+    data.json(shown)
 }
 
 fn unknown(name: &str) -> Problem {

@@ -13,8 +13,9 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use starling_client::{ClientError, KeyspaceDefinition, KeyspaceSetting, LogRetention};
-use starling_core::keyspaces::{DEFAULT_PARTITIONS, KeyspaceSpec, Kind, default_replication};
+use starling_client::{Client, ClientError, KeyspaceDefinition, KeyspaceSetting, LogRetention};
+use starling_core::Refusal;
+use starling_core::keyspaces::{DEFAULT_PARTITIONS, KeyspaceSpec, default_replication};
 use starling_wire::{Layout, Topic};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -96,7 +97,8 @@ pub(super) async fn set(
     let before = match &known {
         Some((_, it)) => {
             let ttl_ms = it.ttl().map(json::milliseconds);
-            KeyspaceSpec::from_wire(it.settings().clone(), it.layout(), ttl_ms)
+            let spec = KeyspaceSpec::from_wire(it.settings().clone(), it.layout(), ttl_ms);
+            KeyspaceSpec { has_compacted_log: it.has_compacted_log() && !it.is_topic(), ..spec }
         }
         None => KeyspaceSpec {
             replication: default_replication(client.nodes().len()),
@@ -104,7 +106,7 @@ pub(super) async fn set(
             ..KeyspaceSpec::named(keyspace.name())
         },
     };
-    let (mut spec, mut kind) = (before.clone(), KindFields::of(before.kind));
+    let (mut spec, mut kind) = (before.clone(), KindFields::of(&before));
     let named = ["log_age_ms", "log_bytes"].map(|name| changes.contains_key(name));
     for (name, value) in changes {
         let wrong = |problem| Problem::malformed(format!("{name}: {problem}"));
@@ -112,7 +114,7 @@ pub(super) async fn set(
     }
     let ttl = spec.ttl_ms.map(Duration::from_millis);
     if known.is_none() {
-        if kind.is_compacted && named == [false; 2] {
+        if kind.is_topic && kind.is_compacted && named == [false; 2] {
             spec.log_retention = LogRetention::Forever;
         }
         let wanted = kind.define(&spec)?.with_ttl(ttl);
@@ -121,23 +123,50 @@ pub(super) async fn set(
         let created = client.keyspace_definition(keyspace.name()).await.ok().flatten();
         return data.json(json::keyspace(&created.map_or(wanted, |(_, created)| created)));
     }
-    if (KindFields::of(before.kind), before.partitions, before.conditional_only)
+    let mut unchanged = KindFields::of(&before);
+    if !unchanged.is_topic {
+        unchanged.is_compacted = kind.is_compacted;
+        spec.has_compacted_log = kind.is_compacted;
+    }
+    if (unchanged, before.partitions, before.conditional_only)
         != (kind, spec.partitions, spec.conditional_only)
     {
-        let detail = "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, compacted and key_separator";
+        let detail = "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, key_separator, and compacted of a topic";
         return Err(Problem::new(StatusCode::CONFLICT, "KeyspaceExists", detail));
     }
-    if spec.ttl_ms != before.ttl_ms {
-        // What would be refused changes nothing.
-        before.check_ttl(spec.ttl_ms).map_err(|refusal| ClientError::Refused(refusal.into()))?;
+    data.json(json::keyspace(&alter(&client, &before, &spec, named).await?))
+}
+
+/// Gives a keyspace the `wanted` settings. `named` tells which bounds of its log the request names.
+async fn alter(
+    client: &Client,
+    before: &KeyspaceSpec,
+    wanted: &KeyspaceSpec,
+    named: [bool; 2],
+) -> Result<KeyspaceDefinition, Problem> {
+    let name = before.name.as_str();
+    let ttl = wanted.ttl_ms.map(Duration::from_millis);
+    // What would be refused changes nothing.
+    let refused = |refusal: Refusal| ClientError::Refused(refusal.into());
+    wanted.check_compaction().map_err(refused)?;
+    if wanted.ttl_ms != before.ttl_ms {
+        before.check_ttl(wanted.ttl_ms).map_err(refused)?;
     }
-    let settings =
-        client.alter_keyspace(keyspace.name(), alterations(&before, &spec, named)).await?;
-    if spec.ttl_ms != before.ttl_ms {
-        client.set_keyspace_ttl(keyspace.name(), ttl).await?;
+    // A size cannot be set while the log is compacted, and a shorter age must not take keys first.
+    let is_switched = wanted.has_compacted_log != before.has_compacted_log;
+    let switches_first = is_switched && before.log_bytes.is_none();
+    if switches_first {
+        client.set_keyspace_compaction(name, wanted.has_compacted_log).await?;
+    }
+    let settings = client.alter_keyspace(name, alterations(before, wanted, named)).await?;
+    if is_switched && !switches_first {
+        client.set_keyspace_compaction(name, wanted.has_compacted_log).await?;
+    }
+    if wanted.ttl_ms != before.ttl_ms {
+        client.set_keyspace_ttl(name, ttl).await?;
     }
     let altered = KeyspaceDefinition::with_layout(settings, before.to_layout()).with_ttl(ttl);
-    data.json(json::keyspace(&altered))
+    Ok(if wanted.has_compacted_log { altered.with_compacted_log() } else { altered })
 }
 
 /// What gives a keyspace these settings.
@@ -166,7 +195,7 @@ fn alterations(
     changes
 }
 
-/// The fields of a request that choose a [`Kind`]. They may contradict each other.
+/// The fields of a request that choose the kind of a keyspace. They may contradict each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct KindFields {
     separator: Option<u8>,
@@ -176,25 +205,30 @@ struct KindFields {
 }
 
 impl KindFields {
-    fn of(kind: Kind) -> Self {
+    fn of(spec: &KeyspaceSpec) -> Self {
+        let kind = spec.kind;
         Self {
             separator: kind.separator(),
             is_topic: kind.is_topic(),
             has_key_index: kind.has_key_index(),
-            is_compacted: kind.compaction_lag_ms().is_some(),
+            is_compacted: kind.compaction_lag_ms().is_some() || spec.has_compacted_log,
         }
     }
 
     fn define(self, spec: &KeyspaceSpec) -> Result<KeyspaceDefinition, Problem> {
         let Self { separator, is_topic, has_key_index, is_compacted } = self;
-        if !is_topic && (is_compacted || !has_key_index) {
-            return Err(Problem::malformed("only a topic can be compacted, or lack a key index"));
+        if !is_topic && !has_key_index {
+            return Err(Problem::malformed("only a topic can lack a key index"));
         }
         let compaction_lag_ms = is_compacted.then_some(0);
         let topic = Topic { has_key_index, compaction_lag_ms, ..Topic::new(spec.partitions) };
         let layout = Layout { separator, topic: is_topic.then_some(topic) };
         let keyspace = KeyspaceDefinition::with_layout(spec.to_settings(), layout);
-        Ok(if is_topic { keyspace.topic() } else { keyspace })
+        Ok(match (is_topic, is_compacted) {
+            (true, _) => keyspace.topic(),
+            (false, true) => keyspace.with_compacted_log(),
+            (false, false) => keyspace,
+        })
     }
 }
 

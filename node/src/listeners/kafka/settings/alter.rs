@@ -8,11 +8,12 @@
 use std::collections::BTreeSet;
 
 use starling_core::Keyspace;
-use starling_wire::{KeyspaceSetting, KeyspaceStep, Level, Request};
+use starling_wire::{KeyspaceOption, KeyspaceSetting, KeyspaceStep, Level, Request};
 
 use super::catalog::{
     self, COMPACTION_LAG, Kind, POLICY, RETENTION_BYTES, RETENTION_MS, invalid, items,
 };
+use super::retention::has_policy;
 use super::{
     BROKER, Kept, Own, Retention, TOPIC, check, check_ttl, compaction_lag_ms, log_ignored, own_of,
     parse, to_keep, ttl_ms,
@@ -157,7 +158,15 @@ async fn edit_topic(
         if replaced.inspect_err(|_| record(audit::Outcome::UNKNOWN))? {
             record(audit::Outcome::OK);
             log_ignored(name, &own, spec.kind);
-            alter_keyspace(kafka, &keyspace, edit, Retention::of_topic(&own, spec.kind)).await?;
+            let stays_compacted = spec.has_compacted_log && !has_policy(&own, "delete");
+            if spec.has_compacted_log && !stays_compacted {
+                let off = KeyspaceStep::Set(KeyspaceOption::compacted_log(false));
+                step(kafka, &keyspace, off).await?;
+            }
+            if !stays_compacted {
+                alter_keyspace(kafka, &keyspace, edit, Retention::of_topic(&own, spec.kind))
+                    .await?;
+            }
             if keyspace.is_topic() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
                 step(kafka, &keyspace, KeyspaceStep::Compact(compaction_lag_ms(&own))).await?;
             }

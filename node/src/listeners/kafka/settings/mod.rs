@@ -170,7 +170,9 @@ fn ignored(setting: &Setting, own: &Own, kind: Kind) -> Option<&'static str> {
         POLICY if has_policy(own, "delete") => {
             Some("this keyspace is no topic, so only retention removes records")
         }
-        POLICY => Some("this keyspace is no topic, so all records are kept forever"),
+        POLICY => Some(
+            "this keyspace is no topic, so all records are kept forever, unless it has --compact",
+        ),
         COMPACTION_LAG | COMPACTION_LAG_MAX if !kind.is_topic() => {
             Some("only topics are compacted")
         }

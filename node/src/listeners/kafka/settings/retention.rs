@@ -1,7 +1,8 @@
 //! The settings that say how long a topic is kept as those of its keyspace, and back.
 //!
-//! A keyspace that is not a topic is never compacted. Kafka Connect insists that its topics say
-//! `cleanup.policy=compact`, so that is what such a keyspace's log without any bound is called.
+//! Kafka's clients cannot turn on the compaction of a keyspace that is not a topic. Kafka Connect
+//! insists that its topics say `cleanup.policy=compact`, so that is also what such a keyspace's log
+//! without any bound is called.
 
 use starling_core::keyspaces::{KeyspaceSpec, Kind};
 use starling_wire::LogRetention;
@@ -30,6 +31,9 @@ pub(super) fn has_policy(own: &Own, policy: &str) -> bool {
 
 impl Retention {
     pub(super) fn of_keyspace(spec: &KeyspaceSpec) -> Self {
+        if spec.has_compacted_log {
+            return Self { age: LogRetention::Forever, bytes: None, is_compacted: None };
+        }
         let is_compacted = spec.kind.is_topic().then(|| spec.kind.compaction_lag_ms().is_some());
         Self { age: spec.log_retention, bytes: spec.log_bytes, is_compacted }
     }

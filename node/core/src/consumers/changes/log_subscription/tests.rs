@@ -97,6 +97,7 @@ fn plan(from: &[LogFrom], follow: bool) -> LogPlan {
     let partitions = (0..).zip(from).map(|(at, &from)| (at, 10 * (at + 1), from));
     LogPlan {
         unpacks: false,
+        holes: false,
         keyspace: KEYSPACE,
         partitions: partitions.collect(),
         refused: Vec::new(),

@@ -1,0 +1,142 @@
+//! [`Republish`]: writes the current values of a keyspace again, so that its log has every key.
+//!
+//! Invariant: a value is written only on condition that it is still the key's newest version. A key
+//! that has changed meanwhile needs nothing, because that change is in the log.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_wire::{
+    Action, ErrorCode, KEYLESS_HEADER, KeyspaceSettings, Level, SNAPSHOT_HEADER, TTL_HEADER,
+};
+use tokio::task::JoinSet;
+
+use super::{Boxed, Handle, Scan, Write, refuse};
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::event::{EventInfo, Row};
+
+/// The number of values that are read at a time, and then written concurrently.
+const PAGE_ROWS: u32 = 256;
+
+/// A request to publish the current value of every key again. Await it to send it.
+///
+/// Each key gets a new version with the same value, headers and time of expiry, and with the header
+/// `starling.snapshot`. Other programs can keep writing at QUORUM or above. After an error, run it
+/// again.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is published until it is awaited"]
+pub struct Republish {
+    keyspace: Handle,
+    prefix: Bytes,
+}
+
+/// The result of a [`Republish`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Republished {
+    /// How many keys were published again.
+    pub keys: u64,
+    /// How many keys were changed or expired in the meantime. The log has those changes.
+    pub skipped: u64,
+    /// How many keys were not published, because a conditional write holds at most 1 MiB.
+    pub too_large: u64,
+}
+
+impl Republish {
+    pub(crate) fn new(keyspace: Handle) -> Self {
+        Self { keyspace, prefix: Bytes::new() }
+    }
+
+    /// Publishes only the keys with this prefix.
+    pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
+        self.prefix = prefix.into();
+        self
+    }
+
+    async fn send(self) -> Result<Republished, ClientError> {
+        let name = self.keyspace.name.as_str();
+        let client = Client { inner: self.keyspace.client.clone() };
+        let Some((_, definition)) = client.keyspace_definition(name).await? else {
+            return refuse(ErrorCode::KeyspaceUnknown, format!("no such keyspace: {name:?}"));
+        };
+        check(definition.settings())?;
+        let has_default_ttl = definition.ttl().is_some();
+        let scan = Scan::new(self.keyspace.clone(), self.prefix.clone());
+        let mut pages = scan.level(Level::Quorum).page_size(PAGE_ROWS).pages();
+        let mut done = Republished::default();
+        while let Some(rows) = pages.next_with_info().await? {
+            let mut writes = JoinSet::new();
+            for (row, info) in rows {
+                // The key of such a record was made up by the node, and no sink keeps it.
+                if row.version.attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER) {
+                    continue;
+                }
+                writes.spawn(self.write(row, &info, has_default_ttl).send());
+            }
+            for result in writes.join_all().await {
+                match result {
+                    Ok(_) => done.keys += 1,
+                    Err(ClientError::Conflict { .. }) => done.skipped += 1,
+                    Err(error) if is_too_large(&error) => done.too_large += 1,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(done)
+    }
+
+    fn write(&self, Row { key, version }: Row, info: &EventInfo, has_default_ttl: bool) -> Write {
+        let mut attributes = version.attributes;
+        attributes.headers.retain(|(name, _)| name != SNAPSHOT_HEADER && name != TTL_HEADER);
+        let write = Write::new(self.keyspace.clone(), key, Action::Put, version.payload)
+            .attributes(attributes)
+            .header(SNAPSHOT_HEADER, version.stamp.to_string())
+            .if_version(version.stamp);
+        match info.time_left {
+            Some(left) => write.ttl(left.max(Duration::from_millis(1))),
+            None if has_default_ttl => write.forever(),
+            None => write,
+        }
+    }
+}
+
+/// Refuses the keyspaces in which a new version of each key would do harm.
+fn check(settings: &KeyspaceSettings) -> Result<(), ClientError> {
+    if settings.conditional_only {
+        return refuse(
+            ErrorCode::ConditionalOnly,
+            "this would add an event to every key of an event store: start its consumers from a snapshot instead",
+        );
+    }
+    let confirmed_by = match settings.write_level {
+        Level::Quorum | Level::All => settings.replication,
+        Level::Count(count) => count,
+        Level::Two => 2,
+        Level::One => 1,
+        Level::Any => 0,
+    };
+    if confirmed_by <= settings.replication / 2 {
+        return refuse(
+            ErrorCode::KeyspaceSettingsInvalid,
+            "an old value could overwrite a write that only a minority of the replicas has: raise the keyspace's write level to quorum first",
+        );
+    }
+    Ok(())
+}
+
+/// Nothing else about a value that a node has stored can be out of bounds.
+fn is_too_large(error: &ClientError) -> bool {
+    let code = if let ClientError::Refused(refusal) = error { Some(refusal.code) } else { None };
+    matches!(code, Some(ErrorCode::OutOfBounds | ErrorCode::PayloadTooLarge))
+}
+
+impl IntoFuture for Republish {
+    type Output = Result<Republished, ClientError>;
+    type IntoFuture = Boxed<Republished>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}

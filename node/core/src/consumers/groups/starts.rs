@@ -1,0 +1,100 @@
+//! Records where a keyspace's logs began when a group first committed there. Values that are older
+//! than that have never reached the group, and `groups describe` says so.
+//!
+//! The record is only for operators. So one attempt is made, and a failure leaves no record.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use starling_storage::{KeyspaceId, LogAnswer, LogId, LogRequest};
+use starling_wire::{ErrorCode, GroupResponse, Response};
+
+use super::{Groups, Purpose, records};
+use crate::logs::log_link::{Answered, Ask};
+use crate::runtime::kernel::Kernel;
+
+/// The surveys of logs that are under way, by keyspace.
+#[derive(Debug, Default)]
+pub(super) struct Starts {
+    surveys: BTreeMap<KeyspaceId, Survey>,
+    asks: VecDeque<Ask>,
+}
+
+#[derive(Debug, Default)]
+struct Survey {
+    groups: Vec<String>,
+    /// The number of partitions that have not answered.
+    open: u32,
+    /// The time of each partition's oldest event, in milliseconds.
+    oldest_ms: BTreeMap<u32, u64>,
+    has_lost_events: bool,
+}
+
+impl Groups {
+    /// Looks at the logs of a keyspace in which a group has committed for the first time.
+    pub(super) fn survey_start(&mut self, kernel: &Kernel, group: &str, id: KeyspaceId) {
+        let keyspace = kernel.keyspaces.get_live(id).filter(|it| it.settings.kind.has_key_index());
+        let Some(keyspace) = keyspace.filter(|_| kernel.features().has_group_starts()) else {
+            return;
+        };
+        let survey = self.starts.surveys.entry(id).or_default();
+        survey.groups.push(group.to_owned());
+        if 0 < survey.open {
+            return;
+        }
+        let partitioning = kernel.cluster.partitioning(keyspace);
+        for partition in 0..keyspace.partitions() {
+            let homes = kernel.cluster.homes_of(keyspace, partition).iter().copied();
+            let to = kernel.on_duty(homes).unwrap_or(kernel.node());
+            let log = LogId { keyspace: id, partition: partitioning.ring_partition(partition) };
+            self.starts
+                .asks
+                .push_back(Ask::new(to, LogRequest::Read { log, from: 0, bytes_max: 1 }));
+            survey.open += 1;
+        }
+    }
+
+    /// The next question about the start of a log.
+    pub(crate) fn poll_ask(&mut self) -> Option<Ask> {
+        self.starts.asks.pop_front()
+    }
+
+    /// Handles the answer to a question of [`Self::poll_ask`].
+    pub(crate) fn handle_start(&mut self, kernel: &Kernel, answered: Answered) {
+        let Some(log) = answered.request.log() else { return };
+        let Some(survey) = self.starts.surveys.get_mut(&log.keyspace) else { return };
+        let keyspace = kernel.keyspaces.get_id(log.keyspace);
+        let partition =
+            keyspace.and_then(|it| kernel.cluster.partitioning(it).partition_at(log.partition));
+        if let (Some(LogAnswer::Page(page)), Some(partition)) = (answered.answer, partition) {
+            let oldest_ms = match page.events.first() {
+                Some((event, _)) => event.stamp.time.physical_ms(),
+                None => kernel.time.known_ms(kernel.now),
+            };
+            survey.oldest_ms.insert(partition, oldest_ms);
+            survey.has_lost_events |= 0 < page.first;
+        }
+        survey.open -= 1;
+        if 0 < survey.open {
+            return;
+        }
+        let survey = self.starts.surveys.remove(&log.keyspace).expect("it was found above");
+        let Some(keyspace) = keyspace.filter(|_| survey.has_lost_events) else { return };
+        let time_of = |partition| survey.oldest_ms.get(&partition).copied().unwrap_or(0);
+        let oldest_ms: Vec<u64> = (0..keyspace.partitions()).map(time_of).collect();
+        for group in &survey.groups {
+            let key = records::start_key(group, log.keyspace.0);
+            let value = records::encode_start(&oldest_ms);
+            self.write(group, Purpose::Unawaited, (key, Some(value)), None);
+        }
+    }
+}
+
+/// What a client is told, given the answer to the read of the record.
+pub(super) fn answer(read: Response) -> Response {
+    let oldest_ms = match read {
+        Response::Value { version } => version.map(|it| records::decode_start(&it.payload)),
+        Response::Error(error) if error.code == ErrorCode::KeyspaceUnknown => None,
+        other => return other,
+    };
+    Response::Group(GroupResponse::Start(oldest_ms.unwrap_or_default().into()))
+}
