@@ -287,6 +287,8 @@ mutations! {
         "erased values stay in archives";
     PurgeKeepsSpare: "erasure", "power_after_erasure",
         "erased values stay in the spare file of the write-ahead log";
+    ErasureWithoutDelete: "sink", "erasures",
+        "an erasure writes no delete to a topic, so consumers keep the value";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "resurrection", "merge_between_pages",

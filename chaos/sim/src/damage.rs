@@ -183,6 +183,7 @@ impl World {
         for node in self.nodes.iter().filter(|node| !node.damaged && !node.is_given_up) {
             let Some(running) = &node.running else { continue };
             let hold = |id: EventId<'_>, action| {
+                let action = self.erasures.action_of(id, action);
                 // A node that is behind still has what has moved away.
                 let known = self.history.keyspaces.values().find(|it| it.id == id.keyspace);
                 let is_home = known.is_none_or(|facts| facts.homes[at].contains(&node.id));
@@ -265,6 +266,7 @@ impl World {
                 let known = self.history.keyspaces.values().find(|it| it.id == id.keyspace);
                 known.map_or_else(HistoryRetention::default, |it| it.retention)
             };
+            let action = self.erasures.action_of(id, action);
             if kept.next((id, action), retention, now_ms, below) {
                 let held = digests.entry(id.keyspace).or_default();
                 held.0 += 1;

@@ -66,6 +66,7 @@ impl World {
             self.finish_topics();
             self.finish_expiry();
             self.settle_logs();
+            self.finish_sinks();
             self.group.stopped = true;
             self.settle_logs();
         }
@@ -83,6 +84,11 @@ impl World {
             for change in &replica.changes {
                 self.trace.mix(&change.event.stamp.to_bytes());
             }
+        }
+        // A change log keeps the events that wait for their logs, so a purge needs complete logs.
+        let has_healed = self.history.healed_at_us.is_some();
+        if self.erasures.are_ready() && has_healed && self.are_logs_complete() {
+            self.purge_erased();
         }
     }
 

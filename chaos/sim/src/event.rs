@@ -48,6 +48,7 @@ pub(super) enum Event {
     RingOperatorActs,
     TopicClientsAct,
     ExpiryClientsAct,
+    ErasureClientsAct,
     /// A change of the ring that was aimed at another one.
     ChangeBegins(usize),
     Answered {
@@ -87,6 +88,7 @@ impl Event {
             Self::ChangeBegins(_) => 32,
             Self::TopicClientsAct => 33,
             Self::ExpiryClientsAct => 36,
+            Self::ErasureClientsAct => 39,
         }
     }
 
@@ -189,6 +191,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::MemberActs(member) => format!("member {member} acts"),
         Event::TopicClientsAct => "the clients of topics act".to_owned(),
         Event::ExpiryClientsAct => "the clients of expiry act".to_owned(),
+        Event::ErasureClientsAct => "the clients that erase act".to_owned(),
         Event::Sample => "sample".to_owned(),
     }
 }

@@ -25,6 +25,7 @@ mod clients;
 mod consumers;
 mod damage;
 mod ending;
+mod erasures;
 mod event;
 mod expiry;
 mod faults;
@@ -85,7 +86,7 @@ const CLIENTS_PER_NODE: u64 = 6;
 pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
-    /// Number of nodes. In the profiles `ring`, `topics` and `expiry`, some seeds begin with fewer.
+    /// Number of nodes. In the profiles `ring`, `topics`, `expiry` and `erasures`, some seeds begin with fewer.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
     pub duration_us: u64,
@@ -127,14 +128,22 @@ impl Settings {
         self.profile == Profile::Expiry || self.profile == Profile::All && self.seed % 17 < 3
     }
 
+    /// Whether there are keyspaces whose keys are erased. The remainders are those of no seed that was
+    /// kept before erasures joined the load.
+    fn has_erasures(&self) -> bool {
+        self.profile == Profile::Erasures
+            || self.profile == Profile::All && [6, 15, 21].contains(&(self.seed % 23))
+    }
+
     /// Whether the profile has clients of its own, and the usual ones only keep the nodes in use.
     fn has_own_load(&self) -> bool {
-        matches!(self.profile, Profile::Topics | Profile::Expiry)
+        matches!(self.profile, Profile::Topics | Profile::Expiry | Profile::Erasures)
     }
 
     /// Whether the ring changes, and may begin small.
     fn changes_ring(&self) -> bool {
-        self.profile.changes_ring() || self.profile == Profile::Expiry && self.seed % 11 < 5
+        self.profile.changes_ring()
+            || matches!(self.profile, Profile::Expiry | Profile::Erasures) && self.seed % 11 < 5
     }
 
     /// Operations per second of the usual clients.
@@ -215,7 +224,12 @@ pub fn is_inside() -> bool {
 /// If there are no nodes or more than 1,000.
 pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
     let (has_appends, has_expiry) = (settings.has_appends(), settings.has_expiry());
-    run_with(settings, trace, &Tuning { has_appends, has_expiry, ..Tuning::default() })
+    let has_erasures = settings.has_erasures();
+    run_with(
+        settings,
+        trace,
+        &Tuning { has_appends, has_expiry, has_erasures, ..Tuning::default() },
+    )
 }
 
 /// What a trial sets instead of leaving it to the seed.
@@ -229,6 +243,8 @@ struct Tuning {
     has_appends: bool,
     /// There are keyspaces whose values expire, and their clients.
     has_expiry: bool,
+    /// There are keyspaces whose keys are erased, and their clients.
+    has_erasures: bool,
 }
 
 fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &Tuning) -> Run {
@@ -243,6 +259,9 @@ fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &
     }
     if tuning.has_expiry {
         world.start_expiry(random.next_u64());
+    }
+    if tuning.has_erasures {
+        world.start_erasures();
     }
     if settings.profile == Profile::Topics {
         // The keyspaces exist before faults begin.

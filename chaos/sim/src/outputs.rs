@@ -10,12 +10,13 @@ use starling_clock::NodeId;
 use starling_core::format::NodeFormats;
 use starling_core::peer::PeerMessage;
 use starling_core::storage::StorageRequest;
-use starling_core::types::{Input, Output, SubscriptionId, Ticket};
+use starling_core::types::{ConnectionId, Input, Output, SubscriptionId, Ticket};
 use starling_wire::codec;
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, LogItem, Response};
 
 use super::clients::REFRESHES;
 use super::consumers::TABLES;
+use super::erasures::{ERASURES, ErasureClients};
 use super::event::Event;
 use super::expiry::{EXPIRY, ExpiryClients};
 use super::members::MEMBERS;
@@ -94,17 +95,12 @@ impl World {
                     self.send(node, to, busy_us, Input::PushPullAnswer { from, bytes });
                 }
             }
-            Output::Answer { connection, id, response } => match connection {
-                MEMBERS => self.answer_member(node, id, *response),
-                OPERATOR => self.answer_operator(id, *response),
-                RING_OPERATOR => self.answer_ring_operator(id, *response),
-                JOINS => self.answer_joiner(id, *response),
-                REFRESHES => self.answer_refresh(id, &response),
-                TOPICS => self.take_answer_about_topics(id, *response),
-                EXPIRY => self.take_timed_answer(id, *response),
-                TABLES => self.answer_consumer(node, id, &response),
-                _ => self.answer_client(node, busy_us, id, response),
-            },
+            Output::Answer { connection, id, response } => {
+                self.route_answer(node, busy_us, (connection, id), response);
+            }
+            Output::Produced { id, result } if ErasureClients::owns(id) => {
+                self.take_erasable_batch(id, result.of(0).is_ok());
+            }
             Output::Produced { id, result } if ExpiryClients::owns(id) => {
                 self.take_timed_batch(id, &result.of(0));
             }
@@ -121,6 +117,9 @@ impl World {
                 let ready = Input::SubscriptionReady { subscription };
                 let after_us = busy_us + self.running(node).consumer_us;
                 self.at_life(after_us, node, Event::Input(Box::new(ready)));
+            }
+            Output::LogItem { subscription, item } if ErasureClients::owns(subscription.0) => {
+                self.take_erasable_item(node, subscription, &item);
             }
             Output::LogItem { subscription, item } => {
                 if !self.take_followed(node, subscription, &item) {
@@ -140,6 +139,27 @@ impl World {
             }
             Output::KeepFormats(formats) => self.keep_formats(node, formats),
             Output::Abandoned { .. } => unreachable!("a node runs once at a time"),
+        }
+    }
+
+    fn route_answer(
+        &mut self,
+        node: usize,
+        busy_us: u64,
+        (connection, id): (ConnectionId, u64),
+        response: Box<Response>,
+    ) {
+        match connection {
+            MEMBERS => self.answer_member(node, id, *response),
+            OPERATOR => self.answer_operator(id, *response),
+            RING_OPERATOR => self.answer_ring_operator(id, *response),
+            JOINS => self.answer_joiner(id, *response),
+            REFRESHES => self.answer_refresh(id, &response),
+            TOPICS => self.take_answer_about_topics(id, *response),
+            EXPIRY => self.take_timed_answer(id, *response),
+            ERASURES => self.take_erasing_answer(id, *response),
+            TABLES => self.answer_consumer(node, id, &response),
+            _ => self.answer_client(node, busy_us, id, response),
         }
     }
 
@@ -175,6 +195,9 @@ impl World {
     }
 
     fn ask_storage(&mut self, node: usize, busy_us: u64, ticket: Ticket, request: StorageRequest) {
+        if let StorageRequest::Erase { erasures, .. } = &request {
+            self.erasures.note(erasures);
+        }
         let now_us = self.now_us;
         let cost_us = READ_US * self.nodes[node].slow * self.nodes[node].slow_disk;
         let running = self.running(node);

@@ -24,6 +24,7 @@ use starling_storage::{Disk, SimDisk};
 
 use super::clients::Clients;
 use super::consumers::Consumer;
+use super::erasures::ErasureClients;
 use super::event::{Event, describe};
 use super::expiry::ExpiryClients;
 use super::members::Group;
@@ -93,6 +94,7 @@ pub(super) struct World {
     pub(super) group: Group,
     pub(super) topics: TopicClients,
     pub(super) expiry: ExpiryClients,
+    pub(super) erasures: ErasureClients,
     pub(super) alterations: Vec<Alteration>,
     pub(super) ring_operator: RingOperator,
     /// When a disk was last replaced, unless all replicas have been equal since.
@@ -158,6 +160,7 @@ impl World {
             group: Group::default(),
             topics: TopicClients::default(),
             expiry: ExpiryClients::default(),
+            erasures: ErasureClients::default(),
             alterations: Vec::new(),
             ring_operator,
             wiped_us: None,
@@ -338,6 +341,7 @@ impl World {
             Event::RingOperatorActs => self.ring_operator_acts(),
             Event::TopicClientsAct => self.topic_clients_act(),
             Event::ExpiryClientsAct => self.expiry_clients_act(),
+            Event::ErasureClientsAct => self.erasure_clients_act(),
             Event::ChangeBegins(index) => self.begin_change(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {

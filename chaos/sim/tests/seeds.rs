@@ -11,7 +11,7 @@ use starling_sim::{Settings, check};
 
 use crate::runs::{passes, settings};
 
-const PROFILES: [Profile; 9] = [
+const PROFILES: [Profile; 10] = [
     Profile::All,
     Profile::Disk,
     Profile::Net,
@@ -21,6 +21,7 @@ const PROFILES: [Profile; 9] = [
     Profile::Ring,
     Profile::Topics,
     Profile::Expiry,
+    Profile::Erasures,
 ];
 
 fn main() -> ExitCode {
@@ -29,7 +30,7 @@ fn main() -> ExitCode {
     let mut tests = kept_runs(&lines.map(kept).collect::<Vec<_>>());
     assert!(!tests.is_empty());
     tests.extend(TRIALS.iter().map(trial_passes));
-    // Without `topics` and `expiry`.
+    // Without the profiles that have clients of their own.
     tests.extend(short_runs(1, &PROFILES[..7], [5, 3, 1]).take(14));
     let first = std::env::var("STARLING_SEED").map_or(100, |seed| seed.parse().expect("a number"));
     tests.extend(short_runs(first, &PROFILES, [5, 3, 7]).take(2 * PROFILES.len()));

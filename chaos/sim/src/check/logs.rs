@@ -117,6 +117,23 @@ impl Facts<'_> {
             && !self.losses.of_stages(stages).iter().any(is_lost)
     }
 
+    /// All logs of a keyspace; none if it is unknown.
+    pub(super) fn logs_of(&self, keyspace: &str) -> Vec<LogId> {
+        let Some(facts) = self.history.keyspaces.get(keyspace) else { return Vec::new() };
+        let partitioning = facts.partitioning;
+        let log = |it| LogId { keyspace: facts.id, partition: partitioning.ring_partition(it) };
+        (0..partitioning.count()).map(log).collect()
+    }
+
+    /// Whether a read at QUORUM may ever have missed something that a majority of a keyspace's
+    /// replicas has stored between these times, or later.
+    pub(super) fn may_have_lost(&self, keyspace: &str, from_us: u64, to_us: u64) -> bool {
+        // Once the cluster has healed, earlier damage would not count any more.
+        let until_us = self.history.healed_at_us.map_or(u64::MAX, |it| it.saturating_sub(1));
+        let is_kept = |id| self.must_be_seen(id, Stamp::MAX, from_us..to_us, until_us);
+        !self.logs_of(keyspace).into_iter().all(is_kept)
+    }
+
     /// The log, for people.
     pub(super) fn log_name(&self, id: LogId) -> String {
         format!("the log of partition {} of {}", id.partition, self.name(id.keyspace))

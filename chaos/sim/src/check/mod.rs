@@ -43,6 +43,7 @@ mod resurrection;
 mod retention;
 mod ring;
 mod session;
+mod sink;
 mod subscriptions;
 mod survival;
 mod tally;
@@ -114,6 +115,8 @@ pub enum Guarantee {
     Erasure,
     /// G26: requests succeed soon while a majority is sound.
     Progress,
+    /// G27: a consumer ends with what a scan shows.
+    Sink,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -147,6 +150,7 @@ impl Guarantee {
             Self::Retention => "G22 Retention",
             Self::Erasure => "G25 Erasure",
             Self::Progress => "G26 Progress",
+            Self::Sink => "G27 Sink",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -186,7 +190,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 29] = [
+pub const CHECKERS: [(&str, Checker); 30] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -213,6 +217,7 @@ pub const CHECKERS: [(&str, Checker); 29] = [
     ("ring", ring::check),
     ("retention", retention::check),
     ("erasure", erasure::check),
+    ("sink", sink::check),
     ("progress", progress::check),
     ("ring protocol", protocol::check),
     ("convergence", convergence::check),

@@ -25,6 +25,7 @@ mod protocol;
 mod replica;
 mod retention;
 mod ring;
+mod sinks;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +46,7 @@ pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
 pub use replica::Replica;
 pub use retention::{Inspected, Inspection};
 pub use ring::{Install, RingFacts, Sides};
+pub use sinks::Sink;
 pub use topics::{
     Attempt, Deletion, Ending, KeyRead, LogEntry, Outcome, SentRecord, Stretch, TopicHistory,
     TopicWrite, WriteKind,
@@ -95,8 +97,10 @@ pub struct History {
     pub given_way: BTreeSet<(NodeId, KeyspaceId)>,
     /// What was found at nodes, in order of time. Trials only.
     pub inspections: Vec<Inspection>,
-    /// Erasures, and the values that were seen around them. Trials only.
+    /// Erasures, and the values that were seen around them. Their requests are not among the operations.
     pub erasing: Erasing,
+    /// The consumers of the keyspaces whose keys are erased.
+    pub sinks: Vec<Sink>,
     /// How long clients waited while a majority was sound. Trials only.
     pub waits: Vec<Wait>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all
@@ -201,6 +205,7 @@ impl History {
     pub fn is_topic(&self, keyspace: &str) -> bool {
         self.topics.contains_key(keyspace)
             || self.expiring.get(keyspace).is_some_and(|it| it.is_topic)
+            || self.erasing.topic == Some(keyspace)
     }
 
     /// The partition of the ring that a key belongs to; `None` if the keyspace is unknown.

@@ -53,6 +53,9 @@ pub enum Profile {
     /// As `all`, with values that expire, more wrong clocks, and a twentieth of the usual load. The ring
     /// changes in five seeds of eleven.
     Expiry,
+    /// As `all`, with keys that are erased, and a twentieth of the usual load. The ring changes in five
+    /// seeds of eleven.
+    Erasures,
 }
 
 impl Profile {
@@ -74,6 +77,7 @@ impl fmt::Display for Profile {
             Self::Ring => "ring",
             Self::Topics => "topics",
             Self::Expiry => "expiry",
+            Self::Erasures => "erasures",
         })
     }
 }
@@ -407,7 +411,8 @@ impl Plan {
             }
             let kind = draw.kind(&mut random);
             if let FaultKind::Replace { node } | FaultKind::Restore { node } = kind
-                && (matches!(profile, Profile::All | Profile::Expiry) || profile.changes_ring())
+                && (matches!(profile, Profile::All | Profile::Expiry | Profile::Erasures)
+                    || profile.changes_ring())
             {
                 // Writes are in flight that this disk has acked and that others receive only after
                 // its successor has copied from them.
@@ -439,7 +444,7 @@ impl Draw {
             Profile::Disk => 1,
             Profile::Clock => [1, 2, 2, 2][random.random_range(0..4)],
             Profile::Expiry => [0, 0, 1, 1, 1, 2, 2, 3][random.random_range(0..8)],
-            Profile::All | Profile::Ring | Profile::Topics => {
+            Profile::All | Profile::Ring | Profile::Topics | Profile::Erasures => {
                 [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)]
             }
         };

@@ -57,6 +57,7 @@ pub const TRIALS: &[Trial] = trials![
     storms::clocks,
     storms::short_logs,
     storms::appends,
+    storms::erasures,
     appends::torn_append,
     appends::torn_transfer,
     topics::batches,

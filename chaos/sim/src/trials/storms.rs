@@ -115,6 +115,14 @@ pub(super) fn calm(seed: u64) -> History {
     Storm::new(seed, 3, 6).run()
 }
 
+/// Keys are erased while consumers follow their logs.
+pub(super) fn erasures(seed: u64) -> History {
+    let mut storm = Storm::new(seed, 3, 4);
+    storm.settings.profile = Profile::Erasures;
+    storm.tuning.has_erasures = true;
+    storm.run()
+}
+
 pub(super) fn one_node(seed: u64) -> History {
     Storm::new(seed, 1, 4).run()
 }

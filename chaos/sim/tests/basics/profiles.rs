@@ -27,4 +27,5 @@ profiles! {
     ring: Ring,
     topics: Topics,
     expiry: Expiry,
+    erasures: Erasures,
 }

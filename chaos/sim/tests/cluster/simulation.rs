@@ -16,6 +16,7 @@ fn one_seed_gives_one_run_byte_for_byte() {
         (13, Profile::Disk),
         (14, Profile::Topics),
         (15, Profile::Expiry),
+        (16, Profile::Erasures),
     ] {
         let settings = settings(seed, profile, 3, 3, 60);
         let (first, second) =
@@ -155,5 +156,23 @@ fn values_expire_on_time() {
         "keys after a merge",
     ] {
         assert!(0 < tally.judged("expiry", subject), "{subject}\n{tally}");
+    }
+}
+
+#[test]
+fn erased_values_are_gone_and_sinks_equal_their_tables() {
+    let mut tally = check::Tally::default();
+    let mut has_searched_files = false;
+    for seed in [1, 2, 7] {
+        let run = passes(&settings(seed, Profile::Erasures, 4, 8, 200));
+        let looks = &run.history.erasing.looks;
+        has_searched_files |= looks.iter().any(|it| it.place == "files" && !it.values.is_empty());
+        tally.add(&check::judge(&run.history).tally);
+    }
+    assert!(has_searched_files);
+    for (checker, subject) in
+        [("erasure", "erased values"), ("erasure", "other values"), ("sink", "keys of sinks")]
+    {
+        assert!(0 < tally.judged(checker, subject), "{subject}\n{tally}");
     }
 }

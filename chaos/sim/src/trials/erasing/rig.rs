@@ -1,14 +1,12 @@
 //! [`Rig`]: writes values that can be found in any bytes, erases them, and looks for them in answers and on disks.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::{NodeId, Stamp};
 use starling_core::producers::{Batch, Record};
+use starling_storage::ErasureReport;
 use starling_storage::batch::{Head, NewRecord, Writer};
-use starling_storage::{Disk, ErasureReport, SimDisk};
 use starling_wire::codec::{self, Blob};
 use starling_wire::{
     Action, ChangesFrom, ChangesRequest, Condition, EraseRequest, EraseResponse, ErasuresRequest,
@@ -17,14 +15,13 @@ use starling_wire::{
 
 use crate::Script;
 use crate::clients::wire;
+use crate::erasures::{Values, contents};
 use crate::history::{Ask, Erasing, History, IncidentKind, KeyRequest, Look};
 
 pub(super) const PEOPLE: &str = "people";
 pub(super) const VISITS: &str = "visits";
 pub(super) const KEYS: [&str; 4] = ["ada", "bob", "cy", "dee"];
 const PARTITIONS: u16 = 2;
-/// A value is found by its second eight bytes, which begin with this one. They are random, so compression keeps them.
-const MARK: u8 = 0xe7;
 /// A subscription has its items after this long, in milliseconds.
 const READ_MS: u64 = 1_000;
 const PURGE_SECONDS_MAX: u64 = 120;
@@ -33,7 +30,7 @@ const PURGE_SECONDS_MAX: u64 = 120;
 pub(super) struct Rig {
     pub(super) script: Script,
     pub(super) random: ChaCha8Rng,
-    marks: BTreeMap<Vec<u8>, usize>,
+    values: Values,
     stamps: Vec<(&'static str, Stamp)>,
     erasing: Erasing,
 }
@@ -67,7 +64,7 @@ impl Rig {
         Self {
             script,
             random: ChaCha8Rng::seed_from_u64(seed),
-            marks: BTreeMap::new(),
+            values: Values::default(),
             stamps: Vec::new(),
             erasing: Erasing::default(),
         }
@@ -78,11 +75,8 @@ impl Rig {
     }
 
     fn draw_value(&mut self) -> Bytes {
-        let mut value = vec![0; if self.random.random_ratio(1, 4) { 3_000 } else { 40 }];
-        self.random.fill_bytes(&mut value);
-        value[8] = MARK;
-        self.marks.insert(value[8..16].to_vec(), self.marks.len());
-        value.into()
+        let size = if self.random.random_ratio(1, 4) { 3_000 } else { 40 };
+        self.values.draw(&mut self.random, size)
     }
 
     fn answered(
@@ -196,12 +190,9 @@ impl Rig {
     }
 
     fn note(&mut self, id: u64, from_us: u64, place: &'static str, is_whole: bool, bytes: &[u8]) {
-        let values: BTreeSet<usize> = bytes
-            .windows(8)
-            .filter(|it| it[0] == MARK)
-            .filter_map(|it| self.marks.get(it).copied())
-            .collect();
-        self.erasing.looks.push(Look { from_us, node: NodeId(id), place, is_whole, values });
+        let values = self.values.found_in(bytes);
+        let look = Look { from_us, node: NodeId(id), place, is_whole, values, ..Look::default() };
+        self.erasing.looks.push(look);
     }
 
     /// Reads values, histories and the past.
@@ -324,16 +315,4 @@ impl Rig {
             ..History::default()
         }
     }
-}
-
-/// A file, or all files below a directory.
-fn contents(disk: &SimDisk, path: &str) -> Vec<u8> {
-    disk.contents(path).unwrap_or_else(|| {
-        let names = disk.list(path).expect("it is a directory");
-        names
-            .iter()
-            .map(|name| contents(disk, format!("{path}/{name}").trim_start_matches('/')))
-            .collect::<Vec<_>>()
-            .concat()
-    })
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Action, Attributes, Event, RequestId};
 
 use crate::keyspaces::Keyspace;
@@ -96,8 +97,9 @@ impl Keys {
     ) -> Result<(), ReadFailure> {
         self.searching -= 1;
         let exists = match found {
-            Ok(Places { newest, partitions }) => {
+            Ok(Places { newest, mut partitions }) => {
                 if self.are_placed_by_search {
+                    partitions.retain(|_| !mutation::is(Mutation::ErasureWithoutDelete));
                     self.all.get_mut(key).expect("it was searched").partitions = partitions;
                 }
                 newest.map_or(Some(false), |newest| self.has_existed(&newest))
