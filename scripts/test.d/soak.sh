@@ -3,7 +3,7 @@
 # time, and finish the round that they have begun. Builds, the upgrade, the kept seeds, the slow linters and the third-party programs
 # come on top. So do the minutes of `progress`, and the chaos of the clients for Python and TypeScript, which takes another fifth,
 # and at least 20 s.
-# shellcheck disable=SC2154 # `target`, `logs` and `cores` are of the other files
+# shellcheck disable=SC2154 # `root`, `target`, `tools`, `logs` and `cores` are of the other files
 
 soak_seconds=3600
 
@@ -32,7 +32,7 @@ property_round() {
 
 simulation_round() {
   local profile sizes=(5 3 7) seeds="$(($1 * cores))..$((($1 + 1) * cores - 1))"
-  for profile in all disk net clock queues calm ring topics expiry; do
+  for profile in all disk net clock queues calm ring topics expiry erasures; do
     step "sim $profile $seeds" "$target/sim/starling-chaos" sim --profile $profile --seeds "$seeds" --jobs "$cores" \
       --nodes "${sizes[$1 % 3]}"
   done
@@ -47,7 +47,14 @@ simulated_progress() {
 # Only a large change log shares its files with the tables.
 life_round() {
   local sizes=(2 2 1024)
-  step "life $1" "$target/debug/starling-chaos" life --seed "$1" --change-log-mib "${sizes[$1 % 3]}"
+  step "life $1" "$target/debug/starling-chaos" life --seed "$1" --change-log-mib "${sizes[$1 % 3]}" \
+    --python "$root/client/python/src" --interpreter "$tools/python-linters/bin/python" --typescript "$target/typescript-client"
+}
+
+# It stays after the run, for the command that repeats a failed life.
+build_typescript_client() {
+  "$tools/typescript-linters/node_modules/.bin/tsc" --project "$root/client/typescript" --noCheck --declaration false \
+    --outDir "$target/typescript-client/dist" && cp "$root/client/typescript/package.json" "$target/typescript-client"
 }
 
 # These check the product and its dependencies once more, or need a tool that takes long to build.
@@ -75,6 +82,7 @@ tier_soak() {
   step progress "$target/debug/starling-chaos" progress
   step "five nodes" cargo test --locked --workspace --test system soak::
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s
+  prepare "build the client for TypeScript" build_typescript_client
   rounds $share "$seed" life_round
   PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
   step "simulated progress" simulated_progress "$seed"

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use starling_chaos::life::{self, Kind, Problem, Settings, Step};
+use starling_chaos::real::workers::Library;
 
 use super::real::{draw_seed, narrate};
 
@@ -26,6 +27,15 @@ pub(crate) struct LifeArguments {
     /// Size of each node's change log. Floods grow with it only up to 2, so 1024 drops nothing.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     change_log_mib: u16,
+    /// Also consume with the client for Python in this directory, which has the package `starling`.
+    #[arg(long, value_name = "DIR")]
+    python: Option<PathBuf>,
+    /// The Python that runs that client. It needs httpx.
+    #[arg(long, value_name = "PROGRAM", default_value = "python3")]
+    interpreter: PathBuf,
+    /// Also consume with the client for TypeScript in this directory, which has `package.json` and `dist`.
+    #[arg(long, value_name = "DIR")]
+    typescript: Option<PathBuf>,
     /// The `starling` program to run. Defaults to `STARLING_BIN`, or to the one beside this
     /// program.
     #[arg(long)]
@@ -43,11 +53,15 @@ impl LifeArguments {
         let seed = self.seed.unwrap_or_else(draw_seed);
         let drawn = || Step::draw(seed, self.steps.map(usize::from));
         let is_wanted = |kind: &Kind| self.keyspaces.is_empty() || self.keyspaces.contains(kind);
+        let interpreter = self.interpreter;
+        let python = self.python.map(|sources| Library::Python { sources, interpreter });
+        let typescript = self.typescript.map(|package| Library::TypeScript { package });
         let settings = Settings {
             seed,
             steps: if self.only.is_empty() { drawn() } else { self.only },
             keyspaces: Kind::value_variants().iter().copied().filter(is_wanted).collect(),
             change_log_mib: self.change_log_mib,
+            libraries: python.into_iter().chain(typescript).collect(),
             program: self.program,
             keep: self.keep,
             narrate,

@@ -2,23 +2,41 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use starling_client::Keyspace;
+
 use super::cluster::Access;
+use super::consumers::Consumer;
 use super::failure::{Outcome, ensure};
-use super::judge::{self, Entry, Logs, Reader};
+use super::judge::{self, Entry, Event, Logs, Reader};
 use super::model::Space;
 use super::read;
 use super::retention::Retention;
 use super::wait::{POLL, insist};
 use crate::processes::PATIENCE;
 
+/// Histories that are read at once. Their requests then share packets and wake-ups.
+const HISTORIES_AT_ONCE: usize = 8;
+
 impl Space {
-    /// Compares its logs, values, histories and commits with the model.
-    pub(super) async fn check(&mut self, access: &Access) -> Outcome {
+    /// Compares its logs, values, histories and commits with the model. If it has a key index, these
+    /// consumers read it too.
+    pub(super) async fn check(&mut self, access: &Access, consumers: &[Consumer]) -> Outcome {
         let checked = async {
             // First, while the index may still be behind.
             self.check_index(access).await?;
-            let consumed = [self.check_changes(access).await?, self.check_fetches(access).await?];
-            self.check_keys(access, &consumed).await?;
+            let changes = self.check_changes(access).await?;
+            let fetched = self.check_fetches(access, &changes).await?;
+            if self.definition.has_key_index() {
+                let mut consumed = vec![("Kafka's protocol", fetched)];
+                for consumer in consumers {
+                    consumed
+                        .push((consumer.name(), self.consume(access, consumer, &changes).await?));
+                }
+                self.check_values(access, &changes, &consumed).await?;
+                self.check_histories(access).await?;
+            }
             self.check_commits(access).await
         };
         checked.await.map_err(|problem| problem.at(&self.title()))
@@ -79,10 +97,13 @@ impl Space {
         }
     }
 
-    async fn check_fetches(&mut self, access: &Access) -> Outcome<Logs> {
+    /// Fetches at least as far as the library has got in `changes`.
+    async fn check_fetches(&mut self, access: &Access, changes: &Logs) -> Outcome<Logs> {
         let mut consumed = Logs::new();
         for partition in 0..self.definition.partitions() {
-            let (began_ms, end) = (access.clock.now_ms(), self.end(partition));
+            let last = changes.get(&partition).and_then(|log| log.iter().rfind(|it| !it.is_hidden));
+            let end = last.map_or(0, |it| it.offset + 1).max(self.end(partition));
+            let began_ms = access.clock.now_ms();
             let what = format!("partition {partition} up to offset {end} by Kafka's protocol");
             let fetch = async || read::fetch(&access.brokers, self.name(), partition, end).await;
             let entries = insist(&what, fetch).await?;
@@ -93,18 +114,30 @@ impl Space {
         Ok(consumed)
     }
 
-    async fn check_keys(&mut self, access: &Access, consumed: &[Logs]) -> Outcome {
-        if !self.definition.has_key_index() {
-            return Ok(());
-        }
+    /// A scan agrees with the model, with the library's `changes`, and with what each of the named
+    /// consumers has read after those.
+    async fn check_values(
+        &mut self,
+        access: &Access,
+        changes: &Logs,
+        consumed: &[(&str, Logs)],
+    ) -> Outcome {
         let (keyspace, began_ms) = (access.client.keyspace(self.name()), access.clock.now_ms());
         let rows = insist("a scan", async || read::values(&keyspace).await).await?;
         judge::values(self, &rows, began_ms..access.clock.now_ms())?;
-        consumed.iter().try_for_each(|it| judge::sink(self, it, &rows))?;
+        self.apply_retention(access.clock.now_ms(), access.change_log_bytes);
+        judge::sink(self, changes, changes, &rows).map_err(|it| it.at("the client for Rust"))?;
+        consumed.iter().try_for_each(|(name, logs)| {
+            judge::sink(self, changes, logs, &rows).map_err(|it| it.at(name))
+        })
+    }
+
+    async fn check_histories(&mut self, access: &Access) -> Outcome {
+        let keyspace = access.client.keyspace(self.name());
+        let keys: Vec<Bytes> = self.histories().into_keys().cloned().collect();
         let mut found = Vec::new();
-        for key in self.histories().into_keys() {
-            let what = format!("the history of {key:?}");
-            found.push(insist(&what, async || read::history(&keyspace, key).await).await?);
+        for some in keys.chunks(HISTORIES_AT_ONCE) {
+            found.extend(try_join_all(some.iter().map(|key| history(&keyspace, key))).await?);
         }
         self.apply_retention(access.clock.now_ms(), access.change_log_bytes);
         let mut histories = self.histories().into_values().zip(found);
@@ -126,4 +159,8 @@ impl Space {
             )
         })
     }
+}
+
+async fn history(keyspace: &Keyspace, key: &Bytes) -> Outcome<Vec<Event>> {
+    insist(&format!("the history of {key:?}"), async || read::history(keyspace, key).await).await
 }

@@ -28,6 +28,8 @@ pub(super) struct Access {
     pub(super) client: Client,
     /// Where the members serve Kafka's protocol.
     pub(super) brokers: Vec<String>,
+    /// Where they serve the library and HTTP.
+    pub(super) addresses: Vec<String>,
     pub(super) clock: Clock,
     pub(super) change_log_bytes: usize,
 }
@@ -124,7 +126,7 @@ impl Cluster {
         self.node(index).data_dir().join("storage")
     }
 
-    fn addresses(&self) -> Vec<String> {
+    pub(super) fn addresses(&self) -> Vec<String> {
         let nodes = self.members.iter().map(|&index| self.node(index));
         nodes.filter(|node| node.is_running()).map(|node| node.address.to_string()).collect()
     }
@@ -142,6 +144,7 @@ impl Cluster {
         Ok(Access {
             client,
             brokers: self.brokers(),
+            addresses: self.addresses(),
             clock,
             change_log_bytes: self.change_log_bytes,
         })

@@ -9,7 +9,8 @@ use starling_client::{KeyspaceDefinition, KeyspaceSettings};
 use super::retention::Retention;
 use super::settings::name;
 
-/// A keyspace. Topics are written by Kafka's protocol, the others through the library.
+/// A keyspace. Topics are written by Kafka's protocol, the others through the library. In `payments`,
+/// `profiles` and `brief`, the library also writes keys that the producer has placed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// Quiet, with small values and default settings.
@@ -40,15 +41,19 @@ pub enum Kind {
     Scratch,
     /// Busy, with JSON values that updates change, and an index.
     Stock,
+    /// Quiet, with one version of each value, and a log that is compacted after a few seconds.
+    Prices,
 }
 
 impl Kind {
     pub(super) fn definition(self) -> KeyspaceDefinition {
-        let (log_retention, log_bytes) = self.retention().settings();
+        // The age of a compacted log only says when a replaced event goes.
+        let retention = if self == Self::Prices { Retention::BRIEF } else { self.retention() };
+        let (log_retention, log_bytes) = retention.settings();
         let plain = KeyspaceDefinition::new(KeyspaceSettings {
             name: name(&self).into(),
             partitions: if matches!(self, Self::Orders | Self::Audit) { 4 } else { 2 },
-            history_versions_max: (self == Self::Photos).then_some(1),
+            history_versions_max: matches!(self, Self::Photos | Self::Prices).then_some(1),
             log_retention,
             log_bytes,
             ..KeyspaceSettings::default()
@@ -61,6 +66,7 @@ impl Kind {
             | Self::Streams
             | Self::Stock => plain,
             Self::Sessions => plain.with_ttl(self.ttl_ms().map(Duration::from_millis)),
+            Self::Prices => plain.with_compacted_log(),
             Self::Payments | Self::Brief | Self::Scratch => plain.topic(),
             Self::Audit | Self::Clicks | Self::Capped => plain.without_key_index(),
             Self::Profiles => {
@@ -75,7 +81,7 @@ impl Kind {
     pub(super) fn retention(self) -> Retention {
         match self {
             Self::Ledger => Retention::Forever,
-            Self::Profiles => Retention::Compacted,
+            Self::Profiles | Self::Prices => Retention::Compacted,
             Self::Brief => Retention::BRIEF,
             Self::Capped => Retention::CAPPED,
             _ => Retention::Default,

@@ -8,6 +8,7 @@
 //! | `kinds.rs` | the keyspaces and their traffic |
 //! | `model.rs`, `retention.rs` | what was acknowledged; what of it may go, and what must |
 //! | `write.rs`, `read.rs` | requests through the library and Kafka's protocol |
+//! | `consumers/` | the further ways to consume: Debezium's envelopes, HTTP, Python and TypeScript |
 //! | `check.rs`, `judge/` | what is read after a step; whether it is what was promised |
 //! | `cluster.rs`, `files.rs` | the processes; the size of their files, and damage to them |
 //! | `stock.rs`, `erasing.rs` | updates, and queries of an index; erasures |
@@ -23,6 +24,7 @@
 
 mod check;
 mod cluster;
+mod consumers;
 mod erasing;
 mod failure;
 mod files;

@@ -13,6 +13,8 @@ use super::retention::Retention;
 
 /// What a node may store for an event beside its key and its value, in bytes.
 pub(super) const OVERHEAD: usize = 100;
+/// Keys of a keyspace.
+const KEYS: u32 = 64;
 
 /// An acknowledged write. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default)]
@@ -25,8 +27,10 @@ pub(super) struct Record {
     pub(super) value: Option<Bytes>,
     /// As the answer told it; for a put, as a consumer first got it.
     pub(super) offset: Option<u64>,
-    /// The order of its stamp; 0 in topics, whose producers are not told it.
+    /// The order of its stamp; 0 for a producer's record, because producers are not told it.
     pub(super) stamp: u128,
+    /// It is in a topic, and the library has written it instead of the producer.
+    pub(super) is_own_write: bool,
     pub(super) sent_ms: u64,
     pub(super) acked_ms: u64,
     /// The offsets of its events that were read: several if it was repeated.
@@ -52,10 +56,14 @@ pub(super) struct Space {
     pub(super) records: Vec<Record>,
     /// In their order.
     pub(super) erasures: Vec<Erasure>,
+    /// Those of the erasures whose deletes the logs lack, because a restore went back before them.
+    pub(super) unannounced: Vec<Erasure>,
     /// Where the marked deletes of erasures were read, by partition and offset.
     pub(super) erased_offsets: BTreeSet<(u32, u64)>,
     /// The offsets that its group has committed, by partition.
     pub(super) commits: BTreeMap<u32, u64>,
+    /// The number of keys that its writes are drawn from.
+    pub(super) keys: u32,
     /// Draws its writes, so that they do not depend on the timing of other keyspaces.
     pub(super) random: ChaCha8Rng,
 }
@@ -97,8 +105,10 @@ impl Space {
             retention: kind.retention(),
             records: Vec::new(),
             erasures: Vec::new(),
+            unannounced: Vec::new(),
             erased_offsets: BTreeSet::new(),
             commits: BTreeMap::new(),
+            keys: KEYS,
             random: ChaCha8Rng::seed_from_u64(seed),
         }
     }

@@ -21,6 +21,8 @@ pub enum Step {
     Trim,
     /// Erase keys in every keyspace, run `erase --now`, and search all files for what was ever erased.
     Erase,
+    /// Delete all records of a new keyspace, and publish its values again while they are written.
+    Republish,
     /// Drop a keyspace.
     Drop,
     /// Bring the dropped keyspaces back.

@@ -90,11 +90,19 @@ pub(super) async fn history(keyspace: &Keyspace, key: &Bytes) -> Outcome<Vec<Eve
     Ok(versions.iter().map(|version| of_version(key.clone(), version)).collect())
 }
 
+/// A put, or without a value a delete, of which a consumer has told nothing else.
+pub(super) fn of_value(key: Bytes, value: Option<Bytes>) -> Event {
+    event(written_key(key), value, None, false)
+}
+
+/// A record without a key is shown under a generated one.
+fn written_key(key: Bytes) -> Option<Bytes> {
+    (!key.starts_with(b"~")).then_some(key)
+}
+
 fn of_version(key: Bytes, version: &Version) -> Event {
-    // A record without a key is shown under a generated one.
-    let key = (!key.starts_with(b"~")).then_some(key);
     let value = (version.action == Action::Put).then(|| version.payload.clone());
-    event(key, value, version.header(SERIAL).map(Bytes::as_ref), version.is_erased())
+    event(written_key(key), value, version.header(SERIAL).map(Bytes::as_ref), version.is_erased())
 }
 
 fn event(

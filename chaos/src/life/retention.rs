@@ -40,7 +40,7 @@ impl Retention {
     }
 }
 
-/// Reorders records that are in stamp order. A put that retention removed before anybody read its offset goes before the
+/// Reorders records that are in the order of their writes. A put that retention removed before anybody read its offset goes before the
 /// next one of its partition.
 fn in_log_order(records: Vec<&mut Record>) -> Vec<&mut Record> {
     let (mut next, mut placed) = (BTreeMap::new(), Vec::new());
@@ -65,7 +65,9 @@ impl Space {
             repeats.entry(record.partition).or_default().extend(record.repeats());
         }
         let mut records: Vec<&mut Record> = self.records.iter_mut().collect();
-        records.sort_by_key(|it| it.stamp);
+        if !self.definition.is_topic() {
+            records.sort_by_key(|it| it.stamp);
+        }
         if matches!(self.retention, Retention::Bytes(_)) {
             records = in_log_order(records);
         }

@@ -1,10 +1,11 @@
 //! [`Life`]: one run, from the first start to the last check.
 
 use futures_util::future::try_join_all;
-use rand::SeedableRng;
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::cluster::{Access, Cluster};
+use super::consumers::draw_turns;
 use super::failure::{Failure, Outcome, Problem};
 use super::model::Space;
 use super::settings::{Settings, name};
@@ -63,7 +64,7 @@ fn host(settings: &Settings, begun: &mut usize) -> Outcome {
             *begun += 1;
             life.say(&format!("step {begun}: {}", name(step)));
             Box::pin(life.take(*step)).await?;
-            Box::pin(life.check()).await?;
+            Box::pin(life.check(*begun == settings.steps.len())).await?;
         }
         Ok::<_, Problem>(())
     });
@@ -95,10 +96,12 @@ impl Life<'_> {
 
     /// Every log takes a write, everything is as in the model, and the operator is told that all
     /// is well.
-    async fn check(&mut self) -> Outcome {
-        try_join_all(self.spaces.iter_mut().map(async |space| {
+    async fn check(&mut self, is_last: bool) -> Outcome {
+        let seed = self.random.next_u64();
+        let turns = draw_turns(&self.spaces, &self.settings.libraries, seed, is_last);
+        try_join_all(self.spaces.iter_mut().zip(turns).map(async |(space, turn)| {
             space.touch(&self.access).await?;
-            space.check(&self.access).await?;
+            space.check(&self.access, &turn).await?;
             space.commit(&self.access).await
         }))
         .await?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 
 use super::{Kind, Step};
+use crate::real::workers::Library;
 
 /// Settings of a run.
 #[derive(Clone, Debug)]
@@ -17,6 +18,8 @@ pub struct Settings {
     pub keyspaces: Vec<Kind>,
     /// `storage.changes_bytes_max` of all nodes.
     pub change_log_mib: u16,
+    /// The clients for Python and TypeScript that consume too.
+    pub libraries: Vec<Library>,
     /// The `starling` program to run; `None` for the one beside this program.
     pub program: Option<PathBuf>,
     /// Keep data and logs even if all promises held.
@@ -33,6 +36,18 @@ impl Settings {
             format!("starling-chaos life --seed {seed} --change-log-mib {change_log_mib}");
         if self.keyspaces != Kind::value_variants() {
             line += &format!(" --keyspaces {}", names(&self.keyspaces));
+        }
+        for library in &self.libraries {
+            line += &match library {
+                Library::Python { sources, interpreter } => {
+                    format!(
+                        " --python {} --interpreter {}",
+                        sources.display(),
+                        interpreter.display()
+                    )
+                }
+                Library::TypeScript { package } => format!(" --typescript {}", package.display()),
+            };
         }
         if let Some(program) = &self.program {
             line += &format!(" --program {}", program.display());

@@ -13,6 +13,7 @@ use starling_client::{Keyspace, LogCursor};
 use super::cluster::Access;
 use super::failure::{Outcome, Problem};
 use super::model::{Record, Space};
+use super::retention::Retention;
 use super::wait::insist;
 use super::{Kind, stock};
 use crate::processes::PATIENCE;
@@ -22,8 +23,6 @@ use crate::real::kafka;
 pub(super) const SERIAL: &str = "n";
 /// The sizes of values outside floods.
 const SMALL: Range<usize> = 8..200;
-/// Keys of a keyspace.
-const KEYS: u32 = 64;
 /// Draws of a key for one wave, and the size at which that ends early.
 const WAVE_DRAWS: usize = 48;
 const WAVE_BYTES: usize = 192 << 10;
@@ -92,7 +91,18 @@ impl Space {
     }
 
     fn draw_key(&mut self) -> Bytes {
-        format!("k{}", self.random.random_range(0..KEYS)).into()
+        format!("k{}", self.random.random_range(0..self.keys)).into()
+    }
+
+    /// Whether this is a topic that the library writes too, and in which it must find the key's
+    /// partition. It would place a new key elsewhere than the producer does.
+    fn is_placed(&self, key: &Bytes) -> bool {
+        if !matches!(self.kind, Kind::Payments | Kind::Profiles | Kind::Brief) {
+            return false;
+        }
+        let last = self.records.iter().rfind(|it| it.key.as_ref() == Some(key));
+        let keeps_deletes = self.retention == Retention::Default;
+        last.is_some_and(|it| it.live_value().is_some() || keeps_deletes && !it.may_go)
     }
 
     /// Adds a put, a delete or an append to a wave. Values do not compress.
@@ -100,6 +110,7 @@ impl Space {
         let is_append = self.kind == Kind::Streams;
         let has_key = self.kind != Kind::Scratch || self.random.random();
         let is_put = is_append || !has_key || self.random.random_ratio(9, 10);
+        let is_own_write = self.is_placed(key) && self.random.random_ratio(1, 4);
         for _ in 0..if is_append { APPENDED } else { 1 } {
             let serial = self.records.len() + wave.len();
             let mut value = serial.to_be_bytes().to_vec();
@@ -113,6 +124,7 @@ impl Space {
                 partition: self.partition_of(key),
                 key: has_key.then(|| key.clone()),
                 value: is_put.then(|| value.into()),
+                is_own_write,
                 ..Record::default()
             });
         }
@@ -122,9 +134,12 @@ impl Space {
     async fn send(&mut self, access: &Access, mut wave: Vec<Record>) -> Outcome {
         let (keyspace, is_topic) =
             (access.client.keyspace(self.name()), self.definition.is_topic());
-        wave.sort_by_key(|record| record.partition);
-        let requests =
-            wave.chunk_by_mut(|a, b| a.partition == b.partition && (is_topic || a.key == b.key));
+        wave.sort_by_key(|record| (record.partition, record.is_own_write));
+        let is_produced = |record: &Record| is_topic && !record.is_own_write;
+        let requests = wave.chunk_by_mut(|a, b| {
+            a.partition == b.partition
+                && if is_produced(a) { is_produced(b) } else { a.key == b.key }
+        });
         try_join_all(requests.map(async |records| {
             let place = format!(
                 "keyspace {}, partition {} takes no write",
@@ -132,8 +147,9 @@ impl Space {
                 records[0].partition
             );
             let sent_ms = access.clock.now_ms();
+            let is_batch = is_topic && !records[0].is_own_write;
             let sent = match records {
-                _ if is_topic => produce(access, keyspace.name(), records).await,
+                _ if is_batch => produce(access, keyspace.name(), records).await,
                 [record] if self.kind == Kind::Stock && record.value.is_some() => {
                     stock::update(&keyspace, record).await
                 }

@@ -51,8 +51,8 @@ pub(in crate::life) fn log(
     entries: &[Entry],
     began_ms: u64,
 ) -> Outcome {
-    let is_topic = space.definition.is_topic();
-    let may_skip = space.retention == Retention::Compacted || reader == Reader::Kafka && !is_topic;
+    let may_hide = !space.definition.is_topic() || space.log(partition).any(|it| it.is_own_write);
+    let may_skip = space.retention == Retention::Compacted || reader == Reader::Kafka && may_hide;
     whole(space, partition, entries)
         .and_then(|()| in_order(entries, may_skip))
         .and_then(|()| nothing_else(space, partition, entries, began_ms))

@@ -1,5 +1,6 @@
 //! Compares what was read with the model. It does no I/O, and knows nothing of the nodes.
 
+mod envelopes;
 mod keys;
 mod logs;
 mod sinks;
@@ -13,9 +14,10 @@ use bytes::Bytes;
 use super::failure::{Outcome, Problem, ensure};
 use super::model::{Record, Space};
 
+pub(super) use envelopes::{Envelope, Envelopes, Operation, changelog, entries_of};
 pub(super) use keys::{history, values};
 pub(super) use logs::{Reader, awaited, learn, log};
-pub(super) use sinks::sink;
+pub(super) use sinks::{never_older, sink};
 
 /// Replicas of every keyspace.
 pub(super) const REPLICAS: usize = 3;

@@ -55,13 +55,124 @@ fn a_topic_keeps_any_size_and_a_loss_names_its_offsets() {
 #[test]
 fn a_consumer_must_end_with_the_scan_in_every_partition() {
     let space = space(Kind::Payments);
-    let agrees =
-        |logs: Vec<Vec<Entry>>| sink(&space, &(0..).zip(logs).collect(), &events([8, 9])).is_ok();
+    let agrees = |partitions: Vec<Vec<Entry>>| {
+        let logs: Logs = (0..).zip(partitions).collect();
+        sink(&space, &logs, &logs, &events([8, 9])).is_ok()
+    };
     assert!(agrees(vec![entries(0..10)]));
     assert!(!agrees(vec![entries(0..9)]));
     let mut stray_delete = entries([8]);
     stray_delete[0].event.value = None;
     assert!(!agrees(vec![entries(0..10), stray_delete]));
+    let mut garbled = entries(0..10);
+    garbled[9].event.value = Some("other".into());
+    assert!(!agrees(vec![garbled]));
+}
+
+#[test]
+fn a_consumer_lacks_a_key_only_if_the_log_may_have_dropped_its_value() {
+    let logs = Logs::from([(0, entries([9]))]);
+    let agrees = |kind| {
+        let mut space = space(kind);
+        space.apply_retention(60_000, CHANGE_LOG);
+        sink(&space, &logs, &logs, &events([8, 9])).is_ok()
+    };
+    assert!(agrees(Kind::Brief));
+    assert!(!agrees(Kind::Payments));
+    assert!(!agrees(Kind::Prices));
+}
+
+#[test]
+fn a_consumer_must_get_the_expiries_that_an_earlier_one_got() {
+    let mut with_expiry = entries([8, 9, 9]);
+    let expiry = &mut with_expiry[2];
+    (expiry.offset, expiry.event.serial, expiry.event.value) = (10, None, None);
+    let [before, after] = [entries([8, 9]), with_expiry].map(|it| Logs::from([(0, it)]));
+    let agrees = |earlier: &Logs, logs: &Logs| {
+        sink(&space(Kind::Sessions), earlier, logs, &events([8])).is_ok()
+    };
+    assert!(agrees(&before, &before) && agrees(&before, &after) && agrees(&after, &after));
+    assert!(!agrees(&after, &before));
+}
+
+#[test]
+fn a_value_may_be_published_again_but_not_after_a_newer_one() {
+    let accepts = |log: Vec<Entry>| never_older(&Logs::from([(0, log)])).is_ok();
+    assert!(accepts(entries([1, 0, 1, 3])));
+    let mut stale = entries([1, 3, 1, 5]);
+    assert!(!accepts(stale.clone()));
+    stale[2].is_hidden = true;
+    assert!(accepts(stale));
+}
+
+/// Envelopes of the key `a`, one for each letter. `t` is a tombstone, and `e` creates an erased row.
+fn wrapped(letters: &str) -> Envelopes {
+    let wrap = |(offset, letter): (u64, char)| {
+        let operation = match letter {
+            'c' | 'e' => Operation::Create,
+            'u' => Operation::Update,
+            'r' => Operation::Read,
+            'd' => Operation::Delete,
+            _ => Operation::Tombstone,
+        };
+        let mut entry = Entry { offset, ..entries([0]).remove(0) };
+        entry.event.is_erased = letter == 'e';
+        Envelope { operation, has_before: true, entry }
+    };
+    Envelopes::from([(0, (0..).zip(letters.chars()).map(wrap).collect())])
+}
+
+#[test]
+fn envelopes_change_only_rows_that_are_there() {
+    let (space, logs) = (space(Kind::Orders), Logs::from([(0, entries(0..10))]));
+    for right in ["cuudc", "cdtc", "cru", "ed", "ddc"] {
+        assert!(changelog(&space, &logs, &wrapped(right)).is_ok(), "{right}");
+    }
+    for wrong in ["u", "cc", "cdd", "cdu", "ct", "ec", "du"] {
+        assert!(changelog(&space, &logs, &wrapped(wrong)).is_err(), "{wrong}");
+    }
+    let mut bare = wrapped("cd");
+    bare.get_mut(&0).unwrap()[1].has_before = false;
+    assert!(changelog(&space, &logs, &bare).is_err());
+}
+
+#[test]
+fn an_op_is_a_guess_only_if_events_are_missing_or_hidden() {
+    let accepts = |space: &Space, log: Vec<Entry>| {
+        changelog(space, &Logs::from([(0, log)]), &wrapped("cc")).is_ok()
+    };
+    let hiding = |offset: usize| {
+        let mut log = entries(0..10);
+        log[offset].is_hidden = true;
+        log
+    };
+    let mut orders = space(Kind::Orders);
+    assert!(accepts(&orders, hiding(2)));
+    assert!(!accepts(&orders, hiding(3)), "that is another key");
+    assert!(accepts(&orders, entries(1..10)));
+    assert!(accepts(&space(Kind::Photos), entries(0..10)));
+    orders.apply_retention(0, CHANGE_LOG);
+    assert!(accepts(&orders, entries(0..10)));
+}
+
+#[test]
+fn an_erased_row_stays_only_after_a_restore_to_an_earlier_time() {
+    let (mut space, logs) = (space(Kind::Photos), Logs::new());
+    space.apply_erasure(Erasure::Key("a".into()));
+    assert!(changelog(&space, &logs, &wrapped("e")).is_err());
+    space.unannounced.push(Erasure::Key("a".into()));
+    assert!(changelog(&space, &logs, &wrapped("e")).is_ok());
+}
+
+#[test]
+fn kafka_skips_offsets_of_a_topic_only_if_the_library_writes_it_too() {
+    let mut space = space(Kind::Payments);
+    space.records[9].offset = Some(10);
+    let mut fetched = entries(0..10);
+    fetched[9].offset = 10;
+    assert!(log(&space, 0, Reader::Kafka, &fetched, 0).is_err());
+    space.records[8].is_own_write = true;
+    assert!(log(&space, 0, Reader::Kafka, &fetched, 0).is_ok());
 }
 
 #[test]
@@ -117,8 +228,10 @@ fn puts_that_went_unread_do_not_count_as_the_newest() {
 
 #[test]
 fn compaction_keeps_the_last_record_of_each_key() {
-    assert!(accepts(&mut space(Kind::Profiles), &entries([2, 8, 9]), 0));
-    assert!(!accepts(&mut space(Kind::Profiles), &entries([6, 9]), 0));
+    for kind in [Kind::Profiles, Kind::Prices] {
+        assert!(accepts(&mut space(kind), &entries([2, 8, 9]), 60_000));
+        assert!(!accepts(&mut space(kind), &entries([6, 9]), 60_000));
+    }
 }
 
 #[test]

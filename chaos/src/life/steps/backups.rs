@@ -51,6 +51,7 @@ impl Life<'_> {
         let later = std::mem::replace(&mut self.spaces, then);
         for (space, mut later) in self.spaces.iter_mut().zip(later) {
             for erasure in later.erasures.split_off(space.erasures.len()) {
+                space.unannounced.push(erasure.clone());
                 space.apply_erasure(erasure);
             }
         }
@@ -136,10 +137,12 @@ impl Life<'_> {
         insist("the keys of scratch", async || read::keys(&keyspace).await).await
     }
 
-    /// Writes and commits. A log of seconds gets nothing: if it dropped what the first backup
-    /// lacks, no time between the two could be restored.
+    /// Writes and commits. A log of seconds gets nothing: if it dropped or compacted what the first
+    /// backup lacks, no time between the two could be restored.
     async fn work_between_backups(&mut self) -> Outcome {
-        let spaces = self.spaces.iter_mut().filter(|space| space.retention != Retention::BRIEF);
+        let is_brief =
+            |space: &Space| space.retention == Retention::BRIEF || space.kind == Kind::Prices;
+        let spaces = self.spaces.iter_mut().filter(|space| !is_brief(space));
         try_join_all(spaces.map(async |space| {
             write(&self.access, [&mut *space]).await?;
             // A put that comes late is restored by its place in the log (G20), so it needs one.

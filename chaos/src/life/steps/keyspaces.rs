@@ -5,6 +5,7 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use starling_client::KeyspaceSetting;
 
+use super::super::cluster::Access;
 use super::super::failure::{Outcome, ensure};
 use super::super::model::Space;
 use super::super::retention::Retention;
@@ -59,13 +60,7 @@ impl Life<'_> {
         };
         for partition in 0..space.definition.partitions() {
             let offset = space.end(partition) / 2;
-            insist("records to be deleted", async || {
-                let client =
-                    kafka::connect(&self.access.brokers, space.name(), partition.cast_signed())
-                        .await?;
-                Ok(client.delete_records(offset.cast_signed(), TRIM_TIMEOUT_MS).await?)
-            })
-            .await?;
+            delete_records(&self.access, space.name(), partition, offset).await?;
             space.trim(partition, offset);
         }
         Ok(())
@@ -92,17 +87,22 @@ impl Life<'_> {
             return Ok(());
         };
         let space = self.spaces.remove(index);
-        let (client, name) = (&self.access.client, space.name());
-        self.say(&format!("  {name} is dropped"));
+        self.say(&format!("  {} is dropped", space.name()));
+        self.drop_keyspace(space.name()).await?;
+        self.dropped.push(space);
+        Ok(())
+    }
+
+    /// Drops a keyspace, and waits until it is no longer listed.
+    pub(super) async fn drop_keyspace(&self, name: &str) -> Outcome {
+        let client = &self.access.client;
         client.drop_keyspace(name).await?;
         insist("the drop", async || {
             ensure(client.keyspace_definition(name).await?.is_none(), || {
                 format!("keyspace {name} is listed")
             })
         })
-        .await?;
-        self.dropped.push(space);
-        Ok(())
+        .await
     }
 
     pub(super) async fn undrop(&mut self) -> Outcome {
@@ -124,4 +124,18 @@ impl Life<'_> {
         }
         self.create_missing().await
     }
+}
+
+/// Deletes the records of a partition before this offset, by Kafka's protocol.
+pub(super) async fn delete_records(
+    access: &Access,
+    keyspace: &str,
+    partition: u32,
+    offset: u64,
+) -> Outcome {
+    insist("records to be deleted", async || {
+        let client = kafka::connect(&access.brokers, keyspace, partition.cast_signed()).await?;
+        Ok(client.delete_records(offset.cast_signed(), TRIM_TIMEOUT_MS).await?)
+    })
+    .await
 }

@@ -5,6 +5,7 @@ mod backups;
 mod disks;
 mod keyspaces;
 mod nodes;
+mod republish;
 
 use futures_util::future::try_join_all;
 use rand::RngExt;
@@ -30,6 +31,7 @@ impl Life<'_> {
             Step::Alter => self.alter().await,
             Step::Trim => self.trim().await,
             Step::Erase => self.erase().await,
+            Step::Republish => Box::pin(self.republish()).await,
             Step::Drop => self.drop_one(None).await,
             Step::Undrop => self.undrop().await,
             Step::Purge => self.purge(None).await,

@@ -35,6 +35,7 @@ impl Life<'_> {
     async fn change_ring(&mut self, order: &[&str], leaving: Option<usize>) -> Outcome {
         self.cluster.members.retain(|&index| Some(index) != leaving);
         self.access.brokers = self.cluster.brokers();
+        self.access.addresses = self.cluster.addresses();
         self.cluster.run(&[&["ring"], order].concat()).await?;
         write(&self.access, &mut self.spaces).await?;
         self.cluster.run(&["ring", "status", "--wait"]).await?;
