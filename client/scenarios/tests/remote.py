@@ -139,6 +139,11 @@ class Remote:
     def erase(self, *keys, **options):
         return self.call("erase", keys, **options)
 
+    def erase_keys(self, *keys, **options):
+        result = self.call("erase_keys", keys, **options)
+        # As an attribute, `keys` would be the method of a dict.
+        return starling.Erased(result["keys"], result["existed"])
+
     def __enter__(self):
         return self
 

@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import pytest
 import starling
-from starling import BatchError, Conflict, Delete, Event, Get, Part, Put, Refused, Rejected, Tombstone
+from starling import BatchError, Conflict, Delete, Erased, Event, Get, Part, Put, Refused, Rejected, Tombstone
 
 from support import for_all, until
 
@@ -107,6 +107,30 @@ def test_queries_and_erasures(client, create):
     assert [it["field"] for it in table.indexes()] == ["size"]
     table.drop_index("by-size")
     assert table.indexes() == []
+
+
+def test_an_erasure_tells_how_many_of_its_keys_existed(client, create):
+    table = create(client)
+    # The last two are in another request than the first.
+    wanted = [f"{at}".ljust(2000, "x") for at in range(25)]
+    table.batch([Put(key, "") for key in [wanted[0], *wanted[-2:]]])
+    table.delete(wanted[-1])
+    assert table.erase_keys(*wanted) == Erased(keys=25, existed=3)
+    assert table.erase_keys(wanted[0], "missing") == Erased(keys=2, existed=0)
+    assert table.erase("missing") == 1
+    assert create(client, topic=True, key_index=False).erase_keys(*wanted) == Erased(keys=25, existed=None)
+
+
+def test_a_keyspace_that_is_no_topic_can_be_compacted(client, create):
+    name = create(client, compacted=True, log_age_ms=60_000).name
+
+    def is_compacted():
+        return client.keyspaces().get(name, {}).get("compacted", False)
+
+    until(is_compacted)
+    for wanted in [False, True]:
+        client.alter_keyspace(name, compacted=wanted)
+        until(lambda wanted=wanted: is_compacted() == wanted)
 
 
 def test_another_client_continues_at_the_cursor_of_a_page(clients, cluster, create):

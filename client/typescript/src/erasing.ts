@@ -5,6 +5,7 @@ import type { Cluster } from "./cluster.js";
 import { type Key, checkOptions, toJson } from "./encoding.js";
 import { OutcomeUnknown, StarlingError, Unavailable } from "./errors.js";
 import type { WriteOptions } from "./options.js";
+import type { Erased } from "./rows.js";
 
 /** A node takes a body of 64 KiB. DO NOT CHANGE these: a repetition from another release must make the same parts. */
 const PART_BYTES = 60_000;
@@ -28,31 +29,36 @@ function partsOf(keys: readonly Key[]): object[][] {
   return parts;
 }
 
-async function send(cluster: Cluster, keyspace: string, wanted: object, { requestId, ...rest }: WriteOptions): Promise<number> {
+async function send(cluster: Cluster, keyspace: string, wanted: object, { requestId, ...rest }: WriteOptions): Promise<Erased> {
   checkOptions(rest, "timeout", "signal");
   const attempts = new Attempts();
   const call = named({ ...rest, method: "POST", path: `${keyspace}/erase`, body: JSON.stringify(wanted), answer: "slow" }, requestId);
-  const { keys } = await cluster.json<{ keys: number }>(call, attempts);
+  const { keys, existed } = await cluster.json<{ keys: number; existed?: number | null }>(call, attempts);
   // Each attempt counts all the keys of a list, but only those keys of a prefix that were still there.
-  return "prefix" in wanted ? keys + attempts.erased : keys;
+  return { keys: "prefix" in wanted ? keys + attempts.erased : keys, existed: existed ?? undefined };
 }
 
-export function erasePrefix(cluster: Cluster, keyspace: string, prefix: Key, options: WriteOptions): Promise<number> {
-  return send(cluster, keyspace, { prefix: toJson(prefix) }, options);
+function added(one: Erased, other: Erased): Erased {
+  const existed = one.existed === undefined || other.existed === undefined ? undefined : one.existed + other.existed;
+  return { keys: one.keys + other.keys, existed };
 }
 
-export async function eraseKeys(cluster: Cluster, keyspace: string, keys: readonly Key[], options: WriteOptions): Promise<number> {
+export async function erasePrefix(cluster: Cluster, keyspace: string, prefix: Key, options: WriteOptions): Promise<number> {
+  return (await send(cluster, keyspace, { prefix: toJson(prefix) }, options)).keys;
+}
+
+export async function eraseKeys(cluster: Cluster, keyspace: string, keys: readonly Key[], options: WriteOptions): Promise<Erased> {
   const [first, ...others] = partsOf(keys);
   if (!others.length) return send(cluster, keyspace, { keys: first }, options);
   const requestId = newId(options.requestId);
   let erased = await send(cluster, keyspace, { keys: first }, { ...options, requestId });
   for (const [at, part] of others.entries()) {
     try {
-      erased += await send(cluster, keyspace, { keys: part }, { ...options, requestId: `${requestId}/${at + 1}` });
+      erased = added(erased, await send(cluster, keyspace, { keys: part }, { ...options, requestId: `${requestId}/${at + 1}` }));
     } catch (error) {
       if (!(error instanceof StarlingError)) throw error;
       // The earlier parts are erased, so no error may say that nothing happened.
-      throw Object.assign(new OutcomeUnknown(new Unavailable(`only the first ${erased} keys are known to be erased`, error.code), requestId), { cause: error });
+      throw Object.assign(new OutcomeUnknown(new Unavailable(`only the first ${erased.keys} keys are known to be erased`, error.code), requestId), { cause: error });
     }
   }
   return erased;

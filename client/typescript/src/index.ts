@@ -13,4 +13,4 @@ export type { Keyspace } from "./keyspace.js";
 export type { Lease, LeaseOptions } from "./lease.js";
 export { Decimal, type JsonOptions } from "./numbers.js";
 export type * from "./options.js";
-export { type Appended, Change, type Index, type Page, Row, Updated, type Written } from "./rows.js";
+export { type Appended, Change, type Erased, type Index, type Page, Row, Updated, type Written } from "./rows.js";

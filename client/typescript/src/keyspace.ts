@@ -13,7 +13,7 @@ import { Lease, type LeaseOptions } from "./lease.js";
 import { stringify } from "./numbers.js";
 import type * as options from "./options.js";
 import * as pages from "./pages.js";
-import { type Appended, Change, type Index, type Page, Row, Updated, type Written } from "./rows.js";
+import { type Appended, Change, type Erased, type Index, type Page, Row, Updated, type Written } from "./rows.js";
 import { now, pause } from "./waiting.js";
 
 /** The longest wait for a group in one request. */
@@ -95,14 +95,19 @@ export class Keyspace {
   }
 
   /**
-   * Permanently erases keys together with all their earlier values. Returns the number of keys erased. Any number of keys
-   * may be given. They are erased some hundred at a time, and `timeout` applies to each part.
+   * Permanently erases keys together with all their earlier values, and tells how many of them existed. Any number of
+   * keys may be given. They are erased some hundred at a time, and `timeout` applies to each part.
    */
-  async erase(keys: Key | Key[], rest: options.WriteOptions = {}): Promise<number> {
+  async eraseKeys(keys: Key | Key[], rest: options.WriteOptions = {}): Promise<Erased> {
     return eraseKeys(this.#cluster, this.#path, [keys].flat(), rest);
   }
 
-  /** Like `erase`, for all keys with this prefix. Pass a longer `timeout` if there are very many. */
+  /** Like `eraseKeys`, but returns only the number of keys, whether or not they existed. */
+  async erase(keys: Key | Key[], rest: options.WriteOptions = {}): Promise<number> {
+    return (await this.eraseKeys(keys, rest)).keys;
+  }
+
+  /** Erases all keys with this prefix, and returns how many it found. Very many need a longer `timeout`. */
   async erasePrefix(prefix: Key, rest: options.WriteOptions = {}): Promise<number> {
     return erasePrefix(this.#cluster, this.#path, prefix, rest);
   }

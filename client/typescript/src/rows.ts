@@ -160,6 +160,16 @@ export class Updated {
 }
 
 /**
+ * The result of an erasure. `keys` counts the keys that were named, and `existed` those of them that had a value or a
+ * history. If that is fewer than expected, check the keyspace and the spelling. `existed` is undefined if it is unknown:
+ * in a topic without a key index, if an earlier attempt had already erased a key, or with nodes of release 0.4.
+ */
+export interface Erased {
+  keys: number;
+  existed?: number;
+}
+
+/**
  * A secondary index and its progress. `building` counts the partitions that are still being built, `indexed` the keys
  * in the index, `skipped` the keys whose values lack the field, and `lag` the events that the index has yet to process.
  */

@@ -18,7 +18,7 @@ from ._errors import (
 from ._group import AsyncMember
 from ._keyspace import AsyncKeyspace
 from ._lease import AsyncLease
-from ._records import Appended, Change, Index, Page, Record, Settings, Updated, Written
+from ._records import Appended, Change, Erased, Index, Page, Record, Settings, Updated, Written
 from ._writes import Delete, Event, Get, Part, Put, Tombstone
 
 __all__ = [
@@ -32,6 +32,7 @@ __all__ = [
     "Client",
     "Conflict",
     "Delete",
+    "Erased",
     "Error",
     "Event",
     "Gap",

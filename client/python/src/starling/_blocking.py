@@ -130,6 +130,7 @@ class Keyspace(Wrapper[AsyncKeyspace]):
     update = blocking(AsyncKeyspace.update)
     batch = blocking(AsyncKeyspace.batch)
     erase = blocking(AsyncKeyspace.erase)
+    erase_keys = blocking(AsyncKeyspace.erase_keys)
     erase_prefix = blocking(AsyncKeyspace.erase_prefix)
     wait_for_group = blocking(AsyncKeyspace.wait_for_group)
     create_index = blocking(AsyncKeyspace.create_index)

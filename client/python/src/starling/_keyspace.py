@@ -31,7 +31,7 @@ from ._errors import Refused, Unavailable
 from ._group import AsyncMember, Consuming
 from ._lease import AsyncLease
 from ._pages import HistoryOptions, QueryOptions, Scalar, ScanOptions
-from ._records import Appended, Change, Index, Page, Record, Updated, Written
+from ._records import Appended, Change, Erased, Index, Page, Record, Updated, Written
 from ._writes import Delete, Events, Get, Part, Put
 
 Amounts = Mapping[str, float | Decimal]
@@ -198,15 +198,19 @@ class AsyncKeyspace:
             call.named(request_id)
         return await _batch.run(self._cluster, call, encoded)
 
-    async def erase(self, *keys: Key, request_id: str | None = None, timeout: float | None = None) -> int:
-        """Permanently erases keys together with all their earlier values. Returns the number of keys erased.
+    async def erase_keys(self, *keys: Key, request_id: str | None = None, timeout: float | None = None) -> Erased:
+        """Permanently erases keys together with all their earlier values, and tells how many of them existed.
 
         Any number of keys may be given. They are erased some hundred at a time, and `timeout` applies to each part.
         """
         return await _erasing.erase_keys(self._cluster, self._path, keys, request_id, timeout)
 
+    async def erase(self, *keys: Key, request_id: str | None = None, timeout: float | None = None) -> int:
+        """Like `erase_keys`, but returns only the number of keys, whether or not they existed."""
+        return (await self.erase_keys(*keys, request_id=request_id, timeout=timeout)).keys
+
     async def erase_prefix(self, prefix: Key, *, request_id: str | None = None, timeout: float | None = None) -> int:
-        """Like `erase`, for all keys with this prefix. Pass a longer `timeout` if there are very many."""
+        """Erases all keys with this prefix, and returns how many it found. Very many need a longer `timeout`."""
         return await _erasing.erase_prefix(self._cluster, self._path, prefix, request_id, timeout)
 
     def history(

@@ -163,6 +163,19 @@ class Updated:
         return None if self.value is None else loads(self.value, exact, options)
 
 
+@dataclass(frozen=True, slots=True)
+class Erased:
+    """The result of an erasure.
+
+    `keys` counts the keys that were named, and `existed` those of them that had a value or a history. If that is fewer
+    than expected, check the keyspace and the spelling. `existed` is None if it is unknown: in a topic without a key
+    index, if an earlier attempt had already erased a key, or with nodes of release 0.4.
+    """
+
+    keys: int
+    existed: int | None
+
+
 class Index(TypedDict):
     """A secondary index and its progress.
 
