@@ -17,7 +17,7 @@ use starling_client_core::Standing;
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_wire::codec::List;
-use starling_wire::{KeyspaceInfo, KeyspaceOption, Layout, List, RingTable, Topology};
+use starling_wire::{KeyspaceInfo, KeyspaceOption, Layout, RingTable, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::transport::LocalNode;

@@ -58,7 +58,6 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub(crate) struct CreateArgs {
     /// The name of the keyspace: 1 to 249 of the characters A-Z, a-z, 0-9, '-', '_' and '.'.
     name: String,
@@ -125,7 +124,6 @@ pub(crate) struct CreateArgs {
 }
 
 #[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub(crate) struct AlterArgs {
     /// The name of the keyspace.
     name: String,

@@ -77,8 +77,9 @@ impl Keyspace {
         LogPolicy { rule, filled_ms: ended.unwrap_or(0), is_dropped: self.dropped_ms().is_some() }
     }
 
-    /// How long a replaced event stays in its logs at least, and at most.
-    fn compaction_lags(&self, node_ms: u64) -> (Option<u64>, Option<u64>) {
+    /// How long a replaced event stays in its logs at least, and at most, in milliseconds. `node_ms`
+    /// is how long nodes keep their changes.
+    pub fn compaction_lags(&self, node_ms: u64) -> (Option<u64>, Option<u64>) {
         let spec = &self.settings;
         if !spec.has_compacted_log {
             let least_ms = spec.kind.compaction_lag_ms();

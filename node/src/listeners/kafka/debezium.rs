@@ -30,6 +30,7 @@ use starling_wire::{Action, Annotation, LogEvent, Role, Version};
 use super::Kafka;
 use super::encode::Encoded;
 use super::messages::Code;
+use crate::io::time::wall_ms;
 use crate::json;
 
 /// Earlier versions are read until they have this many bytes. The last one may have more.
@@ -234,9 +235,18 @@ async fn states_before(
     let log = LogId { keyspace: keyspace.id, partition };
     let stored = kafka.handle.predecessors(log, firsts.collect(), BEFORE_BYTES_MAX).await;
     let mut stored = stored.ok_or(Code::StorageError)?.into_iter();
-    let states = earlier.into_iter().map_while(|earlier| match earlier {
-        Some(version) => Some(RowState::of_version(version)),
-        None => stored.next().map(|it| RowState::of_predecessor(it, keyspace)),
+    let (lag_ms, _) = keyspace.compaction_lags(kafka.handle.limits().changes_age_ms_max);
+    let compacted_until_ms = lag_ms.map(|ms| wall_ms().saturating_sub(ms));
+    let states = earlier.into_iter().zip(events).map_while(|(earlier, event)| {
+        if let Some(version) = earlier {
+            return Some(RowState::of_version(version));
+        }
+        let written_ms = event.version.stamp.0.time.physical_ms();
+        Some(match RowState::of_predecessor(stored.next()?, keyspace) {
+            // Compaction may have removed that delete before the consumer got it.
+            RowState::Deleted if Some(written_ms) <= compacted_until_ms => RowState::Unknown,
+            state => state,
+        })
     });
     Ok(states.collect())
 }

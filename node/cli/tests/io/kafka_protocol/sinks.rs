@@ -210,6 +210,19 @@ async fn a_batch_after_a_gap_is_refused_where_the_numbers_wrap() {
 }
 
 #[tokio::test]
+async fn a_second_delete_is_sent_if_compaction_may_have_removed_the_first() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    let settings = r#"{"partitions": 1, "compacted": true, "log_age_ms": 1}"#;
+    assert_eq!(ask(&rig.node, "PUT /v1/keyspaces/a", &[], settings).await.0, 200);
+    let keyspace = rig.client().await.keyspace("a");
+    keyspace.put("k", "v").await.unwrap();
+    keyspace.delete("k").await.unwrap();
+    keyspace.delete("k").await.unwrap();
+    let deleted = [json!([2, "d", { "key": "k" }, null])];
+    crate::harness::until(async || envelopes(&mut broker, 2).await.0 == deleted).await;
+}
+
+#[tokio::test]
 async fn a_value_that_is_published_again_is_a_row_of_a_snapshot() {
     let (rig, mut broker) = Rig::start(&[]).await;
     create(&mut broker, "a", 1).await;

@@ -88,7 +88,7 @@ impl KeyspaceSpec {
         let logs = plain.partitions;
         let partitions = partitions.unwrap_or(logs);
         let has_compacted_log = flags & COMPACTED_LOG != 0;
-        let spec = Self { kind, enforced, partitions, has_compacted_log, ..plain };
+        let spec = Self { kind, partitions, has_compacted_log, enforced, ..plain };
         let fits = spec.log_count() == logs && starts.keys().all(|partition| *partition < logs);
         (fits && spec.check_kind().is_ok()).then_some((spec, starts))
     }
