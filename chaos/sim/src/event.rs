@@ -153,6 +153,8 @@ fn message_mark(message: &PeerMessage) -> u64 {
         | PeerMessage::Ordered { op, .. }
         | PeerMessage::Erase { op, .. }
         | PeerMessage::Erased { op, .. }
+        | PeerMessage::Queue { op, .. }
+        | PeerMessage::QueueDone { op, .. }
         | PeerMessage::Judged { op, .. } => op ^ 1 << 58,
         PeerMessage::Logs { op, requests, .. } => op ^ (requests.len() as u64) << 43,
         PeerMessage::LogsDone { op, answers, .. } => op ^ (answers.len() as u64) << 44,

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use starling_clock::{HybridTime, SLOWER, Stamp};
-use starling_wire::{APPEND_EVENTS_MAX, IndexResponse, Response};
+use starling_wire::{APPEND_EVENTS_MAX, IndexResponse, QueueResponse, Response};
 
 use crate::time::Instant;
 
@@ -70,7 +70,11 @@ impl Session {
             Response::Page { rows, .. } | Response::Index(IndexResponse::Page { rows, .. }) => {
                 self.observe_newest(rows.iter().map(|row| row.version.stamp.0));
             }
+            Response::Queue(QueueResponse::Jobs { jobs, .. }) => {
+                self.observe_newest(jobs.iter().map(|job| job.event.version.stamp.0));
+            }
             Response::Topology(_)
+            | Response::Queue(_)
             | Response::Status(_)
             | Response::KeyspaceCreated { .. }
             | Response::KeyspaceAltered { .. }

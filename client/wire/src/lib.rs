@@ -31,6 +31,7 @@ mod load;
 mod log;
 mod option;
 mod process;
+mod queue;
 mod release;
 mod repetition;
 mod request;
@@ -63,6 +64,11 @@ pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 pub use option::KeyspaceOption;
 pub use process::NodeProcess;
+pub use queue::{
+    DeadJob, JOB_ERROR_SIZE_MAX, JobReceipt, LeasedJob, ParseReceiptError, QUEUE_BATCH_MAX,
+    QUEUE_DELAY_MS_MAX, QUEUE_LEASE_MS_MIN, QUEUE_NAME_SIZE_MAX, QUEUE_WAIT_MS_MAX, QueueProgress,
+    QueueRequest, QueueResponse, QueueSetting, QueueSettings, Verdict,
+};
 pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,
     protocol_version,

@@ -507,6 +507,15 @@ pub enum Request {
     },
     /// List all keyspaces with their layouts and options.
     KeyspaceDefinitions,
+    /// Work on the jobs of a queue, or see or change it.
+    Queue {
+        /// The name of its keyspace.
+        keyspace: Text,
+        /// Its name.
+        queue: Text,
+        /// The request.
+        request: crate::QueueRequest,
+    },
 }
 
 impl Request {
@@ -541,6 +550,7 @@ impl Request {
             | Self::RequireLogins(_)
             | Self::KeyspaceDefine { .. }
             | Self::KeyspaceDefinitions
+            | Self::Queue { .. }
             | Self::KeyspaceStep { step: KeyspaceStep::Set(_), .. }
             | Self::Group {
                 request: GroupRequest::Introduce { .. } | GroupRequest::Start { .. },

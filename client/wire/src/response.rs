@@ -212,6 +212,8 @@ pub enum Response {
         /// As in [`Self::Keyspaces`].
         is_complete: bool,
     },
+    /// To [`Request::Queue`].
+    Queue(crate::QueueResponse),
 }
 
 impl Response {
@@ -222,6 +224,9 @@ impl Response {
             Self::Value { version } => version.as_ref().map_or(0, size),
             Self::Updated { payload, .. } => payload.as_ref().map_or(0, |it| it.len()),
             Self::History { versions, .. } => versions.iter().map(size).sum(),
+            Self::Queue(crate::QueueResponse::Jobs { jobs, .. }) => {
+                jobs.iter().map(|job| size(&job.event.version)).sum()
+            }
             Self::Page { rows, .. }
             | Self::Index(crate::IndexResponse::Page { rows, .. })
             | Self::Backup(BackupResponse::Versions { rows, .. }) => {

@@ -13,6 +13,7 @@ mod fields;
 #[path = "../../../../scripts/releases/frozen.rs"]
 mod frozen;
 mod options;
+mod queues;
 mod repetitions;
 mod ring;
 mod samples;

@@ -161,6 +161,7 @@ fn requests() -> Vec<Request> {
     requests.extend([Request::Users, Request::Load, Request::Process]);
     requests.extend(crate::facts::requests());
     requests.extend(crate::options::requests());
+    requests.extend(crate::queues::requests());
     requests.extend(layout_requests());
     requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
@@ -404,6 +405,7 @@ fn responses() -> Vec<Response> {
     responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(crate::facts::responses());
     responses.extend(crate::options::responses());
+    responses.extend(crate::queues::responses());
     responses.extend(crate::fields::responses(version()));
     [responses, crate::repetitions::responses(version().stamp)].concat()
 }

@@ -1,5 +1,6 @@
-//! Subscriptions and consumer groups.
+//! Subscriptions, consumer groups and queues.
 
 pub mod changes;
 pub mod groups;
+pub mod queues;
 pub(crate) mod state_table;

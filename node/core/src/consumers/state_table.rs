@@ -53,13 +53,22 @@ impl<P> StateTable<P> {
 
     /// Makes a request.
     pub(crate) fn ask(&mut self, purpose: P, request: Request) {
+        self.send(purpose, request, 0, 0);
+    }
+
+    /// Makes a write on behalf of a client, within the limit of the client's attempt.
+    pub(crate) fn ask_within(&mut self, attempt: &Header, purpose: P, request: Request) {
+        self.send(purpose, request, attempt.observed, attempt.until);
+    }
+
+    fn send(&mut self, purpose: P, request: Request, observed: u64, until: u64) {
         let header = Header {
             request: self.draw_id(),
             attempt: 0,
             timeout_ms: TIMEOUT_MS,
             epoch: 0,
-            observed: 0,
-            until: 0,
+            observed,
+            until,
         };
         self.asked.insert(self.last, purpose);
         self.unsent.push_back((self.last, header, request));
@@ -120,6 +129,20 @@ pub(crate) fn write(
 pub(crate) fn get(key: Bytes) -> Request {
     let (keyspace, key) = (GROUPS.into(), Blob(key));
     Request::Get { keyspace, key, at: None, level: Some(Level::Quorum) }
+}
+
+/// Reads the keys with a prefix in their order, from behind the key `after`.
+pub(crate) fn range(prefix: &str, after: Option<&[u8]>, limit: u32) -> Request {
+    Request::Range {
+        keyspace: GROUPS.into(),
+        prefix: prefix.as_bytes().to_vec().into(),
+        from: after.map(|key| [key, &[0]].concat()).unwrap_or_default().into(),
+        before: None,
+        descending: false,
+        limit,
+        deletes: false,
+        level: Some(Level::Quorum),
+    }
 }
 
 pub(crate) fn scan(prefix: Blob, cursor: Option<Cursor>) -> Request {

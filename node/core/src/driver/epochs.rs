@@ -40,6 +40,7 @@ impl Core {
         for log in self.subscriptions.followed_logs() {
             self.cuts.look_at(kernel, log);
         }
+        self.queues.handle_epoch(kernel);
         self.tombstones.abandon();
         self.comparisons.handle_epoch(kernel);
         bootstrap::handle_epoch(&mut self.bootstrap, kernel);

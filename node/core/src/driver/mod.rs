@@ -42,8 +42,8 @@ impl Core {
                 self.handle_request(Client::new(connection, id), header, request);
             }
             Input::Produce { id, batch } => self.producers.handle(&self.writes, kernel, id, *batch),
-            // Requests in flight run to their end; io drops their answers.
-            Input::ConnectionClosed { .. } => {}
+            // Other requests in flight run to their end; io drops their answers.
+            Input::ConnectionClosed { connection } => self.queues.end_waits(Some(connection)),
             Input::Peer { from, message } => self.handle_peer(from, message),
             Input::Unsent { to, message } => self.handle_unsent(to, &message),
             Input::PeerConnected { peer, formats, .. } => self.handle_peer_connected(peer, formats),
@@ -115,6 +115,11 @@ impl Core {
         if let StorageAnswer::Applied(outcomes) = &answer {
             self.cuts.pace.note_outcomes(&self.kernel, outcomes);
         }
+        if matches!(answer, StorageAnswer::Erasures(..))
+            || self.erasing.calls.owns(flight_of(ticket.0))
+        {
+            self.queues.handle_erased();
+        }
         if let StorageAnswer::Lacks(lacks) = answer {
             return self.backfill.handle_lacks(&self.kernel, &mut self.link, lacks);
         }
@@ -163,6 +168,7 @@ impl Core {
             kernel.membership.gossip.leave(gossip_now(now));
             self.stamps.renew_bound(kernel);
             self.groups.stop(kernel);
+            self.queues.end_waits(None);
         }
     }
 
@@ -198,7 +204,7 @@ impl Core {
     fn work(&mut self) -> bool {
         self.moves.review(&mut self.kernel);
         let has_worked = self.give_turns();
-        if self.subscriptions.are_logs_followed() {
+        if self.subscriptions.are_logs_followed() || self.queues.are_logs_followed() {
             self.cuts.pace.note_awaited(self.kernel.now.mono);
         }
         has_worked

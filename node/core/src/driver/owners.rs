@@ -18,6 +18,7 @@ use crate::clock::instant::{Instant, earlier};
 use crate::clock::stamps::Stamps;
 use crate::consumers::changes::Subscriptions;
 use crate::consumers::groups::Groups;
+use crate::consumers::queues::Queues;
 use crate::local::serving::Serving;
 use crate::local::serving::logs::ServingLogs;
 use crate::logs::backfill::Backfill;
@@ -191,5 +192,12 @@ owners! {
         pending: core.writes.has_news_of_erasures(),
         turn: core.erasing.drive(&mut core.kernel, &mut core.writes, &mut core.tombstones),
         timeout: core.erasing.handle_timeout(&core.kernel),
+    }
+    queues: Queues = Queues::new(seed, ids) => {
+        tables: [receives, errands, reads],
+        pending: core.queues.has_work(),
+        turn: core.drive_queues(),
+        timer: core.queues.poll_timeout(),
+        timeout: core.queues.handle_timeout(core.kernel.now.mono),
     }
 }

@@ -55,6 +55,17 @@ impl Core {
                 return self.erasing.serve(kernel, from, op, &erasures, hurry);
             }
             PeerMessage::Erased { op, report, time } => (op, Reply::Erased(report, time)),
+            PeerMessage::Queue { .. } | PeerMessage::QueueDone { .. }
+                if !kernel.cluster.is_member(from) =>
+            {
+                return;
+            }
+            PeerMessage::Queue { op, queue, ask } => {
+                return self.queues.serve(kernel, from, op, queue, ask);
+            }
+            PeerMessage::QueueDone { op, answer } => {
+                return self.queues.handle_answer(kernel, from, op, answer);
+            }
             PeerMessage::KeyspacesKept { op } => (op, Reply::KeyspacesKept),
             PeerMessage::Write { .. }
             | PeerMessage::Read { .. }

@@ -73,6 +73,10 @@ impl Core {
                 let limit = Limit::admit(kernel, &header)?;
                 groups.handle(kernel, &group, Asked { client, request, limit })
             }
+            Request::Queue { keyspace, queue, request } => {
+                check_route(kernel, &header)?;
+                self.queues.handle(kernel, (client, header), (&keyspace, &queue), request)
+            }
             Request::Release => {
                 let release = status::release(kernel, &status.profile);
                 answer(kernel, client, Response::Release(release))

@@ -4,7 +4,7 @@ use starling_clock::{NodeId, Stamp};
 
 use crate::Core;
 use crate::admin::status;
-use crate::base::types::Output;
+use crate::base::types::{OWN_QUEUES, Output};
 use crate::local::storage::StorageRequest;
 use crate::logs::cuts::CutsOutput;
 use crate::logs::log_link::Requester;
@@ -87,6 +87,7 @@ impl Core {
                 CutsOutput::Ask(requester, ask) => self.link.ask(requester, ask),
                 CutsOutput::Grew(log, position) => {
                     self.subscriptions.handle_log_grew(kernel, log, position);
+                    self.queues.handle_log_grew(kernel, log, position.next);
                 }
                 CutsOutput::Missed(to, event) => self.handoff.store(kernel, to, event),
                 CutsOutput::Gap => self.comparisons.handle_gap(kernel),
@@ -122,10 +123,22 @@ impl Core {
         self.status.drive(&mut self.kernel, &owners);
     }
 
-    /// Carries out the requests of groups.
+    /// Drives the queues, and carries out their requests for stored state.
+    pub(super) fn drive_queues(&mut self) {
+        self.queues.drive(&mut self.kernel);
+        while let Some((client, header, request)) = self.queues.io.table.poll_request() {
+            self.handle_request(client, header, request);
+        }
+    }
+
+    /// Hands out the answers about stored state, and carries out the requests of groups.
     pub(super) fn drain_groups(&mut self) {
-        while let Some((id, response)) = self.kernel.own_answers.pop_front() {
-            self.groups.handle_answer(&mut self.kernel, id, response);
+        while let Some((connection, id, response)) = self.kernel.own_answers.pop_front() {
+            if connection == OWN_QUEUES {
+                self.queues.handle_stored(&self.kernel, id, response);
+            } else {
+                self.groups.handle_answer(&mut self.kernel, id, response);
+            }
         }
         while let Some((client, header, request)) = self.groups.table.poll_request() {
             self.handle_request(client, header, request);

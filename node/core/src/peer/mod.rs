@@ -14,6 +14,7 @@ mod events;
 mod hello;
 pub mod logs;
 pub(crate) mod ordered;
+mod queues;
 mod range;
 mod read;
 mod ring;
@@ -28,6 +29,7 @@ pub use events::{WireExpected, decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
 use logs::{LogQuery, LogReply};
 pub use ordered::OrderedKind;
+pub use queues::{QueueAnswer, QueueAsk, QueueName};
 pub use range::{GetAcross, KeyRange, RangeAcross, RangeQuery};
 pub use read::{ReadAnswer, ReadQuery};
 pub use ring::{Duty, MemberReport, RingMessage, Standing};
@@ -289,6 +291,22 @@ pub enum PeerMessage {
         /// The greatest hybrid time that it has seen.
         time: u64,
     },
+    /// About partitions of a queue that the receiver serves. From data format 5 on.
+    Queue {
+        /// Pairs the answer; 0 if none is wanted.
+        op: u64,
+        /// The queue.
+        queue: QueueName,
+        /// The question.
+        ask: QueueAsk,
+    },
+    /// The answer to `Queue`.
+    QueueDone {
+        /// As in the question.
+        op: u64,
+        /// The answer.
+        answer: QueueAnswer,
+    },
 }
 
 /// A member's disk.
@@ -338,6 +356,8 @@ impl PeerMessage {
             Self::Judge { event, .. } => event.len(),
             Self::Erase { erasures, .. } => erasures.len(),
             Self::Ring(message) => message.size(),
+            Self::Queue { ask, .. } => ask.size(),
+            Self::QueueDone { answer, .. } => answer.size(),
             Self::LogsDone { answers, .. } => answers.iter().map(LogReply::size).sum(),
             Self::Disks { disks, .. } | Self::DisksKept { disks, .. } => {
                 disks.len() * MEMBER_DISK_SIZE
@@ -385,7 +405,9 @@ impl PeerMessage {
             | Self::Erase { op, .. }
             | Self::Keyspaces { op, .. } => Some(*op),
             Self::Ring(message) => message.question(),
+            Self::Queue { op, ask, .. } => Some(*op).filter(|op| *op != 0 && ask.is_question()),
             Self::Written { .. }
+            | Self::QueueDone { .. }
             | Self::ReadDone { .. }
             | Self::Voted { .. }
             | Self::KeyspacesKept { .. }

@@ -86,6 +86,8 @@ pub(crate) enum Purpose {
     Logs,
     /// Telling a member erasures.
     Erase,
+    /// A question to the node that serves a queue's partitions; the machine's number for it.
+    Queue(u32),
     /// A request that only this node's storage answers.
     Local,
 }

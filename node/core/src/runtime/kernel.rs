@@ -26,7 +26,9 @@ use crate::base::counters::Counters;
 use crate::base::error::{Refusal, StartError};
 use crate::base::limits::Limits;
 use crate::base::quorum::{Homes, Quorum};
-use crate::base::types::{Client, Instant, Now, OWN, Output, Ticket, Times};
+use crate::base::types::{
+    Client, ConnectionId, Instant, Now, OWN, OWN_QUEUES, Output, Ticket, Times,
+};
 use crate::clock::time::{KeptClock, Timekeeper, kept_jumped_ms, reached};
 use crate::keyspaces::{KEYSPACES, Keyspace, Keyspaces, split_stamp};
 use crate::local::storage::{Inherited, META_DISKS, StorageRequest};
@@ -118,7 +120,7 @@ pub(crate) struct Kernel {
     pub(crate) counters: Counters,
     pub(crate) outputs: VecDeque<Output>,
     /// Answers to requests that this node has made itself.
-    pub(crate) own_answers: VecDeque<(u64, Response)>,
+    pub(crate) own_answers: VecDeque<(ConnectionId, u64, Response)>,
 }
 
 impl Kernel {
@@ -311,8 +313,8 @@ impl Kernel {
     pub(crate) fn answer(&mut self, client: Client, response: Response) {
         let Client { connection, id, is_admitted } = client;
         self.in_flight -= usize::from(is_admitted);
-        if connection == OWN {
-            self.own_answers.push_back((id, response));
+        if [OWN, OWN_QUEUES].contains(&connection) {
+            self.own_answers.push_back((connection, id, response));
             return;
         }
         let response = Box::new(response);

@@ -14,7 +14,7 @@ use crate::clock::instant::Instant;
 use crate::local::replica::{Declined, ReplicaAnswer};
 use crate::local::storage::{StorageAnswer, StorageFailure};
 use crate::peer::logs::LogReply;
-use crate::peer::{ConditionAnswer, MemberReport, Vote, WriteOutcome};
+use crate::peer::{ConditionAnswer, MemberReport, QueueAnswer, Vote, WriteOutcome};
 use crate::runtime::flights::{Flights, Purpose};
 use crate::runtime::kernel::Kernel;
 
@@ -31,6 +31,7 @@ pub(crate) enum Reply {
     Report(Box<MemberReport>),
     /// With the greatest hybrid time that the peer has seen.
     Erased(ErasureReport, u64),
+    Queue(QueueAnswer),
     /// The question could not be sent.
     Unsent,
 }

@@ -160,6 +160,11 @@ impl Features {
         5 <= self.format
     }
 
+    /// There are work queues.
+    pub const fn has_queues(self) -> bool {
+        5 <= self.format
+    }
+
     /// A consumer group records where the logs began when it started.
     pub const fn has_group_starts(self) -> bool {
         5 <= self.format

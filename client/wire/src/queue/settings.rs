@@ -1,0 +1,151 @@
+//! The settings of a queue. They are sent and stored as a list, so that later releases can add some.
+
+use std::fmt;
+
+use bincode::{BorrowDecode, Encode};
+
+use super::{QUEUE_DELAY_MS_MAX, QUEUE_LEASE_MS_MIN};
+
+/// One of the [`QueueSettings`], which explain them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[non_exhaustive]
+pub enum QueueSetting {
+    /// [`QueueSettings::from_latest`].
+    FromLatest(bool),
+    /// [`QueueSettings::is_unordered`].
+    Unordered(bool),
+    /// [`QueueSettings::lease_ms`].
+    LeaseMs(u64),
+    /// [`QueueSettings::attempts`].
+    Attempts(u32),
+    /// [`QueueSettings::backoff_ms`].
+    BackoffMs(u64),
+    /// [`QueueSettings::backoff_ms_max`].
+    BackoffMsMax(u64),
+    /// [`QueueSettings::unfinished_max`].
+    UnfinishedMax(u32),
+    /// [`QueueSettings::is_paused`].
+    Paused(bool),
+}
+
+/// The settings of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueSettings {
+    /// Whether the queue began at the end of the log, instead of with its oldest event. Cannot
+    /// change.
+    pub from_latest: bool,
+    /// Whether several events of one key may be leased at the same time. Cannot change.
+    pub is_unordered: bool,
+    /// How long a worker has for a job, in milliseconds, unless it asks for more time.
+    pub lease_ms: u64,
+    /// After this many failed attempts, a job becomes a dead letter.
+    pub attempts: u32,
+    /// The pause after a job's first failure, in milliseconds. It doubles with each further one.
+    pub backoff_ms: u64,
+    /// The longest such pause, in milliseconds.
+    pub backoff_ms_max: u64,
+    /// The most jobs of one partition that are leased, wait for another attempt, or wait for an
+    /// earlier event of their key.
+    pub unfinished_max: u32,
+    /// Whether the queue hands out no jobs for now.
+    pub is_paused: bool,
+}
+
+impl Default for QueueSettings {
+    fn default() -> Self {
+        Self {
+            from_latest: false,
+            is_unordered: false,
+            lease_ms: 30_000,
+            attempts: 5,
+            backoff_ms: 1000,
+            backoff_ms_max: 300_000,
+            unfinished_max: 2000,
+            is_paused: false,
+        }
+    }
+}
+
+impl fmt::Display for QueueSetting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::FromLatest(true) => f.write_str("a start at the latest event"),
+            Self::FromLatest(false) => f.write_str("a start at the earliest event"),
+            Self::Unordered(true) => f.write_str("no order"),
+            Self::Unordered(false) => f.write_str("an order for each key"),
+            Self::LeaseMs(ms) => write!(f, "a lease of {ms} ms"),
+            Self::Attempts(count) => write!(f, "{count} attempts"),
+            Self::BackoffMs(ms) => write!(f, "a backoff of {ms} ms"),
+            Self::BackoffMsMax(ms) => write!(f, "a backoff of at most {ms} ms"),
+            Self::UnfinishedMax(count) => write!(f, "at most {count} unfinished jobs"),
+            Self::Paused(true) => f.write_str("its jobs paused"),
+            Self::Paused(false) => f.write_str("its jobs running"),
+        }
+    }
+}
+
+#[doc(hidden)] // for nodes and the library
+impl QueueSetting {
+    /// Checks its value; an error is the rule that it breaks.
+    pub fn check(self) -> Result<(), &'static str> {
+        let (holds, rule) = match self {
+            Self::LeaseMs(ms) => (
+                (QUEUE_LEASE_MS_MIN..=QUEUE_DELAY_MS_MAX).contains(&ms),
+                "a lease is from 100 ms to 7 days",
+            ),
+            Self::Attempts(count) => {
+                ((1..=1_000_000).contains(&count), "a job has 1 to 1,000,000 attempts")
+            }
+            Self::BackoffMs(ms) | Self::BackoffMsMax(ms) => {
+                (ms <= QUEUE_DELAY_MS_MAX, "the backoff is at most 7 days")
+            }
+            Self::UnfinishedMax(count) => {
+                ((1..=10_000).contains(&count), "a partition has 1 to 10,000 unfinished jobs")
+            }
+            Self::FromLatest(_) | Self::Unordered(_) | Self::Paused(_) => return Ok(()),
+        };
+        if holds { Ok(()) } else { Err(rule) }
+    }
+}
+
+#[doc(hidden)] // for nodes and the library
+impl QueueSettings {
+    /// These settings with some changes.
+    #[must_use]
+    pub fn with(mut self, changes: &[QueueSetting]) -> Self {
+        for change in changes {
+            match *change {
+                QueueSetting::FromLatest(is_set) => self.from_latest = is_set,
+                QueueSetting::Unordered(is_set) => self.is_unordered = is_set,
+                QueueSetting::LeaseMs(ms) => self.lease_ms = ms,
+                QueueSetting::Attempts(count) => self.attempts = count,
+                QueueSetting::BackoffMs(ms) => self.backoff_ms = ms,
+                QueueSetting::BackoffMsMax(ms) => self.backoff_ms_max = ms,
+                QueueSetting::UnfinishedMax(count) => self.unfinished_max = count,
+                QueueSetting::Paused(is_set) => self.is_paused = is_set,
+            }
+        }
+        self
+    }
+
+    /// All settings, as they are sent and stored.
+    pub fn to_list(&self) -> Vec<QueueSetting> {
+        vec![
+            QueueSetting::FromLatest(self.from_latest),
+            QueueSetting::Unordered(self.is_unordered),
+            QueueSetting::LeaseMs(self.lease_ms),
+            QueueSetting::Attempts(self.attempts),
+            QueueSetting::BackoffMs(self.backoff_ms),
+            QueueSetting::BackoffMsMax(self.backoff_ms_max),
+            QueueSetting::UnfinishedMax(self.unfinished_max),
+            QueueSetting::Paused(self.is_paused),
+        ]
+    }
+
+    /// The pause after this attempt has failed, in milliseconds.
+    pub fn pause_ms(&self, attempt: u32) -> u64 {
+        let factor = 1_u64 << attempt.saturating_sub(1).min(32);
+        self.backoff_ms.saturating_mul(factor).min(self.backoff_ms_max.max(self.backoff_ms))
+    }
+}

@@ -1,0 +1,497 @@
+//! [`Errand`]: carries out a client's request about a queue, other than one for jobs.
+//!
+//! Invariants:
+//!
+//! - A request that is invalid in any part is refused before any part is carried out.
+//! - The settings of a queue change only by a conditional write within the attempt's limit.
+//! - A queue is reported as created only once each partition has stored where it begins.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
+use starling_storage::KeyspaceId;
+use starling_wire::codec::{List, Text, WireStamp};
+use starling_wire::{
+    Condition, Cursor, DeadJob, ErrorCode, Header, JobReceipt, QueueRequest, QueueResponse,
+    QueueSetting, QueueSettings, Request, Response, Row, Verdict, Version, WireError,
+};
+
+use super::calls::Calls;
+use super::records::{self, QueueRecord};
+use super::{Asker as TableAsker, Link, server_of};
+use crate::base::error::Refusal;
+use crate::base::types::{Client, Instant};
+use crate::consumers::state_table::{self, StateTable};
+use crate::keyspaces::Keyspace;
+use crate::peer::{QueueAnswer, QueueAsk, QueueName};
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
+
+/// The keys that a dropped queue has left are deleted in pages of this many.
+const PURGE_ROWS: u32 = 128;
+/// Queues are listed in pages of this many.
+const LIST_ROWS: u32 = 1000;
+
+/// What an errand waits for.
+#[derive(Debug)]
+enum Stage {
+    New,
+    /// The queue's record, or a page of the list of queues.
+    Reading,
+    /// The keyspace of the stored state, to be created or found.
+    Preparing,
+    /// The write of this record, or with `None` the delete of the queue.
+    Writing(Option<QueueRecord>),
+    /// A page of dead letters.
+    Listing,
+    /// This many of the dead letters that the request names, after those that were found.
+    Finding {
+        open: usize,
+        found: BTreeMap<u32, Vec<(u64, WireStamp)>>,
+    },
+    /// The nodes that serve the partitions.
+    Calling,
+    /// The client has its answer. The keys with these prefixes are deleted, `open` of them right now.
+    Purging {
+        prefixes: Vec<String>,
+        open: usize,
+    },
+    Done,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Errand {
+    /// `None` once it is answered.
+    client: Option<Client>,
+    header: Header,
+    deadline: Instant,
+    queue: QueueName,
+    request: QueueRequest,
+    stage: Stage,
+    record: Option<QueueRecord>,
+    listed: Vec<(Text, Text)>,
+    calls: Calls,
+    /// The database's answers that are not handled yet.
+    pub(super) inbox: VecDeque<Response>,
+}
+
+/// What an errand acts through, while it is driven.
+struct Means<'a, 'b> {
+    asker: &'a mut Asker<'b>,
+    link: &'a mut Link,
+    table: &'a mut StateTable<TableAsker>,
+}
+
+impl Means<'_, '_> {
+    fn ask(&mut self, request: Request) {
+        self.table.ask(TableAsker::Errand(self.asker.id), request);
+    }
+}
+
+impl Errand {
+    /// An errand for a request that has been validated. For a list, `queue` has the name of the
+    /// keyspace, which is empty to list all.
+    pub(super) fn new(
+        kernel: &Kernel,
+        client: Client,
+        header: Header,
+        queue: QueueName,
+        request: QueueRequest,
+    ) -> Self {
+        Self {
+            client: Some(client),
+            header,
+            deadline: kernel.deadline(&header),
+            queue,
+            request,
+            stage: Stage::New,
+            record: None,
+            listed: Vec::new(),
+            calls: Calls::default(),
+            inbox: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn drive(
+        &mut self,
+        asker: &mut Asker<'_>,
+        link: &mut Link,
+        table: &mut StateTable<TableAsker>,
+    ) -> Next {
+        let mut means = Means { asker, link, table };
+        let next = self.proceed(&mut means).unwrap_or_else(|error| {
+            self.finish(means.asker.kernel, Response::Error(error));
+            None
+        });
+        let kernel = &mut *means.asker.kernel;
+        if self.client.is_some() && self.deadline <= kernel.now.mono {
+            let error = self.timeout();
+            self.finish(kernel, Response::Error(error));
+        }
+        let deadline = self.client.map(|_| next.map_or(self.deadline, |at| at.min(self.deadline)));
+        Next::new(matches!(self.stage, Stage::Done), deadline)
+    }
+
+    fn timeout(&mut self) -> WireError {
+        let is_read = matches!(
+            self.request,
+            QueueRequest::Describe | QueueRequest::List | QueueRequest::DeadLetters { .. }
+        );
+        let cause = self.calls.failure.take().map(|error| format!(": {error}")).unwrap_or_default();
+        let code = if is_read { ErrorCode::ReadTimeout } else { ErrorCode::Timeout };
+        WireError::new(code, format!("the replicas of the queue did not answer in time{cause}"))
+    }
+
+    fn finish(&mut self, kernel: &mut Kernel, response: Response) {
+        self.stage = Stage::Done;
+        if let Some(client) = self.client.take() {
+            kernel.answer(client, response);
+        }
+    }
+
+    fn answer(&mut self, means: &mut Means<'_, '_>, response: QueueResponse) {
+        self.finish(means.asker.kernel, Response::Queue(response));
+    }
+
+    /// Takes all steps that are possible. Returns when the nodes have to be asked again.
+    fn proceed(&mut self, means: &mut Means<'_, '_>) -> Result<Option<Instant>, WireError> {
+        if matches!(self.stage, Stage::New) {
+            if let QueueRequest::Settle(verdicts) = &self.request {
+                self.calls = Calls::new(by_partition(verdicts));
+                self.stage = Stage::Calling;
+            } else {
+                self.read(means, None);
+            }
+        }
+        while let Some(response) = self.inbox.pop_front() {
+            self.handle(means, response)?;
+        }
+        if !matches!(self.stage, Stage::Calling) {
+            return Ok(None);
+        }
+        let keyspace = means.asker.kernel.keyspace_with(KeyspaceId(self.queue.keyspace))?;
+        let again_at = self.calls.send(means.asker, means.link, &keyspace, &self.queue);
+        if again_at.is_none() {
+            let response = self.conclude()?;
+            self.answer(means, response);
+        }
+        Ok(again_at)
+    }
+
+    fn read(&mut self, means: &mut Means<'_, '_>, after: Option<&[u8]>) {
+        self.stage = Stage::Reading;
+        if self.request == QueueRequest::List {
+            let prefix = records::queues_prefix(
+                Some(self.queue.keyspace).filter(|_| !self.queue.name.is_empty()),
+            );
+            means.ask(state_table::range(&prefix, after, LIST_ROWS));
+        } else {
+            means.ask(state_table::get(records::queue_key(&self.queue)));
+        }
+    }
+
+    /// Takes an answer of the database.
+    fn handle(&mut self, means: &mut Means<'_, '_>, response: Response) -> Result<(), WireError> {
+        let is_create = matches!(self.request, QueueRequest::Create(_));
+        let is_unknown = |error: &WireError| error.code == ErrorCode::KeyspaceUnknown;
+        match (&mut self.stage, response) {
+            (Stage::Done, _) => {}
+            (Stage::Reading, Response::Error(error)) if is_unknown(&error) => {
+                means.ask(if is_create { state_table::create() } else { state_table::find() });
+                self.stage = Stage::Preparing;
+            }
+            (Stage::Preparing, Response::Error(error)) if is_unknown(&error) => {
+                let is_list = self.request == QueueRequest::List;
+                let none = if is_list {
+                    QueueResponse::Queues(List::default())
+                } else {
+                    QueueResponse::Missing
+                };
+                self.answer(means, none);
+            }
+            (_, Response::Error(error)) => return Err(error),
+            (Stage::Preparing, _) | (Stage::Writing(_), Response::Conflict { .. }) => {
+                self.read(means, None)
+            }
+            (Stage::Reading, Response::Value { version }) => self.handle_record(means, version)?,
+            (Stage::Reading, Response::Page { rows, cursor }) => {
+                self.handle_queues(means, &rows, cursor)
+            }
+            (&mut Stage::Writing(record), _) => self.handle_written(means, record)?,
+            (Stage::Listing, Response::Page { rows, cursor }) => {
+                let letters = rows.iter().filter_map(|row| records::decode(&row.version.payload));
+                let next = cursor.and_then(|it| records::dead_place(&it.after?));
+                self.answer(means, QueueResponse::DeadLetters { letters: letters.collect(), next });
+            }
+            (Stage::Finding { open, found }, Response::Value { version }) => {
+                *open -= 1;
+                if let Some(version) = version
+                    && let Some(DeadJob { partition, offset, .. }) =
+                        records::decode(&version.payload)
+                {
+                    found.entry(partition).or_default().push((offset, version.stamp));
+                }
+                if *open == 0 {
+                    let found = std::mem::take(found);
+                    self.remove_letters(found);
+                }
+            }
+            (Stage::Purging { .. }, response) => self.purge(means, Some(response)),
+            _ => {
+                return Err(Refusal::Malformed("the stored state gave an unexpected answer").into());
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_queues(&mut self, means: &mut Means<'_, '_>, rows: &[Row], cursor: Option<Cursor>) {
+        let keyspaces = &means.asker.kernel.keyspaces;
+        self.listed.extend(rows.iter().filter_map(|row| {
+            let queue = records::queue_of(&row.key)?;
+            Some((
+                keyspaces.get_live(KeyspaceId(queue.keyspace))?.settings.name.clone(),
+                queue.name,
+            ))
+        }));
+        if let Some(after) = cursor.and_then(|it| it.after) {
+            return self.read(means, Some(&after));
+        }
+        let mut listed = std::mem::take(&mut self.listed);
+        listed.sort_unstable();
+        self.answer(means, QueueResponse::Queues(listed.into()));
+    }
+
+    fn handle_record(
+        &mut self,
+        means: &mut Means<'_, '_>,
+        version: Option<Version>,
+    ) -> Result<(), WireError> {
+        let keyspace = means.asker.kernel.keyspace_with(KeyspaceId(self.queue.keyspace))?;
+        let Some(version) = version else {
+            let QueueRequest::Create(changes) = &self.request else {
+                self.answer(means, QueueResponse::Missing);
+                return Ok(());
+            };
+            let settings = QueueSettings::default().with(changes);
+            let id = means.table.draw_id().hash();
+            let record = QueueRecord { id, first_partitions: keyspace.partitions(), settings };
+            self.write(means, Some(record), None);
+            return Ok(());
+        };
+        let undecodable = Refusal::Malformed("the stored settings of the queue cannot be decoded");
+        let record = QueueRecord::decode(&version.payload).ok_or(undecodable)?;
+        self.record = Some(record);
+        let dead_key = |place| records::dead_key(keyspace.id.0, record.id, place);
+        match &self.request {
+            QueueRequest::Create(wanted) => {
+                check_same(&self.queue, record.settings, wanted)?;
+                self.describe(&keyspace);
+            }
+            QueueRequest::Alter(changes) => {
+                let settings = altered(record.settings, changes)?;
+                self.write(means, Some(QueueRecord { settings, ..record }), Some(version.stamp.0));
+            }
+            QueueRequest::Drop => self.write(means, None, Some(version.stamp.0)),
+            QueueRequest::DeadLetters { after, limit } => {
+                let prefix = records::dead_prefix(keyspace.id.0, record.id);
+                means.ask(state_table::range(&prefix, after.map(dead_key).as_deref(), *limit));
+                self.stage = Stage::Listing;
+            }
+            QueueRequest::RetryDead(places) | QueueRequest::DropDead(places) => {
+                places.iter().for_each(|place| means.ask(state_table::get(dead_key(*place))));
+                self.stage = Stage::Finding { open: places.len(), found: BTreeMap::new() };
+                if places.is_empty() {
+                    self.remove_letters(BTreeMap::new());
+                }
+            }
+            _ => self.describe(&keyspace),
+        }
+        Ok(())
+    }
+
+    /// Replaces the record that has the stamp `known`, or deletes it.
+    fn write(
+        &mut self,
+        means: &mut Means<'_, '_>,
+        record: Option<QueueRecord>,
+        known: Option<Stamp>,
+    ) {
+        let condition = known.map_or(Condition::Absent, |stamp| Condition::Version(stamp.into()));
+        let value = record.as_ref().map(QueueRecord::encode);
+        let write = state_table::write(
+            records::queue_key(&self.queue),
+            value,
+            Bytes::new(),
+            Some(condition),
+        );
+        means.table.ask_within(&self.header, TableAsker::Errand(means.asker.id), write);
+        self.stage = Stage::Writing(record);
+    }
+
+    fn handle_written(
+        &mut self,
+        means: &mut Means<'_, '_>,
+        record: Option<QueueRecord>,
+    ) -> Result<(), WireError> {
+        let kernel = &mut *means.asker.kernel;
+        let keyspace = kernel.keyspace_with(KeyspaceId(self.queue.keyspace))?;
+        let before = std::mem::replace(&mut self.record, record);
+        if matches!(self.request, QueueRequest::Create(_)) {
+            self.describe(&keyspace);
+            return Ok(());
+        }
+        // Each hand-out reads the settings anyway. This only tells the workers that are waiting.
+        let nodes = (0..keyspace.partitions()).filter_map(|it| server_of(kernel, &keyspace, it));
+        for node in nodes.collect::<std::collections::BTreeSet<NodeId>>() {
+            means.link.send(kernel, node, 0, &self.queue, QueueAsk::Reload);
+        }
+        if let Some(record) = record {
+            self.answer(means, QueueResponse::Settings(record.settings.to_list().into()));
+        } else if let Some(QueueRecord { id, .. }) = before {
+            self.answer(means, QueueResponse::Changed(1));
+            let prefixes =
+                [records::dead_prefix, records::jobs_prefix].map(|of| of(keyspace.id.0, id));
+            self.stage = Stage::Purging { prefixes: prefixes.into(), open: 0 };
+            self.purge(means, None);
+        }
+        Ok(())
+    }
+
+    /// Deletes what a dropped queue has left, page by page. Nothing refers to it any more, so a
+    /// failure only wastes space.
+    fn purge(&mut self, means: &mut Means<'_, '_>, response: Option<Response>) {
+        let Stage::Purging { prefixes, open } = &mut self.stage else { return };
+        match response {
+            Some(Response::Page { rows, cursor }) => {
+                if cursor.is_none() || rows.is_empty() {
+                    prefixes.pop();
+                }
+                *open = rows.len();
+                for row in rows.0 {
+                    means.ask(state_table::write(row.key.0, None, Bytes::new(), None));
+                }
+            }
+            Some(_) => *open -= 1,
+            None => {}
+        }
+        match prefixes.last() {
+            _ if 0 < *open => {}
+            Some(prefix) => means.ask(state_table::range(prefix, None, PURGE_ROWS)),
+            None => self.stage = Stage::Done,
+        }
+    }
+
+    fn describe(&mut self, keyspace: &Keyspace) {
+        self.calls = Calls::new((0..keyspace.partitions()).map(|it| (it, QueueAsk::Describe(it))));
+        self.stage = Stage::Calling;
+    }
+
+    fn remove_letters(&mut self, found: BTreeMap<u32, Vec<(u64, WireStamp)>>) {
+        let retry = matches!(self.request, QueueRequest::RetryDead(_));
+        let ask = |(partition, letters): (u32, Vec<_>)| {
+            (partition, QueueAsk::Remove { partition, letters: letters.into(), retry })
+        };
+        self.calls = Calls::new(found.into_iter().map(ask));
+        self.stage = Stage::Calling;
+    }
+
+    /// The response that follows from the answers of all nodes.
+    fn conclude(&mut self) -> Result<QueueResponse, WireError> {
+        let mut outcomes = Vec::new();
+        let mut partitions = Vec::new();
+        for answer in self.calls.take_answers() {
+            match answer {
+                QueueAnswer::Settled(some) => outcomes.extend(some.0),
+                QueueAnswer::Progress(progress) => partitions.push(progress),
+                QueueAnswer::Refused(error) => return Err(error),
+                _ => return Ok(QueueResponse::Missing),
+            }
+        }
+        let settings = self.record.map(|it| it.settings.to_list()).unwrap_or_default().into();
+        Ok(match &self.request {
+            QueueRequest::Create(_) => QueueResponse::Settings(settings),
+            QueueRequest::Describe => {
+                QueueResponse::Described { settings, partitions: partitions.into() }
+            }
+            QueueRequest::Settle(verdicts) => {
+                // The outcomes came by partition.
+                let mut order: Vec<usize> = (0..verdicts.len()).collect();
+                order.sort_by_key(|&index| verdicts[index].0.partition);
+                let mut in_order = vec![false; verdicts.len()];
+                order
+                    .into_iter()
+                    .zip(outcomes)
+                    .for_each(|(index, outcome)| in_order[index] = outcome);
+                QueueResponse::Settled(in_order.into())
+            }
+            _ => QueueResponse::Changed(outcomes.into_iter().map(u32::from).sum()),
+        })
+    }
+}
+
+fn by_partition(
+    verdicts: &[(JobReceipt, Verdict)],
+) -> impl Iterator<Item = (u32, QueueAsk)> + use<> {
+    let mut parts: BTreeMap<u32, Vec<_>> = BTreeMap::new();
+    for verdict in verdicts {
+        parts.entry(verdict.0.partition).or_default().push(verdict.clone());
+    }
+    parts.into_iter().map(|(partition, verdicts)| (partition, QueueAsk::Settle(verdicts.into())))
+}
+
+/// Checks that a queue has the settings that a request to create it names.
+fn check_same(
+    queue: &QueueName,
+    known: QueueSettings,
+    wanted: &[QueueSetting],
+) -> Result<(), WireError> {
+    let pairs = known.to_list().into_iter().zip(known.with(wanted).to_list());
+    let mut differences = pairs.filter(|(known, wanted)| known != wanted);
+    let Some((known, wanted)) = differences.next() else { return Ok(()) };
+    let name = queue.name.as_str();
+    let text = format!(
+        "queue {name:?} exists with {known}, not {wanted}: alter it, or leave that setting out"
+    );
+    Err(WireError::new(ErrorCode::KeyspaceExists, text))
+}
+
+fn altered(known: QueueSettings, changes: &[QueueSetting]) -> Result<QueueSettings, Refusal> {
+    let settings = known.with(changes);
+    if (settings.from_latest, settings.is_unordered) == (known.from_latest, known.is_unordered) {
+        Ok(settings)
+    } else {
+        Err(Refusal::OutOfBounds(
+            "where a queue starts and whether it keeps order cannot change: drop it and create it again",
+        ))
+    }
+}
+
+impl Work for Errand {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Purpose::Queue(index) = replied.purpose else { return Err(Mismatch) };
+        let answer = match replied.reply {
+            Reply::Queue(answer) => answer,
+            Reply::Unsent => QueueAnswer::Refused(Refusal::NotAsked.into()),
+            _ => return Err(Mismatch),
+        };
+        self.calls.handle_answer(kernel.now.mono, index, answer);
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, _: Instant, _: NodeId, _: PeerEvent) -> bool {
+        matches!(self.stage, Stage::Calling)
+    }
+
+    fn handle_ailing(&mut self, _: &Kernel, _: NodeId) -> bool {
+        matches!(self.stage, Stage::Calling)
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        self.calls.restart();
+        true
+    }
+}

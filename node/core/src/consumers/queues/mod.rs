@@ -1,0 +1,335 @@
+//! Work queues: they hand out single events of a log to any number of workers.
+//!
+//! Any node takes a client's request (`requests`), and carries it out as a `Receive` or an `Errand`.
+//! Those ask the nodes that serve the queue's partitions. At such a node, a `Server` keeps a
+//! `Partition` for each: the stored state, and the leases, which are only in memory.
+//! `docs/internals/queues.md` explains why that is right while several nodes serve one partition.
+
+mod calls;
+mod errand;
+mod partition;
+mod receive;
+pub mod records;
+mod requests;
+mod server;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use starling_clock::NodeId;
+use starling_storage::LogId;
+use starling_wire::{Response, Verdict};
+
+use crate::base::error::Refusal;
+use crate::base::types::{ConnectionId, Instant, OWN_QUEUES};
+use crate::clock::instant::earlier;
+use crate::consumers::state_table::StateTable;
+use crate::keyspaces::Keyspace;
+use crate::peer::{PeerMessage, QueueAnswer, QueueAsk, QueueName};
+use crate::runtime::asker::{self, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose, flight_of};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Reply, StorageCall, Table};
+use errand::Errand;
+use receive::Receive;
+use server::{Io, LogRead, Server, ServerId, Waiter};
+
+/// The pause after a failure, in milliseconds.
+const PAUSE_MS: u64 = 50;
+/// The longest time for which a node watches partitions on one question, in milliseconds.
+const WATCH_MS: u64 = 5000;
+/// Most queues that a node serves at a time.
+const SERVERS_MAX: usize = 10_000;
+/// About how many bytes of events all queues of a node keep in memory.
+const EVENT_BYTES_MAX: usize = 32 << 20;
+
+/// Who has asked the database.
+#[derive(Debug)]
+pub(crate) enum Asker {
+    /// The errand with this flight.
+    Errand(u64),
+    Server(ServerId, server::Purpose),
+}
+
+/// Carries questions to the nodes that serve partitions, of which this node may be one.
+#[derive(Debug, Default)]
+struct Link {
+    own: VecDeque<(u64, QueueName, QueueAsk)>,
+}
+
+impl Link {
+    /// Asks a question of a flight, and returns its `op`. The answer comes with `index`.
+    fn ask(
+        &mut self,
+        asker: &mut asker::Asker<'_>,
+        to: NodeId,
+        index: u32,
+        queue: &QueueName,
+        ask: QueueAsk,
+    ) -> u64 {
+        let op = asker.questions.open(asker.id, to, Purpose::Queue(index));
+        self.send(asker.kernel, to, op, queue, ask);
+        op
+    }
+
+    fn send(&mut self, kernel: &mut Kernel, to: NodeId, op: u64, queue: &QueueName, ask: QueueAsk) {
+        let queue = queue.clone();
+        if to == kernel.node() {
+            self.own.push_back((op, queue, ask));
+        } else {
+            kernel.send(to, PeerMessage::Queue { op, queue, ask });
+        }
+    }
+}
+
+/// The owner of all that this node does for queues.
+#[derive(Debug)]
+pub(crate) struct Queues {
+    pub(crate) receives: Flights<Receive>,
+    pub(crate) errands: Flights<Errand>,
+    pub(crate) reads: Flights<StorageCall<LogRead>>,
+    pub(crate) io: Io,
+    link: Link,
+    /// Counts the requests for jobs.
+    turn: usize,
+    servers: BTreeMap<QueueName, Server>,
+    last_serial: u64,
+    /// The servers that have news.
+    due: BTreeSet<QueueName>,
+    /// The servers at which workers wait for new events.
+    watched: BTreeSet<QueueName>,
+    /// When a server has to advance; it may be later.
+    wake_at: Option<Instant>,
+    /// At least as many bytes as the servers' events take.
+    event_bytes: usize,
+}
+
+impl Queues {
+    pub(crate) fn new(seed: u64, ids: &mut FlightIds) -> Self {
+        // Groups use the seed itself for their request ids.
+        let table = StateTable::new(OWN_QUEUES, !seed);
+        Self {
+            receives: Flights::new(ids),
+            errands: Flights::new(ids),
+            reads: Flights::new(ids),
+            io: Io { table, reads: VecDeque::new(), answers: VecDeque::new(), erasures: 0 },
+            link: Link::default(),
+            turn: 0,
+            servers: BTreeMap::new(),
+            last_serial: 0,
+            due: BTreeSet::new(),
+            watched: BTreeSet::new(),
+            wake_at: None,
+            event_bytes: 0,
+        }
+    }
+
+    /// Takes a node's question about partitions that this node serves.
+    pub(crate) fn serve(
+        &mut self,
+        kernel: &Kernel,
+        from: NodeId,
+        op: u64,
+        queue: QueueName,
+        ask: QueueAsk,
+    ) {
+        let waiter = Waiter::new(from, op);
+        if !self.servers.contains_key(&queue) {
+            if !ask.is_question() {
+                return;
+            }
+            if SERVERS_MAX <= self.servers.len() {
+                return self.io.refuse(waiter, kernel.overloaded());
+            }
+            self.last_serial += 1;
+            self.servers.insert(queue.clone(), Server::new(queue.clone(), self.last_serial));
+        }
+        let server = self.servers.get_mut(&queue).expect("it is there");
+        if let Err(refusal) = server.handle(kernel, waiter, ask) {
+            self.io.refuse(waiter, refusal);
+        }
+        self.due.insert(queue);
+    }
+
+    /// Takes the answer to a question of this node.
+    pub(crate) fn handle_answer(
+        &mut self,
+        kernel: &mut Kernel,
+        from: NodeId,
+        op: u64,
+        answer: QueueAnswer,
+    ) {
+        let delivered = if self.receives.is_open(op, from) {
+            self.receives.deliver(kernel, op, from, Reply::Queue(answer))
+        } else if let QueueAnswer::Jobs { queue, jobs, .. } = answer {
+            // The client is gone or has its answer, so other workers get these jobs at once.
+            for same in jobs.chunk_by(|one, next| one.receipt.partition == next.receipt.partition) {
+                let verdicts = same.iter().map(|job| (job.receipt, Verdict::Release)).collect();
+                self.link.send(kernel, from, 0, &queue, QueueAsk::Settle(verdicts));
+            }
+            Ok(())
+        } else if self.errands.owns(flight_of(op)) {
+            self.errands.deliver(kernel, op, from, Reply::Queue(answer))
+        } else {
+            Ok(())
+        };
+        kernel.counters.malformed += u64::from(delivered.is_err());
+    }
+
+    /// Takes the database's answer to a request of [`Io::table`].
+    pub(crate) fn handle_stored(&mut self, kernel: &Kernel, number: u64, response: Response) {
+        match self.io.table.answered(number) {
+            Asker::Errand(flight) => {
+                if let Some(errand) = self.errands.tell(flight) {
+                    errand.inbox.push_back(response);
+                }
+            }
+            Asker::Server(id, purpose) => {
+                if let Some(server) = self.servers.get_mut(&id.name).filter(|it| it.id == id) {
+                    server.handle_answer(kernel, &mut self.io, purpose, response);
+                    self.due.insert(id.name);
+                }
+            }
+        }
+    }
+
+    /// A log has grown here, and ends at the offset `end`.
+    pub(crate) fn handle_log_grew(&mut self, kernel: &Kernel, log: LogId, end: u64) {
+        let first = QueueName { keyspace: log.keyspace.0, name: "".into() };
+        for (name, server) in
+            self.servers.range_mut(first..).take_while(|it| it.0.keyspace == log.keyspace.0)
+        {
+            let keyspace = kernel.keyspaces.get_id(log.keyspace);
+            let partition =
+                keyspace.and_then(|it| kernel.cluster.partitioning(it).partition_at(log.partition));
+            if partition.is_some_and(|partition| server.handle_grew(kernel, partition, end)) {
+                self.due.insert(name.clone());
+            }
+        }
+    }
+
+    /// Storage may have erased values, so the events in memory must be read again.
+    pub(crate) fn handle_erased(&mut self) {
+        self.io.erasures += 1;
+        self.servers.values_mut().for_each(Server::forget_events);
+        self.due.extend(self.watched.iter().cloned());
+    }
+
+    pub(crate) fn handle_epoch(&mut self, kernel: &Kernel) {
+        self.servers.values_mut().for_each(|server| server.handle_epoch(kernel));
+        self.due.extend(self.servers.keys().cloned());
+    }
+
+    /// Ends the waits of a connection's clients, so that no jobs are leased to them. With `None`,
+    /// the node stops, and all waits end.
+    pub(crate) fn end_waits(&mut self, connection: Option<ConnectionId>) {
+        self.receives.tell_all(|flight| {
+            let ends = connection.is_none_or(|it| it == flight.work.client.connection);
+            if ends {
+                flight.work.end(Refusal::Stopping);
+            }
+            ends
+        });
+    }
+
+    /// Whether a worker waits for the next event of any log.
+    pub(crate) fn are_logs_followed(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.due.is_empty() || !self.link.own.is_empty() || !self.io.answers.is_empty()
+    }
+
+    /// Drives the flights that are ready, and the servers that have news.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        drive_ready!(self.receives, kernel, |asker, receive| receive.drive(asker, &mut self.link));
+        drive_ready!(self.errands, kernel, |asker, errand| {
+            errand.drive(asker, &mut self.link, &mut self.io.table)
+        });
+        drive_ready!(self.reads, kernel, |asker, call| self.drive_read(asker, call));
+        while let Some((op, queue, ask)) = self.link.own.pop_front() {
+            self.serve(kernel, kernel.node(), op, queue, ask);
+        }
+        while let Some(name) = self.due.pop_first() {
+            self.advance(kernel, name);
+        }
+        while let Some(read) = self.io.reads.pop_front() {
+            self.reads.launch(StorageCall::new(read));
+        }
+        while let Some((Waiter { node, op, .. }, answer)) = self.io.answers.pop_front() {
+            if node == kernel.node() {
+                self.handle_answer(kernel, node, op, answer);
+            } else if op != 0 {
+                kernel.send(node, PeerMessage::QueueDone { op, answer });
+            }
+        }
+    }
+
+    fn advance(&mut self, kernel: &Kernel, name: QueueName) {
+        let Some(server) = self.servers.get_mut(&name) else { return };
+        let is_open = server.advance(kernel, &mut self.io);
+        self.wake_at = earlier(self.wake_at, server.wake_at.filter(|_| is_open));
+        if is_open && server.is_watched() {
+            self.watched.insert(name);
+            return;
+        }
+        self.watched.remove(&name);
+        if !is_open && let Some(server) = self.servers.remove(&name) {
+            server.close(&mut self.io);
+        }
+    }
+
+    fn drive_read(
+        &mut self,
+        asker: &mut asker::Asker<'_>,
+        call: &mut StorageCall<LogRead>,
+    ) -> Next {
+        if let Some(request) = call.state.request.take() {
+            asker.ask_storage(Purpose::Local, request);
+        }
+        let Some(answer) = call.answer.take() else { return Next::Wait(None) };
+        if EVENT_BYTES_MAX < self.event_bytes {
+            self.event_bytes = self.servers.values().map(Server::event_bytes).sum();
+            if EVENT_BYTES_MAX / 2 < self.event_bytes {
+                self.servers.values_mut().for_each(Server::forget_events);
+                self.event_bytes = 0;
+            }
+        }
+        let id = &call.state.server;
+        if let Some(server) = self.servers.get_mut(&id.name).filter(|it| it.id == *id) {
+            let before = server.event_bytes();
+            server.handle_read(asker.kernel, &mut self.io, &call.state, answer);
+            self.event_bytes += server.event_bytes().saturating_sub(before);
+            self.due.insert(id.name.clone());
+        }
+        Next::Done
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.wake_at
+    }
+
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        if self.wake_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        for (name, server) in &self.servers {
+            if server.wake_at.is_some_and(|at| at <= now) {
+                self.due.insert(name.clone());
+            } else {
+                self.wake_at = earlier(self.wake_at, server.wake_at);
+            }
+        }
+    }
+}
+
+/// The node that serves a partition of the keyspace's queues, as this node sees it.
+fn server_of(kernel: &Kernel, keyspace: &Keyspace, partition: u32) -> Option<NodeId> {
+    kernel.on_duty(kernel.cluster.homes_of(keyspace, partition).iter().copied())
+}
+
+/// Refuses the clients of queues if other nodes can serve them better.
+fn check_entry(kernel: &Kernel) -> Result<(), Refusal> {
+    kernel.check_duties()?;
+    if kernel.is_cut_off { Err(Refusal::CutOff) } else { Ok(()) }
+}

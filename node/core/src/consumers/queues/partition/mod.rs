@@ -1,0 +1,450 @@
+//! [`Partition`]: one partition of one queue, at the node that serves it. It is a value: its owner
+//! reads the log and the stored state for it, and writes that state.
+//!
+//! Invariants:
+//!
+//! - What is handed out follows from the *stored* state. A verdict changes nothing until it is
+//!   stored, except that its job is not handed out meanwhile.
+//! - Steps are kept until a write of them is confirmed. After a conflict or a failure, they are
+//!   applied again to the state that is read next.
+//! - The memory of a partition is bounded by its unfinished jobs, whatever the backlog.
+
+mod ranges;
+mod state;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use starling_event::Marks;
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::Logged;
+use starling_wire::codec::Blob;
+use starling_wire::{LogEvent, QueueProgress, QueueSettings, Verdict};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::clock::instant::{Instant, Times};
+use crate::requests::reads::answer::version_of;
+use state::AfterFailure;
+pub(super) use state::{State, Step, shortened};
+use window::{Stage, Window};
+
+/// The events in memory are dropped before more are read, if they have this many bytes.
+const EVENT_BYTES_MAX: usize = 1 << 20;
+/// The log is not read further while this many steps wait to be stored.
+const STEPS_MAX: usize = 20_000;
+/// Most leases that are extended before their jobs have been read.
+const EARLY_LEASES_MAX: usize = 10_000;
+
+/// Steps that are stored together. `ticket` names who waits for their outcomes.
+#[derive(Debug)]
+struct Batch {
+    ticket: Option<u64>,
+    steps: Vec<Step>,
+}
+
+/// The outcome of each step of the batch with this ticket.
+pub(super) type Settled = (u64, Vec<bool>);
+
+/// A page of the log, which was read from the offset `from`.
+#[derive(Debug)]
+pub(super) struct Page {
+    pub(super) from: u64,
+    /// The log has lost the offsets before this one.
+    pub(super) first: u64,
+    pub(super) events: Vec<Logged>,
+    pub(super) end: u64,
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Partition {
+    stored: State,
+    window: Window,
+    /// Each offset before this one is finished, in the window, or in a step.
+    scanned: u64,
+    /// The end of the log; `None` until it is known.
+    end: Option<u64>,
+    /// The events of some unfinished jobs, and their size.
+    events: BTreeMap<u64, LogEvent>,
+    event_bytes: usize,
+    /// Leases that another node has given, with their attempts, until their jobs are read.
+    early_leases: BTreeMap<u64, (u32, Instant)>,
+    batches: Vec<Batch>,
+    /// The state that is being written, and the outcomes of the first batches, which it contains.
+    writing: Option<(State, Vec<Vec<bool>>)>,
+    settled: Vec<Settled>,
+}
+
+impl Partition {
+    pub(super) fn stored(&self) -> &State {
+        &self.stored
+    }
+
+    /// Whether a state is stored. Until then nothing is handed out.
+    pub(super) fn has_begun(&self) -> bool {
+        0 < self.stored.version
+    }
+
+    /// Takes a state that was read or written, unless a later one is known.
+    pub(super) fn adopt(&mut self, state: State, now: Times) {
+        if state.version <= self.stored.version {
+            return;
+        }
+        // A retried dead letter is behind what was scanned. Another node may have retried any.
+        let is_next = state.version == self.stored.version + 1;
+        if !is_next || !self.stored.leaving.is_empty() {
+            self.scanned = 0;
+        }
+        self.stored = state;
+        self.follow(now);
+    }
+
+    fn follow(&mut self, now: Times) {
+        for offset in self.window.follow(&self.stored, !self.batches.is_empty(), now) {
+            self.event_bytes -= self.events.remove(&offset).as_ref().map_or(0, size_of);
+        }
+    }
+
+    /// Notes that the log has grown to `end`, or with `None` that it may have.
+    pub(super) fn handle_grew(&mut self, end: Option<u64>) {
+        self.end = end.map(|end| end.max(self.end.unwrap_or(0)));
+    }
+
+    /// How many jobs can be handed out.
+    pub(super) fn ready(&self) -> usize {
+        self.window.ready().len()
+    }
+
+    /// The offset from which the log has to be read, so that more jobs can be handed out.
+    pub(super) fn wanted_page(&mut self, settings: &QueueSettings) -> Option<u64> {
+        if let Some(&first) = self.window.ready().first() {
+            return (!self.events.contains_key(&first)).then_some(first);
+        }
+        self.skip_known();
+        let has_more = self.end.is_none_or(|end| self.scanned < end);
+        let has_room = !self.is_full(settings) && self.batches.len() < STEPS_MAX;
+        (self.has_begun() && has_more && has_room).then_some(self.scanned)
+    }
+
+    fn is_full(&self, settings: &QueueSettings) -> bool {
+        settings.unfinished_max as usize <= self.window.len()
+    }
+
+    fn skip_known(&mut self) {
+        self.scanned = self.stored.finished.next_absent(self.scanned);
+        while self.window.contains(self.scanned) {
+            self.scanned = self.stored.finished.next_absent(self.scanned + 1);
+        }
+    }
+
+    /// Takes a page of the log: adds its jobs as far as there is room, and keeps their events.
+    pub(super) fn handle_page(&mut self, page: Page, settings: &QueueSettings, now: Times) {
+        let Page { from, first, events, end } = page;
+        self.handle_grew(Some(end));
+        self.lose(from..first);
+        if EVENT_BYTES_MAX <= self.event_bytes {
+            self.forget_events();
+        }
+        for logged in events {
+            let offsets = logged.offset..logged.next();
+            let event = &logged.change.event;
+            let is_unfinished = self.stored.finished.next_absent(offsets.start) < offsets.end;
+            self.skip_known();
+            let is_next = offsets.contains(&self.scanned);
+            if event.is_hole() {
+                self.pass_hole(offsets, is_next);
+                continue;
+            }
+            if is_next && logged.marks.has(Marks::AGAIN) {
+                self.scanned = offsets.end;
+                self.push(Step::Skip(offsets));
+                continue;
+            }
+            if is_next && !self.is_full(settings) {
+                let key = (!settings.is_unordered).then(|| xxh3_64(&event.key));
+                self.add(logged.offset, key, now);
+            }
+            let is_needed = self.window.contains(logged.offset)
+                || self.stored.dying.contains_key(&logged.offset);
+            if is_unfinished && is_needed {
+                let key = Blob(event.key.clone());
+                let Logged { offset, marks, .. } = logged;
+                let kept =
+                    LogEvent { offset, key, version: version_of(event), marks: marks.into() };
+                self.event_bytes += size_of(&kept);
+                self.event_bytes -= self.events.insert(offset, kept).as_ref().map_or(0, size_of);
+            }
+        }
+    }
+
+    fn add(&mut self, offset: u64, key: Option<u64>, now: Times) {
+        self.window.add(offset, key, &self.stored, now);
+        if let Some((attempt, until)) = self.early_leases.remove(&offset)
+            && self.stored.attempt(offset) == Some(attempt)
+        {
+            self.window.set(offset, Stage::Leased(until));
+        }
+    }
+
+    /// Compaction has emptied these offsets. That loses a job only if the job was known.
+    fn pass_hole(&mut self, offsets: Range<u64>, is_next: bool) {
+        let in_window = self.window.stages(offsets.start).map(|(offset, _)| offset);
+        let in_window = in_window.take_while(|offset| *offset < offsets.end);
+        let dying = self.stored.dying.range(offsets.clone()).map(|(offset, _)| *offset);
+        for offset in in_window.chain(dying).collect::<Vec<_>>() {
+            self.lose(offset..offset + 1);
+        }
+        if is_next {
+            let unread = self.scanned..offsets.end;
+            self.scanned = offsets.end;
+            self.end_without_workers(unread, Step::Skip);
+        }
+    }
+
+    /// The log no longer has these offsets.
+    pub(super) fn lose(&mut self, offsets: Range<u64>) {
+        if self.stored.finished.next_absent(offsets.start) < offsets.end {
+            self.skip_known();
+            if offsets.contains(&self.scanned) {
+                self.scanned = offsets.end;
+            }
+            self.end_without_workers(offsets, Step::Lose);
+        }
+    }
+
+    /// Finishes offsets by a step, except the jobs that workers have: those may still succeed.
+    fn end_without_workers(&mut self, offsets: Range<u64>, step: fn(Range<u64>) -> Step) {
+        let Range { mut start, end } = offsets;
+        let jobs: Vec<_> =
+            self.window.stages(start).take_while(|(offset, _)| *offset < end).collect();
+        for (offset, stage) in jobs {
+            if matches!(stage, Stage::Leased(_) | Stage::Settling) {
+                self.push(step(start..offset));
+                start = offset + 1;
+            } else {
+                self.window.set(offset, Stage::Settling);
+            }
+        }
+        self.push(step(start..end));
+    }
+
+    /// Drops the events in memory. They are read again when they are needed.
+    pub(super) fn forget_events(&mut self) {
+        self.events.clear();
+        self.event_bytes = 0;
+    }
+
+    pub(super) fn event_bytes(&self) -> usize {
+        self.event_bytes
+    }
+
+    /// The event at an offset, if it is in memory.
+    pub(super) fn event(&self, offset: u64) -> Option<&LogEvent> {
+        self.events.get(&offset)
+    }
+
+    /// Leases the oldest job that is ready, if its event is in memory. Returns its attempt.
+    pub(super) fn lease(&mut self, until: Instant) -> Option<(u32, LogEvent)> {
+        let offset = *self.window.ready().first()?;
+        let event = self.events.get(&offset)?.clone();
+        let (attempt, _) = self.window.get(offset)?;
+        self.window.set(offset, Stage::Leased(until));
+        Some((attempt, event))
+    }
+
+    /// Moves the end of a lease. Returns `false` if the attempt is no longer leased.
+    pub(super) fn renew(&mut self, offset: u64, attempt: u32, until: Instant) -> bool {
+        let is_leased =
+            matches!(self.window.get(offset), Some((it, Stage::Leased(_))) if it == attempt);
+        if is_leased {
+            self.window.set(offset, Stage::Leased(until));
+        }
+        is_leased
+    }
+
+    /// Ends a lease whose job no worker has begun.
+    pub(super) fn release(&mut self, offset: u64, attempt: u32) -> bool {
+        let is_leased = self.renew(offset, attempt, Instant::default());
+        if is_leased {
+            self.window.set(offset, Stage::Waiting);
+        }
+        is_leased
+    }
+
+    /// The step for a worker's verdict on an attempt. Leases change at once.
+    pub(super) fn judge(
+        &mut self,
+        (offset, attempt): (u64, u32),
+        verdict: Verdict,
+        settings: &QueueSettings,
+        now: Instant,
+    ) -> Step {
+        let is_current = self.stored.attempt(offset) == Some(attempt);
+        let (then, error) = match verdict {
+            Verdict::Release => return Step::Decided(self.release(offset, attempt)),
+            Verdict::Extend { lease_ms } => {
+                let until = now.plus_ms(lease_ms.unwrap_or(settings.lease_ms));
+                return Step::Decided(is_current && self.extend(offset, attempt, until));
+            }
+            Verdict::Done => {
+                if self.stored.attempt(offset).is_some() {
+                    self.window.set(offset, Stage::Settling);
+                }
+                return Step::Acknowledge(offset);
+            }
+            Verdict::Retry { delay_ms, error } => (AfterFailure::Retry(delay_ms), error),
+            Verdict::GiveUp { error } => (AfterFailure::GiveUp, error),
+        };
+        if is_current {
+            self.window.set(offset, Stage::Settling);
+        }
+        Step::Fail { offset, attempt, then, error }
+    }
+
+    /// Extends the lease of the current attempt, which another node may have given.
+    fn extend(&mut self, offset: u64, attempt: u32, until: Instant) -> bool {
+        match self.window.get(offset) {
+            Some((_, Stage::Settling | Stage::Dying)) => return false,
+            Some(_) => self.window.set(offset, Stage::Leased(until)),
+            None => {
+                if EARLY_LEASES_MAX <= self.early_leases.len() {
+                    self.early_leases.pop_first();
+                }
+                self.early_leases.insert(offset, (attempt, until));
+            }
+        }
+        true
+    }
+
+    /// Queues a step that nobody waits for.
+    pub(super) fn push(&mut self, step: Step) {
+        self.batches.push(Batch { ticket: None, steps: vec![step] });
+    }
+
+    /// Queues steps, whose outcomes [`Self::take_settled`] returns with this ticket.
+    pub(super) fn submit(&mut self, ticket: u64, steps: Vec<Step>) {
+        let is_early = mutation::is(Mutation::AckBeforeStored);
+        let decided = |step: &Step| match step {
+            Step::Decided(outcome) => Some(*outcome),
+            Step::Acknowledge(_) if is_early => Some(true),
+            _ => None,
+        };
+        let outcomes: Option<Vec<bool>> = steps.iter().map(decided).collect();
+        let ticket = if let Some(outcomes) = outcomes {
+            self.settled.push((ticket, outcomes));
+            None
+        } else {
+            Some(ticket)
+        };
+        if ticket.is_some() || is_early {
+            self.batches.push(Batch { ticket, steps });
+        }
+    }
+
+    /// The next state to write, on condition that the stored one is unchanged. Only one write is
+    /// under way at a time: report its end to [`Self::handle_written`] or [`Self::handle_unwritten`].
+    pub(super) fn poll_write(&mut self, settings: &QueueSettings, now: Times) -> Option<&State> {
+        let is_begin = |batch: &Batch| matches!(batch.steps[..], [Step::Begin(_)]);
+        let may_write = self.has_begun() || self.batches.iter().any(is_begin);
+        if self.writing.is_some() || self.batches.is_empty() || !may_write {
+            return None;
+        }
+        let mut next = self.stored.clone();
+        let mut outcomes = Vec::with_capacity(self.batches.len());
+        for Batch { steps, .. } in &self.batches {
+            outcomes
+                .push(steps.iter().map(|it| next.apply(it, settings, now.cluster_ms)).collect());
+        }
+        if next == self.stored && self.has_begun() {
+            self.settle(outcomes);
+            self.follow(now);
+            return None;
+        }
+        next.version += 1;
+        Some(&self.writing.insert((next, outcomes)).0)
+    }
+
+    pub(super) fn handle_written(&mut self, now: Times) {
+        let Some((state, outcomes)) = self.writing.take() else { return };
+        self.settle(outcomes);
+        if self.stored.version < state.version {
+            self.adopt(state, now);
+        } else {
+            self.follow(now);
+        }
+    }
+
+    /// The write has conflicted, or its outcome is unknown. Read the state before the next write.
+    pub(super) fn handle_unwritten(&mut self) {
+        self.writing = None;
+    }
+
+    fn settle(&mut self, outcomes: Vec<Vec<bool>>) {
+        let batches = self.batches.drain(..outcomes.len()).zip(outcomes);
+        self.settled
+            .extend(batches.filter_map(|(batch, outcomes)| Some((batch.ticket?, outcomes))));
+    }
+
+    /// The outcomes of the batches that are stored.
+    pub(super) fn take_settled(&mut self) -> Vec<Settled> {
+        std::mem::take(&mut self.settled)
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.window.poll_timeout()
+    }
+
+    /// Ends pauses and leases. A lease that has run out counts as a failed attempt, unless another
+    /// node has taken over the partition: the worker may be extending its lease there.
+    pub(super) fn handle_timeout(&mut self, now: Instant, is_on_duty: bool) {
+        for (offset, attempt) in self.window.handle_timeout(now) {
+            if is_on_duty && !mutation::is(Mutation::ExpiryUncounted) {
+                self.window.set(offset, Stage::Settling);
+                let then = AfterFailure::Retry(Some(0));
+                self.push(Step::Fail { offset, attempt, then, error: "its lease ran out".into() });
+            }
+        }
+    }
+
+    fn leased(&self) -> usize {
+        self.window.stages(0).filter(|(_, stage)| matches!(stage, Stage::Leased(_))).count()
+    }
+
+    /// Whether forgetting the partition would lose nothing.
+    pub(super) fn is_idle(&self) -> bool {
+        self.batches.is_empty() && self.leased() == 0
+    }
+
+    /// The offset of the oldest unfinished job, or else of the next one.
+    pub(super) fn oldest(&self) -> u64 {
+        self.stored.finished.next_absent(0)
+    }
+
+    /// How far the queue is, but for the partition's number and the time of its oldest job.
+    pub(super) fn progress(&self, settings: &QueueSettings) -> QueueProgress {
+        let State { finished, failed, counts, .. } = &self.stored;
+        let end = self.end.unwrap_or(0).max(self.oldest());
+        QueueProgress {
+            partition: 0,
+            offset: self.oldest(),
+            end,
+            backlog: end - finished.count_before(end),
+            leased: self.leased() as u64,
+            retrying: failed.len() as u64,
+            dead: counts.dead,
+            failures: counts.failures,
+            lost: counts.lost,
+            oldest_ms: None,
+            is_full: self.is_full(settings) && self.ready() == 0,
+        }
+    }
+}
+
+/// About how many bytes an event takes in memory.
+fn size_of(event: &LogEvent) -> usize {
+    const OVERHEAD: usize = 160;
+    OVERHEAD + event.key.len() + event.version.attributes.len() + event.version.payload.len()
+}

@@ -1,0 +1,238 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::LogId;
+use starling_wire::QueueSetting;
+
+use super::*;
+
+const LEASE_MS: u64 = 1000;
+
+/// A log, the stored state, and a node that serves them.
+struct Rig {
+    /// The key of each event.
+    log: Vec<u8>,
+    first: u64,
+    stored: State,
+    partition: Partition,
+    settings: QueueSettings,
+    ms: u64,
+}
+
+impl Rig {
+    fn new(log: &[u8], changes: &[QueueSetting]) -> Self {
+        let settings = QueueSettings::default().with(changes);
+        let (stored, partition) = Default::default();
+        let mut rig = Self { log: log.to_vec(), first: 0, stored, partition, settings, ms: 1 };
+        rig.partition.push(Step::Begin(0));
+        rig.write(true);
+        rig
+    }
+
+    fn now(&self) -> Times {
+        Times { mono: Instant(self.ms * 1000), cluster_ms: self.ms, age_ms: self.ms }
+    }
+
+    fn logged(&self, offset: u64) -> Logged {
+        let mut logged = Logged::hole(LogId::default(), offset, 1);
+        let event = &mut logged.change.event;
+        event.key = vec![self.log[usize::try_from(offset).unwrap()]].into();
+        event.attributes = Bytes::new();
+        event.stamp = Stamp::new(HybridTime::new(offset + 1, 0), NodeId(1));
+        Logged { marks: Marks::NONE, ..logged }
+    }
+
+    /// Leases a job, and returns its offset and attempt.
+    fn take(&mut self) -> Option<(u64, u32)> {
+        while let Some(from) = self.partition.wanted_page(&self.settings) {
+            let (first, end) = (from.max(self.first), self.log.len() as u64);
+            let events = (first..end.min(first + 3)).map(|it| self.logged(it)).collect();
+            self.partition.handle_page(
+                Page { from, first, events, end },
+                &self.settings,
+                self.now(),
+            );
+        }
+        let (attempt, event) = self.partition.lease(self.now().mono.plus_ms(LEASE_MS))?;
+        Some((event.offset, attempt))
+    }
+
+    fn judge(&mut self, job: (u64, u32), verdict: Verdict) {
+        let step = self.partition.judge(job, verdict, &self.settings, self.now().mono);
+        self.partition.submit(job.0, vec![step]);
+    }
+
+    /// Stores the next state. Unless `is_confirmed`, the node does not learn that it has.
+    fn write(&mut self, is_confirmed: bool) {
+        let now = self.now();
+        let Some(state) = self.partition.poll_write(&self.settings, now) else { return };
+        self.stored = State::decode(&state.encode()).unwrap();
+        if is_confirmed {
+            self.partition.handle_written(now);
+        } else {
+            self.partition.handle_unwritten();
+            self.partition.adopt(self.stored.clone(), now);
+        }
+    }
+
+    /// Writes the dead letters, and returns their offsets.
+    fn bury(&mut self) -> Vec<u64> {
+        let dying: Vec<_> = self.stored.dying.iter().map(|(at, it)| (*at, it.died_ms)).collect();
+        for &(offset, died_ms) in &dying {
+            self.partition.push(Step::Bury { offset, died_ms });
+        }
+        dying.into_iter().map(|(offset, _)| offset).collect()
+    }
+
+    fn wait(&mut self, ms: u64) {
+        self.ms += ms;
+        self.partition.handle_timeout(self.now().mono, true);
+    }
+
+    fn fail_over(&mut self) {
+        self.partition = Partition::default();
+        self.partition.adopt(self.stored.clone(), self.now());
+    }
+}
+
+fn retry(delay_ms: u64) -> Verdict {
+    Verdict::Retry { delay_ms: Some(delay_ms), error: "no".into() }
+}
+
+#[test]
+fn other_keys_pass_a_key_whose_event_is_unfinished() {
+    let mut rig = Rig::new(b"aab", &[]);
+    assert_eq!([rig.take(), rig.take(), rig.take()], [Some((0, 1)), Some((2, 1)), None]);
+    rig.judge((0, 1), Verdict::Done);
+    assert_eq!(rig.take(), None, "the acknowledgement is not stored yet");
+    rig.write(true);
+    assert_eq!(rig.take(), Some((1, 1)));
+
+    let mut rig = Rig::new(b"aa", &[QueueSetting::Unordered(true)]);
+    assert_eq!([rig.take(), rig.take()], [Some((0, 1)), Some((1, 1))]);
+}
+
+#[test]
+fn a_long_pause_takes_one_place_and_the_state_stays_small() {
+    let keys: Vec<u8> = (0..=255).collect();
+    let mut rig = Rig::new(&keys, &[QueueSetting::UnfinishedMax(2)]);
+    let first = rig.take().unwrap();
+    rig.judge(first, retry(60_000));
+    while let Some(job) = rig.take() {
+        rig.judge(job, Verdict::Done);
+        rig.write(true);
+    }
+    assert_eq!(rig.partition.progress(&rig.settings).backlog, 1);
+    assert!(rig.stored.encode().len() < 32);
+    rig.fail_over();
+    assert_eq!(rig.take(), None);
+    rig.wait(60_000);
+    assert_eq!(rig.take(), Some((0, 2)));
+}
+
+#[test]
+fn an_event_that_kills_its_workers_dies_and_can_be_retried() {
+    let mut rig = Rig::new(b"aa", &[QueueSetting::Attempts(2)]);
+    for attempt in 1..=2 {
+        assert_eq!(rig.take(), Some((0, attempt)));
+        rig.wait(LEASE_MS);
+        rig.write(true);
+    }
+    assert_eq!(rig.take(), None, "the letter is not written yet");
+    assert_eq!(rig.bury(), [0]);
+    rig.write(true);
+    assert_eq!((rig.take(), rig.stored.counts.dead), (Some((1, 1)), 1));
+    rig.partition.push(Step::Remove { offset: 0, stamp: Stamp::ZERO, retry: true });
+    rig.write(true);
+    rig.partition.push(Step::Removed { offset: 0, stamp: Stamp::ZERO });
+    rig.write(true);
+    assert_eq!(rig.take(), None, "a worker has another event of the key");
+    rig.judge((1, 1), Verdict::Done);
+    rig.write(true);
+    assert_eq!((rig.take(), rig.stored.counts.dead), (Some((0, 1)), 0));
+}
+
+#[test]
+fn a_late_verdict_changes_nothing_unless_the_job_is_done() {
+    let mut rig = Rig::new(b"a", &[]);
+    let first = rig.take().unwrap();
+    rig.wait(LEASE_MS);
+    rig.write(true);
+    assert_eq!(rig.take(), Some((0, 2)));
+    for verdict in [retry(0), Verdict::Extend { lease_ms: None }, Verdict::Release, Verdict::Done] {
+        let counts = verdict == Verdict::Done;
+        rig.judge(first, verdict);
+        rig.write(true);
+        assert_eq!((rig.partition.take_settled(), rig.take()), (vec![(0, vec![counts])], None));
+    }
+    assert!(rig.stored.finished.contains(0));
+}
+
+#[test]
+fn a_lease_of_another_node_can_be_extended() {
+    let mut rig = Rig::new(b"ab", &[]);
+    let job = rig.take().unwrap();
+    rig.fail_over();
+    rig.judge(job, Verdict::Extend { lease_ms: None });
+    assert_eq!([rig.take(), rig.take()], [Some((1, 1)), None]);
+}
+
+#[test]
+fn what_retention_has_taken_is_counted_unless_a_worker_has_it() {
+    let mut rig = Rig::new(b"abcdefgh", &[]);
+    let job = rig.take().unwrap();
+    rig.first = 6;
+    rig.partition.forget_events();
+    assert_eq!(rig.take(), Some((6, 1)));
+    rig.judge(job, Verdict::Done);
+    rig.write(true);
+    assert_eq!(rig.stored.counts.lost, 5);
+}
+
+proptest! {
+    #[test]
+    fn every_job_ends_once_and_in_the_order_of_its_key(
+        log in prop::collection::vec(0..4_u8, 0..30),
+        unfinished in 1..8_u32,
+        moves in prop::collection::vec((0..10_u8, any::<prop::sample::Index>()), 0..200),
+    ) {
+        let changes = [QueueSetting::Attempts(3), QueueSetting::UnfinishedMax(unfinished)];
+        let mut rig = Rig::new(&log, &changes);
+        let mut handed: Vec<(u64, u32)> = Vec::new();
+        let mut attempts: BTreeMap<u64, u32> = BTreeMap::new();
+        let mut ended = BTreeSet::new();
+        // After the random moves, a sound worker gets through all that is left.
+        let rest = [7, 5, 9, 5, 0, 10, 5].into_iter().cycle().take(14 * (log.len() + 2));
+        let moves = moves.into_iter().map(|(kind, index)| (kind, Some(index)));
+        for (kind, index) in moves.chain(rest.map(|kind| (kind, None))) {
+            let job = index.filter(|_| !handed.is_empty()).map(|it| *it.get(&handed)).or(handed.last().copied());
+            match (kind, job) {
+                (0 | 1, _) => if let Some((offset, attempt)) = rig.take() {
+                    prop_assert!(!rig.stored.finished.contains(offset));
+                    let key = |offset: u64| log[usize::try_from(offset).unwrap()];
+                    let mut earlier = (0..offset).filter(|it| key(*it) == key(offset));
+                    prop_assert!(earlier.all(|it| rig.stored.finished.contains(it)));
+                    prop_assert!(attempts.insert(offset, attempt) <= Some(attempt) && attempt <= 3);
+                    handed.push((offset, attempt));
+                },
+                (2 | 10, Some(job)) => {
+                    rig.judge(job, Verdict::Done);
+                    ended.insert(job.0);
+                }
+                (3, Some(job)) => rig.judge(job, retry(500)),
+                (4, Some(job)) => rig.judge(job, Verdict::Release),
+                (5, _) => rig.write(true),
+                (6, _) => rig.write(false),
+                (7, _) => rig.wait(LEASE_MS),
+                (8, _) => rig.fail_over(),
+                (9, _) => ended.extend(rig.bury()),
+                _ => {}
+            }
+        }
+        prop_assert_eq!(rig.stored.finished.next_absent(0), log.len() as u64);
+        prop_assert_eq!(ended.len(), log.len(), "each was acknowledged or has a letter");
+        prop_assert!(rig.stored.failed.is_empty() && rig.stored.dying.is_empty());
+    }
+}

@@ -1,0 +1,173 @@
+//! What a queue stores in the keyspace [`GROUPS`](crate::keyspaces::GROUPS).
+//!
+//! | key | value | written |
+//! |---|---|---|
+//! | `queue/KEYSPACE/NAME` | the queue's id and settings | by the node that takes an operator's request |
+//! | `jobs/KEYSPACE/ID/PARTITION` | the state of a partition | by the node that serves the partition |
+//! | `dead/KEYSPACE/ID/PARTITION/OFFSET` | a dead letter | likewise |
+//!
+//! Numbers in keys have 16 hexadecimal digits, and `KEYSPACE` is the keyspace's id. Values have the
+//! encoding of messages, after a byte with the version of their layout. No value names the keyspace,
+//! so a restore changes only the keys.
+//!
+//! Invariant: every write is conditional, except the deletes of what a dropped queue has left.
+
+use bytes::Bytes;
+use starling_wire::codec::bincode::{BorrowDecode, Encode};
+use starling_wire::codec::{self, List};
+use starling_wire::{JobReceipt, QueueSetting, QueueSettings};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::base::fields::Writer;
+use crate::peer::QueueName;
+
+/// The first byte of each value.
+const VERSION: u8 = 1;
+/// What the keys of queues, of partitions' states and of dead letters begin with.
+const QUEUE: &str = "queue/";
+const JOBS: &str = "jobs/";
+const DEAD: &str = "dead/";
+/// The digits of a number in a key.
+const DIGITS: usize = 16;
+
+/// A queue's id and settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct QueueRecord {
+    /// Drawn when the queue is created.
+    pub(super) id: u64,
+    /// The number of partitions that its keyspace had then. The queue reads later ones from their
+    /// start.
+    pub(super) first_partitions: u32,
+    pub(super) settings: QueueSettings,
+}
+
+impl QueueRecord {
+    pub(super) fn encode(&self) -> Bytes {
+        encode(&(self.id, self.first_partitions, List(self.settings.to_list())))
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let (id, first_partitions, settings): (u64, u32, List<QueueSetting>) = decode(value)?;
+        Some(Self { id, first_partitions, settings: QueueSettings::default().with(&settings) })
+    }
+}
+
+pub(super) fn encode<T: Encode>(value: &T) -> Bytes {
+    let mut out = vec![VERSION];
+    codec::encode(value, &mut out);
+    out.into()
+}
+
+pub(super) fn decode<T: for<'de> BorrowDecode<'de, ()>>(value: &[u8]) -> Option<T> {
+    codec::decode(value.strip_prefix(&[VERSION])?).ok()
+}
+
+/// What the keys of the queues of a keyspace begin with, or those of all keyspaces.
+pub(super) fn queues_prefix(keyspace: Option<u64>) -> String {
+    keyspace.map_or_else(|| QUEUE.to_owned(), |id| format!("{QUEUE}{id:016x}/"))
+}
+
+pub(super) fn queue_key(queue: &QueueName) -> Bytes {
+    (queues_prefix(Some(queue.keyspace)) + queue.name.as_str()).into()
+}
+
+/// Reverses [`queue_key`].
+pub(super) fn queue_of(key: &[u8]) -> Option<QueueName> {
+    let (keyspace, name) = str::from_utf8(key).ok()?.strip_prefix(QUEUE)?.split_once('/')?;
+    Some(QueueName { keyspace: u64::from_str_radix(keyspace, 16).ok()?, name: name.into() })
+}
+
+pub(super) fn jobs_prefix(keyspace: u64, id: u64) -> String {
+    format!("{JOBS}{keyspace:016x}/{id:016x}/")
+}
+
+pub(super) fn jobs_key(keyspace: u64, id: u64, partition: u32) -> Bytes {
+    format!("{}{partition:016x}", jobs_prefix(keyspace, id)).into()
+}
+
+pub(super) fn dead_prefix(keyspace: u64, id: u64) -> String {
+    format!("{DEAD}{keyspace:016x}/{id:016x}/")
+}
+
+pub(super) fn dead_key(keyspace: u64, id: u64, (partition, offset): (u32, u64)) -> Bytes {
+    format!("{}{partition:016x}/{offset:016x}", dead_prefix(keyspace, id)).into()
+}
+
+/// The partition and the offset in a [`dead_key`].
+pub(super) fn dead_place(key: &[u8]) -> Option<(u32, u64)> {
+    let mut numbers = str::from_utf8(key).ok()?.rsplit('/');
+    let offset = u64::from_str_radix(numbers.next()?, 16).ok()?;
+    Some((u32::from_str_radix(numbers.next()?, 16).ok()?, offset))
+}
+
+/// If this is a key of a queue of the keyspace with the id `from`: the key that it has once that
+/// keyspace is restored with the id `to`.
+pub fn restored_key(key: &[u8], from: u64, to: u64) -> Option<Bytes> {
+    let key = str::from_utf8(key).ok()?;
+    let kind = [QUEUE, JOBS, DEAD].into_iter().find(|kind| key.starts_with(kind))?;
+    let (keyspace, rest) = key[kind.len()..].split_at_checked(DIGITS)?;
+    (u64::from_str_radix(keyspace, 16) == Ok(from)).then(|| format!("{kind}{to:016x}{rest}").into())
+}
+
+/// Whether a key holds a queue's settings. A restore writes those keys last, so that nobody uses a
+/// queue before its state is back.
+pub fn holds_settings(key: &[u8]) -> bool {
+    key.starts_with(QUEUE.as_bytes())
+}
+
+/// The part of a queue's id that its receipts have.
+#[expect(clippy::cast_possible_truncation, reason = "half of the random bits are enough")]
+pub(super) fn short(id: u64) -> u32 {
+    id as u32
+}
+
+/// The receipt for an attempt at the job at `place`, in the queue whose [`short`] id is `id`.
+pub(super) fn receipt(queue: &QueueName, id: u32, place: (u32, u64), attempt: u32) -> JobReceipt {
+    let (partition, offset) = place;
+    let mut fields = Writer::default();
+    fields.u32(partition).u64(offset).u32(attempt).u32(id).bytes(queue.name.as_bytes());
+    let check = short(xxh3_64_with_seed(&fields.0, queue.keyspace));
+    JobReceipt::new(partition, offset, attempt, id, check)
+}
+
+/// Whether a queue of this name and keyspace has issued the receipt.
+pub(super) fn is_receipt_of(queue: &QueueName, given: &JobReceipt) -> bool {
+    *given == receipt(queue, given.queue, (given.partition, given.offset), given.attempt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn queue(keyspace: u64, name: &str) -> QueueName {
+        QueueName { keyspace, name: name.into() }
+    }
+
+    #[test]
+    fn records_are_read_as_they_were_written() {
+        let settings = QueueSettings::default().with(&[QueueSetting::Attempts(9)]);
+        let record = QueueRecord { id: u64::MAX, first_partitions: 3, settings };
+        let value = record.encode();
+        assert_eq!(QueueRecord::decode(&value), Some(record));
+        assert!((0..value.len()).all(|size| QueueRecord::decode(&value[..size]).is_none()));
+        assert_eq!(queue_of(&queue_key(&queue(7, "a.b"))), Some(queue(7, "a.b")));
+        assert_eq!(dead_place(&dead_key(7, 8, (9, 300))), Some((9, 300)));
+    }
+
+    #[test]
+    fn a_restore_moves_the_keys_of_one_keyspace() {
+        let keys = |id| [queue_key(&queue(id, "a")), jobs_key(id, 7, 1), dead_key(id, 7, (1, 2))];
+        assert_eq!(keys(7).map(|key| restored_key(&key, 7, 8)), keys(8).map(Some));
+        assert_eq!(keys(6).map(|key| restored_key(&key, 7, 8)), [None, None, None]);
+        assert_eq!(restored_key(b"topic/0000000000000007", 7, 8), None);
+    }
+
+    #[test]
+    fn a_receipt_fits_only_its_queue() {
+        let mut given = receipt(&queue(7, "a"), 1, (2, 3), 4);
+        assert!(is_receipt_of(&queue(7, "a"), &given));
+        assert!(!is_receipt_of(&queue(7, "b"), &given) && !is_receipt_of(&queue(8, "a"), &given));
+        given.offset += 1;
+        assert!(!is_receipt_of(&queue(7, "a"), &given));
+    }
+}

@@ -1,0 +1,118 @@
+//! Validates a client's request about a queue, and starts its flight.
+
+use starling_wire::{
+    Header, JOB_ERROR_SIZE_MAX, QUEUE_BATCH_MAX, QUEUE_WAIT_MS_MAX, QueueRequest, QueueResponse,
+    Response, Verdict,
+};
+
+use super::errand::Errand;
+use super::partition::shortened;
+use super::receive::Receive;
+use super::{Queues, check_entry, records};
+use crate::base::error::Refusal;
+use crate::base::types::Client;
+use crate::clock::limit::Limit;
+use crate::keyspaces::settings::check_name;
+use crate::keyspaces::{GROUPS, Keyspace, is_internal};
+use crate::peer::QueueName;
+use crate::runtime::kernel::Kernel;
+use crate::topology::format::Features;
+
+/// Most requests that wait for jobs at one node. They do not count as requests in flight, because
+/// idle workers must not crowd out reads and writes.
+const RECEIVES_MAX: usize = 16_384;
+/// A wait for jobs ends this long before its request times out, or at half of the timeout.
+const ANSWER_MS: u64 = 1000;
+
+impl Queues {
+    /// Takes a client's request. `Err` is a refusal that the caller must still send.
+    pub(crate) fn handle(
+        &mut self,
+        kernel: &mut Kernel,
+        (client, header): (Client, Header),
+        (keyspace, name): (&str, &str),
+        mut request: QueueRequest,
+    ) -> Result<(), Refusal> {
+        kernel.require(Features::has_queues)?;
+        check_entry(kernel)?;
+        Limit::admit(kernel, &header)?;
+        let queue = if request == QueueRequest::List {
+            let id = (!keyspace.is_empty()).then(|| kernel.keyspace(keyspace)).transpose()?;
+            QueueName { keyspace: id.map_or(0, |it| it.id.0), name: keyspace.into() }
+        } else {
+            let keyspace = kernel.keyspace(keyspace)?;
+            let queue = QueueName { keyspace: keyspace.id.0, name: name.into() };
+            check(&keyspace, &queue, &mut request)?;
+            queue
+        };
+        let QueueRequest::Receive { max, wait_ms } = request else {
+            let client = kernel.admit(client)?;
+            self.errands.launch(Errand::new(kernel, client, header, queue, request));
+            return Ok(());
+        };
+        if kernel.keyspaces.get(GROUPS).is_none() {
+            if !kernel.knows_all_keyspaces() {
+                return Err(Refusal::KeyspacesMissing);
+            }
+            kernel.answer(client, Response::Queue(QueueResponse::Missing));
+            return Ok(());
+        }
+        if RECEIVES_MAX <= self.receives.len() {
+            return Err(kernel.overloaded());
+        }
+        let timeout_ms = kernel.timeout_ms(&header);
+        let wait_ms = u64::from(wait_ms).min(timeout_ms - ANSWER_MS.min(timeout_ms / 2));
+        let times = (kernel.now.mono.plus_ms(wait_ms), kernel.deadline(&header));
+        self.turn = self.turn.wrapping_add(1);
+        self.receives.launch(Receive::new(client, queue, max, self.turn, times));
+        Ok(())
+    }
+}
+
+/// Checks a request, and shortens the errors in it.
+fn check(
+    keyspace: &Keyspace,
+    queue: &QueueName,
+    request: &mut QueueRequest,
+) -> Result<(), Refusal> {
+    let require = |holds: bool, rule| if holds { Ok(()) } else { Err(Refusal::OutOfBounds(rule)) };
+    let is_batch = |count: usize| count <= QUEUE_BATCH_MAX as usize;
+    require(!is_internal(&keyspace.settings.name), "the cluster's own keyspaces have no queues")?;
+    let is_name = check_name(&queue.name).is_ok();
+    require(
+        is_name,
+        "the name of a queue has 1 to 249 of the characters A-Z, a-z, 0-9, '-', '_' and '.'",
+    )?;
+    match request {
+        QueueRequest::Create(settings) | QueueRequest::Alter(settings) => {
+            settings.iter().try_for_each(|it| it.check()).map_err(Refusal::OutOfBounds)
+        }
+        QueueRequest::Receive { max, wait_ms } => {
+            require((1..=QUEUE_BATCH_MAX).contains(max), "a request gets 1 to 1,000 jobs")?;
+            require(*wait_ms <= QUEUE_WAIT_MS_MAX, "a request waits at most 20 s for jobs")
+        }
+        QueueRequest::Settle(verdicts) => {
+            require(is_batch(verdicts.len()), "a request has at most 1,000 verdicts")?;
+            for (receipt, verdict) in &mut verdicts.0 {
+                let fits = records::is_receipt_of(queue, receipt)
+                    && receipt.partition < keyspace.partitions();
+                require(
+                    fits,
+                    "the receipt is not of this queue: pass it on as it came with the job",
+                )?;
+                verdict.check().map_err(Refusal::OutOfBounds)?;
+                if let Verdict::Retry { error, .. } | Verdict::GiveUp { error } = verdict {
+                    *error = shortened(error, JOB_ERROR_SIZE_MAX);
+                }
+            }
+            Ok(())
+        }
+        QueueRequest::DeadLetters { limit, .. } => {
+            require((1..=QUEUE_BATCH_MAX).contains(limit), "a page has 1 to 1,000 dead letters")
+        }
+        QueueRequest::RetryDead(places) | QueueRequest::DropDead(places) => {
+            require(is_batch(places.len()), "a request names at most 1,000 dead letters")
+        }
+        QueueRequest::Describe | QueueRequest::Drop | QueueRequest::List => Ok(()),
+    }
+}

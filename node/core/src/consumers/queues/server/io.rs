@@ -1,0 +1,143 @@
+//! What the server of a queue asks of the database and the log, and whom it answers.
+
+use std::collections::VecDeque;
+
+use starling_clock::NodeId;
+use starling_wire::Request;
+
+use super::checks::Checks;
+use super::slot::Letter;
+use crate::base::error::Refusal;
+use crate::clock::instant::Times;
+use crate::consumers::queues::records::QueueRecord;
+use crate::consumers::queues::{Asker, server_of};
+use crate::consumers::state_table::StateTable;
+use crate::keyspaces::Keyspace;
+use crate::local::storage::StorageRequest;
+use crate::peer::{QueueAnswer, QueueName};
+use crate::runtime::kernel::Kernel;
+
+/// A node that waits for the answer to its question `op`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Waiter {
+    pub(crate) node: NodeId,
+    pub(crate) op: u64,
+    /// The number of the latest check that had begun when the question arrived.
+    pub(super) arrived_in: u64,
+}
+
+/// Names a server. A queue that is closed and opened again has another one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ServerId {
+    pub(crate) name: QueueName,
+    pub(crate) serial: u64,
+}
+
+/// What a server's request to the database is for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose {
+    ReadSettings,
+    /// `was_stored`: the server had seen a state of the partition when it asked.
+    ReadState {
+        partition: u32,
+        was_stored: bool,
+    },
+    WriteState {
+        partition: u32,
+        version: u64,
+    },
+    Letter {
+        partition: u32,
+        letter: Letter,
+    },
+}
+
+/// What a read of the log is for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReadKind {
+    /// Finding the offset at which a new queue begins.
+    Begin,
+    /// Finding the end of the log, and the age of the oldest job.
+    Look,
+    /// Getting events.
+    Page,
+}
+
+/// A read of this node's replica of a log.
+#[derive(Debug)]
+pub(crate) struct LogRead {
+    pub(crate) server: ServerId,
+    pub(super) partition: u32,
+    pub(super) purpose: (ReadKind, u64),
+    /// [`Io::erasures`] when the read began.
+    pub(super) erasures: u64,
+    /// Taken when it is sent.
+    pub(crate) request: Option<StorageRequest>,
+}
+
+/// The outputs of all servers.
+#[derive(Debug)]
+pub(crate) struct Io {
+    pub(crate) table: StateTable<Asker>,
+    pub(crate) reads: VecDeque<LogRead>,
+    pub(crate) answers: VecDeque<(Waiter, QueueAnswer)>,
+    /// Counts the times at which this node's storage may have erased values.
+    pub(crate) erasures: u64,
+}
+
+impl Io {
+    pub(super) fn answer(&mut self, waiter: Waiter, answer: QueueAnswer) {
+        self.answers.push_back((waiter, answer));
+    }
+
+    pub(crate) fn refuse(&mut self, waiter: Waiter, refusal: Refusal) {
+        self.answer(waiter, QueueAnswer::Refused(refusal.into()));
+    }
+}
+
+impl Waiter {
+    pub(crate) fn new(node: NodeId, op: u64) -> Self {
+        Self { node, op, arrived_in: 0 }
+    }
+}
+
+/// What the parts of a server share, once the queue's settings are known.
+pub(super) struct Context<'a> {
+    pub(super) kernel: &'a Kernel,
+    pub(super) keyspace: &'a Keyspace,
+    pub(super) now: Times,
+    pub(super) name: &'a QueueName,
+    pub(super) serial: u64,
+    pub(super) record: &'a QueueRecord,
+    pub(super) checks: &'a mut Checks,
+    pub(super) io: &'a mut Io,
+}
+
+impl Context<'_> {
+    fn server(&self) -> ServerId {
+        ServerId { name: self.name.clone(), serial: self.serial }
+    }
+
+    pub(super) fn ask(&mut self, purpose: Purpose, request: Request) {
+        let asker = Asker::Server(self.server(), purpose);
+        self.io.table.ask(asker, request);
+    }
+
+    pub(super) fn read(
+        &mut self,
+        partition: u32,
+        purpose: (ReadKind, u64),
+        request: StorageRequest,
+    ) {
+        let server = self.server();
+        let erasures = self.io.erasures;
+        let request = Some(request);
+        self.io.reads.push_back(LogRead { server, partition, purpose, erasures, request });
+    }
+
+    /// Whether this node would send its own clients' requests for a partition to itself.
+    pub(super) fn is_on_duty(&self, partition: u32) -> bool {
+        let node = server_of(self.kernel, self.keyspace, partition);
+        node == Some(self.kernel.node()) && !self.kernel.is_cut_off
+    }
+}

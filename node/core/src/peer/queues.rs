@@ -1,0 +1,114 @@
+//! What the node that has taken a client's request about a queue asks of the nodes that serve the
+//! queue's partitions. From data format 5 on.
+
+use starling_wire::codec::bincode::{BorrowDecode, Encode};
+use starling_wire::codec::{List, Text, WireStamp};
+use starling_wire::{JobReceipt, LeasedJob, QueueProgress, Verdict, WireError};
+
+/// Names a queue.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct QueueName {
+    /// The id of its keyspace.
+    pub keyspace: u64,
+    /// Its name.
+    pub name: Text,
+}
+
+/// A question to a node that serves partitions of a queue.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub enum QueueAsk {
+    /// Lease the jobs that are ready. Answer: `Jobs`.
+    Take {
+        /// From these partitions.
+        partitions: List<u32>,
+        /// Most jobs.
+        max: u32,
+    },
+    /// Say when jobs are ready. Answer: `Ready`, or `Idle` after the wait.
+    Watch {
+        /// In these partitions.
+        partitions: List<u32>,
+        /// How many the asker would take.
+        max: u32,
+        /// How long to wait.
+        wait_ms: u32,
+    },
+    /// The `Watch` with the same `op` is no longer needed. No answer.
+    Cancel,
+    /// Verdicts on jobs of one partition. Answer: `Settled`.
+    Settle(List<(JobReceipt, Verdict)>),
+    /// Take dead letters of one partition off the list. Answer: `Settled`.
+    Remove {
+        /// The partition.
+        partition: u32,
+        /// The offset of each letter, and the stamp of its stored record.
+        letters: List<(u64, WireStamp)>,
+        /// Whether they become jobs again.
+        retry: bool,
+    },
+    /// Say how far a partition is. Its state is stored first, if it has none. Answer: `Progress`.
+    Describe(u32),
+    /// The queue's settings have changed, or it was dropped. No answer.
+    Reload,
+}
+
+/// The answer to a [`QueueAsk`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub enum QueueAnswer {
+    /// There is no such queue.
+    Missing,
+    /// The node cannot do it.
+    Refused(WireError),
+    /// The leased jobs; perhaps none.
+    Jobs {
+        /// The queue, so that the asker can release jobs that it no longer needs.
+        queue: QueueName,
+        /// The jobs.
+        jobs: List<LeasedJob>,
+        /// How long their leases last.
+        lease_ms: u64,
+    },
+    /// Jobs are ready.
+    Ready,
+    /// No job was ready.
+    Idle,
+    /// Whether each verdict or removal has counted.
+    Settled(List<bool>),
+    /// How far the partition is.
+    Progress(QueueProgress),
+}
+
+impl QueueAsk {
+    /// Whether it gets an answer.
+    pub(crate) fn is_question(&self) -> bool {
+        !matches!(self, Self::Cancel | Self::Reload)
+    }
+
+    /// Its approximate size, in bytes.
+    pub(super) fn size(&self) -> usize {
+        let size = |(_, verdict): &(JobReceipt, Verdict)| match verdict {
+            Verdict::Retry { error, .. } | Verdict::GiveUp { error } => ITEM_SIZE + error.len(),
+            Verdict::Done | Verdict::Extend { .. } | Verdict::Release => ITEM_SIZE,
+        };
+        match self {
+            Self::Settle(verdicts) => verdicts.iter().map(size).sum(),
+            Self::Remove { letters, .. } => letters.len() * ITEM_SIZE,
+            Self::Take { partitions, .. } | Self::Watch { partitions, .. } => 3 * partitions.len(),
+            Self::Cancel | Self::Describe(_) | Self::Reload => 0,
+        }
+    }
+}
+
+impl QueueAnswer {
+    /// Its approximate size, in bytes.
+    pub(super) fn size(&self) -> usize {
+        let Self::Jobs { jobs, .. } = self else { return 0 };
+        jobs.iter().map(|job| 2 * ITEM_SIZE + job.size()).sum()
+    }
+}
+
+/// About what a receipt with its verdict takes, in bytes.
+const ITEM_SIZE: usize = 40;
