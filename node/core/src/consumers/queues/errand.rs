@@ -215,11 +215,11 @@ impl Errand {
             }
             (_, Response::Error(error)) => return Err(error),
             (Stage::Preparing, _) | (Stage::Writing(_), Response::Conflict { .. }) => {
-                self.read(means, None)
+                self.read(means, None);
             }
             (Stage::Reading, Response::Value { version }) => self.handle_record(means, version)?,
             (Stage::Reading, Response::Page { rows, cursor }) => {
-                self.handle_queues(means, &rows, cursor)
+                self.handle_queues(means, &rows, cursor);
             }
             (&mut Stage::Writing(record), _) => self.handle_written(means, record)?,
             (Stage::Listing, Response::Page { rows, cursor }) => {

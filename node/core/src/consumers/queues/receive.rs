@@ -190,7 +190,7 @@ impl Receive {
             match source.stage {
                 Stage::Due(at) if !is_taking => wake_at = wake_at.min(at),
                 Stage::Watching { overdue, .. } | Stage::Taking { overdue } => {
-                    wake_at = wake_at.min(overdue)
+                    wake_at = wake_at.min(overdue);
                 }
                 Stage::Due(_) | Stage::Ready | Stage::Over => {}
             }

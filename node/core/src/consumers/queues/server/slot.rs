@@ -348,7 +348,7 @@ impl Slot {
         for (ticket, outcomes) in self.partition.take_settled() {
             match self.storing.remove(&ticket) {
                 Some((waiter, Then::Outcomes(offsets))) => {
-                    self.burying.push((waiter, outcomes, offsets))
+                    self.burying.push((waiter, outcomes, offsets));
                 }
                 Some((waiter, Then::Progress(oldest_ms))) => {
                     let progress = self.partition.progress(&context.record.settings);
