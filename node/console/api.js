@@ -22,7 +22,7 @@ export const isLoggedIn = () => sessionStorage.getItem(CREDENTIALS) !== null;
 export const logIn = (authorization) => sessionStorage.setItem(CREDENTIALS, authorization);
 export const logOut = () => sessionStorage.removeItem(CREDENTIALS);
 
-/** The path of a keyspace or a group. @param {"keyspaces" | "groups"} kind @param {string} name */
+/** The path of a keyspace or a group, or that of a queue within its keyspace. @param {"keyspaces" | "groups" | "queues"} kind @param {string} name */
 export function pathOf(kind, name) {
   // The browser would resolve these, and so ask for something else.
   if (["", ".", ".."].includes(name)) throw new Problem(400, `The console cannot show the name “${name}”.`);

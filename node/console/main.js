@@ -12,11 +12,13 @@ import { groups } from "./views/groups.js";
 import { key } from "./views/key.js";
 import { keyspace } from "./views/keyspace.js";
 import { keyspaces } from "./views/keyspaces.js";
+import { queue } from "./views/queue.js";
+import { queues } from "./views/queues.js";
 import { ring } from "./views/ring.js";
 import { empty, problem } from "./widgets.js";
 
 /** @type {Map<string, View>} */
-const views = new Map(Object.entries({ cluster, ring, keyspaces, keyspace, key, changes, groups, group }));
+const views = new Map(Object.entries({ cluster, ring, keyspaces, keyspace, key, changes, groups, group, queues, queue }));
 const main = /** @type {HTMLElement} */ (document.querySelector("main"));
 const logout = /** @type {HTMLElement} */ (document.querySelector("#logout"));
 let shown = new AbortController();

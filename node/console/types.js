@@ -41,6 +41,15 @@
  *   age_ms_max: number | null, partition_bytes_max: number | null, node_bytes_max: number | null, unenforced_bound: boolean,
  *   lacking_logs: number, files_given_up: number}} NodeUsage
  * @typedef {{nodes: NodeUsage[], unreported: number[], old_versions_percent: number | null}} Usage
+ * @typedef {{keyspace: string, queue: string}} QueueName
+ * @typedef {{backlog: number, leased: number, retrying: number, dead: number, failures: number, lost: number,
+ *   oldest: string | null, full: boolean}} QueueCounts
+ * @typedef {{from_latest: boolean, unordered: boolean, lease_ms: number, attempts: number, backoff_ms: number,
+ *   backoff_ms_max: number, unfinished_max: number, paused: boolean}} QueueSettings
+ * @typedef {QueueName & QueueCounts & {settings: QueueSettings,
+ *   partitions: (QueueCounts & {partition: number, offset: number, end: number})[]}} Queue
+ * @typedef {{partition: number, offset: number, key: Bytes, stamp: string, attempts: number, error: string, died: string,
+ *   in_log: boolean, event: Version | null}} DeadLetter
  *
  * A view gets the query of its address, and a signal that is aborted when the user leaves it.
  * @typedef {(query: URLSearchParams, signal: AbortSignal) => Node[]} View

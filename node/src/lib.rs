@@ -27,6 +27,7 @@ pub mod load;
 #[cfg(test)]
 #[path = "../core/src/testing/page.rs"]
 mod page;
+pub mod queues;
 pub mod server;
 pub mod status;
 pub mod tls;

@@ -1,4 +1,4 @@
-// The dialogs that create and alter a keyspace.
+// The dialogs that create and alter a keyspace, and the editor of settings that they share with queues.
 
 /** @import {Keyspace} from "../types.js" */
 import { address, go } from "../address.js";
@@ -51,7 +51,7 @@ function control([, , units, placeholder], value) {
 }
 
 /** The fields, and a function that returns the settings that were changed in them. @param {Setting[]} settings @param {object} current */
-function editor(settings, current) {
+export function editor(settings, current) {
   const controls = settings.map((it) => control(it, Reflect.get(current, it[0]) ?? ""));
   const before = controls.map((it) => it.value);
   const changed = () => Object.fromEntries(settings.flatMap((it, at) => (controls[at].value === before[at] ? [] : [[it[0], parse(it, controls[at].value.trim())]])));

@@ -28,8 +28,8 @@ use starling_clock::NodeId;
 use starling_core::Instant;
 use starling_core::keyspaces::is_internal;
 use starling_wire::{
-    BackupRequest, ErasuresRequest, ErrorCode, GroupRequest, IndexRequest, Request, RingEdit,
-    RingRequest, UsersStatus, WireError,
+    BackupRequest, ErasuresRequest, ErrorCode, GroupRequest, IndexRequest, QueueRequest, Request,
+    RingEdit, RingRequest, UsersStatus, WireError,
 };
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
@@ -72,6 +72,13 @@ pub(crate) enum Need<'a> {
     Anywhere(Right),
     /// This right in this consumer group.
     InGroup(Right, &'a str),
+    /// The right to read the keyspace, and this right in the consumer group with the queue's name.
+    /// An admin of the keyspace needs neither.
+    InQueue {
+        right: Right,
+        keyspace: &'a str,
+        queue: &'a str,
+    },
     /// The right to read at least one keyspace or group. The list has the groups that the client may use.
     GroupList,
 }
@@ -111,6 +118,7 @@ impl<'a> Need<'a> {
                 Self::InGroup(Right::Admin, group)
             }
             Request::Group { group, .. } => Self::InGroup(Right::Read, group),
+            Request::Queue { keyspace, queue, request } => Self::of_queue(keyspace, queue, request),
             Request::Ring(RingRequest::Change {
                 edit: RingEdit::Replication { keyspace, .. },
                 force: false,
@@ -142,6 +150,24 @@ impl<'a> Need<'a> {
             | Request::KeyspaceDefinitions
             | Request::KeyspaceList => Self::Nothing,
         }
+    }
+
+    fn of_queue(keyspace: &'a str, queue: &'a str, request: &QueueRequest) -> Self {
+        let right = match request {
+            QueueRequest::List if keyspace.is_empty() => return Self::Anywhere(Right::Read),
+            QueueRequest::List => return Self::In(Right::Read, keyspace),
+            // A worker's first use creates its queue.
+            QueueRequest::Create(_)
+            | QueueRequest::Describe
+            | QueueRequest::Receive { .. }
+            | QueueRequest::Settle(_)
+            | QueueRequest::DeadLetters { .. } => Right::Read,
+            QueueRequest::Alter(_)
+            | QueueRequest::Drop
+            | QueueRequest::RetryDead(_)
+            | QueueRequest::DropDead(_) => Right::Admin,
+        };
+        Self::InQueue { right, keyspace, queue }
     }
 }
 
@@ -343,6 +369,10 @@ impl Access {
                 };
                 (right, group, user.is_some_and(has))
             }
+            Need::InQueue { right, keyspace, queue } => {
+                drop(known);
+                return self.check_queue(who, right, keyspace, queue);
+            }
             Need::GroupList => {
                 let has = |user: &User| {
                     user.has_anywhere(Right::Read) || user.has_in_group(Right::Read, None)
@@ -359,6 +389,20 @@ impl Access {
             "{who} lacks the right to {right} {prefix}{place}: one of access.admins can grant it (starling user grant)"
         );
         Err(WireError::new(ErrorCode::Forbidden, text))
+    }
+
+    /// Checks a [`Need::InQueue`].
+    fn check_queue(
+        &self,
+        who: &Principal,
+        right: Right,
+        keyspace: &str,
+        queue: &str,
+    ) -> Result<(), WireError> {
+        self.check_need(who, Need::In(Right::Read, keyspace))?;
+        self.check_need(who, Need::InGroup(right, queue)).or_else(|refusal| {
+            self.check_need(who, Need::In(Right::Admin, keyspace)).map_err(|_| refusal)
+        })
     }
 
     /// The keys to check a client's password with. For a user that is unknown or has no password,
@@ -510,6 +554,34 @@ mod tests {
         assert_eq!(anonymous.unwrap_err().code, ErrorCode::Forbidden);
         assert!(access.check_need(&Principal::Node, Need::Everywhere(Admin)).is_ok());
         assert!(access.check_need(&Principal::Anonymous, Need::Nothing).is_ok());
+    }
+
+    #[test]
+    fn a_queue_needs_its_keyspace_and_the_group_of_its_name() {
+        use Right::{Admin, Read, Write};
+        let mut access = access(&[
+            ("reader", "orders", &[Read]),
+            ("writer", "orders", &[Write]),
+            ("owner", "orders", &[Admin]),
+            ("worker", "orders", &[Read]),
+            ("worker", "group:ship*", &[Read]),
+            ("operator", "orders", &[Read]),
+            ("operator", "group:shipping", &[Admin]),
+            ("stranger", "people", &[Admin]),
+            ("stranger", "group:*", &[Admin]),
+        ]);
+        let allowed = |access: &Access, request: QueueRequest| {
+            let request =
+                Request::Queue { keyspace: "orders".into(), queue: "shipping".into(), request };
+            let mut users = vec!["reader", "writer", "owner", "worker", "operator", "stranger"];
+            users.retain(|it| access.check(&Principal::Named((*it).to_owned()), &request).is_ok());
+            users.join(" ")
+        };
+        let receive = || QueueRequest::Receive { max: 1, wait_ms: 0 };
+        assert_eq!(allowed(&access, receive()), "reader owner worker operator");
+        assert_eq!(allowed(&access, QueueRequest::Drop), "owner operator");
+        access.config.group_grants = true;
+        assert_eq!(allowed(&access, receive()), "owner worker operator");
     }
 
     #[test]

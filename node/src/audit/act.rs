@@ -10,7 +10,8 @@ use starling_core::groups::records::GROUPS;
 use starling_core::producers::Record;
 use starling_wire::{
     APPEND_EVENTS_MAX, Action, BackupRequest, EraseRequest, ErasuresRequest, GroupRequest,
-    ImportRequest, IndexRequest, KeyEvents, KeyspaceStep, Request, RingEdit, RingRequest, WireNode,
+    ImportRequest, IndexRequest, KeyEvents, KeyspaceStep, QueueRequest, QueueSetting, Request,
+    RingEdit, RingRequest, WireNode,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,7 +29,7 @@ const ITEMS_MAX: usize = 64;
 pub(crate) struct Act {
     pub(super) name: &'static str,
     pub(super) keyspace: Option<String>,
-    /// The user, index, group or path that it is about.
+    /// The user, index, group, queue or path that it is about.
     pub(super) subject: Option<String>,
     pub(super) detail: Option<String>,
 }
@@ -118,6 +119,7 @@ impl Act {
             Request::Group { group, request: GroupRequest::Delete } => {
                 Self::new("delete group").about(group)
             }
+            Request::Queue { keyspace, queue, request } => of_queue(keyspace, queue, request)?,
             Request::RequireLogins(true) => Self::new("require logins"),
             Request::RequireLogins(false) => Self::new("make logins optional"),
             Request::Ring(request) => of_ring(request)?,
@@ -178,6 +180,29 @@ fn of_step(keyspace: &str, step: KeyspaceStep) -> Act {
         }
         _ => act("alter keyspace").with(&format!("{step:?}")),
     }
+}
+
+/// `None` for reads, and for what workers do with jobs.
+fn of_queue(keyspace: &str, queue: &str, request: &QueueRequest) -> Option<Act> {
+    let act = |name| Act::in_keyspace(name, keyspace).about(queue);
+    let shown =
+        |settings: &[QueueSetting]| format!("{:?}", &settings[..settings.len().min(ITEMS_MAX)]);
+    Some(match request {
+        QueueRequest::Create(settings) => act("create queue").with(&shown(settings)),
+        QueueRequest::Alter(settings) => act("alter queue").with(&shown(settings)),
+        QueueRequest::Drop => act("drop queue"),
+        QueueRequest::RetryDead(places) => {
+            act("retry dead letters").with(&format!("letters: {}", places.len()))
+        }
+        QueueRequest::DropDead(places) => {
+            act("drop dead letters").with(&format!("letters: {}", places.len()))
+        }
+        QueueRequest::Describe
+        | QueueRequest::List
+        | QueueRequest::Receive { .. }
+        | QueueRequest::Settle(_)
+        | QueueRequest::DeadLetters { .. } => return None,
+    })
 }
 
 fn of_erasure(keyspace: &str, request: &EraseRequest) -> Act {
@@ -288,6 +313,16 @@ mod tests {
         assert!(Act::all_of(&put("people", "ann", Vec::new())).is_empty());
         let acts = Act::all_of(&put(GROUPS, "ann", Vec::new()));
         assert_eq!(acts, [Act::in_keyspace("write", GROUPS)]);
+    }
+
+    #[test]
+    fn operators_of_a_queue_act_and_its_workers_do_not() {
+        let acts = |request| {
+            Act::all_of(&Request::Queue { keyspace: "orders".into(), queue: "a\n".into(), request })
+        };
+        let paused = Act::in_keyspace("alter queue", "orders").about("a\\n").with("[Paused(true)]");
+        assert_eq!(acts(QueueRequest::Alter(vec![QueueSetting::Paused(true)].into())), [paused]);
+        assert!(acts(QueueRequest::Receive { max: 1, wait_ms: 0 }).is_empty());
     }
 
     #[test]

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 
 use starling_core::producers::Rejected;
 use starling_core::{Keyspaces, RingProgress};
-use starling_wire::{Action, ErrorCode, Level, Request, Response, UsersStatus};
+use starling_wire::{
+    Action, ErrorCode, Level, QueueRequest, QueueResponse, Request, Response, UsersStatus,
+};
 
 /// Upper bounds of the histogram's buckets, in microseconds.
 pub(crate) const BUCKETS_US: [u64; 16] = [
@@ -45,6 +47,8 @@ pub(crate) struct Asked {
 
 impl Asked {
     pub(crate) const HEALTH: Self = Self { kind: "health", level: "" };
+    /// A request for jobs. It waits by design, so its duration is not measured.
+    const RECEIVE: Self = Self { kind: "receive", level: "" };
 
     pub(crate) fn of(request: &Request, keyspaces: &Keyspaces) -> Self {
         let (kind, keyspace, level) = match request {
@@ -99,6 +103,7 @@ impl Asked {
             Request::Users | Request::RequireLogins(_) => return Self { kind: "users", level: "" },
             Request::Load => return Self { kind: "load", level: "" },
             Request::Group { .. } => return Self { kind: "group", level: "" },
+            Request::Queue { request, .. } => return Self::of_queue(request),
         };
         let usual = || {
             let settings = &keyspaces.get(keyspace)?.settings;
@@ -106,6 +111,14 @@ impl Asked {
             Some(if is_write { settings.write_level } else { settings.read_level })
         };
         Self { kind, level: level.or_else(usual).map_or("", level_name) }
+    }
+
+    fn of_queue(request: &QueueRequest) -> Self {
+        match request {
+            QueueRequest::Receive { .. } => Self::RECEIVE,
+            QueueRequest::Settle(_) => Self { kind: "settle", level: "" },
+            _ => Self { kind: "queue", level: "" },
+        }
     }
 }
 
@@ -128,6 +141,7 @@ pub(super) fn outcome(response: &Response) -> &'static str {
         Response::Conflict { .. } => "conflict",
         Response::Rejected(_) => "rejected",
         Response::Index(starling_wire::IndexResponse::Behind { .. }) => "behind",
+        Response::Queue(QueueResponse::Missing) => "queue_unknown",
         _ => "ok",
     }
 }
@@ -216,7 +230,9 @@ impl RequestMetrics {
 
     pub(crate) fn count(&mut self, asked: Asked, outcome: &'static str, took_us: u64, count: u64) {
         *self.counts.entry((asked, outcome)).or_default() += count;
-        self.durations.entry(asked.kind).or_default().observe(took_us, count);
+        if asked != Asked::RECEIVE {
+            self.durations.entry(asked.kind).or_default().observe(took_us, count);
+        }
     }
 
     /// Counts a request that was malformed, too large or forbidden, and did not reach the core.
@@ -245,6 +261,15 @@ mod tests {
         assert_eq!(get("unknown", Some(Level::Two)).level, "two");
         assert_eq!(get("unknown", Some(Level::Count(16))).level, "16");
         assert_eq!(get("unknown", Some(Level::Count(17))).level, "invalid");
+    }
+
+    #[test]
+    fn a_wait_for_jobs_is_counted_but_is_no_latency() {
+        let mut metrics = RequestMetrics::default();
+        let asked = Asked::of_queue(&QueueRequest::Receive { max: 1, wait_ms: 20_000 });
+        metrics.answered(asked, &Response::Queue(QueueResponse::Missing), 20_000_000);
+        assert_eq!(metrics.counts[&(asked, "queue_unknown")], 1);
+        assert!(metrics.durations.is_empty());
     }
 
     #[test]

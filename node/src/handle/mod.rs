@@ -44,8 +44,8 @@ use starling_core::executor::Predecessor;
 use starling_core::types::{ConnectionId, Instant};
 use starling_event::{KeyspaceId, LogId};
 use starling_wire::{
-    ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, NodeProcess, Request, RequestId,
-    Response, RingRequest, RingResponse, WireError,
+    ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, NodeProcess, QueueRequest,
+    QueueResponse, Request, RequestId, Response, RingRequest, RingResponse, WireError,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -118,12 +118,13 @@ pub(crate) fn header(timeout_ms: u32) -> Header {
     Header { request, attempt: 0, timeout_ms, epoch: 0, observed: 0, until: 0 }
 }
 
-/// Whether the answer lists all groups or keyspaces, and so must be filtered by the client's
+/// Whether the answer lists all groups, queues or keyspaces, and so must be filtered by the client's
 /// rights.
 fn is_list(request: &Request) -> bool {
     matches!(
         request,
         Request::Group { request: GroupRequest::List, .. }
+            | Request::Queue { request: QueueRequest::List, .. }
             | Request::Load
             | Request::Usage
             | Request::Ring(RingRequest::Placement)
@@ -208,8 +209,8 @@ impl Handle {
         }
     }
 
-    /// Wraps `reply` so that it removes from a list the groups and keyspaces that the client may
-    /// not read.
+    /// Wraps `reply` so that it removes from a list the groups, queues and keyspaces that the
+    /// client may not read.
     fn only_readable(&self, who: Principal, reply: Reply) -> Reply {
         let handle = self.clone();
         Box::new(move |mut response| {
@@ -219,6 +220,12 @@ impl Handle {
                     groups
                         .0
                         .retain(|it| handle.check(&who, Need::InGroup(Right::Read, it)).is_ok());
+                }
+                Response::Queue(QueueResponse::Queues(queues)) => {
+                    queues.0.retain(|(keyspace, queue)| {
+                        let need = Need::InQueue { right: Right::Read, keyspace, queue };
+                        handle.check(&who, need).is_ok()
+                    });
                 }
                 Response::Load(load) => load.keyspaces.0.retain(|it| may_read(&it.name)),
                 Response::Usage(usage) => {

@@ -3,8 +3,8 @@
 //! Invariants:
 //!
 //! - A request that is quick allocates nothing here.
-//! - Requests that wait by design are left out: subscriptions, fetches, those of consumer groups,
-//!   and those of operators.
+//! - Requests that wait by design are left out: subscriptions, fetches, those of consumer groups
+//!   and queues, and those of operators.
 //! - The rate of lines is bounded. They name the keyspace, but no key.
 
 use starling_core::Keyspaces;
@@ -26,6 +26,7 @@ pub(crate) fn keyspace_of(request: &Request, keyspaces: &Keyspaces) -> Option<Ke
         request,
         Request::Backup { .. }
             | Request::KeyspaceFacts { .. }
+            | Request::Queue { .. }
             | Request::Index { request: IndexRequest::List, .. }
     );
     if is_of_operator { None } else { keyspaces.get(name).map(|keyspace| keyspace.id) }

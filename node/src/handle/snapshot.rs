@@ -41,6 +41,8 @@ pub(crate) struct Snapshot {
     pub(crate) has_given_up_duties: bool,
     /// See [`Core::is_cut_off`].
     pub(crate) is_cut_off: bool,
+    /// The node has begun to stop.
+    pub(crate) is_stopping: bool,
     /// The data format that the cluster uses.
     pub(crate) format: u32,
     /// The same, unless it may be about to rise.
@@ -119,6 +121,7 @@ impl Snapshot {
             is_confirmed: core.is_confirmed(),
             has_given_up_duties: core.has_given_up_duties(),
             is_cut_off: core.is_cut_off(),
+            is_stopping: !core.is_serving(),
             format: core.formats().cluster,
             settled_format: settled_format(core),
             ring_digest: cluster.digest(),
@@ -141,6 +144,7 @@ impl Snapshot {
             && self.is_confirmed == core.is_confirmed()
             && self.has_given_up_duties == core.has_given_up_duties()
             && self.is_cut_off == core.is_cut_off()
+            && self.is_stopping != core.is_serving()
             && self.members.iter().all(is_current)
             && self.keyspaces.iter().eq(core.keyspaces().iter())
     }
@@ -183,6 +187,7 @@ struct Revision {
     disks: u64,
     keyspaces: Stamp,
     is_cut_off: bool,
+    is_serving: bool,
     format: u32,
     has_learned_keyspaces: bool,
     is_complete: bool,
@@ -195,6 +200,7 @@ impl Revision {
             disks: core.disks().table().revision(),
             keyspaces: core.keyspaces_stamp(),
             is_cut_off: core.is_cut_off(),
+            is_serving: core.is_serving(),
             format: core.formats().cluster,
             has_learned_keyspaces: core.has_learned_keyspaces(),
             is_complete: core.disks().is_complete(),

@@ -28,7 +28,7 @@ use crate::handle::{Handle, Snapshot, Submission};
 use crate::listeners::Context;
 use crate::listeners::attempt::Attempt;
 use crate::listeners::relay::{PIECE, Relay, Sink, quota};
-use crate::listeners::window::Window;
+use crate::listeners::window::{Window, waits_for_jobs};
 
 /// Pieces of a subscription that may wait for the library.
 const PIECES_MAX: usize = 2;
@@ -140,6 +140,10 @@ impl Local {
             let answer = handle.get_short(&self.principal(), header, request);
             return answer.await.ok();
         }
+        if waits_for_jobs(&request) {
+            handle.room().await;
+            return handle.request(&self.principal(), header, request).await.ok();
+        }
         if SHARED_FRAME_SIZE_MAX < request.payload_size() {
             handle.room_for_writes().await;
         }
@@ -198,6 +202,10 @@ impl LocalNode for Local {
 
     fn served(&self) -> Option<Served> {
         Attempt::served()
+    }
+
+    fn for_current_user(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        acting_as(self.principal(), work).boxed()
     }
 
     fn time_ms(&self) -> Option<u64> {

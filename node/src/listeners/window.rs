@@ -2,6 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard};
 
+use starling_wire::{QueueRequest, Request};
 use tokio::sync::Notify;
 
 /// Unanswered requests of one client. At the limit, nothing more is read from it.
@@ -9,6 +10,12 @@ const REQUESTS_MAX: usize = 4096;
 /// Expected size of the answers to one client's requests, estimated from its last ones. At the limit,
 /// nothing more is read from it.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
+
+/// Whether a request may wait for jobs. A window does not count those, because a process with many
+/// idle workers could then give no verdicts. The core bounds their number.
+pub(super) fn waits_for_jobs(request: &Request) -> bool {
+    matches!(request, Request::Queue { request: QueueRequest::Receive { wait_ms: 1.., .. }, .. })
+}
 
 /// Counts one client's unanswered requests.
 #[derive(Debug)]

@@ -203,6 +203,38 @@ test("a reset shows its effect first", async () => {
   assert.equal(await lag(), 0);
 });
 
+test("a queue is created, paused and dropped, and its dead letters are retried and dropped", async () => {
+  const path = "keyspaces/parcels/queues/shipping";
+  const giveUp = async () => {
+    const [{ receipt }] = JSON.parse(await api("POST", `${path}/receive?wait_ms=30000`)).jobs;
+    await api("POST", `${path}/settle`, JSON.stringify({ verdicts: [{ receipt, verdict: "give_up", error: HOSTILE }] }));
+    while (!JSON.parse(await api("GET", `${path}/dead`)).letters.length) await page.waitForTimeout(50);
+    await press("Refresh");
+    await see(HOSTILE);
+  };
+  await api("PUT", "keyspaces/parcels", '{"partitions":2}');
+  await put("parcels", HOSTILE, HOSTILE);
+  await open(page, "queues?keyspace=parcels");
+  await press("New queue");
+  await page.getByLabel("Attempts").fill("3");
+  await enter("Name", "shipping");
+  await see("No dead letters.");
+  assert.equal(JSON.parse(await api("GET", path)).settings.attempts, 3);
+  await giveUp();
+  await press("Retry");
+  await see("No dead letters.");
+  await giveUp();
+  await press("Drop");
+  await press("Drop the letter");
+  await see("No dead letters.");
+  await press("Pause");
+  await page.getByRole("button", { name: "Resume" }).waitFor();
+  assert.equal(JSON.parse(await api("GET", path)).settings.paused, true);
+  await press("Drop queue");
+  await enter("to confirm", "shipping");
+  await see("No queues yet.");
+});
+
 test("the tail pauses, and goes on when its node is killed and restarted", async () => {
   await open(page, "changes?keyspace=orders&offset=1");
   await see(/^1 event$|Live1 event$/);

@@ -168,6 +168,40 @@ tests:
             exp_annotations: { summary: "Retention is about to remove records that the group has not read: see docs/retention.md." }
   - interval: 1m
     input_series:
+      - { series: 'starling_queue_dead_letters{job="starling", instance="a", keyspace="orders", queue="bad"}', values: 0 1+0x19 }
+      - { series: 'starling_queue_dead_letters{job="starling", instance="a", keyspace="orders", queue="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingQueueHasDeadLetters, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingQueueHasDeadLetters
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, keyspace: orders, queue: bad, severity: warning }
+            exp_annotations: { summary: "Jobs of the queue have failed for good: see docs/queues.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_queue_expiring_jobs{job="starling", instance="a", keyspace="orders", queue="bad"}', values: 5+0x20 }
+      - { series: 'starling_queue_expiring_jobs{job="starling", instance="a", keyspace="orders", queue="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingQueueAboutToLoseJobs, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingQueueAboutToLoseJobs
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, keyspace: orders, queue: bad, severity: warning }
+            exp_annotations: { summary: "Retention is about to remove unfinished jobs of the queue: see docs/queues.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_queue_lost_jobs_total{job="starling", instance="a", keyspace="orders", queue="bad"}', values: 0 0 4+0x18 }
+      - { series: 'starling_queue_lost_jobs_total{job="starling", instance="a", keyspace="orders", queue="good"}', values: 3 stale }
+      - { series: 'starling_queue_lost_jobs_total{job="starling", instance="b", keyspace="orders", queue="good"}', values: _ 3+0x19 }
+    alert_rule_test:
+      - { alertname: StarlingQueueLostJobs, eval_time: 1m, exp_alerts: [] }
+      - alertname: StarlingQueueLostJobs
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: starling, keyspace: orders, queue: bad, severity: critical }
+            exp_annotations: { summary: "Retention or compaction has removed unfinished jobs of the queue: see docs/queues.md." }
+  - interval: 1m
+    input_series:
       - { series: 'starling_disk_stalled{job="starling", instance="bad"}', values: 1+0x20 }
       - { series: 'starling_disk_stalled{job="starling", instance="good"}', values: 0+0x20 }
     alert_rule_test:

@@ -73,6 +73,20 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "Retention is about to remove records that the group has not read: see docs/retention.md." }
+      # The node that reports a queue can change, so these leave out the instance.
+      - alert: StarlingQueueHasDeadLetters
+        expr: max by (job, keyspace, queue) (starling_queue_dead_letters) > 0
+        labels: { severity: warning }
+        annotations: { summary: "Jobs of the queue have failed for good: see docs/queues.md." }
+      - alert: StarlingQueueAboutToLoseJobs
+        expr: max by (job, keyspace, queue) (starling_queue_expiring_jobs) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "Retention is about to remove unfinished jobs of the queue: see docs/queues.md." }
+      - alert: StarlingQueueLostJobs
+        expr: increase((max by (job, keyspace, queue) (starling_queue_lost_jobs_total))[1h:1m]) > 0
+        labels: { severity: critical }
+        annotations: { summary: "Retention or compaction has removed unfinished jobs of the queue: see docs/queues.md." }
       - alert: StarlingDiskStalled
         expr: starling_disk_stalled == 1
         for: 1m

@@ -27,7 +27,7 @@ use hyper_util::service::TowerToHyperService;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
@@ -62,6 +62,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE: u8 = 22;
 /// Requests at a time on a connection of HTTP/2.
 const STREAMS_MAX: u32 = 32;
+/// How many of those may wait long for jobs.
+const WAITS_MAX: usize = 16;
 /// Bytes of bodies that such a connection may send ahead.
 const WINDOW_BYTES: u32 = 512 << 10;
 /// How long the requests that have just begun may take once it is to be closed.
@@ -81,6 +83,9 @@ pub(super) struct Connection {
     /// It has no TLS, although the settings ask for it.
     pub(super) lacks_tls: bool,
     pub(super) presence: Presence,
+    /// A request needs a permit to wait long for jobs. Otherwise idle workers could take up all
+    /// streams of HTTP/2, and the verdicts of the busy ones would wait.
+    pub(super) waits: Arc<Semaphore>,
     closing: Arc<Notify>,
 }
 
@@ -181,7 +186,9 @@ async fn converse(
         let lacks_tls = tls.is_some() && first != [HANDSHAKE];
         let stream = tcp::Connection::new(stream);
         let (presence, closing) = (stream.presence(), Arc::clone(&closing));
-        let connection = Connection { address, is_local, is_spare, lacks_tls, presence, closing };
+        let waits = Arc::new(Semaphore::new(WAITS_MAX));
+        let connection =
+            Connection { address, is_local, is_spare, lacks_tls, presence, waits, closing };
         let requests = Requests { routes, connection, has_asked };
         let mut stream = TimeoutStream::new(stream);
         stream.set_write_timeout(Some(WRITE_TIMEOUT));

@@ -16,6 +16,7 @@ mod lag;
 mod metrics;
 mod metrics_token;
 mod observe;
+mod queues;
 mod tls;
 
 use std::io;
@@ -40,6 +41,7 @@ use data::Data;
 use lag::GroupLags;
 pub(crate) use metrics_token::MetricsToken;
 use observe::Observer;
+use queues::QueueMetrics;
 pub(crate) use tls::Tls;
 
 /// Where clients of HTTP connect.
@@ -145,18 +147,20 @@ fn monitoring(
     handle: Handle,
     token: Option<MetricsToken>,
 ) -> Router {
+    let queues = QueueMetrics::new(handle.clone());
     Router::new()
         .route("/metrics", get(metrics))
-        .with_state((observer.clone(), lags, handle, token))
+        .with_state((observer.clone(), lags, queues, handle, token))
         .route("/health/live", get(async || "ok\n"))
         .route("/health/ready", get(ready))
         .with_state(observer)
 }
 
 async fn metrics(
-    State((observer, lags, handle, token)): State<(
+    State((observer, lags, queues, handle, token)): State<(
         Observer,
         GroupLags,
+        QueueMetrics,
         Handle,
         Option<MetricsToken>,
     )>,
@@ -176,9 +180,14 @@ async fn metrics(
         return (StatusCode::UNAUTHORIZED, challenge, text).into_response();
     }
     let Some(observed) = observer.observe(true).await else { return stopped() };
-    let ((lags, expiring), indexes) = tokio::join!(lags.read(&observed), indexes::metrics(&handle));
+    let ((lags, expiring), indexes, queues) = tokio::join!(
+        lags.read(&observed),
+        indexes::metrics(&handle),
+        Box::pin(queues.read(&observed, &lags))
+    );
     let content_type = [(header::CONTENT_TYPE, exposition::CONTENT_TYPE)];
-    (content_type, metrics::render(&observed, &lags, &expiring) + &indexes).into_response()
+    (content_type, metrics::render(&observed, &lags, &expiring) + &indexes + &queues)
+        .into_response()
 }
 
 async fn ready(State(observer): State<Observer>) -> Response {

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - A client has no more unanswered requests than its [`Window`] allows.
+//! - A client has no more unanswered requests than its [`Window`] allows, besides those that wait for
+//!   jobs.
 //! - A client with more than [`BACKLOG_BYTES_MAX`] of unread answers is disconnected.
 
 use std::sync::Arc;
@@ -61,6 +62,15 @@ impl Link {
                 response.strip_annotations();
             }
             link.answer(id, &response);
+        })
+    }
+
+    /// The same for a request that waits for jobs. It enters the window only with its answer.
+    pub(super) fn reply_after_wait(self: &Arc<Self>, id: u64) -> Reply {
+        let link = Arc::clone(self);
+        Box::new(move |response: Response| {
+            link.window.begin(1);
+            link.reply(id)(response);
         })
     }
 

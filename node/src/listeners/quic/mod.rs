@@ -26,7 +26,7 @@ use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, 
 
 use super::Context;
 use super::relay::{Relay, quota};
-use super::window::Window;
+use super::window::{Window, waits_for_jobs};
 use crate::access::Principal;
 use crate::audit::{self, Listener, Origin};
 use crate::handle::{Protocol, Session, Submission};
@@ -241,9 +241,11 @@ impl Client<'_> {
     }
 
     fn hand_over(&self, decoded: Vec<(u64, Decoded)>) {
-        self.link.window.begin(decoded.len());
+        let waits = |it: &Decoded| it.as_ref().is_ok_and(|(_, request)| waits_for_jobs(request));
+        self.link.window.begin(decoded.iter().filter(|(_, it)| !waits(it)).count());
         let submissions = decoded.into_iter().filter_map(|(id, decoded)| {
-            let reply = self.link.reply(id);
+            let reply =
+                if waits(&decoded) { self.link.reply_after_wait(id) } else { self.link.reply(id) };
             match decoded {
                 Ok((header, request)) => {
                     let header = with_usable_limit(header, &request, self.link.protocol);

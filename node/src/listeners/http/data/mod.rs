@@ -18,6 +18,7 @@ mod cluster;
 mod conditions;
 mod content;
 mod contention;
+mod dead_letters;
 mod delivery;
 mod erasing;
 mod follower;
@@ -27,6 +28,7 @@ mod headers;
 mod idempotency;
 mod identity;
 mod indexes;
+mod jobs;
 mod keys;
 mod keyspaces;
 mod limits;
@@ -37,6 +39,7 @@ mod pace;
 mod parameters;
 mod placement;
 mod problem;
+mod queues;
 mod receipts;
 mod ring;
 mod room;
@@ -210,6 +213,7 @@ pub(super) fn routes(data: Data) -> Router {
     let keys = get(keys::list_or_get).put(keys::put).patch(update::run).delete(keys::delete);
     let keyspace = get(keyspaces::show).put(keyspaces::set).delete(keyspaces::drop);
     let index = get(indexes::show).put(indexes::create).delete(indexes::drop);
+    let queue = get(queues::show).put(queues::set).delete(queues::drop);
     let protection = put(catalog::protect).delete(catalog::protect);
     Router::new()
         .route("/v1/keyspaces/{keyspace}", keyspace)
@@ -218,6 +222,9 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/protection", protection)
         .route("/v1/keyspaces/{keyspace}/undrop", post(catalog::undrop))
         .route("/v1/keyspaces/{keyspace}/purge", post(catalog::purge))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}", queue)
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead/retry", post(dead_letters::retry))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead/drop", post(dead_letters::drop))
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
         .route("/v1/groups/{group}/reset", post(groups::reset))
         .route("/v1/ring/changes", post(ring::change))
@@ -238,6 +245,11 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/usage", get(keyspaces::usage))
         .route("/v1/keyspaces/{keyspace}/indexes", get(indexes::list))
         .route("/v1/keyspaces/{keyspace}/indexes/{index}/keys", get(indexes::query))
+        .route("/v1/keyspaces/{keyspace}/queues", get(queues::list))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/receive", post(jobs::receive))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/settle", post(jobs::settle))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead", get(dead_letters::list))
+        .route("/v1/queues", get(queues::list_all))
         .route("/v1/erasures", get(erasing::status))
         .route("/v1/erasures/hurry", post(erasing::hurry))
         .route("/v1/groups", get(groups::list))

@@ -1,4 +1,4 @@
-//! Parses the body of a batch, and lists in that of an append, in memory of about its own size whatever it holds.
+//! Parses the body of a batch, and lists in other bodies, in memory of about its own size whatever it holds.
 
 use std::fmt;
 use std::marker::PhantomData;

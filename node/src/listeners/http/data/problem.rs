@@ -72,6 +72,11 @@ impl Problem {
         Self { erased: u32::try_from(keys).unwrap_or(u32::MAX), ..self }
     }
 
+    /// With a more specific code.
+    pub(super) fn with_code(self, code: &str) -> Self {
+        Self { code: code.to_owned(), ..self }
+    }
+
     pub(super) fn reused() -> Self {
         let detail = "this Idempotency-Key was used for another request; nothing was written";
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "IdempotencyKeyReused", detail)

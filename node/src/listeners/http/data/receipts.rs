@@ -1,4 +1,4 @@
-//! [`Receipts`]: the answers to erasures, and to changes of keyspaces, groups and the ring, by `Idempotency-Key`.
+//! [`Receipts`]: the answers to erasures, and to changes of keyspaces, groups, queues and the ring, by `Idempotency-Key`.
 //! Those changes leave no request id in the cluster, so only this node knows a repetition.
 //!
 //! Invariants:

@@ -31,7 +31,7 @@ fn nearly(bound: u64) -> u64 {
 
 impl GroupLags {
     /// How many events of each lag are about to go.
-    pub(super) async fn expiring(
+    pub(in crate::listeners::http) async fn expiring(
         &self,
         observed: &Observed,
         readings: &BTreeMap<Reading, Commits>,

@@ -1,0 +1,81 @@
+//! Work queues as JSON, the same in the output of commands and over HTTP.
+
+use std::time::SystemTime;
+
+use serde_json::{Value, json};
+use starling_client::{DeadLetter, Job, QueueInfo, QueuePartition, QueueSettings};
+
+use crate::io::time::utc;
+use crate::json;
+
+/// All settings of a queue.
+pub fn settings_json(settings: &QueueSettings) -> Value {
+    json!({
+        "from_latest": settings.from_latest,
+        "unordered": settings.is_unordered,
+        "lease_ms": settings.lease_ms,
+        "attempts": settings.attempts,
+        "backoff_ms": settings.backoff_ms,
+        "backoff_ms_max": settings.backoff_ms_max,
+        "unfinished_max": settings.unfinished_max,
+        "paused": settings.is_paused,
+    })
+}
+
+/// A queue's settings, and how far it is: as a whole, and in each partition.
+pub fn info_json(keyspace: &str, queue: &str, info: &QueueInfo) -> Value {
+    let names = json!({
+        "keyspace": keyspace,
+        "queue": queue,
+        "settings": settings_json(&info.settings),
+    });
+    let partitions = info.partitions.iter().map(|it| {
+        let place = json!({ "partition": it.partition, "offset": it.offset, "end": it.end });
+        with_counts(place, std::slice::from_ref(it))
+    });
+    let mut shown = with_counts(names, &info.partitions);
+    shown["partitions"] = partitions.collect();
+    shown
+}
+
+/// Adds the figures of these partitions together to an object.
+fn with_counts(mut object: Value, partitions: &[QueuePartition]) -> Value {
+    let sum = |count: fn(&QueuePartition) -> u64| partitions.iter().map(count).sum::<u64>();
+    object["backlog"] = sum(|it| it.backlog).into();
+    object["leased"] = sum(|it| it.leased).into();
+    object["retrying"] = sum(|it| it.retrying).into();
+    object["dead"] = sum(|it| it.dead).into();
+    object["failures"] = sum(|it| it.failures).into();
+    object["lost"] = sum(|it| it.lost).into();
+    object["oldest"] = partitions.iter().filter_map(|it| it.oldest_ms).min().map(utc).into();
+    object["full"] = partitions.iter().any(|it| it.is_full).into();
+    object
+}
+
+/// A dead letter. Its `event` is null if that is no longer kept.
+pub fn dead_letter_json(letter: &DeadLetter) -> Value {
+    let died = letter.died.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    json!({
+        "partition": letter.partition,
+        "offset": letter.offset,
+        "key": json::bytes(&letter.key),
+        "stamp": letter.stamp.to_string(),
+        "attempts": letter.attempts,
+        "error": letter.error,
+        "died": utc(json::milliseconds(died)),
+        "in_log": letter.is_in_log,
+        "event": letter.version.as_ref().map(json::version),
+    })
+}
+
+/// The fields of a job's change, with those of its lease.
+pub fn job_json(job: &Job) -> Value {
+    let mut fields = json::change(job.change());
+    fields.extend(json::info(job.info()));
+    let mut shown = Value::from(fields);
+    shown["id"] = format!("{:032x}", job.change().id()).into();
+    shown["receipt"] = job.receipt().to_string().into();
+    shown["attempt"] = job.attempt().into();
+    shown["lease_ms"] = json::milliseconds(job.lease()).into();
+    shown
+}
