@@ -81,15 +81,15 @@ mutations! {
         "a write to a topic goes to the partition that its key hashes to, wherever its records are";
     CompactLast: "topics", "compaction",
         "compaction removes the last record of a key";
-    AckBeforeStored: "queues", "queues",
+    AckBeforeStored: "queues", "killed_after_ack",
         "an acknowledgement is answered before it is stored";
-    HandOutUnchecked: "queues", "queues",
+    HandOutUnchecked: "queues", "two_servers",
         "a node hands out jobs from a state that another node has replaced";
-    KeyOvertaken: "queues", "queues",
+    KeyOvertaken: "queues", "jobs",
         "the next event of a key is handed out while the one before is unfinished";
-    DeadWithoutLetter: "queues", "queues",
+    DeadWithoutLetter: "queues", "jobs",
         "a job that has failed for good gets no dead letter";
-    ExpiryUncounted: "queues", "queues",
+    ExpiryUncounted: "queues", "jobs",
         "a lease that runs out does not count as an attempt";
     ExpireLateWrite: "expiry", "late_under_expiry",
         "an expiry hides a newer write that reaches the replicas after it";

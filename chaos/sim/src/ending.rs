@@ -66,6 +66,7 @@ impl World {
             self.finish_topics();
             self.finish_expiry();
             self.settle_logs();
+            self.drain_queues();
             self.finish_sinks();
             self.group.stopped = true;
             self.settle_logs();

@@ -49,6 +49,7 @@ pub(super) enum Event {
     TopicClientsAct,
     ExpiryClientsAct,
     ErasureClientsAct,
+    QueueClientsAct,
     /// A change of the ring that was aimed at another one.
     ChangeBegins(usize),
     Answered {
@@ -89,6 +90,7 @@ impl Event {
             Self::TopicClientsAct => 33,
             Self::ExpiryClientsAct => 36,
             Self::ErasureClientsAct => 39,
+            Self::QueueClientsAct => 41,
         }
     }
 
@@ -194,6 +196,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::TopicClientsAct => "the clients of topics act".to_owned(),
         Event::ExpiryClientsAct => "the clients of expiry act".to_owned(),
         Event::ErasureClientsAct => "the clients that erase act".to_owned(),
+        Event::QueueClientsAct => "the clients of queues act".to_owned(),
         Event::Sample => "sample".to_owned(),
     }
 }

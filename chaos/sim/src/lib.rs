@@ -41,6 +41,7 @@ mod operator;
 mod outputs;
 pub mod plan;
 mod protocol;
+mod queues;
 pub mod report;
 pub mod scale;
 mod script;
@@ -86,7 +87,7 @@ const CLIENTS_PER_NODE: u64 = 6;
 pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
-    /// Number of nodes. In the profiles `ring`, `topics`, `expiry` and `erasures`, some seeds begin with fewer.
+    /// Number of nodes. In the profiles `ring`, `topics`, `expiry`, `erasures` and `jobs`, some seeds begin with fewer.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
     pub duration_us: u64,
@@ -132,18 +133,23 @@ impl Settings {
     /// kept before erasures joined the load.
     fn has_erasures(&self) -> bool {
         self.profile == Profile::Erasures
+            || self.profile == Profile::Jobs && 3 <= self.seed % 5
             || self.profile == Profile::All && [6, 15, 21].contains(&(self.seed % 23))
     }
 
     /// Whether the profile has clients of its own, and the usual ones only keep the nodes in use.
     fn has_own_load(&self) -> bool {
-        matches!(self.profile, Profile::Topics | Profile::Expiry | Profile::Erasures)
+        matches!(
+            self.profile,
+            Profile::Topics | Profile::Expiry | Profile::Erasures | Profile::Jobs
+        )
     }
 
     /// Whether the ring changes, and may begin small.
     fn changes_ring(&self) -> bool {
         self.profile.changes_ring()
-            || matches!(self.profile, Profile::Expiry | Profile::Erasures) && self.seed % 11 < 5
+            || matches!(self.profile, Profile::Expiry | Profile::Erasures | Profile::Jobs)
+                && self.seed % 11 < 5
     }
 
     /// Operations per second of the usual clients.
@@ -225,10 +231,11 @@ pub fn is_inside() -> bool {
 pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
     let (has_appends, has_expiry) = (settings.has_appends(), settings.has_expiry());
     let has_erasures = settings.has_erasures();
+    let has_queues = settings.profile == Profile::Jobs;
     run_with(
         settings,
         trace,
-        &Tuning { has_appends, has_expiry, has_erasures, ..Tuning::default() },
+        &Tuning { has_appends, has_expiry, has_erasures, has_queues, ..Tuning::default() },
     )
 }
 
@@ -245,6 +252,8 @@ struct Tuning {
     has_expiry: bool,
     /// There are keyspaces whose keys are erased, and their clients.
     has_erasures: bool,
+    /// There are work queues, and their clients.
+    has_queues: bool,
 }
 
 fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &Tuning) -> Run {
@@ -262,6 +271,9 @@ fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &
     }
     if tuning.has_erasures {
         world.start_erasures();
+    }
+    if tuning.has_queues {
+        world.start_queues();
     }
     if settings.profile == Profile::Topics {
         // The keyspaces exist before faults begin.

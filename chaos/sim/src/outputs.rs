@@ -23,6 +23,7 @@ use super::members::MEMBERS;
 use super::moves::{JOINS, RING_OPERATOR};
 use super::node::guard;
 use super::operator::OPERATOR;
+use super::queues::QUEUES;
 use super::topics::TOPICS;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed};
@@ -158,6 +159,7 @@ impl World {
             TOPICS => self.take_answer_about_topics(id, *response),
             EXPIRY => self.take_timed_answer(id, *response),
             ERASURES => self.take_erasing_answer(id, *response),
+            QUEUES => self.take_queuing_answer(id, *response),
             TABLES => self.answer_consumer(node, id, &response),
             _ => self.answer_client(node, busy_us, id, response),
         }

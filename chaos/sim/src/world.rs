@@ -34,6 +34,7 @@ use super::node::{Node, Running, Settings};
 use super::operator::Alteration;
 use super::plan::Plan;
 use super::protocol::Watch;
+use super::queues::QueueClients;
 use super::script::{Inbox, Stalls};
 use super::topics::TopicClients;
 use super::trace::Trace;
@@ -95,6 +96,7 @@ pub(super) struct World {
     pub(super) topics: TopicClients,
     pub(super) expiry: ExpiryClients,
     pub(super) erasures: ErasureClients,
+    pub(super) queues: QueueClients,
     pub(super) alterations: Vec<Alteration>,
     pub(super) ring_operator: RingOperator,
     /// When a disk was last replaced, unless all replicas have been equal since.
@@ -161,6 +163,7 @@ impl World {
             topics: TopicClients::default(),
             expiry: ExpiryClients::default(),
             erasures: ErasureClients::default(),
+            queues: QueueClients::default(),
             alterations: Vec::new(),
             ring_operator,
             wiped_us: None,
@@ -342,6 +345,7 @@ impl World {
             Event::TopicClientsAct => self.topic_clients_act(),
             Event::ExpiryClientsAct => self.expiry_clients_act(),
             Event::ErasureClientsAct => self.erasure_clients_act(),
+            Event::QueueClientsAct => self.queue_clients_act(),
             Event::ChangeBegins(index) => self.begin_change(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {

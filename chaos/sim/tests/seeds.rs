@@ -11,7 +11,7 @@ use starling_sim::{Settings, check};
 
 use crate::runs::{passes, settings};
 
-const PROFILES: [Profile; 10] = [
+const PROFILES: [Profile; 11] = [
     Profile::All,
     Profile::Disk,
     Profile::Net,
@@ -22,6 +22,7 @@ const PROFILES: [Profile; 10] = [
     Profile::Topics,
     Profile::Expiry,
     Profile::Erasures,
+    Profile::Jobs,
 ];
 
 fn main() -> ExitCode {
@@ -33,7 +34,11 @@ fn main() -> ExitCode {
     // Without the profiles that have clients of their own.
     tests.extend(short_runs(1, &PROFILES[..7], [5, 3, 1]).take(14));
     let first = std::env::var("STARLING_SEED").map_or(100, |seed| seed.parse().expect("a number"));
-    tests.extend(short_runs(first, &PROFILES, [5, 3, 7]).take(2 * PROFILES.len()));
+    // Without `jobs`, whose runs are among the trials and in the program `cluster`.
+    tests.extend(short_runs(first, &PROFILES[..10], [5, 3, 7]).take(20));
+    if let Ok(wanted) = std::env::var("STARLING_RUNS") {
+        tests.extend(wanted_runs(&wanted));
+    }
     libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
 }
 
@@ -42,8 +47,26 @@ fn kept(line: &str) -> Settings {
     let words: Vec<&str> = line.splitn(6, ' ').collect();
     assert_eq!(words.len(), 6, "{line}");
     let number = |at: usize| words[at].parse().unwrap_or_else(|_| panic!("{line}"));
-    let profile = PROFILES.into_iter().find(|it| it.to_string() == words[1]).expect("a profile");
-    settings(number(0), profile, number(2), number(3), number(4))
+    settings(number(0), profile_named(words[1]), number(2), number(3), number(4))
+}
+
+fn profile_named(name: &str) -> Profile {
+    PROFILES.into_iter().find(|it| it.to_string() == name).expect("a profile")
+}
+
+/// The group `runs`, from a profile, its first and last seed, and the seconds of each: `jobs 1..200 20`.
+fn wanted_runs(wanted: &str) -> Vec<Test> {
+    let words: Vec<&str> = wanted.split([' ', '.']).filter(|it| !it.is_empty()).collect();
+    let [name, first, last, seconds] = words[..] else {
+        panic!("expected runs such as `jobs 1..200 20`, not `{wanted}`");
+    };
+    let [first, last, seconds] =
+        [first, last, seconds].map(|it| it.parse::<u64>().expect("a number"));
+    let test = |seed: u64| {
+        let nodes = [5, 3, 4][usize::try_from(seed % 3).expect("it is small")];
+        seed_passes("runs", settings(seed, profile_named(name), nodes, seconds, 200))
+    };
+    (first..=last).map(test).collect()
 }
 
 /// The newest seed of each profile is in the group `kept`. The others are in the group `soak`, which

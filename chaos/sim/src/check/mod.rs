@@ -38,6 +38,7 @@ mod one_log;
 mod placement;
 mod progress;
 mod protocol;
+mod queues;
 mod reads;
 mod resurrection;
 mod retention;
@@ -117,6 +118,8 @@ pub enum Guarantee {
     Progress,
     /// G27: a consumer ends with what a scan shows.
     Sink,
+    /// G28: a queue hands out every write, and never after it was acknowledged.
+    Queues,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -151,6 +154,7 @@ impl Guarantee {
             Self::Erasure => "G25 Erasure",
             Self::Progress => "G26 Progress",
             Self::Sink => "G27 Sink",
+            Self::Queues => "G28 Queues",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -190,7 +194,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 30] = [
+pub const CHECKERS: [(&str, Checker); 31] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -218,6 +222,7 @@ pub const CHECKERS: [(&str, Checker); 30] = [
     ("retention", retention::check),
     ("erasure", erasure::check),
     ("sink", sink::check),
+    ("queues", queues::check),
     ("progress", progress::check),
     ("ring protocol", protocol::check),
     ("convergence", convergence::check),

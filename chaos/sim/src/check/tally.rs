@@ -12,7 +12,7 @@ const EXCUSED_MANY: u64 = 1_000;
 /// Only clients of real processes record what this checker needs.
 const NOT_SIMULATED: &str = "consumers";
 /// These checkers have subjects only in trials, or in runs with their keyspaces.
-const OPTIONAL: [&str; 5] = ["topics", "expiry", "erasure", "sink", "progress"];
+const OPTIONAL: [&str; 6] = ["topics", "expiry", "erasure", "sink", "queues", "progress"];
 
 /// Why the contract does not hold a node to something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -36,8 +36,8 @@ pub(crate) use values::{Values, contents};
 /// The connection of all these clients. Their ids of requests and subscriptions begin here too.
 pub(crate) const ERASURES: ConnectionId = ConnectionId(1 << 58);
 
-const TABLE: &str = "people";
-const TOPIC: &str = "visits";
+pub(crate) const TABLE: &str = "people";
+pub(crate) const TOPIC: &str = "visits";
 /// Keys and partitions of each keyspace.
 const KEYS: u64 = 8;
 const PARTITIONS: u32 = 2;

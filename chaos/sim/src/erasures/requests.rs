@@ -73,7 +73,7 @@ impl World {
     }
 
     /// Adds the values that these bytes have to a look.
-    pub(super) fn note_values(&mut self, look: usize, bytes: &[u8]) {
+    pub(crate) fn note_values(&mut self, look: usize, bytes: &[u8]) {
         self.history.erasing.looks[look].values.extend(self.erasures.values.found_in(bytes));
     }
 

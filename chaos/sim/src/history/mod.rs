@@ -22,6 +22,7 @@ mod ledger;
 mod operations;
 mod progress;
 mod protocol;
+mod queues;
 mod replica;
 mod retention;
 mod ring;
@@ -43,6 +44,9 @@ pub use ledger::{Ledger, Posting, Statement, Transfer};
 pub use operations::{Ask, Operation, Place, Reply, Seen};
 pub use progress::Wait;
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
+pub use queues::{
+    Handout, JobHistory, JobPlace, QueueEnding, QueueHistory, QueuedWrite, Queuing, SentVerdict,
+};
 pub use replica::Replica;
 pub use retention::{Inspected, Inspection};
 pub use ring::{Install, RingFacts, Sides};
@@ -101,6 +105,8 @@ pub struct History {
     pub erasing: Erasing,
     /// The consumers of the keyspaces whose keys are erased.
     pub sinks: Vec<Sink>,
+    /// Work queues and their jobs. Their requests are not among the operations.
+    pub queuing: Queuing,
     /// How long clients waited while a majority was sound. Trials only.
     pub waits: Vec<Wait>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all

@@ -56,6 +56,9 @@ pub enum Profile {
     /// As `all`, with keys that are erased, and a twentieth of the usual load. The ring changes in five
     /// seeds of eleven.
     Erasures,
+    /// As `all`, with work queues, and a twentieth of the usual load. The ring changes in five seeds of
+    /// eleven, and keys are erased in two of five.
+    Jobs,
 }
 
 impl Profile {
@@ -78,6 +81,7 @@ impl fmt::Display for Profile {
             Self::Topics => "topics",
             Self::Expiry => "expiry",
             Self::Erasures => "erasures",
+            Self::Jobs => "jobs",
         })
     }
 }
@@ -411,8 +415,10 @@ impl Plan {
             }
             let kind = draw.kind(&mut random);
             if let FaultKind::Replace { node } | FaultKind::Restore { node } = kind
-                && (matches!(profile, Profile::All | Profile::Expiry | Profile::Erasures)
-                    || profile.changes_ring())
+                && (matches!(
+                    profile,
+                    Profile::All | Profile::Expiry | Profile::Erasures | Profile::Jobs
+                ) || profile.changes_ring())
             {
                 // Writes are in flight that this disk has acked and that others receive only after
                 // its successor has copied from them.
@@ -444,7 +450,7 @@ impl Draw {
             Profile::Disk => 1,
             Profile::Clock => [1, 2, 2, 2][random.random_range(0..4)],
             Profile::Expiry => [0, 0, 1, 1, 1, 2, 2, 3][random.random_range(0..8)],
-            Profile::All | Profile::Ring | Profile::Topics | Profile::Erasures => {
+            Profile::All | Profile::Ring | Profile::Topics | Profile::Erasures | Profile::Jobs => {
                 [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)]
             }
         };

@@ -9,6 +9,7 @@
 //! - The test fails if a node panics or cannot open its disk.
 
 mod expiry;
+mod queues;
 mod recorded;
 mod retention;
 mod ring;

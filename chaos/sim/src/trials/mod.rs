@@ -16,6 +16,7 @@ mod handovers;
 mod learners;
 mod offers;
 mod progress;
+mod queues;
 mod retention;
 mod scripts;
 mod storms;
@@ -58,6 +59,9 @@ pub const TRIALS: &[Trial] = trials![
     storms::short_logs,
     storms::appends,
     storms::erasures,
+    storms::jobs,
+    queues::killed_after_ack,
+    queues::two_servers,
     appends::torn_append,
     appends::torn_transfer,
     topics::batches,

@@ -123,6 +123,14 @@ pub(super) fn erasures(seed: u64) -> History {
     storm.run()
 }
 
+/// Workers acknowledge, fail and vanish, and nothing else goes wrong.
+pub(super) fn jobs(seed: u64) -> History {
+    let mut storm = Storm::new(seed, 3, 5);
+    storm.settings.profile = Profile::Jobs;
+    storm.tuning.has_queues = true;
+    storm.run()
+}
+
 pub(super) fn one_node(seed: u64) -> History {
     Storm::new(seed, 1, 4).run()
 }

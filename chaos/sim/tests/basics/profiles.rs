@@ -28,4 +28,5 @@ profiles! {
     topics: Topics,
     expiry: Expiry,
     erasures: Erasures,
+    jobs: Jobs,
 }

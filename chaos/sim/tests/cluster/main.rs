@@ -13,6 +13,7 @@ mod keyspaces;
 mod logs;
 mod producers;
 mod progress;
+mod queues;
 mod repetitions;
 mod replication;
 mod ring;

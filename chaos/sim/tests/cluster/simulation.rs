@@ -17,6 +17,7 @@ fn one_seed_gives_one_run_byte_for_byte() {
         (14, Profile::Topics),
         (15, Profile::Expiry),
         (16, Profile::Erasures),
+        (17, Profile::Jobs),
     ] {
         let settings = settings(seed, profile, 3, 3, 60);
         let (first, second) =
@@ -174,5 +175,28 @@ fn erased_values_are_gone_and_sinks_equal_their_tables() {
         [("erasure", "erased values"), ("erasure", "other values"), ("sink", "keys of sinks")]
     {
         assert!(0 < tally.judged(checker, subject), "{subject}\n{tally}");
+    }
+}
+
+#[test]
+fn jobs_end_as_done_or_dead_and_have_no_erased_values() {
+    let mut tally = check::Tally::default();
+    let mut has_searched_jobs = false;
+    // The second seed has erasures, and no faults.
+    for seed in [5, 19] {
+        let run = passes(&settings(seed, Profile::Jobs, 4, 6, 200));
+        let looks = &run.history.erasing.looks;
+        has_searched_jobs |= looks.iter().any(|it| it.place == "jobs" && !it.values.is_empty());
+        tally.add(&check::judge(&run.history).tally);
+    }
+    assert!(has_searched_jobs);
+    for subject in [
+        "acknowledged jobs",
+        "jobs in order",
+        "writes with one job",
+        "dead letters",
+        "jobs that end",
+    ] {
+        assert!(0 < tally.judged("queues", subject), "{subject}\n{tally}");
     }
 }
