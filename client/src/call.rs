@@ -62,6 +62,10 @@ pub(crate) struct Call<'a> {
     open_limit: Option<&'a AtomicU64>,
     /// See [`Self::reporting`].
     current_node: Option<&'a AtomicU64>,
+    /// See [`Self::in_turn`].
+    turn: Option<usize>,
+    /// Whether another round may follow one that has failed.
+    may_retry: bool,
     attempts: u32,
     asked: NodeId,
     variation: Variation,
@@ -80,6 +84,8 @@ impl Inner {
             has_callers_limit: true,
             open_limit: None,
             current_node: None,
+            turn: None,
+            may_retry: true,
             attempts: 0,
             asked: NodeId::default(),
             variation: Variation::default(),
@@ -124,6 +130,18 @@ impl<'a> Call<'a> {
     /// Keeps the id of the node that is being asked in `current_node`, while the call runs.
     pub(crate) fn reporting(mut self, current_node: &'a AtomicU64) -> Self {
         self.current_node = Some(current_node);
+        self
+    }
+
+    /// Prefers the member whose turn this is, instead of spreading calls over all members.
+    pub(crate) fn in_turn(mut self, turn: usize) -> Self {
+        self.turn = Some(turn);
+        self
+    }
+
+    /// Ends the call when its first round fails, for a caller that retries by itself.
+    pub(crate) fn only_once(mut self) -> Self {
+        self.may_retry = false;
         self
     }
 
@@ -176,6 +194,10 @@ impl<'a> Call<'a> {
                         current_node.store(node.0, Ordering::Relaxed);
                     }
                     driver.round(node).await
+                }
+                Action::Pause(_) if !self.may_retry => {
+                    let problem = driver.retry.problem().to_owned();
+                    driver.handle(Event::Aborted(problem))
                 }
                 Action::Pause(until) => {
                     sleep_until(client.origin.absolute(until)).await;
@@ -268,7 +290,7 @@ impl<'a> Call<'a> {
         };
         Driver {
             retry: Retry::new(request, options),
-            route: Route { client, routing: client.routing(), key, is_write },
+            route: Route { client, routing: client.routing(), key, is_write, turn: self.turn },
             request,
             scope,
             deadline,
@@ -287,6 +309,8 @@ struct Route<'a> {
     routing: Arc<Routing>,
     key: Option<(&'a str, &'a [u8])>,
     is_write: bool,
+    /// See [`Call::in_turn`].
+    turn: Option<usize>,
 }
 
 impl retry::Nodes for Route<'_> {
@@ -295,7 +319,7 @@ impl retry::Nodes for Route<'_> {
     }
 
     fn next_turn(&self) -> usize {
-        self.client.next_turn()
+        self.turn.unwrap_or_else(|| self.client.next_turn())
     }
 
     fn pick(

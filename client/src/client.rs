@@ -24,6 +24,7 @@ use crate::group::{self, ConsumerGroup};
 use crate::inner::Inner;
 use crate::keyspace::Keyspace;
 use crate::node_changes::Node;
+use crate::queue::Queue;
 use crate::transport::{Credentials, LocalNode};
 
 /// A connection to a cluster.
@@ -87,6 +88,15 @@ impl Client {
     /// A [`ClientError`] if the request is refused or times out.
     pub async fn groups(&self) -> Result<Vec<String>, ClientError> {
         group::list(&self.inner).await
+    }
+
+    /// Returns the keyspace and the name of every work queue, sorted. To use a queue, see
+    /// [`Keyspace::queue`].
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out.
+    pub async fn queues(&self) -> Result<Vec<(String, String)>, ClientError> {
+        Queue::list(self.inner.clone(), "".into()).await
     }
 
     /// Returns a handle to inspect one node, without sending a request.

@@ -5,6 +5,7 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
+use futures_util::future::BoxFuture;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use starling_client_core::Session;
@@ -102,6 +103,14 @@ impl Inner {
     /// See [`LocalNode::served`].
     pub(crate) fn served(&self) -> Option<Served> {
         self.local.as_ref()?.served()
+    }
+
+    /// Runs requests in a task of their own. Within a node, they keep the user of the current task.
+    pub(crate) fn spawn(&self, work: BoxFuture<'static, ()>) {
+        tokio::spawn(match &self.local {
+            Some(local) => local.for_current_user(work),
+            None => work,
+        });
     }
 
     /// Takes the cluster time from the node in this process, which knows it better than an estimate.

@@ -9,6 +9,7 @@ use crate::changes::Changes;
 use crate::error::ClientError;
 use crate::group::Group;
 use crate::inner::Inner;
+use crate::queue::Queue;
 use crate::requests::{
     Append, Erase, Get, Handle, History, Index, IndexInfo, Republish, Scan, Update, Write,
 };
@@ -183,5 +184,22 @@ impl Keyspace {
     /// ```
     pub fn group(&self, name: impl Into<String>) -> Group {
         Group::new(self.handle.client.clone(), self.handle.name.0.clone(), name.into())
+    }
+
+    /// Returns a handle to the work queue `name`, without sending a request. A queue hands out single
+    /// events of this keyspace to any number of workers, and retries those that fail.
+    pub fn queue(&self, name: impl Into<String>) -> Queue {
+        Queue::new(self.handle.client.clone(), self.handle.name.clone(), name.into())
+    }
+
+    /// Returns the names of the keyspace's work queues, sorted.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out.
+    pub async fn queues(&self) -> Result<Vec<String>, ClientError> {
+        let all = Queue::list(self.handle.client.clone(), self.handle.name.clone()).await?;
+        // To a node, an empty name stands for all keyspaces.
+        let own = all.into_iter().filter(|(keyspace, _)| keyspace == self.name());
+        Ok(own.map(|(_, name)| name).collect())
     }
 }

@@ -36,6 +36,7 @@
 //! - [`Keyspace::changes`] streams all events of a keyspace, each once, in the order of its
 //!   partition's log.
 //! - [`Keyspace::group`] joins a consumer group, whose members share the partitions of a keyspace.
+//! - [`Keyspace::queue`] hands out single events to workers, with retries and dead letters.
 //! - [`Client::define_keyspace`] creates a keyspace or a topic.
 //! - [`Client::ring`] adds, removes and replaces nodes. Requests and streams adapt to such changes
 //!   automatically.
@@ -75,6 +76,7 @@ mod life;
 mod node_changes;
 mod nodes;
 mod placement;
+mod queue;
 mod release;
 mod requests;
 mod ring;
@@ -103,6 +105,9 @@ pub use import::Import;
 pub use keyspace::Keyspace;
 pub use life::DroppedKeyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
+pub use queue::{
+    DeadLetter, DeadLetters, Job, Queue, QueueInfo, QueuePartition, Receive, Worked, Worker,
+};
 pub use release::Release;
 pub use requests::{
     Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, IfDiffers, Index,
@@ -116,10 +121,10 @@ pub use ring::{
 pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
-    ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, KeyspaceInfo, KeyspaceSetting,
-    KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeHealth,
-    NodeProcess, NodeStatus, NodeUsage, Provenance, PurgeStage, RejectionReason, RequestId,
-    Topology, WireError,
+    ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, JobReceipt, KeyspaceInfo,
+    KeyspaceSetting, KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo,
+    NodeHealth, NodeProcess, NodeStatus, NodeUsage, ParseReceiptError, Provenance, PurgeStage,
+    QueueSetting, QueueSettings, RejectionReason, RequestId, Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;
@@ -154,3 +159,7 @@ struct Indexes;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/erasing.md")]
 struct Erasing;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/queues.md")]
+struct Queues;

@@ -39,8 +39,8 @@ impl Client {
         Ok(all)
     }
 
-    /// Brings back the most recently dropped keyspace of this name, with its history, its logs and
-    /// the offsets of its consumer groups. This works for a day after the drop, unless the nodes
+    /// Brings back the most recently dropped keyspace of this name, with its history, its logs, its
+    /// queues and the offsets of its groups. This works for a day after the drop, unless the nodes
     /// needed the disk space.
     ///
     /// # Errors

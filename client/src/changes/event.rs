@@ -46,7 +46,7 @@ impl Change {
         of_key ^ (u128::from(request.client) << 64 | u128::from(request.sequence))
     }
 
-    pub(super) fn new(partition: u32, event: LogEvent) -> Self {
+    pub(crate) fn new(partition: u32, event: LogEvent) -> Self {
         let LogEvent { offset, key, version, marks } = event;
         Self {
             partition,

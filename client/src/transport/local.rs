@@ -45,6 +45,10 @@ pub trait LocalNode: Debug + Send + Sync {
     /// The attempt for which the current task makes its requests, if there is one.
     fn served(&self) -> Option<Served>;
 
+    /// Wraps `work`, so that its requests are made for the user of the current task, in whichever
+    /// task it runs.
+    fn for_current_user(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
+
     /// The cluster time in milliseconds, if the node knows it.
     fn time_ms(&self) -> Option<u64>;
 

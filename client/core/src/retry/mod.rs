@@ -123,6 +123,11 @@ impl Retry {
         self.rounds
     }
 
+    /// Why the last round has failed, for people.
+    pub fn problem(&self) -> &str {
+        &self.cause.problem
+    }
+
     /// A node that is more likely to answer than `node`.
     pub fn alternative(&self, nodes: &dyn Nodes, node: NodeId) -> Option<NodeId> {
         self.policy.alternative(nodes, node, &self.tried)

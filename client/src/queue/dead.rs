@@ -1,0 +1,249 @@
+//! [`DeadLetter`]: a job that has failed for good, and the requests about such jobs.
+//!
+//! Nodes store only which event a letter is about, so that erasures need not find a copy. Its value
+//! is read here: from the log, or else from the history of its key.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_wire::{DeadJob, List, QueueRequest, QueueResponse};
+
+use super::{BATCH_MAX, Queue, Shared};
+use crate::changes::{Change, ChangeStream, ChangesEvent, LogCursor};
+use crate::error::ClientError;
+use crate::event::Version;
+use crate::keyspace::Keyspace;
+
+/// A page ends with the letter that brings its keys and values to this many bytes.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Passing this many events of a log costs about as much as subscribing anew.
+const SKIPPED_MAX: u64 = 256;
+
+/// A page of dead letters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetters {
+    /// The letters, by partition and offset. A page may be short or empty although more follow.
+    pub letters: Vec<DeadLetter>,
+    /// The `after` of the next page; `None` after the last page.
+    pub next: Option<(u32, u64)>,
+}
+
+/// A job that has used up its attempts, or that a worker has given up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// The partition of its event.
+    pub partition: u32,
+    /// The offset of its event.
+    pub offset: u64,
+    /// The key of its event.
+    pub key: Bytes,
+    /// The stamp of its event.
+    pub stamp: Stamp,
+    /// How many attempts were made.
+    pub attempts: u32,
+    /// Why the last attempt has failed. Empty if the event is erased, because it may quote the value.
+    pub error: String,
+    /// When the last attempt has failed.
+    pub died: SystemTime,
+    /// The event; `None` if neither the log nor the key's history has it any more.
+    pub version: Option<Version>,
+    /// Whether the log still has the event. Only then can the letter be retried.
+    pub is_in_log: bool,
+}
+
+impl Queue {
+    /// Returns up to `limit` dead letters, 1 to 1,000, with their events. `after` is the partition
+    /// and the offset of the last letter of the previous page. A page ends early at about 4 MiB.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if a request is refused or times out.
+    pub async fn dead_letters(
+        &self,
+        after: Option<(u32, u64)>,
+        limit: u32,
+    ) -> Result<DeadLetters, ClientError> {
+        let response = self.ask(QueueRequest::DeadLetters { after, limit }).await?;
+        let QueueResponse::DeadLetters { letters: jobs, mut next } = response else {
+            return Err(ClientError::unexpected());
+        };
+        let mut letters: Vec<DeadLetter> = Vec::new();
+        if jobs.is_empty() {
+            return Ok(DeadLetters { letters, next });
+        }
+        let mut events = Box::pin(Events::open(&self.shared)).await?;
+        let mut bytes = 0;
+        for job in jobs.0 {
+            if PAGE_BYTES_MAX <= bytes {
+                next = letters.last().map(|last| (last.partition, last.offset));
+                break;
+            }
+            let letter = Box::pin(events.letter(job)).await?;
+            bytes += letter.key.len() + letter.version.as_ref().map_or(0, size_of_version);
+            letters.push(letter);
+        }
+        Ok(DeadLetters { letters, next })
+    }
+
+    /// Makes jobs of the dead letters at these partitions and offsets again, with all their
+    /// attempts. Returns how many it has found. A letter whose event is no longer in the log stays.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if a request is refused or times out. Some letters may be retried then.
+    pub async fn retry_dead(&self, places: &[(u32, u64)]) -> Result<u32, ClientError> {
+        let partitions = self.describe().await?.partitions;
+        let mut events = Box::pin(Events::open(&self.shared)).await?;
+        let in_order: BTreeSet<(u32, u64)> = places.iter().copied().collect();
+        let mut kept = Vec::new();
+        for (partition, offset) in in_order {
+            let is_written = partitions.get(partition as usize).is_some_and(|it| offset < it.end);
+            if is_written && Box::pin(events.in_log(partition, offset)).await?.is_some() {
+                kept.push((partition, offset));
+            }
+        }
+        self.remove_letters(&kept, QueueRequest::RetryDead).await
+    }
+
+    /// Forgets the dead letters at these partitions and offsets. Returns how many it has found.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if a request is refused or times out. Some letters may be dropped then.
+    pub async fn drop_dead(&self, places: &[(u32, u64)]) -> Result<u32, ClientError> {
+        self.remove_letters(places, QueueRequest::DropDead).await
+    }
+
+    /// Sends at least one request, so that a missing queue or right is always reported.
+    async fn remove_letters(
+        &self,
+        mut places: &[(u32, u64)],
+        request: fn(List<(u32, u64)>) -> QueueRequest,
+    ) -> Result<u32, ClientError> {
+        let mut found = 0_u32;
+        loop {
+            let (batch, rest) = places.split_at(places.len().min(BATCH_MAX));
+            let QueueResponse::Changed(count) = self.ask(request(batch.to_vec().into())).await?
+            else {
+                return Err(ClientError::unexpected());
+            };
+            found = found.saturating_add(count);
+            if rest.is_empty() {
+                return Ok(found);
+            }
+            places = rest;
+        }
+    }
+}
+
+fn size_of_version(version: &Version) -> usize {
+    let headers = version.attributes.headers.iter();
+    let headers = headers.map(|(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len));
+    version.payload.len() + headers.sum::<usize>()
+}
+
+/// Finds the events of dead letters. It must be asked in the order of partitions and offsets.
+struct Events {
+    keyspace: Keyspace,
+    id: u64,
+    reading: Option<Reading>,
+}
+
+/// A subscription to one log, which serves all letters that are close to each other.
+struct Reading {
+    partition: u32,
+    stream: ChangeStream,
+    /// The first event that has not been passed; `None` at the end of the log.
+    next: Option<Change>,
+}
+
+impl Events {
+    async fn open(queue: &Shared) -> Result<Self, ClientError> {
+        let Shared { client, keyspace: name, .. } = queue;
+        // The keyspace may have been dropped and created again since the last refresh.
+        client.find_keyspace(name).await?;
+        // If the keyspace is unknown, subscribing says so.
+        let id = client.routing().logs(name).map_or(0, |(id, _)| id);
+        Ok(Self { keyspace: Keyspace::new(client.clone(), name.0.clone()), id, reading: None })
+    }
+
+    async fn letter(&mut self, job: DeadJob) -> Result<DeadLetter, ClientError> {
+        let DeadJob { partition, offset, key, stamp, attempts, error, died_ms } = job;
+        let logged = self.in_log(partition, offset).await?.filter(|it| it.stamp == stamp.0);
+        let is_in_log = logged.is_some();
+        let found =
+            if is_in_log { logged } else { in_history(&self.keyspace, &key.0, stamp.0).await? };
+        let is_erased = found.as_ref().is_some_and(Version::is_erased);
+        let died = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(died_ms));
+        Ok(DeadLetter {
+            partition,
+            offset,
+            key: key.0,
+            stamp: stamp.0,
+            attempts,
+            error: if is_erased { String::new() } else { error.0 },
+            died: died.unwrap_or(SystemTime::UNIX_EPOCH),
+            version: found.filter(|it| it.stamp == stamp.0),
+            is_in_log,
+        })
+    }
+
+    /// The event at an offset, if the log still has it.
+    async fn in_log(
+        &mut self,
+        partition: u32,
+        offset: u64,
+    ) -> Result<Option<Version>, ClientError> {
+        let is_near = |reading: &Reading| {
+            let reach = reading.next.as_ref().map(|it| it.offset.saturating_add(SKIPPED_MAX));
+            reading.partition == partition && reach.is_none_or(|reach| offset <= reach)
+        };
+        let near = self.reading.take().filter(is_near);
+        let mut reading = if let Some(reading) = near {
+            reading
+        } else {
+            let offsets = [(partition, offset)].into();
+            let cursor = LogCursor { keyspace: self.id, offsets, snapshot: None };
+            let changes = self.keyspace.changes().from(cursor).partitions([partition]);
+            let mut stream = changes.with_hidden().follow(false).await?;
+            let next = next_change(&mut stream).await?;
+            Reading { partition, stream, next }
+        };
+        while reading.next.as_ref().is_some_and(|it| it.offset < offset) {
+            reading.next = next_change(&mut reading.stream).await?;
+        }
+        let found = reading.next.as_ref().filter(|it| it.offset == offset);
+        let version = found.map(|change| change.version.clone());
+        self.reading = Some(reading);
+        Ok(version)
+    }
+}
+
+async fn next_change(stream: &mut ChangeStream) -> Result<Option<Change>, ClientError> {
+    while let Some(event) = stream.next().await? {
+        if let ChangesEvent::Change(change) = event {
+            return Ok(Some(change));
+        }
+    }
+    Ok(None)
+}
+
+/// The version of a key at `stamp`. If that is not kept, the oldest one that is, which shows whether
+/// an erasure has removed it.
+async fn in_history(
+    keyspace: &Keyspace,
+    key: &Bytes,
+    stamp: Stamp,
+) -> Result<Option<Version>, ClientError> {
+    let read = |at: Stamp| keyspace.get(key.clone()).at(at).with_deletes();
+    let mut found = read(stamp).await;
+    if let Err(ClientError::NotKept { oldest }) = found {
+        found = read(oldest).await;
+    }
+    match found {
+        // Records without a key, and topics without a key index, have no history.
+        Err(ClientError::NotKept { .. } | ClientError::Refused(_)) => Ok(None),
+        other => other,
+    }
+}

@@ -1,0 +1,66 @@
+//! [`QueueInfo`]: the settings of a queue, and how far it is.
+
+use starling_wire::{QueueProgress, QueueSettings};
+
+/// What [`Queue::describe`](super::Queue::describe) returns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueInfo {
+    /// The settings of the queue.
+    pub settings: QueueSettings,
+    /// One entry for each partition of the keyspace, in order.
+    pub partitions: Vec<QueuePartition>,
+}
+
+impl QueueInfo {
+    /// The number of unfinished jobs in all partitions.
+    pub fn backlog(&self) -> u64 {
+        self.partitions.iter().map(|partition| partition.backlog).sum()
+    }
+}
+
+/// How far a queue is in one partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueuePartition {
+    /// The partition.
+    pub partition: u32,
+    /// The offset of the oldest unfinished job, or else `end`.
+    pub offset: u64,
+    /// The end of the log.
+    pub end: u64,
+    /// The number of offsets that are neither done nor dead.
+    pub backlog: u64,
+    /// How many of those are leased.
+    pub leased: u64,
+    /// How many of those have failed, and get another attempt.
+    pub retrying: u64,
+    /// The number of dead letters.
+    pub dead: u64,
+    /// The number of failed attempts since the queue was created.
+    pub failures: u64,
+    /// The number of unfinished offsets that retention or compaction has removed since then.
+    pub lost: u64,
+    /// When the event of the oldest unfinished job was written, in milliseconds since the Unix epoch.
+    pub oldest_ms: Option<u64>,
+    /// The partition has as many unfinished jobs as the queue allows, so later events wait.
+    pub is_full: bool,
+}
+
+impl QueuePartition {
+    pub(super) fn of(progress: &QueueProgress) -> Self {
+        Self {
+            partition: progress.partition,
+            offset: progress.offset,
+            end: progress.end,
+            backlog: progress.backlog,
+            leased: progress.leased,
+            retrying: progress.retrying,
+            dead: progress.dead,
+            failures: progress.failures,
+            lost: progress.lost,
+            oldest_ms: progress.oldest_ms,
+            is_full: progress.is_full,
+        }
+    }
+}

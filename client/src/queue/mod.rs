@@ -1,0 +1,242 @@
+//! [`Queue`]: a work queue, which hands out single events of a keyspace to any number of workers.
+//!
+//! This file manages a queue and sends verdicts. `receive.rs` leases jobs, `worker.rs` runs a handler
+//! for each job, and `dead.rs` reads dead letters. The nodes keep all state, so any of them takes any
+//! request.
+
+mod dead;
+mod info;
+mod job;
+mod receive;
+mod verdicts;
+mod worker;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use starling_wire::{
+    ErrorCode, JOB_ERROR_SIZE_MAX, JobReceipt, QUEUE_BATCH_MAX, QueueRequest, QueueResponse,
+    QueueSetting, QueueSettings, Request, Response, Text, Verdict,
+};
+
+use crate::call::{Call, Target};
+use crate::error::ClientError;
+use crate::inner::Inner;
+use crate::requests::refuse;
+pub use dead::{DeadLetter, DeadLetters};
+pub use info::{QueueInfo, QueuePartition};
+pub use job::Job;
+pub use receive::Receive;
+pub use worker::{Worked, Worker};
+
+/// Most jobs, verdicts or dead letters in one request.
+const BATCH_MAX: usize = QUEUE_BATCH_MAX as usize;
+
+/// A handle to a work queue. Clones are cheap.
+///
+/// A queue hands out each write of its keyspace as a [`Job`], at least once. The jobs of one key come
+/// one at a time, in the order of the log. Queues need data format 5.
+///
+/// If the queue does not exist, requests fail with [`ClientError::Refused`] and the code
+/// `KeyspaceUnknown`.
+#[derive(Clone, Debug)]
+pub struct Queue {
+    shared: Arc<Shared>,
+}
+
+/// What the clones of a handle share.
+#[derive(Debug)]
+struct Shared {
+    client: Arc<Inner>,
+    keyspace: Text,
+    name: Text,
+    /// Whether a node has shown that the queue exists. From then on it is not created by itself.
+    is_seen: AtomicBool,
+    /// The index of the member that is asked first. It begins at random, which spreads workers over
+    /// the nodes, and changes only if that member fails.
+    turn: AtomicUsize,
+}
+
+impl Queue {
+    pub(crate) fn new(client: Arc<Inner>, keyspace: Text, name: String) -> Self {
+        let turn = AtomicUsize::new(client.next_turn());
+        let is_seen = AtomicBool::new(false);
+        Self { shared: Arc::new(Shared { client, keyspace, name: Text(name), is_seen, turn }) }
+    }
+
+    /// The name of the queue.
+    pub fn name(&self) -> &str {
+        &self.shared.name
+    }
+
+    /// Creates the queue, and returns all its settings. Also succeeds if the queue exists with the
+    /// settings that are named.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `KeyspaceExists` if the queue exists with other settings, or
+    /// with `OutOfBounds` if its name or a setting is invalid.
+    pub async fn create(&self, settings: &[QueueSetting]) -> Result<QueueSettings, ClientError> {
+        settings_of(self.ask(QueueRequest::Create(settings.to_vec().into())).await?)
+    }
+
+    /// Changes settings of the queue, and returns all of them. [`QueueSetting::Paused`] pauses and
+    /// resumes the queue.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `OutOfBounds` if a setting is invalid or cannot change.
+    pub async fn alter(&self, settings: &[QueueSetting]) -> Result<QueueSettings, ClientError> {
+        settings_of(self.ask(QueueRequest::Alter(settings.to_vec().into())).await?)
+    }
+
+    /// Returns the settings of the queue, and how far it is in each partition.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out.
+    pub async fn describe(&self) -> Result<QueueInfo, ClientError> {
+        match self.ask(QueueRequest::Describe).await? {
+            QueueResponse::Described { settings, partitions } => Ok(QueueInfo {
+                settings: QueueSettings::default().with(&settings),
+                partitions: partitions.iter().map(QueuePartition::of).collect(),
+            }),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Drops the queue with its dead letters. The events stay in the keyspace. Returns `false` if
+    /// the queue did not exist.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out.
+    pub async fn remove(&self) -> Result<bool, ClientError> {
+        match self.exchange(QueueRequest::Drop).await? {
+            QueueResponse::Changed(count) => Ok(0 < count),
+            QueueResponse::Missing => Ok(false),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Prepares a worker, which runs a handler for each job and takes care of leases and verdicts.
+    ///
+    /// ```no_run
+    /// # async fn ship(order: &[u8]) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(orders: starling_client::Keyspace) -> Result<(), starling_client::ClientError> {
+    /// let worker = orders.queue("shipping").worker().concurrency(8);
+    /// worker.run(|job| async move { ship(&job.change().version.payload).await }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn worker(&self) -> Worker {
+        Worker::new(self.clone())
+    }
+
+    /// Leases jobs. The caller must give a verdict on each job, or extend its lease, before that
+    /// lease runs out. A [worker](Self::worker) does both by itself.
+    pub fn receive(&self) -> Receive {
+        Receive::new(self.clone())
+    }
+
+    /// [Acknowledges](Job::acknowledge) jobs of this queue, up to 1,000 in each request.
+    ///
+    /// # Errors
+    /// The same as for [`Job::acknowledge`]. Some of the jobs may be acknowledged then.
+    pub async fn acknowledge(&self, jobs: &[Job]) -> Result<(), ClientError> {
+        for batch in jobs.chunks(BATCH_MAX) {
+            let verdicts = batch.iter().map(|job| job.conclude(Verdict::Done)).collect();
+            if self.settle(verdicts).await?.contains(&false) {
+                let problem = "the queue cannot store the acknowledgement: finish its older jobs";
+                return refuse(ErrorCode::OutOfBounds, problem);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up to 1,000 verdicts, and returns whether each has counted.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if any verdict is invalid; another [`ClientError`] if the request
+    /// times out.
+    #[doc(hidden)] // for nodes and the command line
+    pub async fn settle(
+        &self,
+        mut verdicts: Vec<(JobReceipt, Verdict)>,
+    ) -> Result<Vec<bool>, ClientError> {
+        for (_, verdict) in &mut verdicts {
+            // Nodes keep no more than this, and long errors could make the request too large.
+            if let Verdict::Retry { error, .. } | Verdict::GiveUp { error } = verdict {
+                let size = error.0.floor_char_boundary(JOB_ERROR_SIZE_MAX);
+                error.0.truncate(size);
+            }
+        }
+        let count = verdicts.len();
+        match self.ask(QueueRequest::Settle(verdicts.into())).await? {
+            QueueResponse::Settled(outcomes) if outcomes.len() == count => Ok(outcomes.0),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// The names of the keyspaces and their queues. An empty `keyspace` stands for all.
+    pub(crate) async fn list(
+        client: Arc<Inner>,
+        keyspace: Text,
+    ) -> Result<Vec<(String, String)>, ClientError> {
+        let unnamed = Self::new(client, keyspace, String::new());
+        match unnamed.exchange(QueueRequest::List).await? {
+            QueueResponse::Queues(queues) => {
+                Ok(queues.0.into_iter().map(|(keyspace, name)| (keyspace.0, name.0)).collect())
+            }
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Like [`Self::exchange`], but a missing queue is an error.
+    async fn ask(&self, request: QueueRequest) -> Result<QueueResponse, ClientError> {
+        let response = self.exchange(request).await?;
+        if response == QueueResponse::Missing {
+            let problem = format!(
+                "no such queue: {:?} of keyspace {:?}; create it first (starling queue create)",
+                self.name(),
+                self.shared.keyspace.as_str()
+            );
+            return refuse(ErrorCode::KeyspaceUnknown, problem);
+        }
+        self.shared.is_seen.store(true, Ordering::Relaxed);
+        Ok(response)
+    }
+
+    /// Sends a request that a node answers promptly, and that can be repeated at another node.
+    async fn exchange(&self, request: QueueRequest) -> Result<QueueResponse, ClientError> {
+        let is_read = matches!(
+            request,
+            QueueRequest::Describe | QueueRequest::List | QueueRequest::DeadLetters { .. }
+        );
+        let request = self.request(request);
+        let turn = self.shared.turn.load(Ordering::Relaxed);
+        let call = self.shared.client.call(&request, Target::Any).in_turn(turn);
+        response_to(if is_read { call } else { call.changes_something() }).await
+    }
+
+    fn request(&self, request: QueueRequest) -> Request {
+        let Shared { keyspace, name, .. } = &*self.shared;
+        Request::Queue { keyspace: keyspace.clone(), queue: name.clone(), request }
+    }
+}
+
+async fn response_to(mut call: Call<'_>) -> Result<QueueResponse, ClientError> {
+    match call.run().await? {
+        Response::Queue(response) => Ok(response),
+        other => Err(call.unexpected_response(&other)),
+    }
+}
+
+fn settings_of(response: QueueResponse) -> Result<QueueSettings, ClientError> {
+    match response {
+        QueueResponse::Settings(settings) => Ok(QueueSettings::default().with(&settings)),
+        _ => Err(ClientError::unexpected()),
+    }
+}
+
+/// A time in milliseconds, rounded up. Nodes refuse one that is too long.
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
+}
