@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::output::Out;
 use super::{
     Failure, append, certificates, changes, data, erase, export, groups, hot, import, index,
-    keyspace, republish, ring, status, update, user,
+    keyspace, queue, republish, ring, status, update, user,
 };
 use starling_node::config::Address;
 
@@ -213,6 +213,13 @@ pub(crate) enum ClientCommand {
     /// Show, reset and delete consumer groups.
     #[command(subcommand)]
     Groups(groups::Command),
+    /// Work on the jobs of a queue, and manage queues and their dead letters.
+    ///
+    /// A queue hands out each write of a keyspace as a job, to any number of workers. The jobs of
+    /// one key come one at a time, in order. A job that fails is retried, and becomes a dead letter
+    /// after its last attempt.
+    #[command(subcommand)]
+    Queue(queue::Command),
     /// Manage users and their rights. They apply on nodes that have `access.enabled` set.
     #[command(subcommand)]
     User(user::Command),
@@ -258,6 +265,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
         ClientCommand::Ring(args) => ring::run(client, out, args).await,
         ClientCommand::Keyspace(args) => keyspace::run(client, out, args).await,
         ClientCommand::Groups(args) => groups::run(client, out, args).await,
+        ClientCommand::Queue(args) => Box::pin(queue::run(client, out, args)).await,
         ClientCommand::User(args) => user::run(client, out, args).await,
     };
     connected(connect, connecting, run).await

@@ -41,6 +41,7 @@ pub mod output;
 #[cfg(test)]
 #[path = "../../core/src/testing/page.rs"]
 mod page;
+mod queue;
 mod raw_json;
 mod release;
 mod remarks;

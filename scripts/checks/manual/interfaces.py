@@ -11,7 +11,10 @@ from . import commands, pages
 from .results import Result, verdict
 
 PAGE = "docs/interfaces.md"
-TYPES = "Client|Keyspace|Write|Get|History|Scan|Append|Update|Index|Query|Changes|Group|GroupStream|ConsumerGroup|Ring"
+TYPES = (
+    "Client|Keyspace|Write|Get|History|Scan|Append|Update|Index|Query|Changes|Group|GroupStream|ConsumerGroup|Ring"
+    "|Queue|Receive|Job|Worker"
+)
 # These only send a request, or lead to another type.
 PLUMBING = {"send", "collect", "pages", "subscribe", "keyspace", "index", "name", "ring"}
 # The flags of these commands are features too. Those of the others are settings, or choose an output.

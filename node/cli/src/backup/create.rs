@@ -41,7 +41,7 @@ const NOTE_MS: u64 = 60_000;
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(super) target: TargetArg,
-    /// Back up only this keyspace and the offsets of consumer groups; can be repeated [default: all
+    /// Back up only this keyspace, queues and the offsets of groups; can be repeated [default: all
     /// keyspaces and the users].
     #[arg(short, long = "keyspace", value_name = "NAME")]
     keyspaces: Vec<String>,

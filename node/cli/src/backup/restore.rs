@@ -4,7 +4,7 @@
 //!
 //! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
 //! - Nodes have the erasures before any event, so no erased value reaches a disk.
-//! - Groups have their offsets before clients see a keyspace.
+//! - Groups have their offsets, and queues their state, before clients see a keyspace.
 //! - The keyspace `default` is replaced only if it was never written to.
 //! - It succeeds only once no node lacks records of the restored logs.
 
@@ -55,8 +55,8 @@ pub(crate) struct RestoreArgs {
     /// (2026-12-17T15:19:47Z), or an age (5m) [default: the newest backup of each keyspace].
     #[arg(long, value_name = "TIME")]
     at: Option<When>,
-    /// Restore only this keyspace, with the offsets of its consumer groups; can be repeated. Use
-    /// `_users` to restore the users [default: everything].
+    /// Restore only this keyspace, with its queues and the offsets of its groups; can be repeated.
+    /// Use `_users` to restore the users [default: everything].
     #[arg(short, long = "keyspace", value_name = "NAME")]
     keyspaces: Vec<String>,
     /// Restore the keyspace under this name. Needs exactly one -k.
@@ -178,9 +178,11 @@ async fn restore(
         delete_records(client, keyspace).await?;
     }
     let mut groups = BTreeSet::new();
+    let mut queues = 0;
     for (then_ms, values) in &offsets {
         let keyspaces: Vec<_> = restored.iter().filter(|it| it.point.at_ms == *then_ms).collect();
         groups.extend(system::restore_groups(client, out, values, &keyspaces).await?);
+        queues += system::restore_queues(client, values, &keyspaces).await?;
     }
     let groups = groups.len() as u64;
     for (plan, Restored { restore, .. }) in plans.iter().zip(&restored) {
@@ -207,14 +209,17 @@ async fn restore(
     let at = utc(at_ms);
     let names: Vec<&str> = plans.iter().map(|plan| plan.name).collect();
     let json = json!({
-        "at": at, "keyspaces": names, "groups": groups, "users": users, "events": events, "bytes": bytes,
+        "at": at, "keyspaces": names, "groups": groups, "queues": queues, "users": users,
+        "events": events, "bytes": bytes,
     });
     out.value(&json, || {
         let keyspaces = count(names.len() as u64, "keyspace");
         let written = progress.text();
         let groups = count(groups, "group");
         let users = count(users, "user");
-        format!("restored {keyspaces} ({written}), {groups} and {users} as of {at}\n")
+        let queues =
+            if queues == 0 { String::new() } else { format!(", {}", count(queues, "queue")) };
+        format!("restored {keyspaces} ({written}), {groups}{queues} and {users} as of {at}\n")
     })
 }
 

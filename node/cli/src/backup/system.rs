@@ -1,4 +1,5 @@
-//! Restores what the system's keyspaces had: the offsets of groups, the settings of topics, and users.
+//! Restores what the system's keyspaces had: the offsets of groups, queues, the settings of topics, and
+//! users.
 //!
 //! The cluster may have groups and users of its own, and offsets name the ids of keyspaces, which are
 //! new. So these are written as clients write them.
@@ -6,10 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use starling_client::backup::Restore;
 use starling_client::{Client, ClientError, GroupOffset, GroupRefusal, KeyspaceSettings, Stamp};
 use starling_core::groups::records::{self, NO_OFFSET};
 use starling_core::keyspaces::{GROUPS, USERS};
+use starling_core::queues::records::{holds_settings, restored_key};
 use starling_event::Action;
 use starling_node::io::time::utc;
 
@@ -20,6 +23,8 @@ use crate::output::{Out, printable};
 
 /// Offsets in one commit.
 const OFFSETS_MAX: usize = 1024;
+/// Keys of queues that are written at a time.
+const WRITES_MAX: usize = 64;
 
 /// Keys and their values.
 pub(super) type Values = BTreeMap<Bytes, Bytes>;
@@ -39,7 +44,7 @@ pub(super) struct Restored<'a> {
 pub(super) async fn values(out: Out, point: &Point<'_>) -> Result<Values, Failure> {
     let keyspace = &point.keyspace;
     if point.at_ms < keyspace.since_ms {
-        let what = if keyspace.name == GROUPS { "offsets of groups" } else { "users" };
+        let what = if keyspace.name == GROUPS { "queues and offsets of groups" } else { "users" };
         out.complain(&format!(
             "the {what} are left out: the backup has them from {} on",
             utc(keyspace.since_ms)
@@ -115,6 +120,36 @@ fn offsets(values: &Values, keyspaces: &[&Restored<'_>]) -> BTreeMap<String, Vec
         }
     }
     groups
+}
+
+/// Gives the restored keyspaces their queues, with the state and the dead letters that those had.
+/// Returns how many queues there are.
+pub(super) async fn restore_queues(
+    client: &Client,
+    values: &Values,
+    keyspaces: &[&Restored<'_>],
+) -> Result<u64, Failure> {
+    let mut settings = Vec::new();
+    let mut state = Vec::new();
+    for Restored { point, restore, .. } in keyspaces {
+        for (key, value) in values {
+            if let Some(key) = restored_key(key, point.keyspace.id.0, restore.id()) {
+                let kind = if holds_settings(&key) { &mut settings } else { &mut state };
+                kind.push((key, value.clone()));
+            }
+        }
+    }
+    if settings.is_empty() {
+        return Ok(0);
+    }
+    client.create_keyspace(records::keyspace()).await?;
+    let stored = client.keyspace(GROUPS);
+    // A queue exists from the moment that it has settings, so its state must be back by then.
+    for batch in state.chunks(WRITES_MAX).chain(settings.chunks(WRITES_MAX)) {
+        let puts = batch.iter().map(|(key, value)| stored.put(key.clone(), value.clone()).send());
+        try_join_all(puts).await?;
+    }
+    Ok(settings.len() as u64)
 }
 
 /// Adds the users that the cluster does not have; returns how many.

@@ -93,7 +93,7 @@ impl Catalog {
     /// What the user has to know about keyspaces that are left out or have no name.
     pub(super) fn warnings(&self, written: &[Written]) -> Vec<String> {
         let groups = self.groups.map(|_| {
-            "the offsets of consumer groups are not exported: an import numbers the events anew"
+            "queues and the offsets of consumer groups are not exported: an import numbers the events anew"
                 .to_owned()
         });
         let unnamed = written.iter().filter(|file| self.get(file.id).is_none()).map(|file| {
