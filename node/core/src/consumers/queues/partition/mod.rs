@@ -344,6 +344,11 @@ impl Partition {
         }
     }
 
+    /// The number of steps that wait to be stored.
+    pub(super) fn unstored(&self) -> usize {
+        self.batches.iter().map(|batch| batch.steps.len()).sum()
+    }
+
     /// The next state to write, on condition that the stored one is unchanged. Only one write is
     /// under way at a time: report its end to [`Self::handle_written`] or [`Self::handle_unwritten`].
     pub(super) fn poll_write(&mut self, settings: &QueueSettings, now: Times) -> Option<&State> {
@@ -363,7 +368,7 @@ impl Partition {
             self.follow(now);
             return None;
         }
-        next.version += 1;
+        next.advance(now.cluster_ms);
         Some(&self.writing.insert((next, outcomes)).0)
     }
 

@@ -25,8 +25,11 @@ use crate::consumers::queues::records;
 /// only [`SHORT_ERROR_SIZE`] bytes of their errors.
 const LONG_ERRORS_MAX: usize = 256;
 const SHORT_ERROR_SIZE: usize = 32;
-/// For the same reason, at most this many letters are leaving at a time.
-const LEAVING_MAX: usize = 4096;
+/// For the same reason, at most this many letters are leaving at a time, and as many are remembered as
+/// removed.
+const LEAVING_MAX: usize = 2048;
+/// How long a removed letter is remembered, in milliseconds: longer than any request takes.
+const REMOVED_MS: u64 = 120_000;
 /// Receipts that no node has issued could split the finished offsets without end. Real jobs leave
 /// about as many ranges as there are unfinished jobs.
 const RANGES_MAX: usize = 30_000;
@@ -42,6 +45,9 @@ pub(crate) struct State {
     pub(crate) failed: BTreeMap<u64, Failed>,
     pub(crate) dying: BTreeMap<u64, Dying>,
     pub(crate) leaving: BTreeMap<u64, Leaving>,
+    /// The letters that were removed lately, by the time of that: each with its offset and the stamp
+    /// of its record. A repeated removal must not reopen a job that is done by now.
+    removed: Vec<(u64, u64, WireStamp)>,
     pub(crate) counts: Counts,
 }
 
@@ -51,6 +57,8 @@ pub(crate) struct Failed {
     pub(crate) attempts: u32,
     /// When the next attempt may begin, in cluster time.
     pub(crate) due_ms: u64,
+    /// The length of the pause, which bounds it at a node whose cluster time is behind.
+    pub(crate) delay_ms: u64,
 }
 
 /// A job whose dead letter may not be written yet.
@@ -157,7 +165,7 @@ impl State {
                     AfterFailure::Retry(delay_ms) if attempt < settings.attempts => {
                         let delay_ms = delay_ms.unwrap_or_else(|| settings.pause_ms(attempt));
                         let due_ms = now_ms.saturating_add(delay_ms);
-                        self.failed.insert(offset, Failed { attempts: attempt, due_ms });
+                        self.failed.insert(offset, Failed { attempts: attempt, due_ms, delay_ms });
                     }
                     _ => self.kill(offset, attempt, error, now_ms),
                 }
@@ -168,18 +176,12 @@ impl State {
                 }
                 self.counts.dead += self.finish(offset..offset + 1);
             }
-            Step::Remove { offset, stamp, retry } => {
-                let is_free =
-                    self.leaving.len() < LEAVING_MAX && !self.leaving.contains_key(&offset);
-                if !is_free || !self.finished.contains(offset) {
-                    return false;
-                }
-                self.leaving.insert(offset, Leaving { stamp: stamp.into(), retry });
-            }
+            Step::Remove { offset, stamp, retry } => return self.remove(offset, stamp, retry),
             Step::Removed { offset, stamp } => {
                 let leaving = self.leaving.get(&offset).filter(|it| it.stamp.0 == stamp);
                 let Some(&Leaving { retry, .. }) = leaving else { return false };
                 self.leaving.remove(&offset);
+                self.removed.push((now_ms, offset, stamp.into()));
                 self.counts.dead = self.counts.dead.saturating_sub(1);
                 if retry {
                     self.finished.remove(offset);
@@ -188,6 +190,27 @@ impl State {
             Step::Decided(outcome) => return outcome,
         }
         true
+    }
+
+    fn remove(&mut self, offset: u64, stamp: Stamp, retry: bool) -> bool {
+        if let Some(leaving) = self.leaving.get(&offset) {
+            return leaving.stamp.0 == stamp;
+        }
+        if self.removed.iter().any(|&(_, at, it)| (at, it.0) == (offset, stamp)) {
+            return true;
+        }
+        let may_leave = self.leaving.len() < LEAVING_MAX && self.finished.contains(offset);
+        if may_leave {
+            self.leaving.insert(offset, Leaving { stamp: stamp.into(), retry });
+        }
+        may_leave
+    }
+
+    /// Makes this the next version, which is about to be written.
+    pub(crate) fn advance(&mut self, now_ms: u64) {
+        self.version += 1;
+        self.removed.retain(|(ms, ..)| now_ms.saturating_sub(*ms) < REMOVED_MS);
+        self.removed.drain(..self.removed.len().saturating_sub(LEAVING_MAX));
     }
 
     fn kill(&mut self, offset: u64, attempts: u32, error: &str, died_ms: u64) {
@@ -218,19 +241,22 @@ impl State {
             self.failed.iter().map(|(offset, it)| (*offset, *it)).collect(),
             self.dying.iter().map(|(offset, it)| (*offset, it.clone())).collect(),
             self.leaving.iter().map(|(offset, it)| (*offset, *it)).collect(),
+            self.removed.clone().into(),
             self.counts,
         );
         records::encode(&stored)
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
-        let (version, finished, failed, dying, leaving, counts): Stored = records::decode(value)?;
+        let (version, finished, failed, dying, leaving, removed, counts): Stored =
+            records::decode(value)?;
         Some(Self {
             version,
             finished: Ranges::from_steps(&finished)?,
             failed: failed.0.into_iter().collect(),
             dying: dying.0.into_iter().collect(),
             leaving: leaving.0.into_iter().collect(),
+            removed: removed.0,
             counts,
         })
     }

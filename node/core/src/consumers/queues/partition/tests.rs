@@ -152,6 +152,11 @@ fn an_event_that_kills_its_workers_dies_and_can_be_retried() {
     rig.judge((1, 1), Verdict::Done);
     rig.write(true);
     assert_eq!((rig.take(), rig.stored.counts.dead), (Some((0, 1)), 0));
+
+    rig.judge((0, 1), Verdict::Done);
+    rig.partition.push(Step::Remove { offset: 0, stamp: Stamp::ZERO, retry: true });
+    rig.write(true);
+    assert!(rig.stored.leaving.is_empty(), "a repeated retry does not reopen the job");
 }
 
 #[test]

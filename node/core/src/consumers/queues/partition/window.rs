@@ -64,7 +64,7 @@ impl Stage {
         match state.failed.get(&offset) {
             _ if state.dying.contains_key(&offset) => Self::Dying,
             Some(failed) if 0 < now.cluster_ms && now.cluster_ms < failed.due_ms => {
-                Self::Pausing(now.mono.plus_ms(failed.due_ms - now.cluster_ms))
+                Self::Pausing(now.mono.plus_ms(failed.delay_ms.min(failed.due_ms - now.cluster_ms)))
             }
             _ => Self::Waiting,
         }

@@ -20,7 +20,6 @@ pub(super) struct Checks {
     begun: u64,
     /// The number of the last round that has succeeded.
     ended: u64,
-    ended_at: Instant,
     is_wanted: bool,
     /// The partitions for the next round.
     wanted: BTreeSet<u32>,
@@ -46,11 +45,6 @@ impl Checks {
 
     pub(super) fn ended(&self) -> u64 {
         self.ended
-    }
-
-    /// How many milliseconds ago a round last succeeded.
-    pub(super) fn age_ms(&self, now: Instant) -> u64 {
-        now.since_ms(self.ended_at)
     }
 
     /// Asks for a round that reads the settings.
@@ -99,7 +93,6 @@ impl Checks {
         let Some(round) = self.round.take_if(|round| round.open == 0) else { return };
         if round.is_complete {
             self.ended = self.begun;
-            self.ended_at = now;
             self.error = None;
         } else {
             self.is_wanted = true;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
-use starling_wire::LeasedJob;
+use starling_wire::{LeasedJob, QUEUE_DELAY_MS_MAX};
 
 use super::io::{Context, Waiter};
 use super::slot::Slot;
@@ -109,10 +109,11 @@ impl Handouts {
         for &number in first.iter().chain(last).filter(|_| !settings.is_paused) {
             let Some(slot) = slots.get_mut(&number) else { continue };
             let before = jobs.len();
-            // The lease begins anew when the job leaves.
+            // The real lease begins when the job leaves, so this one must not run out before.
             while jobs.len() < demand.max
                 && bytes < BYTES_MAX
-                && let Some((attempt, event)) = slot.partition.lease(now.plus_ms(2 * CHECK_MS))
+                && let Some((attempt, event)) =
+                    slot.partition.lease(now.plus_ms(QUEUE_DELAY_MS_MAX))
             {
                 let id = records::short(context.record.id);
                 let receipt = records::receipt(context.name, id, (number, event.offset), attempt);

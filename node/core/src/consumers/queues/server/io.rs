@@ -37,10 +37,10 @@ pub(crate) struct ServerId {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
     ReadSettings,
-    /// `was_stored`: the server had seen a state of the partition when it asked.
+    /// `known`: the version of the state that the server had when it asked.
     ReadState {
         partition: u32,
-        was_stored: bool,
+        known: u64,
     },
     WriteState {
         partition: u32,

@@ -19,7 +19,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use starling_storage::{KeyspaceId, LogId};
-use starling_wire::{ErrorCode, Response, WireError};
+use starling_wire::{ErrorCode, Response, Version, WireError};
 
 use super::records::{self, QueueRecord};
 use super::{Asker, WATCH_MS};
@@ -39,8 +39,10 @@ use slot::Slot;
 /// A partition is forgotten this long after the last question about it, in milliseconds.
 const IDLE_MS: u64 = 30_000;
 /// While workers wait, the stored state is read again after this many milliseconds, in case another
-/// node has changed it unnoticed. A paused queue is read with each new watch.
+/// node has changed it unnoticed.
 const RECHECK_MS: u64 = 60_000;
+/// The same for a paused queue, in case the message that it goes on was lost.
+const PAUSED_RECHECK_MS: u64 = 2000;
 /// Most takes and watches of one queue.
 const DEMANDS_MAX: usize = 16_384;
 
@@ -86,7 +88,6 @@ impl Server {
         waiter: Waiter,
         ask: QueueAsk,
     ) -> Result<(), Refusal> {
-        let now = kernel.now.mono;
         let waiter = Waiter { arrived_in: self.checks.begun(), ..waiter };
         let number = match ask {
             QueueAsk::Cancel => {
@@ -104,12 +105,6 @@ impl Server {
             }
             QueueAsk::Watch { partitions, max, wait_ms } => {
                 let demand = self.demand(kernel, waiter, partitions.0, max, wait_ms.into())?;
-                let is_paused = self.record.is_some_and(|it| it.settings.is_paused);
-                if (if is_paused { WATCH_MS / 2 } else { RECHECK_MS }) <= self.checks.age_ms(now) {
-                    for &number in &demand.partitions {
-                        self.checks.want(number);
-                    }
-                }
                 self.handouts.add_watch(demand);
                 return Ok(());
             }
@@ -140,9 +135,16 @@ impl Server {
         }
         let keyspace = serving(kernel, &self.id.name)?;
         let until = kernel.now.mono.plus_ms(wait_ms.min(WATCH_MS));
+        let is_paused = self.record.is_some_and(|it| it.settings.is_paused);
+        let recheck_ms = if is_paused { PAUSED_RECHECK_MS } else { RECHECK_MS };
         for &number in &partitions {
             let slot = self.open(kernel, &keyspace, number)?;
             slot.wanted_until = slot.wanted_until.max(until.plus_ms(LOADING_MS));
+            if slot.partition.has_begun() && recheck_ms <= kernel.now.mono.since_ms(slot.checked_at)
+            {
+                slot.checked_at = kernel.now.mono;
+                self.checks.want(number);
+            }
         }
         Ok(Demand { waiter, partitions, max: max as usize, until })
     }
@@ -213,25 +215,29 @@ impl Server {
             (Purpose::ReadSettings, Response::Value { version }) => {
                 self.handle_settings(version.as_ref().map(|it| &it.payload[..]))
             }
-            (Purpose::ReadState { partition, .. }, Response::Value { version: Some(version) }) => {
-                let mut is_known = true;
-                self.with_context(kernel, io, |context, slots, _| {
-                    is_known = slots
-                        .get_mut(&partition)
-                        .is_none_or(|it| it.handle_state(context, &version));
-                });
-                if is_known { Ok(()) } else { Err(unknown_layout()) }
-            }
-            (Purpose::ReadState { was_stored, .. }, Response::Value { version: None }) => {
-                if was_stored {
-                    self.end.get_or_insert(End::Refused(has_changed()));
-                }
-                Ok(())
+            (Purpose::ReadState { partition, known }, Response::Value { version }) => {
+                self.handle_state(kernel, partition, known, version.as_ref())
             }
             (_, Response::Error(error)) => Err(error),
             _ => Err(unknown_layout()),
         };
         self.checks.handle_read(now, result);
+    }
+
+    fn handle_state(
+        &mut self,
+        kernel: &Kernel,
+        partition: u32,
+        known: u64,
+        read: Option<&Version>,
+    ) -> Result<(), WireError> {
+        let Some(slot) = self.slots.get_mut(&partition) else { return Ok(()) };
+        let version = read.map_or(Some(0), |read| slot.handle_state(kernel.times(), read));
+        // The queue is being dropped, or the database has lost writes with most of its disks.
+        if version.ok_or_else(unknown_layout)? < known {
+            self.end.get_or_insert(End::Refused(has_changed()));
+        }
+        Ok(())
     }
 
     fn handle_settings(&mut self, value: Option<&[u8]>) -> Result<(), WireError> {
@@ -337,9 +343,9 @@ impl Server {
         get(Purpose::ReadSettings, records::queue_key(&self.id.name));
         let Some(record) = self.record else { return };
         for partition in partitions {
-            let was_stored = self.slots.get(&partition).is_some_and(|it| it.partition.has_begun());
+            let known = self.slots.get(&partition).map_or(0, |it| it.partition.stored().version);
             let key = records::jobs_key(self.id.name.keyspace, record.id, partition);
-            get(Purpose::ReadState { partition, was_stored }, key);
+            get(Purpose::ReadState { partition, known }, key);
         }
     }
 

@@ -16,7 +16,7 @@ use starling_wire::{Condition, DeadJob, QueueProgress, Response, Verdict, Versio
 
 use super::io::{Context, Purpose, ReadKind, Waiter};
 use crate::base::error::Refusal;
-use crate::clock::instant::{Instant, earlier};
+use crate::clock::instant::{Instant, Times, earlier};
 use crate::consumers::queues::partition::{Page, Partition, State, Step};
 use crate::consumers::queues::{PAUSE_MS, records};
 use crate::consumers::state_table;
@@ -25,8 +25,8 @@ use crate::peer::{QueueAnswer, QueueAsk};
 
 /// Most dead letters of a partition that are written or deleted at a time.
 const LETTERS_MAX: usize = 64;
-/// Most questions that wait for a partition.
-const WAITING_MAX: usize = 8192;
+/// Most questions and verdicts that wait for a partition.
+const WAITING_MAX: usize = 30_000;
 
 /// A question that waits until the stored state is known.
 #[derive(Debug)]
@@ -79,6 +79,8 @@ pub(super) struct Slot {
     /// Workers want jobs of it until then.
     pub(super) wanted_until: Instant,
     pub(super) used_at: Instant,
+    /// When a check last read its state.
+    pub(super) checked_at: Instant,
 }
 
 impl Slot {
@@ -101,6 +103,7 @@ impl Slot {
             burying: Vec::new(),
             wanted_until: Instant::default(),
             used_at: Instant::default(),
+            checked_at: Instant::default(),
         }
     }
 
@@ -109,7 +112,13 @@ impl Slot {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.waiting() < WAITING_MAX
+        let size = |it: &Unserved| match &it.ask {
+            QueueAsk::Settle(verdicts) => verdicts.len(),
+            QueueAsk::Remove { letters, .. } => letters.len(),
+            _ => 0,
+        };
+        let unserved: usize = self.unserved.iter().map(size).sum();
+        self.waiting() + unserved + self.partition.unstored() < WAITING_MAX
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -138,17 +147,20 @@ impl Slot {
         self.unserved.push(Unserved { waiter, ask, check });
     }
 
-    /// Takes the state that a check has read. Returns `false` if its layout is unknown.
-    pub(super) fn handle_state(&mut self, context: &Context<'_>, version: &Version) -> bool {
-        if self.stamp == Some(version.stamp.0) {
-            return true;
+    /// Takes the state that a check has read, and returns its version; `None` if its layout is unknown.
+    pub(super) fn handle_state(&mut self, now: Times, read: &Version) -> Option<u64> {
+        self.checked_at = now.mono;
+        let known = self.partition.stored().version;
+        if self.stamp == Some(read.stamp.0) {
+            return Some(known);
         }
-        let Some(state) = State::decode(&version.payload) else { return false };
-        if self.partition.stored().version <= state.version {
-            self.stamp = Some(version.stamp.0);
-            self.partition.adopt(state, context.now);
+        let state = State::decode(&read.payload)?;
+        let version = state.version;
+        if known <= version {
+            self.stamp = Some(read.stamp.0);
+            self.partition.adopt(state, now);
         }
-        true
+        Some(version)
     }
 
     /// Takes the answer to the write of the state with this version.
