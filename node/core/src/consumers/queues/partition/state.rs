@@ -135,8 +135,15 @@ pub(crate) enum AfterFailure {
 }
 
 /// A [`State`] as it is encoded.
-type Stored =
-    (u64, List<(u64, u64)>, List<(u64, Failed)>, List<(u64, Dying)>, List<(u64, Leaving)>, Counts);
+type Stored = (
+    u64,
+    List<(u64, u64)>,
+    List<(u64, Failed)>,
+    List<(u64, Dying)>,
+    List<(u64, Leaving)>,
+    List<(u64, u64, WireStamp)>,
+    Counts,
+);
 
 impl State {
     /// The number of the current attempt at a job; `None` if the job is finished or dying.
