@@ -10,7 +10,7 @@ from support import background
 
 LOOP = asyncio.new_event_loop()
 threading.Thread(target=LOOP.run_forever, daemon=True).start()
-WRAPPED = (starling.AsyncKeyspace, starling.AsyncMember, starling.AsyncLease)
+WRAPPED = (starling.AsyncKeyspace, starling.AsyncMember, starling.AsyncLease, starling.AsyncQueue, starling.AsyncJob)
 
 
 def run(function, *args, **kwargs):
@@ -19,7 +19,13 @@ def run(function, *args, **kwargs):
         return await result if inspect.isawaitable(result) else result
 
     result = asyncio.run_coroutine_threadsafe(call(), LOOP).result()
-    return Awaited(result) if isinstance(result, WRAPPED) or inspect.isasyncgen(result) else result
+    return wrapped(result)
+
+
+def wrapped(it):
+    if type(it) is list:
+        return list(map(wrapped, it))
+    return Awaited(it) if isinstance(it, WRAPPED) or inspect.isasyncgen(it) else it
 
 
 class Awaited:
@@ -38,8 +44,8 @@ class Awaited:
         finally:
             run(items.aclose)
 
-    def run(self, handler):
-        run(self.inner.run, lambda change: asyncio.wrap_future(background(handler, change)))
+    def run(self, handler, **options):
+        run(self.inner.run, lambda change: asyncio.wrap_future(background(handler, wrapped(change))), **options)
 
     def run_batches(self, handler, **options):
         run(self.inner.run_batches, lambda changes: asyncio.wrap_future(background(handler, changes)), **options)

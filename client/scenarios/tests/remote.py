@@ -130,8 +130,8 @@ class Remote:
         finally:
             items.call("return")
 
-    def run(self, handler):
-        self.call("run", Handler(handler))
+    def run(self, handler, **options):
+        self.call("run", Handler(handler), **options)
 
     def run_batches(self, handler, **options):
         self.call("run_batches", Handler(handler), **options)

@@ -23,6 +23,8 @@ def until(condition, seconds=60):
 def background(function, *args):
     """Not in a pool, whose threads would keep a run that has failed from ending."""
     future = Future()
+    # A task that waits for this future may be cancelled, but the thread goes on.
+    future.set_running_or_notify_cancel()
 
     def run():
         try:
@@ -74,7 +76,7 @@ class Cluster:
 
     def settle(self):
         self.run(
-            "starling", "status", "--wait-alive", self.size, "--wait-complete", "--wait-format", 4, "--timeout", "1m"
+            "starling", "status", "--wait-alive", self.size, "--wait-complete", "--wait-format", 5, "--timeout", "1m"
         )
 
     def read(self, node, name):

@@ -17,12 +17,15 @@ from support import Worker, background, client_at, for_all, until
 
 
 class Service:
-    """Writes, follows its writes alone and in a group, and holds a lease."""
+    """Writes, follows its writes alone, in a group and in a queue, and holds a lease."""
 
     def __init__(self, table):
         self.table, self.rounds, self.stopped = table, 0, threading.Event()
         self.worker = Worker(table.group(table.name, session=30))
         self.followed = background(lambda: list(itertools.takewhile("end".__ne__, (it.key for it in table.changes()))))
+        self.queue, self.jobs = table.queue("jobs"), set()
+        self.queue.create(lease_ms=2000, attempts=100)
+        self.worked = background(lambda: self.queue.run(lambda job: self.jobs.add(job.key), concurrency=2))
         self.written = background(self.write)
 
     def write(self):
@@ -36,6 +39,7 @@ class Service:
     def advance(self):
         goal = self.rounds + 3
         until(lambda: f"order-{goal}" in self.worker.keys or self.written.done() or self.worker.done.done())
+        until(lambda: f"order-{goal}" in self.jobs or self.written.done() or self.worked.done())
 
     def check(self):
         self.stopped.set()
@@ -45,6 +49,10 @@ class Service:
         assert [int(it.text) for it in self.table.history("last")] == list(range(self.rounds))
         for keys in [self.followed.result(60), self.worker.stop()]:
             assert [it for it in keys if it.startswith("order")] == [f"order-{at}" for at in range(self.rounds)]
+        until(lambda: self.jobs >= {f"order-{at}" for at in range(self.rounds)} or self.worked.done())
+        assert not self.worked.done()
+        self.queue.stop()
+        self.worked.result(60)
 
 
 @pytest.mark.parametrize("fault", ["killed", "frozen"])

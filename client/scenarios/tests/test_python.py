@@ -71,3 +71,48 @@ def test_a_client_serves_event_loops_one_after_another_and_at_once(cluster, crea
 
     for_all(lambda _: [asyncio.run(visit()) for _ in range(3)], range(3))
     assert asyncio.run(table.get("visits")).json() == {"n": 9}
+
+
+def test_how_the_block_of_a_job_ends_decides_its_verdict(run):
+    program = """
+        import logging
+        logging.disable()
+        table = starling.Client(url).keyspace(name)
+        queue = table.queue("work")
+        queue.create(backoff_ms=0)
+        table.put("job", "")
+        endings = iter([KeyboardInterrupt, SystemExit, ValueError])
+        for _ in range(3):
+            try:
+                for job in queue:
+                    with job:
+                        print(job.attempt, end=" ", flush=True)
+                        if ending := next(endings, None):
+                            raise ending
+                        if not os.fork():
+                            print(job.held, end=" ", flush=True)
+                            sys.exit()
+                        os.wait()
+                        print(job.held, end=" ")
+                        queue.stop()
+            except (KeyboardInterrupt, SystemExit) as error:
+                if job.attempt == 3:
+                    raise
+                print(type(error).__name__, end=" ")
+        print(queue.describe()["failures"], queue.describe()["backlog"])
+    """
+    assert run(program) == "1 KeyboardInterrupt 1 SystemExit 2 3 False True 2 0\n"
+
+
+def test_closing_releases_the_job_of_a_loop_that_was_left(run):
+    program = """
+        async def main():
+            async with starling.AsyncClient(url) as client:
+                await client.keyspace(name).put("job", "")
+                async for job in client.keyspace(name).queue("work"):
+                    break
+
+        asyncio.run(main())
+        print([it.attempt for it in starling.Client(url).keyspace(name).queue("work").receive(wait=20)])
+    """
+    assert run(program) == "[1]\n"

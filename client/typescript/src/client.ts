@@ -2,7 +2,7 @@
 
 import { type Call, type RequestOptions, named } from "./call.js";
 import { type ClientOptions, Cluster } from "./cluster.js";
-import { segment } from "./encoding.js";
+import { camelCased, segment, snakeCased } from "./encoding.js";
 import { Conflict, OutcomeUnknown, Refused } from "./errors.js";
 import { Keyspace } from "./keyspace.js";
 import { stringify } from "./numbers.js";
@@ -26,9 +26,7 @@ export interface Settings {
   compacted?: boolean;
 }
 
-const renamed = (fields: object, part: RegExp, to: (part: string) => string): object =>
-  Object.fromEntries(Object.entries(fields).map(([name, value]) => [name.replace(part, to), value]));
-const encode = (settings: Settings): string => stringify(renamed(settings, /[A-Z]/g, (it) => `_${it.toLowerCase()}`));
+const encode = (settings: Settings): string => stringify(snakeCased(settings));
 
 /** A client of a cluster. One is enough for a whole process or page, and it does not need to be closed. */
 export class Client {
@@ -55,7 +53,7 @@ export class Client {
   /** Returns the settings of all keyspaces, by name. */
   async keyspaces(options?: RequestOptions): Promise<Record<string, Settings>> {
     const { keyspaces } = await this.#cluster.json<{ keyspaces: { name: string }[] }>({ ...options, path: "keyspaces" });
-    return Object.fromEntries(keyspaces.map(({ name, ...settings }) => [name, renamed(settings, /_./g, (it) => it[1].toUpperCase())]));
+    return Object.fromEntries(keyspaces.map(({ name, ...settings }) => [name, camelCased<Settings>(settings)]));
   }
 
   /** Creates a keyspace and returns it. If the keyspace already exists, these settings are applied to it. */

@@ -82,9 +82,15 @@ export const ascii = (value: unknown): string => JSON.stringify(value).replace(/
 export const ttlText = (ttl?: Ttl): string | undefined => (typeof ttl === "number" ? `${Math.ceil(ttl)}ms` : ttl);
 export const tag = (stamp?: string): string | undefined => (stamp === undefined ? undefined : `"${stamp}"`);
 
+const renamed = (fields: object, part: RegExp, to: (part: string) => string): object =>
+  Object.fromEntries(Object.entries(fields).map(([name, value]) => [name.replace(part, to), value]));
+/** Renames settings as nodes spell them, and back. */
+export const snakeCased = (settings: object): object => renamed(settings, /[A-Z]/g, (it) => `_${it.toLowerCase()}`);
+export const camelCased = <T>(settings: object): T => renamed(settings, /_./g, (it) => it[1].toUpperCase()) as T;
+
 export function segment(name: string): string {
   // In a URL, these names would refer to a parent resource.
-  if (!name || name === "." || name === "..") throw new TypeError(`"${name}" cannot be the name of a keyspace, an index or a group`);
+  if (!name || name === "." || name === "..") throw new TypeError(`"${name}" cannot be the name of a keyspace, an index, a group or a queue`);
   return encodeURIComponent(name);
 }
 

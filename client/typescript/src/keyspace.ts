@@ -13,6 +13,7 @@ import { Lease, type LeaseOptions } from "./lease.js";
 import { stringify } from "./numbers.js";
 import type * as options from "./options.js";
 import * as pages from "./pages.js";
+import { Queue, type QueueOptions } from "./queue.js";
 import { type Appended, Change, type Erased, type Index, type Page, Row, Updated, type Written } from "./rows.js";
 import { now, pause } from "./waiting.js";
 
@@ -184,6 +185,17 @@ export class Keyspace {
       if (deadline <= now()) throw new Unavailable(`the group "${name}" is behind: wait longer, or check its members`, "GroupBehind");
       goal = { cursor };
     }
+  }
+
+  /** Returns a handle to a work queue. This sends no request: the first request for jobs creates the queue. */
+  queue(name: string, settings: QueueOptions = {}): Queue {
+    return new Queue(this.#cluster, this.#path, name, settings);
+  }
+
+  /** Returns the names of the keyspace's queues. */
+  async queues(rest: RequestOptions = {}): Promise<string[]> {
+    const { queues } = await this.#cluster.json<{ queues: { queue: string }[] }>({ ...this.#read("queues", {}, rest), answer: "slow" });
+    return queues.map((it) => it.queue);
   }
 
   /**

@@ -182,3 +182,62 @@ export interface Index {
   skipped: number;
   lag: number;
 }
+
+/**
+ * A job that has failed for good, with its number of `attempts` and its last `error`. `event` is undefined once neither
+ * the log nor the key's history has it. Only a letter that is `inLog` can be retried.
+ */
+export interface DeadLetter {
+  partition: number;
+  offset: number;
+  key: string;
+  stamp: string;
+  attempts: number;
+  error: string;
+  died: Date;
+  inLog: boolean;
+  event?: Row;
+}
+
+/** The settings of a queue, as /v1/openapi.json describes them. */
+export interface QueueSettings {
+  fromLatest?: boolean;
+  unordered?: boolean;
+  leaseMs?: number;
+  attempts?: number;
+  backoffMs?: number;
+  backoffMsMax?: number;
+  unfinishedMax?: number;
+  paused?: boolean;
+}
+
+/**
+ * `backlog` counts the jobs that are neither done nor `dead`, of which some are `leased` or `retrying`. `failures` counts
+ * all failed attempts, and `lost` the unfinished jobs that the log has dropped. `oldest` is the time of the oldest
+ * unfinished job in RFC 3339. A partition that is `full` has `unfinishedMax` jobs, so its later events wait.
+ */
+export interface QueueCounts {
+  backlog: number;
+  leased: number;
+  retrying: number;
+  dead: number;
+  failures: number;
+  lost: number;
+  oldest: string | null;
+  full: boolean;
+}
+
+/** How far a queue is in one partition: `offset` is that of its oldest unfinished job, or else the log's `end`. */
+export interface QueuePartition extends QueueCounts {
+  partition: number;
+  offset: number;
+  end: number;
+}
+
+/** A queue and its progress. */
+export interface QueueInfo extends QueueCounts {
+  keyspace: string;
+  queue: string;
+  settings: Required<QueueSettings>;
+  partitions: QueuePartition[];
+}

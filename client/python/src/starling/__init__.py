@@ -1,6 +1,6 @@
 """A client for Starling. Begin with `Client`, or with `AsyncClient` for asyncio."""
 
-from ._blocking import Client, Keyspace, Lease, Member
+from ._blocking import Client, Job, Keyspace, Lease, Member, Queue
 from ._client import AsyncClient
 from ._errors import (
     BatchError,
@@ -16,21 +16,40 @@ from ._errors import (
     Unreachable,
 )
 from ._group import AsyncMember
+from ._job import AsyncJob
 from ._keyspace import AsyncKeyspace
 from ._lease import AsyncLease
-from ._records import Appended, Change, Erased, Index, Page, Record, Settings, Updated, Written
+from ._queue import AsyncQueue
+from ._records import (
+    Appended,
+    Change,
+    DeadLetter,
+    Erased,
+    Index,
+    Page,
+    QueueInfo,
+    QueuePartition,
+    QueueSettings,
+    Record,
+    Settings,
+    Updated,
+    Written,
+)
 from ._writes import Delete, Event, Get, Part, Put, Tombstone
 
 __all__ = [
     "Appended",
     "AsyncClient",
+    "AsyncJob",
     "AsyncKeyspace",
     "AsyncLease",
     "AsyncMember",
+    "AsyncQueue",
     "BatchError",
     "Change",
     "Client",
     "Conflict",
+    "DeadLetter",
     "Delete",
     "Erased",
     "Error",
@@ -38,6 +57,7 @@ __all__ = [
     "Gap",
     "Get",
     "Index",
+    "Job",
     "Keyspace",
     "Lease",
     "LeaseLost",
@@ -46,6 +66,10 @@ __all__ = [
     "Page",
     "Part",
     "Put",
+    "Queue",
+    "QueueInfo",
+    "QueuePartition",
+    "QueueSettings",
     "Record",
     "Refused",
     "Rejected",

@@ -1,14 +1,18 @@
 """The blocking API, for programs without asyncio. Each method wraps the asynchronous method of the same name."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator
+from contextlib import closing
 from functools import wraps
+from types import TracebackType
 from typing import Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from ._client import DEFAULT_ADDRESS, AsyncClient, Options
 from ._group import AsyncMember
+from ._job import AsyncJob, BaseJob
 from ._keyspace import AsyncKeyspace
 from ._lease import AsyncLease
-from ._records import Change, Settings
+from ._queue import AsyncQueue
+from ._records import Change, QueueSettings, Settings
 from ._runtime import Threads, complete
 
 Inner = TypeVar("Inner")
@@ -116,6 +120,77 @@ class Lease(Wrapper[AsyncLease]):
         complete(self._inner.__aexit__(*error))
 
 
+class Job(BaseJob, Wrapper[AsyncJob]):
+    """One attempt at an event of a queue. Its lease is extended until it has a verdict, or `job_timeout` has passed.
+
+    The end of a `with` block acknowledges the job, unless the block has given a verdict itself. If the block raises an
+    `Exception`, that is logged, the job is retried later, and the program goes on after the block. `KeyboardInterrupt`
+    releases the job, and `SystemExit` fails the attempt. Those two are raised.
+    """
+
+    def __init__(self, inner: AsyncJob) -> None:
+        super().__init__(inner._fields, inner._claim)
+        self._inner = inner
+
+    acknowledge = blocking(AsyncJob.acknowledge)
+    retry = blocking(AsyncJob.retry)
+    give_up = blocking(AsyncJob.give_up)
+    release = blocking(AsyncJob.release)
+    extend = blocking(AsyncJob.extend)
+
+    def __enter__(self) -> Self:
+        complete(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> bool:
+        return complete(self._inner.__aexit__(kind, error, trace))
+
+
+class Queue(Wrapper[AsyncQueue]):
+    """A work queue, which hands out each write of its keyspace as a job. Get one from `Keyspace.queue`.
+
+    Iterate over it and enter each job with `with`, or give `run` a handler. Both wait for jobs until `stop` is called,
+    also through outages. Leaving the loop releases a job that was neither entered nor read.
+    """
+
+    receive = adapted(AsyncQueue.receive, lambda jobs: [Job(it) for it in complete(jobs)])
+    acknowledge = blocking(AsyncQueue.acknowledge)
+    stop = adapted(AsyncQueue.stop, lambda _: None)
+    describe = blocking(AsyncQueue.describe)
+    pause = blocking(AsyncQueue.pause)
+    resume = blocking(AsyncQueue.resume)
+    drop = blocking(AsyncQueue.drop)
+    dead_letters = iterating(AsyncQueue.dead_letters)
+    retry_dead = blocking(AsyncQueue.retry_dead)
+    drop_dead = blocking(AsyncQueue.drop_dead)
+
+    @property
+    def name(self) -> str:
+        """The name of the queue."""
+        return self._inner.name
+
+    def run(self, handler: Callable[[Job], object], *, concurrency: int = 1, until_empty: bool = False) -> None:
+        """Calls `handler` as if in each job's `with` block, in a thread of its own, for `concurrency` jobs at a time.
+
+        Returns after `stop`, once the running jobs have ended. With `until_empty`, it also returns once all jobs of the
+        queue are done or dead. A handler whose job is lost or takes too long is left running, and no longer counts.
+        `KeyboardInterrupt` releases the running jobs.
+        """
+        complete(self._inner.run(lambda job: handler(Job(job)), concurrency=concurrency, until_empty=until_empty))
+
+    def create(self, **settings: Unpack[QueueSettings]) -> QueueSettings:
+        """Creates the queue, and returns all its settings. If it already exists, these settings are applied to it."""
+        return complete(self._inner.create(**settings))
+
+    def alter(self, **settings: Unpack[QueueSettings]) -> QueueSettings:
+        """Changes settings, and returns all of them. Raises `Refused` if the queue does not exist."""
+        return complete(self._inner.alter(**settings))
+
+    def __iter__(self) -> Iterator[Job]:
+        with closing(iterate_and_close(aiter(self._inner))) as jobs:
+            yield from map(Job, jobs)
+
+
 class Keyspace(Wrapper[AsyncKeyspace]):
     """Reads and writes the keys of one keyspace. Get one from `Client.keyspace`.
 
@@ -144,6 +219,8 @@ class Keyspace(Wrapper[AsyncKeyspace]):
     query = iterating(AsyncKeyspace.query)
     changes = iterating(AsyncKeyspace.changes)
     group = adapted(AsyncKeyspace.group, Member)
+    queue = adapted(AsyncKeyspace.queue, Queue)
+    queues = blocking(AsyncKeyspace.queues)
     lease = adapted(AsyncKeyspace.lease, Lease)
 
     @property

@@ -116,7 +116,10 @@ class AsyncClient:
         await self._change("PUT" if protected else "DELETE", f"{segment(name)}/protection")
 
     async def close(self) -> None:
-        """Closes the client. Its consumer group members first commit what they have processed, and leave."""
+        """Closes the client. Its consumer group members first commit what they have processed, and leave.
+
+        Its workers stop, and release the jobs that they have not begun.
+        """
         await self._cluster.close()
 
     async def __aenter__(self) -> Self:

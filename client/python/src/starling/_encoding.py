@@ -92,7 +92,7 @@ def ttl_text(ttl: Ttl | None) -> str | None:
 def segment(name: str) -> str:
     # In a URL, these names would refer to a parent resource.
     if name in ("", ".", ".."):
-        raise ValueError(f"{name!r} cannot be the name of a keyspace, an index or a group")
+        raise ValueError(f"{name!r} cannot be the name of a keyspace, an index, a group or a queue")
     return quote(name, safe="")
 
 

@@ -31,6 +31,7 @@ from ._errors import Refused, Unavailable
 from ._group import AsyncMember, Consuming
 from ._lease import AsyncLease
 from ._pages import HistoryOptions, QueryOptions, Scalar, ScanOptions
+from ._queue import AsyncQueue
 from ._records import Appended, Change, Erased, Index, Page, Record, Updated, Written
 from ._writes import Delete, Events, Get, Part, Put
 
@@ -374,6 +375,19 @@ class AsyncKeyspace:
             if deadline <= monotonic():
                 raise Unavailable(f"the group {name!r} is behind: wait longer, or check its members", "GroupBehind")
             goal = {"cursor": answer["cursor"]}
+
+    def queue(self, name: str, *, job_timeout: float = 600) -> AsyncQueue:
+        """Returns a handle to a work queue. This sends no request: the first request for jobs creates the queue.
+
+        A job that has no verdict `job_timeout` seconds after it was received has failed, and is retried.
+        """
+        if not job_timeout > 0:
+            raise ValueError("job_timeout must be positive")
+        return AsyncQueue(self._cluster, self._path, name, job_timeout)
+
+    async def queues(self) -> list[str]:
+        """Returns the names of the keyspace's queues."""
+        return [it["queue"] for it in (await self._json(Call("GET", f"{self._path}/queues", answer="slow")))["queues"]]
 
     def lease(
         self,

@@ -192,6 +192,76 @@ class Index(TypedDict):
     lag: int
 
 
+@dataclass(frozen=True, slots=True)
+class DeadLetter:
+    """A job that has failed for good, with its number of `attempts` and its last `error`.
+
+    `event` is None once neither the log nor the key's history has it. Only a letter that is `in_log` can be retried.
+    """
+
+    partition: int
+    offset: int
+    key: str
+    stamp: str
+    attempts: int
+    error: str
+    died: datetime
+    in_log: bool
+    event: Record | None
+
+    @classmethod
+    def of(cls, fields: Json) -> "DeadLetter":
+        plain = {name: fields[name] for name in ("partition", "offset", "stamp", "attempts", "error", "in_log")}
+        event = fields["event"] and Record(fields["event"] | {"key": fields["key"]})
+        return cls(**plain, key=key_text(fields["key"]), died=datetime.fromisoformat(fields["died"]), event=event)
+
+
+class QueueSettings(TypedDict, total=False):
+    """The settings of a queue, as /v1/openapi.json describes them."""
+
+    from_latest: bool
+    unordered: bool
+    lease_ms: int
+    attempts: int
+    backoff_ms: int
+    backoff_ms_max: int
+    unfinished_max: int
+    paused: bool
+
+
+class QueueCounts(TypedDict):
+    backlog: int
+    leased: int
+    retrying: int
+    dead: int
+    failures: int
+    lost: int
+    oldest: str | None
+    full: bool
+
+
+class QueuePartition(QueueCounts):
+    """How far a queue is in one partition: `offset` is that of its oldest unfinished job, or else the log's `end`."""
+
+    partition: int
+    offset: int
+    end: int
+
+
+class QueueInfo(QueueCounts):
+    """A queue and its progress.
+
+    `backlog` counts the jobs that are neither done nor `dead`, of which some are `leased` or `retrying`. `failures`
+    counts all failed attempts, and `lost` the unfinished jobs that the log has dropped. `oldest` is the time of the
+    oldest unfinished job in RFC 3339. A partition that is `full` has `unfinished_max` jobs, so its later events wait.
+    """
+
+    keyspace: str
+    queue: str
+    settings: QueueSettings
+    partitions: list[QueuePartition]
+
+
 class Settings(TypedDict, total=False):
     """The settings of a keyspace, as /v1/openapi.json describes them."""
 

@@ -51,8 +51,8 @@ class Local(Generic[T, Turns]):
         self.turns: dict[str, Turns] = {kind: turns() for kind in ("quick", "pages", "slow changes")}
         self.tasks: set[asyncio.Task[None]] = set()
         self.closer: AsyncGenerator[None, None] | None = None
-        # For each group member, a function that makes it leave its group. Closing the client calls them, because after
-        # a `break` asyncio finalizes the member's generator only some time later.
+        # For each group member and worker, a function that makes it leave. Closing the client calls them, because after
+        # a `break` asyncio finalizes the loop's generator only some time later.
         self.farewells: set[Callable[[], Awaitable[None]]] = set()
 
 
@@ -124,6 +124,13 @@ class Asyncio:
         tasks = self.local().tasks
         tasks.add(task := asyncio.create_task(job))
         task.add_done_callback(tasks.discard)
+
+    def cancel(self, task: object) -> None:
+        if isinstance(task, asyncio.Task):
+            task.cancel()
+
+    def current_task(self) -> object:
+        return asyncio.current_task()
 
     async def send(self, request: httpx.Request, proxy: str | None, stream: bool = False) -> httpx.Response:
         transports = self.local().transports
@@ -210,6 +217,12 @@ class Threads:
 
     def spawn(self, job: Job) -> None:
         threading.Thread(target=complete, args=(job,), name="starling", daemon=True).start()
+
+    def cancel(self, task: object) -> None:
+        """Does nothing, because a thread cannot be interrupted."""
+
+    def current_task(self) -> object:
+        return threading.current_thread()
 
     async def send(self, request: httpx.Request, proxy: str | None, stream: bool = False) -> httpx.Response:
         transports = self.local().transports

@@ -1,0 +1,134 @@
+"""A work queue: what its workers and its operators call."""
+
+from collections.abc import AsyncGenerator, Callable, Iterable
+from time import monotonic
+from typing import Any, Unpack, cast
+
+from ._call import Call
+from ._claims import Verdicts, batches
+from ._cluster import Cluster
+from ._encoding import Json, dumps, segment
+from ._errors import OutcomeUnknown
+from ._job import AsyncJob, BaseJob
+from ._records import DeadLetter, QueueInfo, QueueSettings
+from ._worker import Intake, Runner, Source
+
+
+class AsyncQueue:
+    """A work queue, which hands out each write of its keyspace as a job. Get one from `AsyncKeyspace.queue`.
+
+    Iterate over it and enter each job with `async with`, or give `run` a handler. Both wait for jobs until `stop` is
+    called, also through outages. Leaving the loop releases a job that was neither entered nor read.
+    """
+
+    def __init__(self, cluster: Cluster, keyspace: str, name: str, job_timeout: float) -> None:
+        self.name = name
+        self._cluster = cluster
+        self._path = f"{keyspace}/queues/{segment(name)}"
+        self._source = Source(Verdicts(cluster, self._path), job_timeout)
+
+    async def __aiter__(self) -> AsyncGenerator[AsyncJob, None]:
+        async with Intake(self._source) as intake:
+            while jobs := await intake.next_jobs(1):
+                claim = intake.current = jobs[0]._claim
+                yield jobs[0]
+                intake.current = None
+                claim.is_passed = True
+
+    async def run(
+        self, handler: Callable[[AsyncJob], object], *, concurrency: int = 1, until_empty: bool = False
+    ) -> None:
+        """Calls `handler` as if in each job's `async with` block, for `concurrency` jobs at a time.
+
+        Returns after `stop`, once the running jobs have ended. With `until_empty`, it also returns once all jobs of the
+        queue are done or dead. A handler is cancelled if its job is lost or takes too long. Cancelling `run` releases
+        the running jobs.
+        """
+        if concurrency < 1:
+            raise ValueError("concurrency must be at least 1")
+        async with Intake(self._source) as intake:
+            await Runner(intake, handler).run(concurrency, self._is_empty if until_empty else None)
+
+    def stop(self) -> None:
+        """Makes this handle's loops and runners take no more jobs. Safe to call from any thread or signal handler."""
+        self._source.is_stopping = True
+
+    async def receive(self, size: int = 1, *, wait: float = 0) -> list[AsyncJob]:
+        """Returns up to `size` jobs (at most 1,000) as soon as there is one, or none after `wait` seconds."""
+        deadline = monotonic() + wait
+        async with Intake(self._source) as intake:
+            while True:
+                jobs = await intake.poll(size, max(0, deadline - monotonic()), lambda: intake.has_left)
+                if jobs or intake.has_left or deadline <= monotonic():
+                    return jobs
+
+    async def acknowledge(self, jobs: Iterable[BaseJob]) -> None:
+        """Marks jobs as done, with one request for each thousand."""
+        await self._source.verdicts.end([job._claim for job in jobs], {"verdict": "ack"})
+
+    async def create(self, **settings: Unpack[QueueSettings]) -> QueueSettings:
+        """Creates the queue, and returns all its settings. If it already exists, these settings are applied to it."""
+        return cast(QueueSettings, await self._change("PUT", "", settings))
+
+    async def alter(self, **settings: Unpack[QueueSettings]) -> QueueSettings:
+        """Changes settings, and returns all of them. Raises `Refused` if the queue does not exist."""
+        return cast(QueueSettings, await self._change("PUT", "", settings, mode="alter"))
+
+    async def pause(self) -> None:
+        """Makes the queue hand out no jobs until `resume`. Running jobs go on."""
+        await self.alter(paused=True)
+
+    async def resume(self) -> None:
+        """Makes a paused queue hand out jobs again."""
+        await self.alter(paused=False)
+
+    async def describe(self) -> QueueInfo:
+        """Returns the settings of the queue, and how far it is."""
+        return cast(QueueInfo, await self._json(Call("GET", self._path, answer="slow")))
+
+    async def drop(self) -> None:
+        """Drops the queue with its dead letters, which ends its workers with `Refused`. The events stay."""
+        try:
+            await self._cluster.request(Call("DELETE", self._path, answer="slow").named())
+        except OutcomeUnknown as error:
+            # If the queue is gone, an earlier attempt of this request has dropped it.
+            if error.code != "QueueUnknown":
+                raise
+        self._source.is_seen = True
+
+    async def dead_letters(self) -> AsyncGenerator[DeadLetter, None]:
+        """Yields the jobs that have failed for good, by partition and offset."""
+        cursor = None
+        while True:
+            page = await self._json(Call("GET", f"{self._path}/dead", {"cursor": cursor}, answer="slow"))
+            for letter in page["letters"]:
+                yield DeadLetter.of(letter)
+            if (cursor := page["cursor"]) is None:
+                return
+
+    async def retry_dead(self, letters: Iterable[DeadLetter]) -> int:
+        """Makes jobs of dead letters again, and returns how many. Letters that are not `in_log` stay."""
+        return await self._change_letters("retry", letters)
+
+    async def drop_dead(self, letters: Iterable[DeadLetter]) -> int:
+        """Forgets dead letters, and returns how many."""
+        return await self._change_letters("drop", letters)
+
+    async def _change_letters(self, action: str, letters: Iterable[DeadLetter]) -> int:
+        places = [{"partition": it.partition, "offset": it.offset} for it in letters]
+        changed = 0
+        for batch in batches(places):
+            changed += (await self._change("POST", f"/dead/{action}", {"letters": batch}))["changed"]
+        return changed
+
+    async def _is_empty(self) -> bool:
+        return not (await self.describe())["backlog"]
+
+    async def _change(self, method: str, path: str, body: object, mode: str | None = None) -> Any:
+        query: Json = {"mode": mode}
+        return await self._json(Call(method, self._path + path, query, dumps(body), answer="slow").named())
+
+    async def _json(self, call: Call) -> Any:
+        answer = await self._cluster.request(call)
+        self._source.is_seen = True
+        return answer.json()

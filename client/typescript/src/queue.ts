@@ -1,0 +1,235 @@
+// A work queue: what its workers and its operators call.
+
+import { type Call, type RequestOptions, named } from "./call.js";
+import { ACK, BATCH_MAX, type Claim, Keeper, RELEASE, Verdicts, batches, failure } from "./claims.js";
+import type { Cluster } from "./cluster.js";
+import { type JsonBytes, camelCased, checkOptions, keyText, segment, snakeCased } from "./encoding.js";
+import { OutcomeUnknown, isOutage } from "./errors.js";
+import { Job, type JobFields, claimOf } from "./job.js";
+import { stringify } from "./numbers.js";
+import { type DeadLetter, type Fields, type QueueInfo, type QueueSettings, Row } from "./rows.js";
+import { now, onAbort } from "./waiting.js";
+
+/**
+ * The longest wait of one request. It is short, so that the answer itself shows that the node is alive, and so that a
+ * worker that stops can wait for the answer and release its jobs.
+ */
+const POLL_MS = 1000;
+/** A node may need this much longer, if it waits for another node. */
+const POLL_MARGIN_MS = 2000;
+/** How long a worker that ends with the backlog waits for jobs, before it looks at the backlog. */
+const EMPTY_POLL_MS = 250;
+
+export interface QueueOptions {
+  /** A job that has no verdict this many milliseconds after it was received has failed, and is retried. Default: 10 min. */
+  jobTimeout?: number;
+  /** Ends loops, `run` and `receive` by throwing its reason. `run` first releases its running jobs. */
+  signal?: AbortSignal;
+}
+
+export interface RunOptions {
+  /** How many jobs run at the same time. Default: 1. */
+  concurrency?: number;
+  /** Whether to return once all jobs of the queue are done or dead. */
+  untilEmpty?: boolean;
+}
+
+type Place = Pick<DeadLetter, "partition" | "offset">;
+type LetterFields = Omit<DeadLetter, "key" | "died" | "inLog" | "event"> & { key: JsonBytes; died: string; in_log: boolean; event: Fields | null };
+
+/**
+ * A work queue, which hands out each write of its keyspace as a job. Get one from `Keyspace.queue`.
+ *
+ * Give `run` a handler, or iterate over the queue and call each job's `run`. Both wait for jobs until `stop` is called,
+ * also through outages. Leaving the loop releases a job that was neither run nor read.
+ */
+export class Queue implements AsyncIterable<Job> {
+  readonly #cluster: Cluster;
+  readonly #path: string;
+  readonly #verdicts: Verdicts;
+  readonly #jobTimeout: number;
+  readonly #signal?: AbortSignal;
+  /** Once the queue was seen, a request for jobs no longer creates it. So a dropped queue stays dropped. */
+  #isSeen = false;
+  #isStopping = false;
+
+  constructor(cluster: Cluster, keyspace: string, readonly name: string, { jobTimeout = 600_000, signal, ...rest }: QueueOptions) {
+    checkOptions(rest);
+    if (!(jobTimeout > 0)) throw new TypeError("jobTimeout must be positive");
+    this.#cluster = cluster;
+    this.#path = `${keyspace}/queues/${segment(name)}`;
+    this.#verdicts = new Verdicts(cluster, this.#path);
+    this.#jobTimeout = jobTimeout;
+    this.#signal = signal;
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<Job> {
+    for (;;) {
+      const [job] = await this.#nextJobs(1, false);
+      if (!job) return;
+      const claim = claimOf(job);
+      try {
+        yield job;
+        claim.isPassed = true;
+      } finally {
+        if (!claim.isPassed && !claim.isBegun) await this.#verdicts.abandon([claim], claim.isRead ? failure("retry", "its loop ended without a verdict") : RELEASE);
+      }
+    }
+  }
+
+  /**
+   * Passes `handler` to the `run` of each job, for `concurrency` jobs at a time. Returns after `stop`, once the running
+   * jobs have ended. A handler whose job is lost or takes too long no longer counts, and its job's `signal` is aborted.
+   */
+  async run(handler: (job: Job) => unknown, { concurrency = 1, untilEmpty = false, ...rest }: RunOptions = {}): Promise<void> {
+    checkOptions(rest);
+    if (!(concurrency >= 1)) throw new TypeError("concurrency must be at least 1");
+    const running = new Set<Claim>();
+    let wake = (): void => {};
+    let released: Promise<void> | undefined;
+    const fewerThan = async (count: number): Promise<void> => {
+      while (running.size >= count) await new Promise<void>((resolve) => (wake = resolve));
+    };
+    const forget = onAbort(this.#signal, () => (released = this.#verdicts.abandon([...running], RELEASE)));
+    try {
+      for (let jobs; (jobs = await this.#nextJobs(Math.min(Math.ceil(concurrency) - running.size, BATCH_MAX), untilEmpty)).length > 0; ) {
+        for (const job of jobs) running.add(claimOf(job));
+        for (const job of jobs) void job.run(handler).finally(() => running.delete(claimOf(job)) && wake());
+        await fewerThan(concurrency);
+      }
+    } finally {
+      await fewerThan(1);
+      forget();
+      await released;
+    }
+    this.#signal?.throwIfAborted();
+  }
+
+  /** Makes this handle's loops and runners take no more jobs. */
+  stop(): void {
+    this.#isStopping = true;
+  }
+
+  /** Returns up to `size` jobs (at most 1,000) as soon as there is one, or none after `wait` milliseconds. */
+  async receive({ size = 1, wait = 0, ...rest }: { size?: number; wait?: number } = {}): Promise<Job[]> {
+    checkOptions(rest);
+    for (const deadline = now() + wait; ; ) {
+      const jobs = await this.#poll(size, Math.max(0, deadline - now()));
+      if (jobs.length > 0 || deadline <= now()) return jobs;
+    }
+  }
+
+  /** Marks jobs as done, with one request for each thousand. */
+  async acknowledge(jobs: Iterable<Job>): Promise<void> {
+    await this.#verdicts.end(Array.from(jobs, claimOf), ACK);
+  }
+
+  /** Creates the queue, and returns all its settings. If it already exists, these settings are applied to it. */
+  async create(settings: QueueSettings = {}, options?: RequestOptions): Promise<Required<QueueSettings>> {
+    return camelCased(await this.#change("PUT", "", snakeCased(settings), options));
+  }
+
+  /** Changes settings, and returns all of them. Throws `Refused` if the queue does not exist. */
+  async alter(settings: QueueSettings, options?: RequestOptions): Promise<Required<QueueSettings>> {
+    return camelCased(await this.#change("PUT", "", snakeCased(settings), options, "alter"));
+  }
+
+  /** Makes the queue hand out no jobs until `resume`. Running jobs go on. */
+  async pause(options?: RequestOptions): Promise<void> {
+    await this.alter({ paused: true }, options);
+  }
+
+  /** Makes a paused queue hand out jobs again. */
+  async resume(options?: RequestOptions): Promise<void> {
+    await this.alter({ paused: false }, options);
+  }
+
+  /** Returns the settings of the queue, and how far it is. */
+  async describe(options?: RequestOptions): Promise<QueueInfo> {
+    const info = await this.#json<QueueInfo>(this.#call("", options));
+    return { ...info, settings: camelCased(info.settings) };
+  }
+
+  /** Drops the queue with its dead letters, which ends its workers with `Refused`. The events stay. */
+  async drop(options?: RequestOptions): Promise<void> {
+    await this.#cluster.request(named({ ...this.#call("", options), method: "DELETE" })).catch((error) => {
+      // If the queue is gone, an earlier attempt of this request has dropped it.
+      if (!(error instanceof OutcomeUnknown && error.code === "QueueUnknown")) throw error;
+    });
+    this.#isSeen = true;
+  }
+
+  /** Yields the jobs that have failed for good, by partition and offset. */
+  async *deadLetters(options?: RequestOptions): AsyncGenerator<DeadLetter> {
+    let cursor: string | undefined;
+    do {
+      const page = await this.#json<{ letters: LetterFields[]; cursor: string | null }>({ ...this.#call("/dead", options), query: { cursor } });
+      for (const { key, died, in_log, event, ...plain } of page.letters) {
+        yield { ...plain, key: keyText(key), died: new Date(died), inLog: in_log, event: event ? new Row({ ...event, key }) : undefined };
+      }
+      cursor = page.cursor ?? undefined;
+    } while (cursor !== undefined);
+  }
+
+  /** Makes jobs of dead letters again, and returns how many. Letters that are not `inLog` stay. */
+  retryDead(letters: Iterable<Place> | AsyncIterable<Place>, options?: RequestOptions): Promise<number> {
+    return this.#changeLetters("retry", letters, options);
+  }
+
+  /** Forgets dead letters, and returns how many. */
+  dropDead(letters: Iterable<Place> | AsyncIterable<Place>, options?: RequestOptions): Promise<number> {
+    return this.#changeLetters("drop", letters, options);
+  }
+
+  /** Waits for jobs, also through outages. Returns none only if the worker has to end. */
+  async #nextJobs(size: number, untilEmpty: boolean): Promise<Job[]> {
+    while (!this.#isStopping) {
+      try {
+        const jobs = await this.#poll(size, untilEmpty ? EMPTY_POLL_MS : POLL_MS);
+        if (this.#isStopping || this.#signal?.aborted) await this.#verdicts.tryEnd(jobs.map(claimOf), RELEASE);
+        else if (jobs.length > 0 || (untilEmpty && !(await this.describe({ signal: this.#signal })).backlog)) return jobs;
+      } catch (error) {
+        this.#signal?.throwIfAborted();
+        if (!isOutage(error) || !this.#cluster.link.hasConnected) throw error;
+        this.#cluster.warn(`waiting for ${this.#path}: ${error.message}`);
+      }
+    }
+    return [];
+  }
+
+  async #poll(size: number, longest: number): Promise<Job[]> {
+    // A request that may create the queue does not wait, because the queue could be dropped meanwhile.
+    const wait = this.#isSeen ? Math.ceil(Math.min(longest, POLL_MS)) : 0;
+    const query = { max: size, wait_ms: wait, create: !this.#isSeen };
+    const times = { timeout: this.#cluster.timeout + wait, extra: wait + POLL_MARGIN_MS };
+    const { text } = await this.#cluster.requestNow({ method: "POST", path: `${this.#path}/receive`, query, ...times, signal: this.#signal });
+    this.#isSeen = true;
+    const jobs: JobFields[] = JSON.parse(text).jobs;
+    if (!jobs.length) return [];
+    const { claims } = new Keeper(this.#verdicts, jobs.map((it) => it.receipt), jobs[0].lease_ms, this.#jobTimeout);
+    return jobs.map((fields, at) => new Job(fields, claims[at]));
+  }
+
+  async #changeLetters(action: string, letters: Iterable<Place> | AsyncIterable<Place>, options?: RequestOptions): Promise<number> {
+    const places: Place[] = [];
+    for await (const { partition, offset } of letters) places.push({ partition, offset });
+    let changed = 0;
+    for (const batch of batches(places)) changed += (await this.#change<{ changed: number }>("POST", `/dead/${action}`, { letters: batch }, options)).changed;
+    return changed;
+  }
+
+  #call(path: string, { timeout, signal, ...rest }: RequestOptions = {}): Call {
+    checkOptions(rest);
+    return { path: this.#path + path, answer: "slow", timeout, signal };
+  }
+
+  #change<T extends object>(method: string, path: string, body: object, options?: RequestOptions, mode?: string): Promise<T> {
+    return this.#json(named({ ...this.#call(path, options), method, query: { mode }, body: stringify(body) }));
+  }
+
+  async #json<T>(call: Call): Promise<T> {
+    const answer = await this.#cluster.json<T>(call);
+    this.#isSeen = true;
+    return answer;
+  }
+}
