@@ -1,4 +1,4 @@
-//! The tutorial's shop: it sells lamps, ships them with two workers, finds orders by city, and forgets a customer.
+//! The tutorial's shop: it sells lamps, ships them through a queue, finds orders by city, and forgets a customer.
 //!
 //! Run it while a node is up:
 //! `cargo run -p starling-client --example shop -- 127.0.0.1:7400 starling-data/tls`
@@ -7,10 +7,10 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::time::Duration;
 
 use starling_client::{
-    Action, ChangesEvent, Client, ClientConfig, Credentials, Keyspace, KeyspaceSettings, TlsFiles,
+    Action, Client, ClientConfig, Credentials, Job, Keyspace, KeyspaceSettings, TlsFiles,
+    UpdateError,
 };
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -19,33 +19,20 @@ const LAMPS: usize = 40;
 const CUSTOMERS: [(&str, &str); 4] =
     [("ada", "Oslo"), ("bob", "Oslo"), ("cy", "Rome"), ("di", "Lima")];
 
-/// Ends only with an error.
-async fn ship(products: &Keyspace, orders: &Keyspace) -> Outcome<()> {
-    let mut worker = orders.group("shop-shipping").join().await?;
-    loop {
-        match worker.next().await? {
-            ChangesEvent::Change(order) if order.version.action == Action::Put => {
-                // After a crash an event may come again. Under the same id, it still counts once.
-                products.update("lamp").add("shipped", 1).repeating(order.version.request).await?;
-            }
-            ChangesEvent::Gap { .. } => return Err("orders are missing".into()),
-            _ => {}
-        }
-    }
-}
-
-/// Sells all lamps, and waits until they are shipped.
-async fn sell(client: &Client, products: &Keyspace, orders: &Keyspace) -> Outcome<()> {
-    let mut placed = Vec::new();
+async fn sell(products: &Keyspace, orders: &Keyspace) -> Outcome<()> {
     for (number, (customer, city)) in (0..LAMPS).zip(CUSTOMERS.iter().cycle()) {
         products.update("lamp").add("stock", -1).min("stock", 0).await?;
         let order = orders.append(format!("{customer}/{number}")).expect(None);
-        placed.push(order.event(format!(r#"{{"product":"lamp","city":"{city}"}}"#)).await?);
+        order.event(format!(r#"{{"product":"lamp","city":"{city}"}}"#)).await?;
     }
-    for order in &placed {
-        if !client.group("shop-shipping").wait_for(order, Duration::from_mins(2)).await? {
-            return Err("shipping is behind".into());
-        }
+    Ok(())
+}
+
+async fn ship(products: Keyspace, job: Job) -> Result<(), UpdateError> {
+    let order = &job.change().version;
+    if order.action == Action::Put {
+        // After a crash a job may come again. Under the same id, it still counts once.
+        products.update("lamp").add("shipped", 1).repeating(order.request).await?;
     }
     Ok(())
 }
@@ -65,11 +52,10 @@ pub(crate) async fn run(client: &Client) -> Outcome<String> {
     let [products, orders] = names.map(|name| client.keyspace(name));
     orders.index("by-city").create("city").await?;
     products.update("lamp").add("stock", LAMPS).await?;
-    tokio::select! {
-        sold = sell(client, &products, &orders) => sold?,
-        failed = ship(&products, &orders) => failed?,
-        failed = ship(&products, &orders) => failed?,
-    }
+    sell(&products, &orders).await?;
+    let counters = products.clone();
+    let worker = orders.queue("shop-shipping").worker().concurrency(2).until_empty();
+    Box::pin(worker.run(move |job| ship(counters.clone(), job))).await?;
     let lamp = products.get("lamp").await?.ok_or("there is no lamp")?.payload;
     let in_oslo = || orders.index("by-city").query().equal_to("Oslo").collect();
     let before = in_oslo().await?.len();

@@ -1,4 +1,4 @@
-"""The tutorial's shop: it sells lamps, ships them with two workers, finds orders by city, and forgets a customer.
+"""The tutorial's shop: it sells lamps, ships them through a queue, finds orders by city, and forgets a customer.
 
 Run it while a node is up: python shop.py http://127.0.0.1:7400 [LAMPS]
 """
@@ -23,23 +23,30 @@ def sell(number: int, customer: str, city: str) -> None:
 
 def ship(order: starling.Change) -> None:
     if order.action == "put":
-        # After a crash an event may come again. Under the same id, it still counts once.
+        # After a crash a job may come again. Under the same id, it still counts once.
         products.update(order.json()["product"], add={"shipped": 1}, request_id=order.id)
+
+
+def work() -> None:
+    for job in shipping:
+        with job:  # done when the block ends; retried later if it raises
+            ship(job)
 
 
 orders.create_index("by-city", "city")
 products.update("lamp", add={"stock": lamps})
-workers = [orders.group("shop-shipping") for _ in range(2)]
+shipping = orders.queue("shop-shipping")
+shipping.create(lease_ms=3000)
 with ThreadPoolExecutor() as pool:
-    shipping = pool.map(lambda worker: worker.run(ship), workers)
+    workers = [pool.submit(work) for _ in range(2)]
     try:
         for number in range(lamps):
             sell(number, *CUSTOMERS[number % len(CUSTOMERS)])
-        orders.wait_for_group("shop-shipping", timeout=120)
+        shipping.run(ship, concurrency=4, until_empty=True)
     finally:
+        shipping.stop()
         for worker in workers:
-            worker.stop()
-        list(shipping)
+            worker.result()
 
 for product in products.scan():
     print(product.text)

@@ -1,4 +1,4 @@
-// The tutorial's shop: it sells lamps, ships them with two workers, finds orders by city, and forgets a customer.
+// The tutorial's shop: it sells lamps, ships them through a queue, finds orders by city, and forgets a customer.
 // Run it while a node is up: npx tsx shop.mts http://127.0.0.1:7400 [LAMPS]
 
 import { type Change, Client } from "starling-client";
@@ -17,8 +17,14 @@ async function sell(number: number, [customer, city]: string[]): Promise<void> {
 
 async function ship(order: Change): Promise<void> {
   if (order.action !== "put") return;
-  // After a crash an event may come again. Under the same id, it still counts once.
+  // After a crash a job may come again. Under the same id, it still counts once.
   await products.update(order.json<{ product: string }>().product, { add: { shipped: 1 }, requestId: order.id });
+}
+
+async function work(): Promise<void> {
+  for await (const job of shipping) {
+    await job.run(ship); // done when it returns; retried later if it throws
+  }
 }
 
 async function ordersIn(city: string): Promise<string[]> {
@@ -29,12 +35,13 @@ async function ordersIn(city: string): Promise<string[]> {
 
 await orders.createIndex("by-city", "city");
 await products.update("lamp", { add: { stock: lamps } });
-const workers = [orders.group("shop-shipping"), orders.group("shop-shipping")];
-const shipping = Promise.all(workers.map((worker) => worker.run(ship)));
+const shipping = orders.queue("shop-shipping");
+await shipping.create({ leaseMs: 3000 });
+const workers = Promise.all([work(), work()]);
 for (let number = 0; number < lamps; number++) await sell(number, CUSTOMERS[number % CUSTOMERS.length]);
-await orders.waitForGroup("shop-shipping", { timeout: 120_000 });
-for (const worker of workers) worker.stop();
-await shipping;
+await shipping.run(ship, { concurrency: 4, untilEmpty: true });
+shipping.stop();
+await workers;
 
 for await (const product of products.scan()) console.log(product.text);
 console.log(`${(await ordersIn("Oslo")).length} orders in Oslo`);
