@@ -50,6 +50,13 @@ impl Storage {
         Ok(Reply::Ready(LogAnswer::Page(LogPage { first, events, end, votes_from })))
     }
 
+    /// See [`LogRequest::Oldest`](crate::LogRequest::Oldest).
+    pub(super) fn read_oldest(&self, log: LogId) -> Result<Reply, Error> {
+        let LogSlice { first, events, .. } = self.view().log(log, 0, 1, 1)?;
+        let events = events.into_iter().map(|logged| (logged.change.event, logged.marks)).collect();
+        Ok(Reply::Ready(LogAnswer::Page(LogPage { first, events, end: None, votes_from: 0 })))
+    }
+
     /// See [`LogRequest::Fill`](crate::LogRequest::Fill).
     pub(super) fn fill_log(
         &mut self,

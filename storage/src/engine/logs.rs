@@ -252,6 +252,7 @@ impl Storage {
             LogRequest::Advance { log, .. } => Ok(Reply::At(log)),
             LogRequest::Floor(_) => unreachable!("it was served before"),
             LogRequest::Read { log, from, bytes_max } => self.read_log(log, from, bytes_max),
+            LogRequest::Oldest { log } => self.read_oldest(log),
             LogRequest::Fill { log, from, ref page } => self.fill_log(log, from, page),
             LogRequest::CatchUp { log, ref page, votes_from } => {
                 let page = self.followed(log, page, votes_from)?;

@@ -186,6 +186,11 @@ pub enum LogRequest {
         /// Bytes after which the page ends; at least one event.
         bytes_max: usize,
     },
+    /// The oldest event that consumers get. Answer: a `Page` with at most that event, and no end.
+    Oldest {
+        /// The log.
+        log: LogId,
+    },
     /// Continue the log here with a page that another replica has read. All its events must have
     /// been applied here. Answer: `At`.
     CatchUp {
@@ -274,6 +279,7 @@ impl LogRequest {
             | Self::Report { log }
             | Self::Advance { log, .. }
             | Self::Read { log, .. }
+            | Self::Oldest { log }
             | Self::Fill { log, .. }
             | Self::CatchUp { log, .. } => Some(*log),
         }

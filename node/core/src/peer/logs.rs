@@ -126,6 +126,11 @@ pub enum LogQuery {
         /// The keys that its conditions depend on, and the newest events that they were evaluated against.
         newest: List<(Blob, Option<WireStamp>)>,
     },
+    /// See `LogRequest::Oldest`. From data format 5 on.
+    Oldest {
+        /// The log.
+        log: WireLog,
+    },
 }
 
 /// What the receiver of a [`LogQuery`] knows about its own disk.
@@ -360,6 +365,7 @@ impl LogQuery {
             Self::Join { .. }
             | Self::Decide { .. }
             | Self::Read { .. }
+            | Self::Oldest { .. }
             | Self::Advance { .. }
             | Self::Hinted { .. }
             | Self::Floors => 0,
@@ -409,6 +415,7 @@ impl LogQuery {
             LogRequest::Read { log, from, .. } => {
                 Self::Read { log: log_to_wire(*log), from: *from }
             }
+            LogRequest::Oldest { log } => Self::Oldest { log: log_to_wire(*log) },
             LogRequest::Advance { log, number } => {
                 Self::Advance { log: log_to_wire(*log), number: *number }
             }
@@ -478,6 +485,7 @@ impl LogQuery {
                 LogRequest::Newest { log: log_of(log), keys }
             }
             Self::Read { log, from } => LogRequest::Read { log: log_of(log), from, bytes_max },
+            Self::Oldest { log } => LogRequest::Oldest { log: log_of(log) },
             Self::Advance { log, number } => LogRequest::Advance { log: log_of(log), number },
             Self::Hinted { up_to, keyspaces } => {
                 LogRequest::Floor(FloorRequest::Hinted { up_to: up_to.0, keyspaces: keyspaces.0 })

@@ -46,9 +46,7 @@ impl Groups {
             let homes = kernel.cluster.homes_of(keyspace, partition).iter().copied();
             let to = kernel.on_duty(homes).unwrap_or(kernel.node());
             let log = LogId { keyspace: id, partition: partitioning.ring_partition(partition) };
-            self.starts
-                .asks
-                .push_back(Ask::new(to, LogRequest::Read { log, from: 0, bytes_max: 1 }));
+            self.starts.asks.push_back(Ask::new(to, LogRequest::Oldest { log }));
             survey.open += 1;
         }
     }

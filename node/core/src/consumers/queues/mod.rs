@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use starling_clock::NodeId;
 use starling_storage::LogId;
-use starling_wire::{Response, Verdict};
+use starling_wire::{Action, Response, Verdict};
 
 use crate::base::error::Refusal;
 use crate::base::types::{ConnectionId, Instant, OWN_QUEUES};
@@ -175,8 +175,14 @@ impl Queues {
         kernel.counters.malformed += u64::from(delivered.is_err());
     }
 
-    /// Takes the database's answer to a request of [`Io::table`].
+    /// Takes the database's answer to a request of [`Io::table`]. A deleted record counts as absent.
     pub(crate) fn handle_stored(&mut self, kernel: &Kernel, number: u64, response: Response) {
+        let response = match response {
+            Response::Value { version } => {
+                Response::Value { version: version.filter(|it| it.action == Action::Put) }
+            }
+            other => other,
+        };
         match self.io.table.answered(number) {
             Asker::Errand(flight) => {
                 if let Some(errand) = self.errands.tell(flight) {
