@@ -159,9 +159,7 @@ fn requests() -> Vec<Request> {
     requests.extend(group_requests().into_iter().map(group));
     requests.extend(ring::requests().into_iter().map(Request::Ring));
     requests.extend([Request::Users, Request::Load, Request::Process]);
-    requests.extend(crate::facts::requests());
-    requests.extend(crate::options::requests());
-    requests.extend(crate::queues::requests());
+    requests.extend(requests_of_protocol_4());
     requests.extend(layout_requests());
     requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
@@ -176,6 +174,16 @@ fn requests() -> Vec<Request> {
     requests.extend(crate::fields::requests(self::version()));
     requests.push(crate::repetitions::request());
     requests
+}
+
+fn requests_of_protocol_4() -> Vec<Request> {
+    [&crate::facts::requests()[..], &crate::options::requests(), &crate::queues::requests()]
+        .concat()
+}
+
+fn responses_of_protocol_4() -> Vec<Response> {
+    [&crate::facts::responses()[..], &crate::options::responses(), &crate::queues::responses()]
+        .concat()
 }
 
 fn group_offset() -> GroupOffset {
@@ -403,9 +411,7 @@ fn responses() -> Vec<Response> {
     let (offset, revision) = (Some(NUMBERS[3]), None);
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses.extend(crate::erasing::responses(version().stamp));
-    responses.extend(crate::facts::responses());
-    responses.extend(crate::options::responses());
-    responses.extend(crate::queues::responses());
+    responses.extend(responses_of_protocol_4());
     responses.extend(crate::fields::responses(version()));
     [responses, crate::repetitions::responses(version().stamp)].concat()
 }

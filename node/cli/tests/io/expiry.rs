@@ -47,11 +47,11 @@ async fn log(keyspace: &Keyspace) -> Vec<(Change, EventInfo)> {
 /// The keys of the expiries in the log, sorted, once there are this many.
 async fn expiries(keyspace: &Keyspace, count: usize) -> Vec<String> {
     let mut keys = Vec::new();
-    until(async || {
+    Box::pin(until(async || {
         let found = log(keyspace).await.into_iter().filter(|(_, info)| info.is_expiry);
         keys = found.map(|(it, _)| String::from_utf8(it.key.to_vec()).unwrap()).collect();
         count <= keys.len()
-    })
+    }))
     .await;
     keys.sort();
     keys
