@@ -29,8 +29,8 @@ pub struct ConnectionId(pub u64);
 
 /// The connection of the requests that the node makes itself for consumer groups.
 pub(crate) const OWN: ConnectionId = ConnectionId(u64::MAX);
-/// The same for queues.
-pub(crate) const OWN_QUEUES: ConnectionId = ConnectionId(u64::MAX - 1);
+/// The same for queues. `u64::MAX - 1` is `reads::SHORT_GETS`.
+pub(crate) const OWN_QUEUES: ConnectionId = ConnectionId(u64::MAX - 2);
 
 /// The client that waits for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
