@@ -60,6 +60,8 @@ def unknown_words(words: list[str]) -> Iterator[str]:
     command: tuple[str, ...] = ()
     previous = ""
     for word in words:
+        if word == "--":  # the rest is the command line of another program
+            return
         known = help_of(*command)
         if word in known.subcommands():
             command += (word,)
