@@ -75,10 +75,8 @@ impl CutBuilder<'_> {
                     waiting.insert(event.stamp);
                 }
             }
-            let is_before = |it: &Event| it.key == event.key && it.stamp < event.stamp;
-            let is_same = marks.has(Marks::AGAIN)
-                && !conditional.iter().any(is_before)
-                && builder.follows_itself(event, &stamps)?;
+            let is_same =
+                marks.has(Marks::AGAIN) && builder.follows_itself(event, &stamps, &conditional)?;
             if (is_stale || is_same) && !mutation::is(Mutation::HideNothing) {
                 *marks = marks.with(Marks::HIDDEN);
             }
@@ -161,8 +159,13 @@ impl CutBuilder<'_> {
     }
 
     /// Whether the last visible event of the key before this one in the log, with this cut, is of
-    /// the same request.
-    fn follows_itself(&mut self, event: &Event, cut: &[Stamp]) -> Result<bool, Error> {
+    /// the same request. The cut has the pending events `cut`, and the new events `conditional`.
+    fn follows_itself(
+        &mut self,
+        event: &Event,
+        cut: &[Stamp],
+        conditional: &[Event],
+    ) -> Result<bool, Error> {
         let log = event.log();
         let (keyspace, key, stamp) = (event.keyspace, event.key.clone(), event.stamp);
         let mut after = PartitionCursor { keyspace, key, stamp };
@@ -180,6 +183,9 @@ impl CutBuilder<'_> {
                 // Merges may have dropped a version between the two.
                 let horizon = self.replica.horizon(log, &event.key)?;
                 let is_next = horizon.is_none_or(|horizon| horizon.gone < last.stamp);
+                let is_between =
+                    |it: &Event| it.key == event.key && (last.stamp..stamp).contains(&it.stamp);
+                let is_next = is_next && !conditional.iter().any(is_between);
                 return Ok(is_next && last.request == event.request);
             }
             match stamps.last() {

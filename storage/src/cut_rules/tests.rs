@@ -116,12 +116,14 @@ impl ReplicaView for Fake {
         Ok(Page { events, more })
     }
 
-    fn has_other_attempt(&self, _: LogId, _: Stamp) -> bool {
-        false
+    fn has_other_attempt(&self, _: LogId, stamp: Stamp) -> bool {
+        let event = self.newest(|it| it.stamp == stamp);
+        event.is_some_and(|event| 1 < self.attempts(&event).unwrap().len())
     }
 
-    fn attempts(&self, _: &Event) -> Result<Vec<Stamp>, Error> {
-        Ok(Vec::new())
+    fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
+        let is_attempt = |it: &&Event| it.request == event.request && it.key == event.key;
+        Ok(self.events.iter().filter(is_attempt).map(|it| it.stamp).collect())
     }
 
     fn key_hash(&self, _: LogId, key: &[u8]) -> u64 {
@@ -203,6 +205,21 @@ fn a_late_event_is_hidden_only_behind_a_logged_one_of_its_key() {
     let (cut, _) = replica.cut(&[stamp(10), stamp(20)], &[]);
     let hidden = Marks::LATE.with(Marks::HIDDEN);
     assert_eq!(cut.events, [(stamp(10), hidden), (stamp(20), Marks::LATE)]);
+}
+
+#[test]
+fn a_retry_is_hidden_unless_a_conditional_write_stands_between_its_attempts() {
+    let marks_of_retry = |conditional_ms| {
+        let attempts = [put("k", 20), Event { stamp: stamp(40), ..put("k", 20) }];
+        let mut replica = Fake::new(&[], &attempts);
+        let mut builder = CutBuilder::new(&mut replica, LOG);
+        let conditional = vec![put("k", conditional_ms)];
+        let cut = builder.make_cut(stamp(100), &[stamp(20), stamp(40)], conditional).unwrap();
+        cut.events.iter().find(|it| it.0 == stamp(40)).unwrap().1
+    };
+    assert_eq!(marks_of_retry(10), Marks::AGAIN.with(Marks::HIDDEN));
+    assert_eq!(marks_of_retry(30), Marks::AGAIN);
+    assert_eq!(marks_of_retry(50), Marks::AGAIN.with(Marks::HIDDEN));
 }
 
 #[test]
