@@ -201,10 +201,10 @@ impl Kafka {
                 self.seen.borrow_mut().numbered = Some(report.sent);
             }
             Ok(Report { status, said, .. }) => {
-                complain(format!(
-                    "the idempotent producer: {status}: {}",
-                    said.lines().last().unwrap_or_default()
-                ));
+                // After a fatal error, all further lines only say that there was one.
+                let cause = said.lines().find(|line| line.to_lowercase().contains("fatal"));
+                let cause = cause.or(said.lines().last()).unwrap_or_default();
+                complain(format!("the idempotent producer: {status}: {cause}"));
             }
             Err(why) => complain(format!("the idempotent producer: {why}")),
         }

@@ -169,6 +169,32 @@ async fn numbered_batches_are_written_once_even_if_repetitions_and_new_ones_wait
 }
 
 #[tokio::test]
+async fn a_batch_does_not_overtake_one_that_has_failed_for_a_passing_reason() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    let numbered = |at: i32| batch(Some(at), &[(None, &*at.to_string())]);
+    for (name, is_topic) in [("one", true), ("table", false)] {
+        assert_eq!(broker.produce(name, 0, &numbered(0)).await.0, 3);
+        if is_topic {
+            create(&mut broker, name, 1, &[]).await;
+        } else {
+            let settings = starling_client::KeyspaceSettings {
+                name: name.into(),
+                partitions: 1,
+                replication: 1,
+                ..Default::default()
+            };
+            rig.client().await.create_keyspace(settings).await.unwrap();
+        }
+        let mut codes = Vec::new();
+        for at in [1, 2, 0, 1, 2] {
+            codes.push(broker.produce(name, 0, &numbered(at)).await.0);
+        }
+        assert_eq!(codes, [7, 7, 0, 0, 0], "{name}");
+        assert_eq!(values(&read(&mut broker, name, 0, 0).await), [(0, "0"), (1, "1"), (2, "2")]);
+    }
+}
+
+#[tokio::test]
 async fn a_new_epoch_begins_at_zero_in_every_kind_of_keyspace() {
     let (_rig, mut broker) = Rig::start(&[]).await;
     create(&mut broker, "one", 1, &[]).await;

@@ -18,6 +18,7 @@ use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 use tokio::sync::{Mutex, oneshot};
 
 use super::decoded::Decoded;
+use super::setbacks::{Position, Setbacks};
 use super::write::{ProducerWait, Target};
 use super::{records, whole};
 use crate::io::repeats::Repeats;
@@ -30,15 +31,20 @@ const BATCH_BYTES: usize = 32;
 
 static TOO_LARGE: Repeats = Repeats::new();
 
-/// The offset of a batch's first record; negative if it is not known.
-type Answer = oneshot::Sender<Result<i64, Code>>;
+/// How a batch is answered.
+struct Answer {
+    /// Gets the offset of the batch's first record, which is negative if it is not known.
+    sender: oneshot::Sender<Result<i64, Code>>,
+    position: Option<Position>,
+}
 
 /// One connection's queues of batches, by partition.
 #[derive(Default)]
 pub(in crate::listeners::kafka) struct Lanes {
-    lanes: RefCell<BTreeMap<(KeyspaceId, u32), Weak<Lane>>>,
+    by_partition: RefCell<BTreeMap<(KeyspaceId, u32), Weak<Lane>>>,
     /// How many there may be before those that have ended are forgotten.
     most: Cell<usize>,
+    pub(super) setbacks: Setbacks,
 }
 
 #[derive(Default)]
@@ -54,9 +60,10 @@ impl Lanes {
         &self,
         target: Target<'a>,
         records: Bytes,
+        position: Option<Position>,
         producer_wait: ProducerWait,
     ) -> impl Future<Output = Result<i64, Code>> + use<'a> {
-        let mut lanes = self.lanes.borrow_mut();
+        let mut lanes = self.by_partition.borrow_mut();
         if self.most.get() <= lanes.len() {
             lanes.retain(|_, lane| 0 < lane.strong_count());
             self.most.set(LANES_MIN.max(2 * lanes.len()));
@@ -64,7 +71,8 @@ impl Lanes {
         let known = lanes.entry((target.keyspace.id, target.partition)).or_default();
         let lane = known.upgrade().unwrap_or_default();
         *known = Rc::downgrade(&lane);
-        let (answer, mut answered) = oneshot::channel();
+        let (sender, mut answered) = oneshot::channel();
+        let answer = Answer { sender, position };
         lane.waiting.borrow_mut().push_back((records, producer_wait, answer));
         async move {
             loop {
@@ -85,6 +93,9 @@ impl Lane {
         let Some((bytes, producer_wait, answer)) = self.waiting.borrow_mut().pop_front() else {
             return;
         };
+        if answer.position.is_some_and(|it| target.kafka.lanes.setbacks.holds_back(it)) {
+            return tell(target, answer, Err(Code::RequestTimedOut));
+        }
         let first = if target.is_topic() {
             whole::decode(target, bytes).await
         } else {
@@ -157,6 +168,9 @@ fn tell(target: &Target<'_>, answer: Answer, result: Result<i64, Code>) {
             target.records_max()
         );
     }
+    if let (Some(position), Err(code)) = (answer.position, result) {
+        target.kafka.lanes.setbacks.note(position, code);
+    }
     // The connection may have ended.
-    let _ = answer.send(result);
+    let _ = answer.sender.send(result);
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! lane      the batches of a connection for one partition, in turn
+//! setbacks  holds back those that were sent behind a failed one
 //! decoded   a batch as the core takes it
 //! whole     that of a topic: as it came
 //! records   that of another keyspace: record by record
@@ -17,6 +18,7 @@
 mod decoded;
 mod lane;
 mod records;
+mod setbacks;
 mod singly;
 mod whole;
 mod write;
@@ -34,6 +36,7 @@ use super::messages::{
 use super::{Kafka, code_of};
 use crate::access::Right;
 pub(super) use lane::Lanes;
+use setbacks::Position;
 use starling_storage::batch::Record;
 use starling_wire::{TTL_HEADER, Ttl};
 use write::{ProducerWait, Target};
@@ -68,7 +71,7 @@ pub(super) fn produce(
     for topic in request.topics {
         let keyspace = writable(kafka, &topic.name);
         // What is refused takes no memory: there may be many times more of it than partitions.
-        let mut write = |ProducePartition { partition, records }| {
+        let mut write = |ProducePartition { partition, records }, position| {
             let keyspace = keyspace.clone()?;
             let partition = u32::try_from(partition).ok();
             let partition = partition.filter(|number| *number < keyspace.partitions());
@@ -81,10 +84,20 @@ pub(super) fn produce(
             Ok(Box::pin(kafka.lanes.enter(
                 Target { kafka, keyspace, partition },
                 records,
+                position,
                 producer_wait,
             )))
         };
-        let write = |request: ProducePartition| (request.partition, write(request));
+        let write = |request: ProducePartition| {
+            let partition = request.partition;
+            let batch = request.records.as_ref();
+            let position = batch.and_then(|batch| Position::of(&topic.name, partition, batch));
+            let write = write(request, position);
+            if let (Some(position), Err(code)) = (position, &write) {
+                kafka.lanes.setbacks.note(position, *code);
+            }
+            (partition, write)
+        };
         let writes = topic.partitions.into_iter().map(write).collect::<Vec<_>>();
         topics.push((topic.name, writes));
     }
