@@ -18,7 +18,7 @@ use crate::keyspace::Keyspace;
 
 /// A page ends with the letter that brings its keys and values to this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// Passing this many events of a log costs about as much as subscribing anew.
+/// Passing this many events of a log costs about as much as a new subscription.
 const SKIPPED_MAX: u64 = 256;
 
 /// A page of dead letters.

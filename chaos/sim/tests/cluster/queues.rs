@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use starling_sim::Script;
 use starling_wire::codec::List;
 use starling_wire::{
-    ErrorCode, KeyspaceSettings, LeasedJob, Level, QueueRequest, QueueResponse, QueueSetting,
-    Request, Response, Verdict,
+    ErrorCode, KeyspaceSettings, KeyspaceStep, LeasedJob, Level, QueueRequest, QueueResponse,
+    QueueSetting, Request, Response, Verdict,
 };
 
 use crate::support::{code, settings, write, written};
@@ -162,4 +162,43 @@ fn a_queue_that_is_dropped_and_created_again_begins_anew() {
     assert_eq!(code(stale), ErrorCode::OutOfBounds);
     let new = only_job(&mut world, 2);
     assert_eq!((new.event.offset, new.receipt.attempt), (old.event.offset, 1));
+}
+
+#[test]
+fn a_queue_keeps_its_state_while_its_keyspace_is_dropped_and_loses_it_with_a_purge() {
+    // More dead letters than a cleanup deletes at a time.
+    const LETTERS: usize = 150;
+    let mut world = with_orders(777);
+    create(&mut world, &[]);
+    (0..LETTERS).for_each(|key| order(&mut world, &key.to_be_bytes()));
+    let mut dead = 0;
+    while dead < LETTERS {
+        let taken = jobs(world.ask(2, of_queue(receive(900))));
+        assert!(!taken.is_empty());
+        dead += taken.len();
+        let give_up = |job: &LeasedJob| (job.receipt, Verdict::GiveUp { error: "no".into() });
+        ask(&mut world, 3, QueueRequest::Settle(taken.iter().map(give_up).collect()));
+    }
+    let stored_keys = |world: &mut Script| {
+        world.run_ms(KNOWN_MS);
+        let request = Request::Range {
+            keyspace: "_groups".into(),
+            prefix: Vec::new().into(),
+            from: Vec::new().into(),
+            before: None,
+            descending: false,
+            limit: 1000,
+            deletes: false,
+            level: Some(Level::Quorum),
+        };
+        match world.ask(2, request) {
+            Response::Page { rows, cursor: None } => rows.len(),
+            other => panic!("{other:?} to a scan"),
+        }
+    };
+    let id = world.core(1).keyspaces().get("orders").unwrap().id.0;
+    world.ask(1, Request::KeyspaceDrop { name: "orders".into(), id: Some(id) });
+    assert_eq!(stored_keys(&mut world), 1 + 8 + LETTERS);
+    world.ask(1, Request::KeyspaceStep { name: "orders".into(), id, step: KeyspaceStep::Purge });
+    assert_eq!(stored_keys(&mut world), 0);
 }

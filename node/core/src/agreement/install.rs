@@ -207,6 +207,8 @@ impl Agreement {
         }
         let is_gone = |id: KeyspaceId| kernel.keyspaces.get_live(id).is_none();
         self.dropped.extend(before.iter().filter(|it| is_gone(it.id)).cloned());
+        let is_purged = |id: &KeyspaceId| kernel.keyspaces.get_id(*id).is_none();
+        self.purged.extend(before.stored().map(|it| it.id).filter(is_purged));
         if is_joined {
             outbid(kernel, *stamp);
         }

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
+use starling_storage::KeyspaceId;
 use starling_wire::codec::Blob;
 use starling_wire::{Header, RingResponse};
 
@@ -70,6 +71,7 @@ pub(crate) struct Agreement {
     expire_at: Option<Instant>,
     is_proposing: bool,
     dropped: VecDeque<Arc<Keyspace>>,
+    purged: VecDeque<KeyspaceId>,
     /// The flight that retries to store the keyspaces.
     keeping: Option<u64>,
     /// The latest decided value of a later epoch, which is being stored.
@@ -103,6 +105,7 @@ impl Agreement {
             expire_at: None,
             is_proposing: false,
             dropped: VecDeque::new(),
+            purged: VecDeque::new(),
             keeping: None,
         };
         if Stamp::ZERO < kernel.keyspaces_stamp {
@@ -219,6 +222,15 @@ impl Agreement {
     /// A keyspace that was dropped.
     pub(crate) fn poll_dropped(&mut self) -> Option<Arc<Keyspace>> {
         self.dropped.pop_front()
+    }
+
+    pub(crate) fn has_purged(&self) -> bool {
+        !self.purged.is_empty()
+    }
+
+    /// A keyspace that is gone for good.
+    pub(crate) fn poll_purged(&mut self) -> Option<KeyspaceId> {
+        self.purged.pop_front()
     }
 
     /// Drives the flights that are ready.

@@ -195,7 +195,7 @@ owners! {
     }
     queues: Queues = Queues::new(seed, ids) => {
         tables: [receives, errands, reads],
-        pending: core.queues.has_work(),
+        pending: core.queues.has_work() || core.agreement.has_purged(),
         turn: core.drive_queues(),
         timer: core.queues.poll_timeout(),
         timeout: core.queues.handle_timeout(core.kernel.now.mono),

@@ -125,6 +125,9 @@ impl Core {
 
     /// Drives the queues, and carries out their requests for stored state.
     pub(super) fn drive_queues(&mut self) {
+        while let Some(keyspace) = self.agreement.poll_purged() {
+            self.queues.handle_purged(&self.kernel, keyspace);
+        }
         self.queues.drive(&mut self.kernel);
         while let Some((client, header, request)) = self.queues.io.table.poll_request() {
             self.handle_request(client, header, request);

@@ -19,7 +19,7 @@ use starling_wire::{
 
 use super::calls::Calls;
 use super::records::{self, QueueRecord};
-use super::{Asker as TableAsker, Link, server_of};
+use super::{Asker as TableAsker, Link, cleanup, server_of};
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
 use crate::consumers::state_table::{self, StateTable};
@@ -30,8 +30,6 @@ use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
-/// The keys that a dropped queue has left are deleted in pages of this many.
-const PURGE_ROWS: u32 = 128;
 /// Queues are listed in pages of this many.
 const LIST_ROWS: u32 = 1000;
 
@@ -54,11 +52,6 @@ enum Stage {
     },
     /// The nodes that serve the partitions.
     Calling,
-    /// The client has its answer. The keys with these prefixes are deleted, `open` of them right now.
-    Purging {
-        prefixes: Vec<String>,
-        open: usize,
-    },
     Done,
 }
 
@@ -240,7 +233,6 @@ impl Errand {
                     self.remove_letters(found);
                 }
             }
-            (Stage::Purging { .. }, response) => self.purge(means, Some(response)),
             _ => {
                 return Err(Refusal::Malformed("the stored state gave an unexpected answer").into());
             }
@@ -353,36 +345,10 @@ impl Errand {
             self.answer(means, QueueResponse::Settings(record.settings.to_list().into()));
         } else if let Some(QueueRecord { id, .. }) = before {
             self.answer(means, QueueResponse::Changed(1));
-            let prefixes =
-                [records::dead_prefix, records::jobs_prefix].map(|of| of(keyspace.id.0, id));
-            self.stage = Stage::Purging { prefixes: prefixes.into(), open: 0 };
-            self.purge(means, None);
+            cleanup::begin(means.table, records::dead_prefix(keyspace.id.0, id));
+            cleanup::begin(means.table, records::jobs_prefix(keyspace.id.0, id));
         }
         Ok(())
-    }
-
-    /// Deletes what a dropped queue has left, page by page. Nothing refers to it any more, so a
-    /// failure only wastes space.
-    fn purge(&mut self, means: &mut Means<'_, '_>, response: Option<Response>) {
-        let Stage::Purging { prefixes, open } = &mut self.stage else { return };
-        match response {
-            Some(Response::Page { rows, cursor }) => {
-                if cursor.is_none() || rows.is_empty() {
-                    prefixes.pop();
-                }
-                *open = rows.len();
-                for row in rows.0 {
-                    means.ask(state_table::write(row.key.0, None, Bytes::new(), None));
-                }
-            }
-            Some(_) => *open -= 1,
-            None => {}
-        }
-        match prefixes.last() {
-            _ if 0 < *open => {}
-            Some(prefix) => means.ask(state_table::range(prefix, None, PURGE_ROWS)),
-            None => self.stage = Stage::Done,
-        }
     }
 
     fn describe(&mut self, keyspace: &Keyspace) {

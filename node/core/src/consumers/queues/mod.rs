@@ -6,6 +6,7 @@
 //! `docs/internals/queues.md` explains why that is right while several nodes serve one partition.
 
 mod calls;
+mod cleanup;
 mod errand;
 mod partition;
 mod receive;
@@ -16,14 +17,14 @@ mod server;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use starling_clock::NodeId;
-use starling_storage::LogId;
+use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{Action, Response, Verdict};
 
 use crate::base::error::Refusal;
 use crate::base::types::{ConnectionId, Instant, OWN_QUEUES};
 use crate::clock::instant::earlier;
 use crate::consumers::state_table::StateTable;
-use crate::keyspaces::Keyspace;
+use crate::keyspaces::{GROUPS, Keyspace};
 use crate::peer::{PeerMessage, QueueAnswer, QueueAsk, QueueName};
 use crate::runtime::asker::{self, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose, flight_of};
@@ -48,6 +49,7 @@ pub(crate) enum Asker {
     /// The errand with this flight.
     Errand(u64),
     Server(ServerId, server::Purpose),
+    Cleanup(cleanup::Purpose),
 }
 
 /// Carries questions to the nodes that serve partitions, of which this node may be one.
@@ -195,6 +197,20 @@ impl Queues {
                     self.due.insert(id.name);
                 }
             }
+            Asker::Cleanup(purpose) => {
+                cleanup::handle_answer(&mut self.io.table, purpose, response);
+            }
+        }
+    }
+
+    /// A keyspace is gone for good. One of the members deletes its queues.
+    pub(crate) fn handle_purged(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
+        let may_have_queues =
+            kernel.features().has_queues() && kernel.keyspaces.get(GROUPS).is_some();
+        if may_have_queues && kernel.on_duty(kernel.cluster.storing()) == Some(kernel.node()) {
+            for prefix in records::prefixes_of(keyspace.0) {
+                cleanup::begin(&mut self.io.table, prefix);
+            }
         }
     }
 
@@ -243,7 +259,8 @@ impl Queues {
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        !self.due.is_empty() || !self.link.own.is_empty() || !self.io.answers.is_empty()
+        let has_messages = !self.link.own.is_empty() || !self.io.answers.is_empty();
+        has_messages || !self.due.is_empty() || self.io.table.has_requests()
     }
 
     /// Drives the flights that are ready, and the servers that have news.

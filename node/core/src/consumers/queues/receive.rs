@@ -130,7 +130,7 @@ impl Receive {
         Next::Done
     }
 
-    /// Finds the nodes on duty, and begins anew if they have changed.
+    /// Finds the nodes on duty, and starts over if they have changed.
     fn place(&mut self, asker: &mut Asker<'_>, link: &mut Link) -> Result<(), Refusal> {
         let kernel = &*asker.kernel;
         super::check_entry(kernel)?;

@@ -10,7 +10,7 @@
 //! encoding of messages, after a byte with the version of their layout. No value names the keyspace,
 //! so a restore changes only the keys.
 //!
-//! Invariant: every write is conditional, except the deletes of what a dropped queue has left.
+//! Invariant: every write is conditional, except the deletes of a cleanup.
 
 use bytes::Bytes;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
@@ -65,6 +65,11 @@ pub(super) fn decode<T: for<'de> BorrowDecode<'de, ()>>(value: &[u8]) -> Option<
 /// What the keys of the queues of a keyspace begin with, or those of all keyspaces.
 pub(super) fn queues_prefix(keyspace: Option<u64>) -> String {
     keyspace.map_or_else(|| QUEUE.to_owned(), |id| format!("{QUEUE}{id:016x}/"))
+}
+
+/// What all keys of a keyspace's queues begin with.
+pub(super) fn prefixes_of(keyspace: u64) -> [String; 3] {
+    [QUEUE, JOBS, DEAD].map(|kind| format!("{kind}{keyspace:016x}/"))
 }
 
 pub(super) fn queue_key(queue: &QueueName) -> Bytes {

@@ -1,0 +1,61 @@
+//! Deletes the stored state that a dropped queue or a purged keyspace has left, page by page.
+//!
+//! Nothing refers to that state any more, so a failure only wastes space, and is not retried.
+
+use bytes::Bytes;
+use starling_wire::Response;
+
+use super::Asker;
+use crate::consumers::state_table::{self, StateTable};
+
+/// The most keys with one prefix that are deleted at a time.
+const PAGE_ROWS: u32 = 128;
+
+/// What a request of a cleanup is for.
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    /// Reading a page of the keys with this prefix.
+    List(String),
+    /// Deleting a key, or the last key of a page that another page follows.
+    Delete,
+    DeleteLast {
+        prefix: String,
+        after: Bytes,
+    },
+}
+
+/// Begins to delete all keys with a prefix.
+pub(super) fn begin(table: &mut StateTable<Asker>, prefix: String) {
+    list(table, prefix, None);
+}
+
+fn list(table: &mut StateTable<Asker>, prefix: String, after: Option<&[u8]>) {
+    let request = state_table::range(&prefix, after, PAGE_ROWS);
+    table.ask(Asker::Cleanup(Purpose::List(prefix)), request);
+}
+
+/// Takes the database's answer to a request of a cleanup.
+pub(super) fn handle_answer(table: &mut StateTable<Asker>, purpose: Purpose, answer: Response) {
+    match (purpose, answer) {
+        (Purpose::List(prefix), Response::Page { mut rows, cursor }) => {
+            let mut delete = |purpose, key| {
+                let request = state_table::write(key, None, Bytes::new(), None);
+                table.ask(Asker::Cleanup(purpose), request);
+            };
+            let last = rows.0.pop();
+            for row in rows.0 {
+                delete(Purpose::Delete, row.key.0);
+            }
+            match (last, cursor.and_then(|cursor| cursor.after)) {
+                (Some(row), Some(after)) => {
+                    delete(Purpose::DeleteLast { prefix, after: after.0 }, row.key.0);
+                }
+                (Some(row), None) => delete(Purpose::Delete, row.key.0),
+                (None, Some(after)) => list(table, prefix, Some(&after)),
+                (None, None) => {}
+            }
+        }
+        (Purpose::DeleteLast { prefix, after }, _) => list(table, prefix, Some(&after)),
+        (Purpose::List(_) | Purpose::Delete, _) => {}
+    }
+}
