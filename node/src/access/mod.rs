@@ -15,6 +15,7 @@
 
 pub(crate) mod exposure;
 mod freshness;
+mod need;
 mod password;
 pub(crate) mod requirement;
 mod token;
@@ -27,15 +28,13 @@ use ring::hmac;
 use starling_clock::NodeId;
 use starling_core::Instant;
 use starling_core::keyspaces::is_internal;
-use starling_wire::{
-    BackupRequest, ErasuresRequest, ErrorCode, GroupRequest, IndexRequest, QueueRequest, Request,
-    RingEdit, RingRequest, UsersStatus, WireError,
-};
+use starling_wire::{ErrorCode, GroupRequest, Request, RingRequest, UsersStatus, WireError};
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
 pub(crate) use freshness::Freshness;
 pub use freshness::users_trouble;
+pub(crate) use need::Need;
 pub use password::{Password, Scram, ScramKeys};
 pub(crate) use requirement::Requirement;
 pub use token::TokenDigest;
@@ -58,117 +57,6 @@ pub(crate) enum Principal {
     Named(String),
     /// Nobody has asked who it is.
     Anonymous,
-}
-
-/// What a request needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need<'a> {
-    Nothing,
-    /// This right in this keyspace.
-    In(Right, &'a str),
-    /// This right in all keyspaces.
-    Everywhere(Right),
-    /// This right in at least one keyspace.
-    Anywhere(Right),
-    /// This right in this consumer group.
-    InGroup(Right, &'a str),
-    /// The right to read the keyspace, and this right in the consumer group with the queue's name.
-    /// An admin of the keyspace needs neither.
-    InQueue {
-        right: Right,
-        keyspace: &'a str,
-        queue: &'a str,
-    },
-    /// The right to read at least one keyspace or group. The list has the groups that the client may use.
-    GroupList,
-}
-
-impl<'a> Need<'a> {
-    /// What this request needs. Updates, and those of groups about offsets, need more: see [`Access::check`].
-    pub(crate) fn of(request: &'a Request) -> Self {
-        match request {
-            Request::Write { keyspace, .. }
-            | Request::Append { keyspace, .. }
-            | Request::AppendWithAliases { keyspace, .. }
-            | Request::Update { keyspace, .. } => Self::In(Right::Write, keyspace),
-            Request::Get { keyspace, .. }
-            | Request::History { keyspace, .. }
-            | Request::Range { keyspace, .. }
-            | Request::Scan { keyspace, .. }
-            | Request::KeyspaceFacts { keyspace }
-            | Request::Index { keyspace, request: IndexRequest::List | IndexRequest::Query(_) }
-            | Request::Backup {
-                keyspace,
-                request: BackupRequest::Versions { .. } | BackupRequest::Describe,
-                ..
-            } => Self::In(Right::Read, keyspace),
-            Request::KeyspaceCreate { settings }
-            | Request::KeyspaceCreateWith { settings, .. }
-            | Request::KeyspaceCreateExpiring { settings, .. }
-            | Request::KeyspaceDefine { settings, .. } => Self::In(Right::Admin, &settings.name),
-            Request::KeyspaceAlter { name, .. }
-            | Request::KeyspaceDrop { name, .. }
-            | Request::KeyspaceStep { name, .. }
-            | Request::Backup { keyspace: name, .. }
-            | Request::Index { keyspace: name, .. }
-            | Request::Erase { keyspace: name, .. }
-            | Request::Import { keyspace: name, .. } => Self::In(Right::Admin, name),
-            Request::Group { request: GroupRequest::List, .. } => Self::GroupList,
-            Request::Group { group, request: GroupRequest::Delete } => {
-                Self::InGroup(Right::Admin, group)
-            }
-            Request::Group { group, .. } => Self::InGroup(Right::Read, group),
-            Request::Queue { keyspace, queue, request } => Self::of_queue(keyspace, queue, request),
-            Request::Ring(RingRequest::Change {
-                edit: RingEdit::Replication { keyspace, .. },
-                force: false,
-                ..
-            }) => Self::In(Right::Admin, keyspace),
-            Request::Ring(
-                RingRequest::Change { .. }
-                | RingRequest::Throttle { .. }
-                | RingRequest::Recover { .. },
-            )
-            | Request::Erasures(ErasuresRequest::Hurry)
-            | Request::RequireLogins(_)
-            | Request::BackupTaken { .. } => Self::Everywhere(Right::Admin),
-            Request::Erasures(ErasuresRequest::List(_)) => Self::Anywhere(Right::Read),
-            Request::Topology { .. }
-            | Request::Ring(
-                RingRequest::Status | RingRequest::Placement | RingRequest::Join { .. },
-            )
-            | Request::Erasures(ErasuresRequest::Status)
-            | Request::Load
-            | Request::Users
-            | Request::Status
-            | Request::Release
-            | Request::Usage
-            | Request::Process
-            | Request::Health
-            | Request::KeyspaceStates
-            | Request::KeyspaceLayouts
-            | Request::KeyspaceDefinitions
-            | Request::KeyspaceList => Self::Nothing,
-        }
-    }
-
-    fn of_queue(keyspace: &'a str, queue: &'a str, request: &QueueRequest) -> Self {
-        let right = match request {
-            QueueRequest::List if keyspace.is_empty() => return Self::Anywhere(Right::Read),
-            QueueRequest::List => return Self::In(Right::Read, keyspace),
-            // A worker's first use creates its queue.
-            QueueRequest::Create(_)
-            | QueueRequest::Describe
-            | QueueRequest::Receive { .. }
-            | QueueRequest::Settle(_)
-            | QueueRequest::DeadLetters { .. } => Right::Read,
-            QueueRequest::Alter(_)
-            | QueueRequest::Drop
-            | QueueRequest::RetryDead(_)
-            | QueueRequest::DropDead(_) => Right::Admin,
-        };
-        Self::InQueue { right, keyspace, queue }
-    }
 }
 
 /// Whether a client has the kind of certificate that a request about the ring needs.
@@ -512,7 +400,7 @@ impl Access {
 #[cfg(test)]
 mod tests {
     use starling_core::keyspaces::Logins;
-    use starling_wire::KeyspaceSettings;
+    use starling_wire::{KeyspaceSettings, QueueRequest, RingEdit};
 
     use super::*;
     use crate::config::Names;
