@@ -20,8 +20,8 @@ use crate::processes::PATIENCE;
 const HISTORIES_AT_ONCE: usize = 8;
 
 impl Space {
-    /// Compares its logs, values, histories and commits with the model. If it has a key index, these
-    /// consumers read it too.
+    /// Compares its logs, values, histories, commits and jobs with the model. If it has a key index,
+    /// these consumers read it too.
     pub(super) async fn check(&mut self, access: &Access, consumers: &[Consumer]) -> Outcome {
         let checked = async {
             // First, while the index may still be behind.
@@ -37,6 +37,7 @@ impl Space {
                 self.check_values(access, &changes, &consumed).await?;
                 self.check_histories(access).await?;
             }
+            self.check_queue(access, &changes).await?;
             self.check_commits(access).await
         };
         checked.await.map_err(|problem| problem.at(&self.title()))

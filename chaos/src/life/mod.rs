@@ -12,6 +12,7 @@
 //! | `check.rs`, `judge/` | what is read after a step; whether it is what was promised |
 //! | `cluster.rs`, `files.rs` | the processes; the size of their files, and damage to them |
 //! | `stock.rs`, `erasing.rs` | updates, and queries of an index; erasures |
+//! | `jobs.rs` | the workers of each keyspace's queue |
 //! | `wait.rs` | waits for conditions |
 //!
 //! Invariants:
@@ -28,6 +29,7 @@ mod consumers;
 mod erasing;
 mod failure;
 mod files;
+mod jobs;
 mod judge;
 mod kinds;
 mod model;

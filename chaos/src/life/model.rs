@@ -9,6 +9,7 @@ use starling_client::KeyspaceDefinition;
 
 use super::Kind;
 use super::erasing::Erasure;
+use super::judge::Jobs;
 use super::retention::Retention;
 
 /// What a node may store for an event beside its key and its value, in bytes.
@@ -62,6 +63,8 @@ pub(super) struct Space {
     pub(super) erased_offsets: BTreeSet<(u32, u64)>,
     /// The offsets that its group has committed, by partition.
     pub(super) commits: BTreeMap<u32, u64>,
+    /// What its queue has handed out.
+    pub(super) jobs: Jobs,
     /// The number of keys that its writes are drawn from.
     pub(super) keys: u32,
     /// Draws its writes, so that they do not depend on the timing of other keyspaces.
@@ -108,6 +111,7 @@ impl Space {
             unannounced: Vec::new(),
             erased_offsets: BTreeSet::new(),
             commits: BTreeMap::new(),
+            jobs: Jobs::default(),
             keys: KEYS,
             random: ChaCha8Rng::seed_from_u64(seed),
         }

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rskafka::client::partition::OffsetAt;
-use starling_client::{Action, ChangesEvent, Keyspace, Start, Version};
+use starling_client::{Action, Change, ChangesEvent, Keyspace, Queue, Start, Version};
 
 use super::failure::Outcome;
-use super::judge::{Entry, Event};
+use super::judge::{Entry, Event, Letters};
 use super::write::SERIAL;
 use crate::real::kafka;
 
 /// Limits of one answer to a consumer of Kafka's protocol.
 const ANSWER_BYTES: std::ops::Range<i32> = 1..1 << 20;
 const ANSWER_MS: i32 = 200;
+const LETTERS_PER_PAGE: u32 = 100;
 
 /// All logs of a keyspace with their hidden events, by partition.
 pub(super) async fn logs(keyspace: &Keyspace) -> Outcome<BTreeMap<u32, Vec<Entry>>> {
@@ -22,18 +23,40 @@ pub(super) async fn logs(keyspace: &Keyspace) -> Outcome<BTreeMap<u32, Vec<Entry
     let mut logs = BTreeMap::<_, Vec<_>>::new();
     while let Some(next) = stream.next().await? {
         match next {
-            ChangesEvent::Change(change) => logs.entry(change.partition).or_default().push(Entry {
-                offset: change.offset,
-                is_hidden: change.hidden,
-                is_again: change.again,
-                event: of_version(change.key, &change.version),
-            }),
+            ChangesEvent::Change(change) => {
+                logs.entry(change.partition).or_default().push(entry(change));
+            }
             // It says that the log begins here by now, so everything before must be free to go.
             ChangesEvent::Gap { partition, .. } => _ = logs.remove(&partition),
             _ => {}
         }
     }
     Ok(logs)
+}
+
+pub(super) fn entry(change: Change) -> Entry {
+    Entry {
+        offset: change.offset,
+        is_hidden: change.hidden,
+        is_again: change.again,
+        event: of_version(change.key, &change.version),
+    }
+}
+
+pub(super) async fn dead_letters(queue: &Queue) -> Outcome<Letters> {
+    let mut letters = Letters::new();
+    let mut after = None;
+    loop {
+        let page = queue.dead_letters(after, LETTERS_PER_PAGE).await?;
+        for letter in page.letters {
+            let event = letter.version.map(|version| of_version(letter.key, &version));
+            letters.insert((letter.partition, letter.offset), event);
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(letters);
+        }
+    }
 }
 
 /// The keys in the logs of a keyspace, generated ones too, by partition and offset.

@@ -40,8 +40,8 @@ impl Retention {
     }
 }
 
-/// Reorders records that are in the order of their writes. A put that retention removed before anybody read its offset goes before the
-/// next one of its partition.
+/// Reorders records that are in the order of their writes. A put that retention removed before
+/// anybody read its offset goes before the next one of its partition.
 fn in_log_order(records: Vec<&mut Record>) -> Vec<&mut Record> {
     let (mut next, mut placed) = (BTreeMap::new(), Vec::new());
     for record in records.into_iter().rev() {

@@ -1,6 +1,7 @@
 //! Compares what was read with the model. It does no I/O, and knows nothing of the nodes.
 
 mod envelopes;
+mod jobs;
 mod keys;
 mod logs;
 mod sinks;
@@ -15,6 +16,7 @@ use super::failure::{Outcome, Problem, ensure};
 use super::model::{Record, Space};
 
 pub(super) use envelopes::{Envelope, Envelopes, Operation, changelog, entries_of};
+pub(super) use jobs::{Fate, Jobs, Letters, dead_letters, finished, hand_out};
 pub(super) use keys::{history, values};
 pub(super) use logs::{Reader, awaited, learn, log};
 pub(super) use sinks::{never_older, sink};

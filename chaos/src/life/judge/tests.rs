@@ -321,3 +321,42 @@ fn an_erasure_leaves_marked_deletes_at_the_offsets_of_its_key_alone() {
         assert!(!accepts(&mut space, wrong, 0));
     }
 }
+
+/// Hands out these offsets in turn, and acknowledges each one except `unfinished`.
+fn takes(space: &mut Space, offsets: &[usize], unfinished: Option<u64>) -> bool {
+    entries(offsets.iter().copied()).iter().all(|job| {
+        let is_right = hand_out(space, 0, job.event.key.as_ref().unwrap(), job).is_ok();
+        if Some(job.offset) != unfinished {
+            space.jobs.fates.insert((0, job.offset), Fate::Done);
+        }
+        is_right
+    })
+}
+
+#[test]
+fn a_job_comes_in_the_order_of_its_key_and_until_it_is_acknowledged() {
+    let accepts = |offsets, unfinished| takes(&mut space(Kind::Ledger), offsets, unfinished);
+    assert!(accepts(&[1, 0, 2, 3], None) && accepts(&[0, 1, 3, 0], Some(0)));
+    assert!(!accepts(&[0, 0], None) && !accepts(&[2, 0], None) && !accepts(&[0, 2], Some(0)));
+}
+
+#[test]
+fn a_job_is_skipped_only_if_retention_could_take_it_and_it_is_counted() {
+    let mut space = space(Kind::Orders);
+    assert!(takes(&mut space, &[1, 2, 3, 4, 5, 6, 7, 8, 9], None));
+    assert!(finished(&space, 0, &[], 1).is_err());
+    space.apply_retention(10_000, CHANGE_LOG);
+    assert!(finished(&space, 0, &[], 1).is_ok() && finished(&space, 0, &[], 0).is_err());
+}
+
+#[test]
+fn the_dead_letters_are_the_jobs_that_were_given_up() {
+    let accepts = |fate, is_listed: bool| {
+        let mut space = space(Kind::Ledger);
+        space.jobs.fates.insert((0, 3), fate);
+        let letters = is_listed.then_some(((0, 3), events([3]).pop())).into_iter().collect();
+        dead_letters(&mut space, &letters).is_ok()
+    };
+    assert!(accepts(Fate::Dead, true) && !accepts(Fate::Dead, false) && !accepts(Fate::Done, true));
+    assert!(accepts(Fate::PerhapsDead, true) && accepts(Fate::PerhapsDead, false));
+}

@@ -26,6 +26,7 @@ impl Life<'_> {
                 insist("a new keyspace", create).await?;
                 let space = Space::new(kind, self.random.next_u64());
                 space.create_index(&self.access).await?;
+                space.create_queue(&self.access).await?;
                 self.spaces.push(space);
             }
         }
