@@ -1,7 +1,8 @@
 """Makes the calls that `starling-chaos clients` asks for, with the Python client.
 
 Each line of input is one call, and each line of output says how one has ended: see chaos/src/real/workers/worker.rs.
-Use only what release 1b5acac8 offers: the released client has to run this program too.
+Except in the calls about jobs, use only what release 1b5acac8 offers: the released client has to run this
+program too.
 """
 
 import json
@@ -17,6 +18,8 @@ from typing import Any
 import starling
 
 Json = dict[str, Any]
+
+JOB_WAIT_SECONDS = 0.2
 
 printing = threading.Lock()
 
@@ -38,6 +41,8 @@ class Session:
         self._membership = ExitStack()
         self._member: starling.Member | None = None
         self._changes: Iterator[starling.Change] = iter(())
+        self._queue: starling.Queue | None = None
+        self._job: starling.Job | None = None
 
     def open(self, addresses: list[str]) -> None:
         self._client = starling.Client(addresses, discover=False)
@@ -90,6 +95,19 @@ class Session:
     def leave(self) -> None:
         self._member = None
         self._membership.close()
+
+    def take(self, keyspace: str, queue: str) -> int | None:
+        self._queue = self._queue or self._client.keyspace(keyspace).queue(queue)
+        self._job = next(iter(self._queue.receive(wait=JOB_WAIT_SECONDS)), None)
+        return None if self._job is None else self._job.offset
+
+    def retry(self) -> None:
+        assert self._job is not None, "no job was taken"
+        self._job.retry("it has failed")
+
+    def acknowledge(self) -> None:
+        assert self._job is not None, "no job was taken"
+        self._job.acknowledge()
 
 
 def outcome(session: Session, call: str, arguments: Json) -> Json:

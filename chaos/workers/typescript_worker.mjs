@@ -1,10 +1,12 @@
 // Makes the calls that `starling-chaos clients` asks for, with the TypeScript client.
 //
 // Each line of input is one call, and each line of output says how one has ended: see chaos/src/real/workers/worker.rs.
-// Use only what release 1b5acac8 offers: the released client has to run this program too.
+// Except in the calls about jobs, use only what release 1b5acac8 offers: the released client has to run this program too.
 
 import { createInterface } from "node:readline";
 import { Client, Conflict, Rejected, StarlingError } from "starling-client";
+
+const JOB_WAIT_MS = 200;
 
 /** @typedef {{ keyspace: string, key: string }} Place */
 
@@ -17,6 +19,10 @@ class Session {
   #opened;
   /** @type {{ member: import("starling-client").Member, changes: AsyncIterator<import("starling-client").Change> } | undefined} */
   #membership;
+  /** @type {import("starling-client").Queue | undefined} */
+  #queue;
+  /** @type {import("starling-client").Job | undefined} */
+  #job;
 
   get #client() {
     if (!this.#opened) throw new Error("the session is not open");
@@ -100,6 +106,23 @@ class Session {
     const changes = this.#membership?.changes;
     this.#membership = undefined;
     await changes?.return?.();
+  }
+
+  /** @param {{ keyspace: string, queue: string }} call */
+  async take({ keyspace, queue }) {
+    this.#queue ??= this.#client.keyspace(keyspace).queue(queue);
+    [this.#job] = await this.#queue.receive({ wait: JOB_WAIT_MS });
+    return this.#job?.offset;
+  }
+
+  async retry() {
+    if (!this.#job) throw new Error("no job was taken");
+    await this.#job.retry("it has failed");
+  }
+
+  async acknowledge() {
+    if (!this.#job) throw new Error("no job was taken");
+    await this.#job.acknowledge();
   }
 }
 

@@ -81,7 +81,8 @@ tier_soak() {
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
   step progress "$target/debug/starling-chaos" progress
   step "five nodes" cargo test --locked --workspace --test system soak::
-  step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s
+  step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s \
+    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues
   prepare "build the client for TypeScript" build_typescript_client
   rounds $share "$seed" life_round
   PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds

@@ -93,7 +93,8 @@ tier_system() {
   skipping=soak:: run_tests 2 '^chaos '
   step manual scripts/checks/docs
   # Cargo has built starling-chaos for the tests of its package.
-  step "chaos of clients" chaos/workers/run --seed 1 --duration 28s
+  step "chaos of clients" chaos/workers/run --seed 1 --duration 28s \
+    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues
   step "doc tests" cargo test --locked --workspace --doc
 }
 

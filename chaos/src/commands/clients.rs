@@ -20,7 +20,8 @@ pub(crate) struct ClientsArguments {
     /// Use the client for TypeScript in this directory, which has `package.json` and `dist`.
     #[arg(long, value_name = "DIR")]
     typescript: Option<PathBuf>,
-    /// What each client does, separated by commas. Defaults to all.
+    /// What each client does, separated by commas. Defaults to all but `queues`, which older
+    /// clients and nodes lack.
     #[arg(long, value_enum, value_delimiter = ',')]
     workload: Vec<Workload>,
     /// Time under load and faults.
@@ -49,7 +50,9 @@ impl ClientsArguments {
         let interpreter = self.interpreter;
         let python = self.python.map(|sources| Library::Python { sources, interpreter });
         let typescript = self.typescript.map(|package| Library::TypeScript { package });
-        let is_wanted = |it: &Workload| self.workload.is_empty() || self.workload.contains(it);
+        let is_wanted = |it: &Workload| {
+            self.workload.contains(it) || self.workload.is_empty() && *it != Workload::Queues
+        };
         let seed = self.seed.unwrap_or_else(draw_seed);
         let settings = WorkerSettings {
             seed,

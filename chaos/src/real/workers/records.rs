@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use starling_sim::check::{Guarantee, Violation};
 
-use super::check::{commits, values};
+use super::check::{commits, jobs, values};
 use super::operations::Deletes;
 use super::strike::Fault;
 use super::{WorkerSettings, Workload};
@@ -23,6 +23,8 @@ pub(super) struct Records {
     pub(super) values: BTreeMap<(Workload, String), Vec<values::Step>>,
     /// What happened in each group.
     pub(super) commits: BTreeMap<String, Vec<commits::Step>>,
+    /// What happened in each queue.
+    pub(super) jobs: BTreeMap<String, Vec<jobs::Step>>,
     pub(super) deletes: Deletes,
     /// By language, workload, and kind of call or fault.
     achieved: BTreeMap<(&'static str, Workload), BTreeMap<&'static str, u64>>,
@@ -55,7 +57,7 @@ impl Records {
         lines
     }
 
-    /// Runs the checkers of values and of commits.
+    /// Runs the checkers of values, commits and jobs.
     pub(super) fn violations(&self) -> Vec<Violation> {
         let mut by_workload: BTreeMap<Workload, Vec<Violation>> = BTreeMap::new();
         for ((workload, subject), steps) in &self.values {
@@ -68,6 +70,9 @@ impl Records {
         }
         for (group, steps) in &self.commits {
             violations.extend(commits::check(group, steps));
+        }
+        for (queue, steps) in &self.jobs {
+            violations.extend(jobs::check(queue, steps));
         }
         violations
     }

@@ -2,6 +2,7 @@
 //! that one session has made, one after the other, on something that no other session changes.
 
 pub(super) mod commits;
+pub(super) mod jobs;
 pub(super) mod values;
 
 /// Steps that a violation shows, up to the one that breaks the guarantee.

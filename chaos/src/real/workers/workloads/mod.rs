@@ -1,6 +1,7 @@
 //! [`Workload`]: the rounds of a session. The files are named after the checkers that judge them.
 
 mod commits;
+mod jobs;
 mod operations;
 mod values;
 
@@ -31,6 +32,8 @@ pub enum Workload {
     Keyspaces,
     /// Commits two offsets of a group, and now and then joins it again.
     Groups,
+    /// Takes, retries and acknowledges the jobs of a queue. Needs clients and nodes of 0.5 or later.
+    Queues,
 }
 
 impl Workload {
@@ -44,6 +47,7 @@ impl Workload {
             Self::Erasures => "erasures",
             Self::Keyspaces => "keyspaces",
             Self::Groups => "groups",
+            Self::Queues => "queues",
         }
     }
 
@@ -57,6 +61,7 @@ impl Workload {
             Self::Erasures => &["erase", "get", "history"],
             Self::Keyspaces => &["create", "drop", "look"],
             Self::Groups => &["receive", "commit", "offsets"],
+            Self::Queues => &["take", "retry", "acknowledge"],
         }
     }
 
@@ -70,9 +75,10 @@ impl Workload {
     }
 }
 
-/// Creates the keyspace that has the session's name, if its workload uses one.
+/// Creates the keyspace and the queue that have the session's name, if its workload uses them.
 pub(super) async fn prepare(session: &Session) -> Result<(), HarnessError> {
-    if matches!(session.workload, Workload::Updates | Workload::Erasures | Workload::Groups) {
+    use Workload::{Erasures, Groups, Queues, Updates};
+    if matches!(session.workload, Updates | Erasures | Groups | Queues) {
         let settings = KeyspaceSettings {
             name: session.name.as_str().into(),
             replication: NODES,
@@ -81,6 +87,9 @@ pub(super) async fn prepare(session: &Session) -> Result<(), HarnessError> {
         };
         let created = session.common.client.create_keyspace(settings).await;
         created.map_err(client_error("the keyspace of a worker"))?;
+    }
+    if session.workload == Queues {
+        jobs::create_queue(session).await?;
     }
     Ok(())
 }
@@ -96,5 +105,6 @@ pub(super) async fn run(mut session: Session) {
         Workload::Erasures => values::erasures(session).await,
         Workload::Keyspaces => values::keyspaces(session).await,
         Workload::Groups => commits::groups(session).await,
+        Workload::Queues => jobs::queues(session).await,
     }
 }
