@@ -15,6 +15,7 @@ VALUE_BYTES = 256
 LARGE_BYTES = 1 << 20
 WORKERS = 64
 SCAN_WORKERS = 16
+JOB_WORKERS = 16
 FILL_WORKERS = 256
 RATE = 1000
 # Large values come at a pace that overloads no system, because repeated requests would be written twice.
@@ -35,6 +36,7 @@ TITLES = {
     Group.PUTS: [f"puts per second, {WORKERS} workers"],
     Group.GETS: [f"gets per second, {WORKERS} workers"],
     Group.SCANS: [f"scans of 10 rows in key order per second, {SCAN_WORKERS} workers"],
+    Group.JOBS: [f"jobs per second, {JOB_WORKERS} workers, batches of 100, acknowledgements confirmed"],
     Group.CONSUMER: [
         f"put to consumer at {RATE:,}/s: p50, ms",
         f"put to consumer at {RATE:,}/s: p99, ms",
@@ -166,6 +168,7 @@ CLUSTERS: list[Steps] = [
         Group.BYTES: Bench.fill,
         Group.GETS: lambda bench: bench.throughput("get"),
         Group.SCANS: lambda bench: bench.throughput("scan", SCAN_WORKERS),
+        Group.JOBS: lambda bench: bench.throughput("jobs", JOB_WORKERS),
         Group.CONSUMER: Bench.consumer,
         Group.APPENDS: Bench.appends,
         Group.RECORD: Bench.record,
@@ -201,7 +204,7 @@ def step(title: str) -> Iterator[None]:
 def measure(kind: type[System], settings: Settings) -> dict[Group, Result]:
     """A result for each chosen group that the system has."""
     results = {group: Result() for group in settings.groups if group not in kind.lacks}
-    needed = {*results, Group.BYTES} if {Group.GETS, Group.SCANS} & {*results} else {*results}
+    needed = {*results, Group.BYTES} if {Group.GETS, Group.SCANS, Group.JOBS} & {*results} else {*results}
     for steps in CLUSTERS:
         if groups := [group for group in steps if group in needed]:
             with step(f"{kind.name}, from start to stop"), running(kind) as system:

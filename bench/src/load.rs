@@ -2,6 +2,8 @@
 //! an open loop (at a fixed rate, so that a slow answer cannot hide the requests that would have
 //! followed it).
 
+mod jobs;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -11,7 +13,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use clap::Args;
 use starling_client::{
     ChangesEvent, Client, ClientConfig, ClientError, Credentials, Durability, ErrorCode, Keyspace,
-    KeyspaceSettings, Level, NodeChangesEvent, Stamp, Start, TlsFiles,
+    KeyspaceSettings, Level, NodeChangesEvent, QueueSetting, Stamp, Start, TlsFiles,
 };
 use starling_event::Action;
 use tokio::task::JoinSet;
@@ -80,6 +82,12 @@ pub(crate) struct LoadArgs {
     /// consumer.
     #[arg(long)]
     follow: bool,
+    /// The same for a worker of a queue.
+    #[arg(long, conflicts_with = "follow")]
+    work: bool,
+    /// In the workload `jobs`, one job in this many always fails.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    failing: Option<u64>,
     /// Consumers of the changes that match no key.
     #[arg(long, default_value_t = 0)]
     idle: u16,
@@ -194,6 +202,10 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
     for (number, prefix) in args.follow.then_some("").into_iter().chain(idle).enumerate() {
         let client = clients[number % clients.len()].clone();
         consumers.spawn(follow(Arc::clone(&load), client, number, name.clone(), prefix));
+    }
+    if args.work {
+        let queue = load.new_queue(&[QueueSetting::FromLatest(true)]).await?;
+        consumers.spawn(jobs::follow(Arc::clone(&load), queue));
     }
     load.run(Duration::from_secs(args.warm_up)).await;
     let before = cpu_us(&args.pid);
@@ -429,6 +441,7 @@ impl Load {
         match (self.args.workload, self.args.rate) {
             (Mix::Changes, _) => self.catch_up(time).await,
             (Mix::Queue, _) => self.queue(time).await,
+            (Mix::Jobs, _) => self.drain_queues(time).await,
             (_, None) => self.closed_loop(time).await,
             (_, Some(rate)) => self.open_loop(time, rate).await,
         }

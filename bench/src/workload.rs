@@ -34,6 +34,9 @@ pub(crate) enum Mix {
     /// One client that pushes a key, scans for the first key, and deletes that; reports the scans
     /// as gets.
     Queue,
+    /// Workers that take all writes from a work queue in batches of 100, again and again; all keys are
+    /// written first. Reports the jobs whose acknowledgement is confirmed as gets.
+    Jobs,
 }
 
 /// One operation.
@@ -97,7 +100,7 @@ impl Workload {
     pub(crate) fn next(&mut self) -> Operation {
         let number = self.next_key();
         let read = match self.mix {
-            Mix::Put | Mix::Conditional | Mix::Changes | Mix::Queue => false,
+            Mix::Put | Mix::Conditional | Mix::Changes | Mix::Queue | Mix::Jobs => false,
             Mix::Get | Mix::Scan => true,
             Mix::Mixed => self.random.random(),
         };

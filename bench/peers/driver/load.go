@@ -103,6 +103,10 @@ func (l *load) run(seconds int) {
 		return
 	}
 	end := time.Now().Add(time.Duration(seconds) * time.Second)
+	if l.workload == "jobs" {
+		l.drainQueues(end)
+		return
+	}
 	l.inWorkers(func(_ int, random *rand.ChaCha8) {
 		for now := time.Now(); now.Before(end); now = time.Now() {
 			l.next(random, now)()

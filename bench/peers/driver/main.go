@@ -73,7 +73,7 @@ func main() {
 	var s settings
 	flag.StringVar(&s.system, "system", "", "cassandra, etcd, kafka, nats or valkey")
 	flag.StringVar(&s.connect, "connect", "", "comma-separated addresses; Valkey's primary is the first")
-	flag.StringVar(&s.workload, "workload", "put", "put, get, scan, conditional, or fill: write each key once")
+	flag.StringVar(&s.workload, "workload", "put", "put, get, scan, conditional, jobs, or fill: write each key once")
 	flag.StringVar(&s.keys, "keys", "uniform", "how keys are chosen: uniform or sequential")
 	flag.StringVar(&s.pids, "pid", "", "comma-separated ids of the processes whose processor time is reported")
 	flag.IntVar(&s.keyCount, "key-count", 100_000, "number of different keys")

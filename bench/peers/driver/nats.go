@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -11,6 +13,7 @@ import (
 // natsStore is a bucket of JetStream in files. It is connected to the bucket's leader, which saves each put a hop.
 type natsStore struct {
 	bucket   jetstream.KeyValue
+	stream   jetstream.Stream
 	revision uint64
 }
 
@@ -23,7 +26,7 @@ func openNats(ctx context.Context, addresses []string) (store, error) {
 		}
 		bucket, err := bucketAtLeader(ctx, connection)
 		if err == nil {
-			return &natsStore{bucket: bucket}, nil
+			return bucket, nil
 		}
 		failures = errors.Join(failures, err)
 		connection.Close()
@@ -31,7 +34,7 @@ func openNats(ctx context.Context, addresses []string) (store, error) {
 	return nil, failures
 }
 
-func bucketAtLeader(ctx context.Context, connection *nats.Conn) (jetstream.KeyValue, error) {
+func bucketAtLeader(ctx context.Context, connection *nats.Conn) (*natsStore, error) {
 	streams, err := jetstream.New(connection)
 	if err != nil {
 		return nil, err
@@ -50,7 +53,7 @@ func bucketAtLeader(ctx context.Context, connection *nats.Conn) (jetstream.KeyVa
 	if cluster := stream.CachedInfo().Cluster; cluster == nil || cluster.Leader != connection.ConnectedServerName() {
 		return nil, errors.New("the node is not the leader")
 	}
-	return bucket, nil
+	return &natsStore{bucket: bucket, stream: stream}, nil
 }
 
 func (s *natsStore) put(ctx context.Context, key string, value []byte) error {
@@ -90,4 +93,45 @@ func (s *natsStore) follow(ctx context.Context, arrived func([]byte), failed fun
 		failed(errors.New("the watch has ended"))
 	}()
 	return nil
+}
+
+// natsQueue is a durable pull consumer of the bucket's stream, with as many replicas as that has.
+type natsQueue struct {
+	stream   jetstream.Stream
+	consumer jetstream.Consumer
+}
+
+func (s *natsStore) newQueue(ctx context.Context) (queue, error) {
+	consumer, err := s.stream.CreateConsumer(ctx, jetstream.ConsumerConfig{
+		Durable:   fmt.Sprint(name, time.Now().UnixMicro()),
+		AckPolicy: jetstream.AckExplicitPolicy,
+		// The default of 1,000 is less than the workers' batches together.
+		MaxAckPending: -1,
+	})
+	return &natsQueue{s.stream, consumer}, err
+}
+
+// finishBatch awaits only the confirmation of the last acknowledgement: the server handles them in order.
+func (q *natsQueue) finishBatch(ctx context.Context) (int, error) {
+	batch, err := q.consumer.Fetch(jobsPerBatch, jetstream.FetchMaxWait(jobsWait))
+	if err != nil {
+		return 0, err
+	}
+	var jobs []jetstream.Msg
+	for job := range batch.Messages() {
+		jobs = append(jobs, job)
+	}
+	if len(jobs) == 0 {
+		return 0, batch.Error()
+	}
+	for _, job := range jobs[:len(jobs)-1] {
+		if err := job.Ack(); err != nil {
+			return 0, err
+		}
+	}
+	return len(jobs), jobs[len(jobs)-1].DoubleAck(ctx)
+}
+
+func (q *natsQueue) remove(ctx context.Context) error {
+	return q.stream.DeleteConsumer(ctx, q.consumer.CachedInfo().Name)
 }

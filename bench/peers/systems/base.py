@@ -25,6 +25,7 @@ class Group(StrEnum):
     PUTS = "puts"
     GETS = "gets"
     SCANS = "scans"
+    JOBS = "jobs"
     CONSUMER = "consumer"
     APPENDS = "appends"
     RECORD = "record"
@@ -38,7 +39,7 @@ class System(ABC):
     name: ClassVar[str]
     # What an acknowledged put has reached.
     promise: ClassVar[str]
-    lacks: ClassVar[frozenset[Group]] = frozenset({Group.RECORD, Group.SCANS})
+    lacks: ClassVar[frozenset[Group]] = frozenset({Group.RECORD, Group.SCANS, Group.JOBS})
     # Where it does other work than the rest.
     caveats: ClassVar[dict[Group, str]] = {}
     # What it takes to install it.

@@ -12,7 +12,7 @@ class Etcd(NativePeer):
     promise = "disk of 2 of 3, synced"
     program = "etcd"
     debian_package = "etcd-server"
-    lacks = frozenset({Group.RECORD})
+    lacks = frozenset({Group.RECORD, Group.JOBS})
     caveats: ClassVar = {
         **dict.fromkeys((Group.PUTS, Group.CONSUMER, Group.APPENDS), "It syncs before it answers."),
         Group.GETS: "Linearizable reads.",

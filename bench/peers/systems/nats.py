@@ -16,7 +16,11 @@ class Nats(NativePeer):
     program = "nats-server"
     needs = "Go"
     sync_interval = "2m"
-    caveats: ClassVar = {Group.GETS: "One replica answers, which may be behind."}
+    lacks = frozenset({Group.RECORD, Group.SCANS})
+    caveats: ClassVar = {
+        Group.GETS: "One replica answers, which may be behind.",
+        Group.JOBS: "A pull consumer. It keeps no order for each key.",
+    }
 
     @classmethod
     def install(cls) -> None:
