@@ -28,6 +28,8 @@ pub(super) struct Record {
     pub(super) value: Option<Bytes>,
     /// As the answer told it; for a put, as a consumer first got it.
     pub(super) offset: Option<u64>,
+    /// The greatest offset that its first event can have had, if consumers got only a hidden repeat.
+    pub(super) offset_max: Option<u64>,
     /// The order of its stamp; 0 for a producer's record, because producers are not told it.
     pub(super) stamp: u128,
     /// It is in a topic, and the library has written it instead of the producer.
@@ -77,6 +79,11 @@ impl Record {
         self.key.iter().chain(&self.value).map(Bytes::len).sum()
     }
 
+    /// Its offset, or else the greatest one that it can have had.
+    pub(super) fn place(&self) -> Option<u64> {
+        self.offset.or(self.offset_max)
+    }
+
     /// Its value, unless that was erased.
     pub(super) fn live_value(&self) -> Option<&Bytes> {
         self.value.as_ref().filter(|_| !self.is_erased)
@@ -94,7 +101,7 @@ impl Record {
 
     /// The offset of each further event of it, and the most that this takes.
     pub(super) fn repeats(&self) -> impl Iterator<Item = (u64, usize)> {
-        let own = self.offset.or(self.events.first().copied());
+        let own = self.place().or(self.events.first().copied());
         let further = self.events.iter().filter(move |&&offset| Some(offset) != own);
         further.map(|&offset| (offset, self.bytes() + OVERHEAD))
     }

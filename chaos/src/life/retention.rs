@@ -46,8 +46,8 @@ fn in_log_order(records: Vec<&mut Record>) -> Vec<&mut Record> {
     let (mut next, mut placed) = (BTreeMap::new(), Vec::new());
     for record in records.into_iter().rev() {
         let offset = next.entry(record.partition).or_insert(u64::MAX);
-        *offset = record.offset.unwrap_or(u64::MAX).min(*offset);
-        placed.push((record.offset.unwrap_or(*offset), record));
+        *offset = record.place().unwrap_or(u64::MAX).min(*offset);
+        placed.push((record.place().unwrap_or(*offset), record));
     }
     placed.reverse();
     placed.sort_by_key(|(offset, _)| *offset);
@@ -78,7 +78,7 @@ impl Space {
             let (most, least) = partitions.entry(record.partition).or_default();
             // A repeat counts at its own offset, which may be far from its record's.
             let repeats = repeats.entry(record.partition).or_default();
-            let later = repeats.split_off(&record.offset.unwrap_or(u64::MAX));
+            let later = repeats.split_off(&record.place().unwrap_or(u64::MAX));
             *most += record.own_bytes(self.kind) + later.values().sum::<usize>();
             total += record.stored_bytes(self.kind);
             let (may_go, must_go) = match self.retention {

@@ -26,6 +26,9 @@ pub(in crate::life) fn learn(space: &mut Space, partition: u32, entries: &[Entry
         let Some(record) = entry.event.serial.and_then(|it| space.records.get_mut(it)) else {
             continue;
         };
+        if record.events.is_empty() && entry.is_again && entry.is_hidden {
+            record.offset_max = entries[0].offset.checked_sub(1);
+        }
         record.events.insert(entry.offset);
         if !entry.is_hidden {
             record.offset.get_or_insert(entry.offset);

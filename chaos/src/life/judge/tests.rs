@@ -360,3 +360,17 @@ fn the_dead_letters_are_the_jobs_that_were_given_up() {
     assert!(accepts(Fate::Dead, true) && !accepts(Fate::Dead, false) && !accepts(Fate::Done, true));
     assert!(accepts(Fate::PerhapsDead, true) && accepts(Fate::PerhapsDead, false));
 }
+
+#[test]
+fn a_write_of_which_only_a_hidden_repeat_is_left_counts_before_the_start_of_the_log() {
+    let may_go = |limit| {
+        let mut space = Space { retention: Retention::Bytes(limit), ..space(Kind::Photos) };
+        space.records[9].offset = None;
+        let mut log = entries(7..10);
+        (log[2].is_hidden, log[2].is_again) = (true, true);
+        learn(&mut space, 0, &log);
+        space.apply_retention(10_000, CHANGE_LOG);
+        space.records[9].may_go
+    };
+    assert!(may_go(3_500) && !may_go(5_000));
+}
