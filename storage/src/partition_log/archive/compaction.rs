@@ -9,6 +9,8 @@
 //!
 //! - The last record of a key stays even if it is a delete, because replicas and consumers that are
 //!   far behind need it. Offsets never change: a removed record leaves its offset empty.
+//! - A repeat of a write does not replace that write's first event, because queues and consumers that
+//!   process each write once skip the repeat.
 //! - A rewritten segment replaces the old one by a rename, so a crash loses only the progress of
 //!   the pass.
 //! - A pass holds at most [`KEYS_MAX`] keys in memory. The next pass continues where it stopped.
@@ -16,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_event::{LogId, Marks};
+use starling_event::{LogId, Marks, RequestId};
 use starling_mutation::{self as mutation, Mutation};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -49,6 +51,8 @@ pub(super) struct Compaction {
     ripe: AgeCutoffs,
     /// By the hash of a key, the offset of its last record.
     last: BTreeMap<u128, u64>,
+    /// By the offset of a repeat in `last`, its request.
+    repeats: BTreeMap<u64, RequestId>,
     /// `last` covers the offsets from `from` to `mapped`, and should grow to cover those up to
     /// `until`.
     from: u64,
@@ -81,7 +85,8 @@ impl Compaction {
         let from = holding.compacted;
         let last = BTreeMap::new();
         let until = holding.segments.last().map_or(0, |it| it.offsets.end);
-        Self { log, ripe, last, from, mapped: from, until, done: 0, rewrite: None }
+        let repeats = BTreeMap::new();
+        Self { log, ripe, last, repeats, from, mapped: from, until, done: 0, rewrite: None }
     }
 
     /// Whether the pass is in the middle of a segment. That segment must not grow meanwhile.
@@ -160,7 +165,12 @@ impl Compaction {
     fn note_keys(&mut self, logged: &Logged) {
         let event = &logged.change.event;
         if !event.is_batch() {
-            self.last.insert(xxh3_128(&event.key), logged.offset);
+            if let Some(replaced) = self.last.insert(xxh3_128(&event.key), logged.offset) {
+                self.repeats.remove(&replaced);
+            }
+            if logged.marks.has(Marks::AGAIN) {
+                self.repeats.insert(logged.offset, event.request);
+            }
         } else if let Ok(batch) = Batch::open(&event.payload, SIZE_LIMIT) {
             let reserved = RecordKeys::of_keyspace(self.log.keyspace);
             self.last.extend(batch.records().map_while(Result::ok).filter_map(|record| {
@@ -195,12 +205,21 @@ impl Compaction {
         last.is_some_and(|last| offset < *last || mutation::is(Mutation::CompactLast))
     }
 
+    /// Whether this is the first event of a write whose repeat is the last record of its key.
+    fn is_repeated_last(&self, logged: &Logged) -> bool {
+        let event = &logged.change.event;
+        let last = self.last.get(&xxh3_128(&event.key));
+        !logged.marks.has(Marks::AGAIN)
+            && last.and_then(|last| self.repeats.get(last)) == Some(&event.request)
+    }
+
     /// Removes the replaced records from an event; returns whether there were any.
     fn compact(&self, logged: &mut Logged) -> bool {
         let event = &logged.change.event;
         let left = match event.is_batch() {
             _ if event.is_hole() => None,
             true => self.surviving_records(logged),
+            false if self.is_repeated_last(logged) => None,
             false => self.is_replaced(&event.key, logged.offset).then_some(None),
         };
         match left {
@@ -248,5 +267,44 @@ impl Compaction {
             }
         }
         remove_if_there(&*store.disk, &self.copy_path())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use starling_event::{Action, Event, KeyspaceId};
+
+    use super::*;
+
+    /// The offsets that stay of one key's events, each of which is given by its request and marks.
+    fn survivors(events: &[(u64, Marks)]) -> Vec<u64> {
+        let log = LogId { keyspace: KeyspaceId(7), partition: 3 };
+        let put = |(offset, &(client, marks))| {
+            let mut logged = Logged { marks, ..Logged::hole(log, offset, 1) };
+            logged.change.event = Event {
+                key: "k".into(),
+                request: RequestId { client, sequence: 1 },
+                action: Action::Put,
+                attributes: Bytes::new(),
+                ..logged.change.event
+            };
+            logged
+        };
+        let mut events: Vec<Logged> = (0..).zip(events).map(put).collect();
+        let ripe = AgeCutoffs { before_ms: u64::MAX, spared_ms: u64::MAX };
+        let mut pass = Compaction::new(log, &Holding::default(), ripe);
+        for logged in &events {
+            pass.note_keys(logged);
+        }
+        events.retain_mut(|logged| !pass.compact(logged));
+        events.iter().map(|logged| logged.offset).collect()
+    }
+
+    #[test]
+    fn the_first_event_of_the_last_write_stays_beside_its_repeat() {
+        let (first, again) = (Marks::NONE, Marks::AGAIN);
+        assert_eq!(survivors(&[(1, first), (2, first), (1, again), (1, again)]), [0, 3]);
+        assert_eq!(survivors(&[(1, first), (1, again), (2, first)]), [2]);
     }
 }
