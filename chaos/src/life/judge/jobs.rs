@@ -26,6 +26,9 @@ pub(in crate::life) enum Fate {
 pub(in crate::life) struct Jobs {
     /// By partition and offset.
     pub(in crate::life) fates: BTreeMap<(u32, u64), Fate>,
+    /// The offset of the job of each write that was handed out, by the write's serial number. The log
+    /// may drop that event before any other reader has seen it.
+    of_writes: BTreeMap<usize, u64>,
     /// The offset of the latest job, by partition and key.
     latest: BTreeMap<(u32, Bytes), u64>,
 }
@@ -52,6 +55,7 @@ pub(in crate::life) fn hand_out(
     ensure(!matches!(fate, Some(Fate::Done | Fate::Dead)), || {
         format!("{place} was finished, and comes again")
     })?;
+    space.jobs.of_writes.extend(job.event.serial.map(|serial| (serial, offset)));
     let before = space.jobs.latest.insert((partition, key.clone()), offset);
     let Some(before) = before.filter(|before| *before != offset) else { return Ok(()) };
     ensure(before < offset, || format!("{place} comes after offset {before} of its key"))?;
@@ -94,7 +98,8 @@ pub(in crate::life) fn finished(
     let mut skipped: BTreeSet<u64> =
         others.map(|it| it.offset).filter(|offset| !is_finished(offset)).collect();
     for record in space.log(partition) {
-        let mut offsets = record.events.iter().chain(&record.offset);
+        let handed_out = space.jobs.of_writes.get(&record.serial);
+        let mut offsets = record.events.iter().chain(&record.offset).chain(handed_out);
         if let Some(&first) = offsets.clone().min().filter(|_| !offsets.any(is_finished)) {
             ensure(may_be_lost(record), || {
                 format!("the queue has skipped offset {first} of partition {partition}")
