@@ -25,6 +25,7 @@ use crate::inner::Inner;
 use crate::keyspace::Keyspace;
 use crate::node_changes::Node;
 use crate::queue::Queue;
+use crate::requests::Transaction;
 use crate::transport::{Credentials, LocalNode};
 
 /// A connection to a cluster.
@@ -74,6 +75,11 @@ impl Client {
     /// exist, requests through the handle fail. The keyspace `default` always exists.
     pub fn keyspace(&self, name: impl Into<String>) -> Keyspace {
         Keyspace::new(self.inner.clone(), name.into())
+    }
+
+    /// Begins a [`Transaction`]: add its steps, and await it.
+    pub fn transaction(&self) -> Transaction {
+        Transaction::new(self.inner.clone())
     }
 
     /// Returns a handle to inspect or manage the consumer group `name`. To join a group, use

@@ -36,6 +36,14 @@ impl Version {
         self.action == Action::Delete && self.header(wire::ERASED_HEADER).is_some()
     }
 
+    /// If a [transaction](crate::Transaction) has written this event: its request id, and how many events
+    /// it has written in all keyspaces together.
+    pub fn transaction(&self) -> Option<(RequestId, u32)> {
+        let text = |name| str::from_utf8(self.header(name)?).ok();
+        let id = RequestId::from_text(text(wire::TRANSACTION_HEADER)?)?;
+        Some((id, text(wire::TRANSACTION_EVENTS_HEADER)?.parse().ok()?))
+    }
+
     /// When the event happened according to its producer; `None` if the producer set no time.
     pub fn produced_at(&self) -> Option<SystemTime> {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.attributes.produced_ms?))

@@ -11,7 +11,7 @@ use crate::group::Group;
 use crate::inner::Inner;
 use crate::queue::Queue;
 use crate::requests::{
-    Append, Erase, Get, Handle, History, Index, IndexInfo, Republish, Scan, Update, Write,
+    Append, Erase, Get, Handle, History, Index, IndexInfo, Republish, Scan, Step, Update, Write,
 };
 
 /// A handle for reading and writing the keys of one keyspace. Clones are cheap.
@@ -100,6 +100,11 @@ impl Keyspace {
     /// ```
     pub fn update(&self, key: impl Into<Bytes>) -> Update {
         Update::new(self.handle.clone(), key.into())
+    }
+
+    /// A [`Step`] of a transaction that only checks a key. Give it a condition.
+    pub fn check(&self, key: impl Into<Bytes>) -> Step {
+        Step::check(&self.handle.name, key.into())
     }
 
     /// Reads the newest value of `key`.

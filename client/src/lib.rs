@@ -114,6 +114,9 @@ pub use requests::{
     IndexInfo, KeyConflict, Query, QueryCursor, QueryPages, Receipt, Rejection, Republish,
     Republished, Scan, ScanPages, Update, UpdateError, Updated, Write,
 };
+pub use requests::{
+    RefusalReason, RefusedStep, Step, StepResult, Transacted, Transaction, TransactionError,
+};
 pub use ring::{
     NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,
     RingStatus,
@@ -124,7 +127,8 @@ pub use starling_wire::{
     ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, JobReceipt, KeyspaceInfo,
     KeyspaceSetting, KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo,
     NodeHealth, NodeProcess, NodeStatus, NodeUsage, ParseReceiptError, Provenance, PurgeStage,
-    QueueSetting, QueueSettings, RejectionReason, RequestId, Topology, WireError,
+    QueueSetting, QueueSettings, RejectionReason, RequestId, Topology, TransactionCounts,
+    WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;
@@ -163,3 +167,7 @@ struct Erasing;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/queues.md")]
 struct Queues;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/transactions.md")]
+struct Transactions;

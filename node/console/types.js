@@ -16,7 +16,8 @@
  * @typedef {{node: number, memory_bytes: number | null, memory_bytes_max: number | null}} Process
  * @typedef {{keyspace: string, reads_per_second: number, writes_per_second: number, refused_per_second: number}} Rates
  * @typedef {{keys: (Rates & {key: Bytes})[], partitions: (Rates & {partition: number})[], keyspaces: Rates[]}} Hot
- * @typedef {{sync_mean_us: number, sync_pending_ms: number, certificates_until: string | null}} Health
+ * @typedef {{sync_mean_us: number, sync_pending_ms: number, certificates_until: string | null, transactions: Transactions}} Health
+ * @typedef {{running: number, waiting: number, longest_wait_ms: number, committed: number, refused: number, resolved: number}} Transactions
  * @typedef {{node: number, health?: Health | null, version: string, release: {commit: string | null}, uptime_ms: number, hints: {pending: number}[],
  *   storage: {table_bytes: number, wal_bytes: number, change_bytes: number, free_bytes: number}}} Report
  * @typedef {{node: number, serious: boolean, problem: string, advice: string}} Finding

@@ -1,7 +1,9 @@
 //! Events as JSON, the same in the output of commands and over HTTP.
 
+pub(crate) mod bounded;
 pub mod fields;
 pub mod ring;
+pub mod transactions;
 
 use std::fmt;
 use std::str::FromStr;
@@ -121,14 +123,12 @@ pub fn version(version: &Version) -> Map<String, Value> {
 
 /// The id of a request: the client in hexadecimal, and its count.
 pub fn request(request: RequestId) -> String {
-    format!("{:016x}-{}", request.client, request.sequence)
+    request.to_text()
 }
 
 /// The reverse of [`request`]; `None` if the text is something else.
 pub fn parse_request(text: &str) -> Option<RequestId> {
-    let (client, sequence) = text.split_once('-').filter(|(client, _)| client.len() == 16)?;
-    let client = u64::from_str_radix(client, 16).ok()?;
-    Some(RequestId { client, sequence: sequence.parse().ok()? })
+    RequestId::from_text(text)
 }
 
 /// The result of a write.

@@ -40,7 +40,7 @@ use crate::tree::Address;
 use crate::{Change, Config, Disk, Error, Event, RequestId, packed};
 use index::{Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, read_index};
 pub(crate) use reader::ChangeReader;
-use starling_event::{Annotation, EventRef, Role};
+use starling_event::{Annotation, EventRef};
 use starling_event::{DecodeError, EventId};
 
 /// A segment is sealed at this many changes, however small they are, because its ids are held in
@@ -469,7 +469,7 @@ fn bad_record(file: &str, offset: u64) -> Error {
 /// request. The request alone identifies a batch, so a batch is listed under its producer instead
 /// of its event id.
 pub(crate) fn hashes(event: &EventRef<'_>, id_hash: impl FnOnce() -> u64) -> [u64; 2] {
-    let is_batch = matches!(Annotation::of(event.attributes).role, Role::Batch { .. });
+    let is_batch = Annotation::of(event.attributes).role.is_batch();
     [if is_batch { producer_hash(event.request.client) } else { id_hash() }, event.request.hash()]
 }
 

@@ -237,6 +237,18 @@ pub struct HistoryRetention {
     pub age_ms_max: Option<u64>,
 }
 
+impl HistoryRetention {
+    /// What is kept of a key in a keyspace with this retention. Nobody reads the history of a lock.
+    #[must_use]
+    pub fn of_key(self, key: &[u8]) -> Self {
+        if starling_event::is_lock_key(key) {
+            Self { versions_max: Some(1), age_ms_max: None }
+        } else {
+            self
+        }
+    }
+}
+
 /// The tombstone floors.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Floors {

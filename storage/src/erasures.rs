@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use starling_clock::Stamp;
+use starling_event::without_lock_prefix;
 
 use crate::{Erasure, Event, KeyspaceId, LogId, Scope, batch};
 
@@ -152,9 +153,9 @@ impl Erasures {
         all.get(&keyspace).map(|known| look(known, &all)).unwrap_or_default()
     }
 
-    /// The stamp before which the key's events are erased.
+    /// The stamp before which the key's events are erased. The locks of a key are erased with it.
     pub(crate) fn before(&self, keyspace: KeyspaceId, key: &[u8]) -> Stamp {
-        self.look(keyspace, |known, all| known.before(all, key))
+        self.look(keyspace, |known, all| known.before(all, without_lock_prefix(key)))
     }
 
     /// From this stamp on, no event of the keyspace is erased.
@@ -181,7 +182,7 @@ impl Erasures {
                     && batch::redact(event, |key| known.before(all, key))
             } else {
                 event.stamp < known.latest
-                    && event.stamp < known.before(all, &event.key)
+                    && event.stamp < known.before(all, without_lock_prefix(&event.key))
                     && event.redact()
             }
         })

@@ -22,6 +22,11 @@ pub(crate) type Sweep = BTreeMap<LogId, Slot>;
 pub(crate) fn logged_at(stamp: Stamp, attributes: &[u8]) -> Stamp {
     match Annotation::of(attributes).role {
         Role::Expired { logged } if !mutation::is(Mutation::CollectUnlogged) => logged,
-        _ => stamp,
+        Role::Plain
+        | Role::Batch { .. }
+        | Role::Record
+        | Role::Expiry { .. }
+        | Role::Expired { .. }
+        | Role::Lock => stamp,
     }
 }

@@ -67,13 +67,17 @@ pub use partition_log::{
     LogPosition, LogReport, LogRequest, LogSlice, Logged, OrderedWrite, StampedWrite,
     TombstoneFloor, Variation,
 };
+pub use partition_log::{
+    Committed, Effect, LockTerms, Operation, Phase, Step, StepFailure, StepResult, Transacted,
+    TransactionWrite,
+};
 pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, Scrubbed};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
     EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Erasure, ErasureReport, Event, EventId,
-    EventRef, KEY_SIZE_MAX, KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError, Part,
-    Partitioning, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, Scope,
+    EventRef, KEY_SIZE_MAX, KeyspaceId, Lock, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError,
+    Part, Partitioning, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, Scope,
     TTL_HEADER, TTL_MS_MAX, Ttl, known_to_differ, sibling, tombstone_stamp,
 };
 pub use tree::Writes;

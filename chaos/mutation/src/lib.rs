@@ -349,6 +349,26 @@ mutations! {
         "a put that one replica has refused as late waits for the third replica";
     HoleMisplaced: "progress", "purged_index_moves",
         "a page of a log is refused if a purge has left a hole in it";
+    WriteIgnoresLock: "transactions", "transactions",
+        "a write of a single key does not wait for the key's lock";
+    DecisionByName: "transactions", "stalled_coordinators",
+        "a decision commits every lock of its request, whatever the lock's stamp";
+    ReleaseWithoutFloor: "transactions", "stalled_coordinators",
+        "an overdue lock is released although its transaction can still commit";
+    FinishWithoutCondition: "transactions", "transactions",
+        "a finish or a release ends whichever lock the key has";
+    RefusalUnrecorded: "transactions", "transactions",
+        "a transaction is refused without a look at its status";
+    AnswerBeforeFinish: "transactions", "transactions",
+        "a transaction is answered before its events are written";
+    ExpireUnfinished: "transactions", "forgotten_statuses",
+        "a status expires although its transaction still holds locks";
+    DecideAfterLimit: "transactions", "forgotten_statuses",
+        "a coordinator commits after the floor in its status has expired";
+    ReadOnce: "transactions", "transactions",
+        "a snapshot reads each log only once";
+    ReadIgnoresLocks: "transactions", "transactions",
+        "a snapshot does not wait for locks";
 }
 
 /// Whether mutations are compiled in.

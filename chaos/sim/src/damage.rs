@@ -264,7 +264,7 @@ impl World {
             }
             let retention = || {
                 let known = self.history.keyspaces.values().find(|it| it.id == id.keyspace);
-                known.map_or_else(HistoryRetention::default, |it| it.retention)
+                known.map_or_else(HistoryRetention::default, |it| it.retention.of_key(id.key))
             };
             let action = self.erasures.action_of(id, action);
             if kept.next((id, action), retention, now_ms, below) {

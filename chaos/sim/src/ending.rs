@@ -65,6 +65,7 @@ impl World {
             self.final_reads();
             self.finish_topics();
             self.finish_expiry();
+            self.finish_transactions();
             self.settle_logs();
             self.drain_queues();
             self.finish_sinks();

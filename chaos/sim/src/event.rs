@@ -50,6 +50,7 @@ pub(super) enum Event {
     ExpiryClientsAct,
     ErasureClientsAct,
     QueueClientsAct,
+    TransactionClientsAct,
     /// A change of the ring that was aimed at another one.
     ChangeBegins(usize),
     Answered {
@@ -91,6 +92,7 @@ impl Event {
             Self::ExpiryClientsAct => 36,
             Self::ErasureClientsAct => 39,
             Self::QueueClientsAct => 41,
+            Self::TransactionClientsAct => 43,
         }
     }
 
@@ -196,6 +198,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::TopicClientsAct => "the clients of topics act".to_owned(),
         Event::ExpiryClientsAct => "the clients of expiry act".to_owned(),
         Event::ErasureClientsAct => "the clients that erase act".to_owned(),
+        Event::TransactionClientsAct => "the clients of transactions act".to_owned(),
         Event::QueueClientsAct => "the clients of queues act".to_owned(),
         Event::Sample => "sample".to_owned(),
     }

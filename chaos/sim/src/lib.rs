@@ -48,6 +48,7 @@ mod script;
 pub mod shrink;
 mod topics;
 mod trace;
+mod transactions;
 pub mod trials;
 pub mod workload;
 mod world;
@@ -87,7 +88,7 @@ const CLIENTS_PER_NODE: u64 = 6;
 pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
-    /// Number of nodes. In the profiles `ring`, `topics`, `expiry`, `erasures` and `jobs`, some seeds begin with fewer.
+    /// Number of nodes. In the profiles `ring`, `topics`, `expiry`, `erasures`, `jobs` and `lists`, some seeds begin with fewer.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
     pub duration_us: u64,
@@ -141,15 +142,17 @@ impl Settings {
     fn has_own_load(&self) -> bool {
         matches!(
             self.profile,
-            Profile::Topics | Profile::Expiry | Profile::Erasures | Profile::Jobs
+            Profile::Topics | Profile::Expiry | Profile::Erasures | Profile::Jobs | Profile::Lists
         )
     }
 
     /// Whether the ring changes, and may begin small.
     fn changes_ring(&self) -> bool {
         self.profile.changes_ring()
-            || matches!(self.profile, Profile::Expiry | Profile::Erasures | Profile::Jobs)
-                && self.seed % 11 < 5
+            || matches!(
+                self.profile,
+                Profile::Expiry | Profile::Erasures | Profile::Jobs | Profile::Lists
+            ) && self.seed % 11 < 5
     }
 
     /// Operations per second of the usual clients.
@@ -232,11 +235,16 @@ pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
     let (has_appends, has_expiry) = (settings.has_appends(), settings.has_expiry());
     let has_erasures = settings.has_erasures();
     let has_queues = settings.profile == Profile::Jobs;
-    run_with(
-        settings,
-        trace,
-        &Tuning { has_appends, has_expiry, has_erasures, has_queues, ..Tuning::default() },
-    )
+    let has_transactions = settings.profile == Profile::Lists;
+    let tuning = Tuning {
+        has_appends,
+        has_expiry,
+        has_erasures,
+        has_queues,
+        has_transactions,
+        ..Tuning::default()
+    };
+    run_with(settings, trace, &tuning)
 }
 
 /// What a trial sets instead of leaving it to the seed.
@@ -254,6 +262,10 @@ struct Tuning {
     has_erasures: bool,
     /// There are work queues, and their clients.
     has_queues: bool,
+    /// There are lists, and clients with transactions on them.
+    has_transactions: bool,
+    /// Replaces the time for which the statuses of transactions stay.
+    status_age_ms: Option<u64>,
 }
 
 fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &Tuning) -> Run {
@@ -274,6 +286,12 @@ fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &
     }
     if tuning.has_queues {
         world.start_queues();
+    }
+    if let Some(age_ms) = tuning.status_age_ms {
+        world.settings.limits.status_age_ms = age_ms;
+    }
+    if tuning.has_transactions {
+        world.start_transactions();
     }
     if settings.profile == Profile::Topics {
         // The keyspaces exist before faults begin.

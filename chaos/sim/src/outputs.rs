@@ -25,6 +25,7 @@ use super::node::guard;
 use super::operator::OPERATOR;
 use super::queues::QUEUES;
 use super::topics::TOPICS;
+use super::transactions::TRANSACTIONS;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed};
 
@@ -160,6 +161,7 @@ impl World {
             EXPIRY => self.take_timed_answer(id, *response),
             ERASURES => self.take_erasing_answer(id, *response),
             QUEUES => self.take_queuing_answer(id, *response),
+            TRANSACTIONS => self.take_transaction_answer(id, *response),
             TABLES => self.answer_consumer(node, id, &response),
             _ => self.answer_client(node, busy_us, id, response),
         }

@@ -38,6 +38,7 @@ use super::queues::QueueClients;
 use super::script::{Inbox, Stalls};
 use super::topics::TopicClients;
 use super::trace::Trace;
+use super::transactions::TransactionClients;
 use crate::history::{History, Sample};
 
 /// The wall clock when a run begins, in milliseconds since the Unix epoch.
@@ -97,6 +98,7 @@ pub(super) struct World {
     pub(super) expiry: ExpiryClients,
     pub(super) erasures: ErasureClients,
     pub(super) queues: QueueClients,
+    pub(super) transactions: TransactionClients,
     pub(super) alterations: Vec<Alteration>,
     pub(super) ring_operator: RingOperator,
     /// When a disk was last replaced, unless all replicas have been equal since.
@@ -164,6 +166,7 @@ impl World {
             expiry: ExpiryClients::default(),
             erasures: ErasureClients::default(),
             queues: QueueClients::default(),
+            transactions: TransactionClients::default(),
             alterations: Vec::new(),
             ring_operator,
             wiped_us: None,
@@ -345,6 +348,7 @@ impl World {
             Event::TopicClientsAct => self.topic_clients_act(),
             Event::ExpiryClientsAct => self.expiry_clients_act(),
             Event::ErasureClientsAct => self.erasure_clients_act(),
+            Event::TransactionClientsAct => self.transaction_clients_act(),
             Event::QueueClientsAct => self.queue_clients_act(),
             Event::ChangeBegins(index) => self.begin_change(index),
             Event::ClientAlarm(client) => self.client_alarm(client),

@@ -11,7 +11,7 @@ use starling_sim::{Settings, check};
 
 use crate::runs::{passes, settings};
 
-const PROFILES: [Profile; 11] = [
+const PROFILES: [Profile; 12] = [
     Profile::All,
     Profile::Disk,
     Profile::Net,
@@ -23,6 +23,7 @@ const PROFILES: [Profile; 11] = [
     Profile::Expiry,
     Profile::Erasures,
     Profile::Jobs,
+    Profile::Lists,
 ];
 
 fn main() -> ExitCode {
@@ -34,7 +35,7 @@ fn main() -> ExitCode {
     // Without the profiles that have clients of their own.
     tests.extend(short_runs(1, &PROFILES[..7], [5, 3, 1]).take(14));
     let first = std::env::var("STARLING_SEED").map_or(100, |seed| seed.parse().expect("a number"));
-    // Without `jobs`, whose runs are among the trials and in the program `cluster`.
+    // Without `jobs` and `lists`, whose runs are among the trials and in the program `cluster`.
     tests.extend(short_runs(first, &PROFILES[..10], [5, 3, 7]).take(20));
     if let Ok(wanted) = std::env::var("STARLING_RUNS") {
         tests.extend(wanted_runs(&wanted));

@@ -73,7 +73,11 @@ impl Session {
             Response::Queue(QueueResponse::Jobs { jobs, .. }) => {
                 self.observe_newest(jobs.iter().map(|job| job.event.version.stamp.0));
             }
+            Response::Transacted { steps } => {
+                self.observe_newest(steps.iter().filter_map(|step| Some(step.stamp()?.0)));
+            }
             Response::Topology(_)
+            | Response::TransactionRefused { .. }
             | Response::Queue(_)
             | Response::Status(_)
             | Response::KeyspaceCreated { .. }

@@ -10,11 +10,12 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
 use starling_wire::{
     APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Action, Attributes, ErrorCode, Expectation, KeyEvents,
-    NewEvent, REQUEST_ID_REUSED, Request, RequestId, Response, Ttl, sibling,
+    NewEvent, REQUEST_ID_REUSED, Request, RequestId, Response, StepCondition, StepOperation, Ttl,
+    sibling,
 };
 
 use super::{
-    Boxed, Handle, IfDiffers, KeyConflict, Options, check_key, encode_attributes, refuse,
+    Boxed, Handle, IfDiffers, KeyConflict, Options, Step, check_key, encode_attributes, refuse,
     shared_options,
 };
 use crate::error::ClientError;
@@ -362,6 +363,26 @@ impl Append {
         } else {
             Request::AppendWithAliases { keyspace, keys, aliases: self.aliases.clone().into() }
         })
+    }
+}
+
+impl From<Append> for Step {
+    fn from(append: Append) -> Self {
+        let condition = match append.last.expected {
+            Expectation::Any => StepCondition::Any,
+            Expectation::Absent => StepCondition::Absent,
+            Expectation::Version(stamp) => StepCondition::Version(stamp),
+            Expectation::Revision(revision) => StepCondition::Revision(revision),
+        };
+        let operation = if append.earlier.is_empty() && append.checks.is_empty() {
+            append.last.to_wire(append.ttl).map(|it| StepOperation::Write(it.events))
+        } else {
+            refuse(
+                ErrorCode::OutOfBounds,
+                "a step is about one key: make a step for each key of the append",
+            )
+        };
+        Self::new(&append.keyspace.name, append.last.key, condition, operation)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
-use starling_wire::{Action, Level, Request, Response};
+use starling_wire::{Action, ErrorCode, Level, Request, Response, StepCondition, StepOperation};
 
 use super::{Boxed, Handle, Options, check_key, shared_options};
 use crate::error::ClientError;
@@ -81,6 +81,17 @@ impl Get {
             Response::NotKept { oldest } => Err(ClientError::NotKept { oldest: oldest.0 }),
             other => Err(call.unexpected_response(&other)),
         }
+    }
+}
+
+impl From<Get> for super::Step {
+    fn from(get: Get) -> Self {
+        let operation = if get.at.is_some() || get.with_deletes {
+            super::refuse(ErrorCode::OutOfBounds, "a transaction reads only current values")
+        } else {
+            Ok(StepOperation::Read)
+        };
+        Self::new(&get.keyspace.name, get.key, StepCondition::Any, operation)
     }
 }
 

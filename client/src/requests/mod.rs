@@ -17,6 +17,8 @@ mod rejection;
 mod repetition;
 mod republish;
 mod scan;
+mod step;
+mod transaction;
 mod update;
 mod write;
 
@@ -44,6 +46,10 @@ pub use rejection::{Rejection, UpdateError};
 pub use repetition::IfDiffers;
 pub use republish::{Republish, Republished};
 pub use scan::{Scan, ScanPages};
+pub use step::Step;
+pub use transaction::{
+    RefusalReason, RefusedStep, StepResult, Transacted, Transaction, TransactionError,
+};
 pub use update::{Update, Updated};
 pub use write::{Receipt, Write};
 

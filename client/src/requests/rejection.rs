@@ -47,6 +47,15 @@ impl Rejection {
         };
         Self { reason, field, problem }
     }
+
+    /// As [`Self::new`], for a step of a transaction. That has a further limit, which also reads can pass.
+    pub(super) fn in_transaction(rejected: Rejected, steps: &[UpdateStep]) -> Self {
+        let mut rejection = Self::new(rejected, steps);
+        if rejected.reason == RejectionReason::TooLarge {
+            "the values that a transaction reads and updates may take 1 MiB together, and each must fit limits.payload_size_max".clone_into(&mut rejection.problem);
+        }
+        rejection
+    }
 }
 
 impl From<UpdateError> for ClientError {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_wire::{
     Action, ErrorCode, KEYLESS_HEADER, KeyspaceSettings, Level, SNAPSHOT_HEADER, TTL_HEADER,
+    is_transaction_header,
 };
 use tokio::task::JoinSet;
 
@@ -89,7 +90,9 @@ impl Republish {
 
     fn write(&self, Row { key, version }: Row, info: &EventInfo, has_default_ttl: bool) -> Write {
         let mut attributes = version.attributes;
-        attributes.headers.retain(|(name, _)| name != SNAPSHOT_HEADER && name != TTL_HEADER);
+        attributes.headers.retain(|(name, _)| {
+            name != SNAPSHOT_HEADER && name != TTL_HEADER && !is_transaction_header(name)
+        });
         let write = Write::new(self.keyspace.clone(), key, Action::Put, version.payload)
             .attributes(attributes)
             .header(SNAPSHOT_HEADER, version.stamp.to_string())

@@ -10,12 +10,12 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
 use starling_wire::{
     APPEND_BYTES_MAX, Attributes, ErrorCode, KEY_SIZE_MAX, Level, Operator, Request, RequestId,
-    Response, Ttl, UPDATE_STEPS_MAX, UpdateRequest, UpdateStep,
+    Response, StepCondition, StepOperation, Ttl, UPDATE_STEPS_MAX, UpdateRequest, UpdateStep,
 };
 
 use super::{
-    Get, Handle, IfDiffers, Options, Rejection, UpdateError, check_key, encode_attributes, refuse,
-    shared_options,
+    Get, Handle, IfDiffers, Options, Rejection, Step, UpdateError, check_key, encode_attributes,
+    refuse, shared_options,
 };
 use crate::error::ClientError;
 use crate::ttl;
@@ -211,6 +211,11 @@ impl Update {
     /// Builds the request, or fails if every node would refuse it.
     fn request(&self) -> Result<Request, ClientError> {
         check_key(&self.key)?;
+        let update = self.to_wire()?;
+        Ok(Request::Update { keyspace: self.keyspace.name.clone(), key: self.key.clone(), update })
+    }
+
+    fn to_wire(&self) -> Result<UpdateRequest, ClientError> {
         let headers = vec![("content-type".to_owned(), Some("application/json".into()))];
         let mut attributes = Attributes { headers, produced_ms: None };
         if let Some(ttl) = self.ttl {
@@ -232,7 +237,18 @@ impl Update {
         if APPEND_BYTES_MAX < update.size() {
             return refuse(ErrorCode::PayloadTooLarge, "an update has at most 1 MiB");
         }
-        Ok(Request::Update { keyspace: self.keyspace.name.clone(), key: self.key.clone(), update })
+        Ok(update)
+    }
+}
+
+impl From<Update> for Step {
+    fn from(mut update: Update) -> Self {
+        let condition = update
+            .version
+            .take()
+            .map_or(StepCondition::Any, |it| StepCondition::Version(it.into()));
+        let operation = update.to_wire().map(StepOperation::Update);
+        Self::new(&update.keyspace.name, update.key, condition, operation)
     }
 }
 

@@ -11,7 +11,8 @@ use starling_wire::{
 };
 
 use super::{
-    Boxed, Handle, IfDiffers, Options, check_key, encode_attributes, refuse, shared_options,
+    Append, Boxed, Handle, IfDiffers, Options, Step, check_key, encode_attributes, refuse,
+    shared_options,
 };
 use crate::error::ClientError;
 use crate::event::Written;
@@ -211,6 +212,28 @@ impl Write {
             }
             other => Err(call.unexpected_response(&other)),
         }
+    }
+}
+
+impl From<Write> for Step {
+    fn from(write: Write) -> Self {
+        let append = Append::new(write.keyspace, write.key.0);
+        let append = match write.condition {
+            None => append,
+            Some(Condition::Absent) => append.expect(None),
+            Some(Condition::Version(stamp)) => append.expect(stamp.0),
+        };
+        let mut attributes = write.attributes;
+        let has_ttl = match write.ttl {
+            Some(ttl) if write.action == Action::Put => ttl::set(&mut attributes, ttl),
+            Some(_) => refuse(ErrorCode::Malformed, "only a put has a time to live"),
+            None => Ok(()),
+        };
+        let step = Self::from(match write.action {
+            Action::Put => append.event_with(write.payload, attributes),
+            Action::Delete => append.delete_with(attributes),
+        });
+        Self(has_ttl.and(step.0))
     }
 }
 

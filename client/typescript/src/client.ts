@@ -6,6 +6,8 @@ import { camelCased, segment, snakeCased } from "./encoding.js";
 import { Conflict, OutcomeUnknown, Refused } from "./errors.js";
 import { Keyspace } from "./keyspace.js";
 import { stringify } from "./numbers.js";
+import type { WriteOptions } from "./options.js";
+import { type Step, type Transacted, transact } from "./transaction.js";
 
 /** The settings of a keyspace, as /v1/openapi.json describes them. */
 export interface Settings {
@@ -48,6 +50,14 @@ export class Client {
   /** Returns a handle to a keyspace. This sends no request, so the keyspace need not exist yet. */
   keyspace(name = "default"): Keyspace {
     return new Keyspace(this.#cluster, name);
+  }
+
+  /**
+   * Runs up to 100 steps on keys of conditional-only keyspaces, and returns their results in order. All of them happen,
+   * or none: `Conflict` and `Rejected` name the `step` that has refused.
+   */
+  async transaction<const T extends readonly Step[]>(steps: T, options: WriteOptions = {}): Promise<Transacted<T>> {
+    return transact(this.#cluster, steps, options);
   }
 
   /** Returns the settings of all keyspaces, by name. */

@@ -17,6 +17,8 @@ export interface Problem {
   unknown?: string;
   /** The keys that an unfinished erasure has erased. */
   keys?: number;
+  /** The step that has refused its transaction. */
+  step?: number;
 }
 
 const REJECTIONS = ["NotJson", "NotObject", "NotNumber", "Overflow", "BelowMinimum", "AboveMaximum", "TooLarge"];
@@ -59,6 +61,8 @@ export class OutcomeUnknown extends StarlingError {
 /** The request was refused. Nothing happened, and the same request would be refused again. */
 export class Refused extends StarlingError {
   readonly kind = "change_request";
+  /** For a `Conflict` or a `Rejected` of a transaction, the place of the step that has refused, from 0. */
+  declare step?: number;
 }
 
 /**
@@ -122,5 +126,7 @@ export const isAbsent = (code = ""): boolean => ["KeyUnknown", "KeyDeleted", "Ke
 export function errorOf(problem: Problem): Refused | Unavailable {
   const { status, detail, code } = problem;
   if (isTransient(status)) return new Unavailable(detail, code);
-  return status === 412 ? new Conflict(problem) : new (REJECTIONS.includes(code ?? "") ? Rejected : Refused)(detail, code);
+  const refused = status === 412 ? new Conflict(problem) : new (REJECTIONS.includes(code ?? "") ? Rejected : Refused)(detail, code);
+  if (problem.step !== undefined) refused.step = problem.step;
+  return refused;
 }

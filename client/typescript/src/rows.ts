@@ -88,6 +88,12 @@ export class Row {
   get continued(): boolean {
     return this.#fields.continued ?? false;
   }
+
+  /** The id of the transaction that wrote the event, if one did. */
+  get transaction(): string | undefined {
+    const value = new Map(this.#fields.headers).get("starling.transaction");
+    return typeof value === "string" ? value : undefined;
+  }
 }
 
 /** An event in the log of its partition, or a value of a snapshot. */
@@ -144,6 +150,15 @@ export interface Appended {
   revision?: number;
   partition: number;
   offsets?: number[];
+}
+
+/**
+ * The result of a put, a delete or an append in a transaction: the stamp and the revision of its last event. The
+ * revision is missing only if the transaction was repeated after the key's history had dropped that event.
+ */
+export interface Committed {
+  stamp: string;
+  revision?: number;
 }
 
 /**

@@ -68,6 +68,40 @@ pub struct NodeHealth {
     /// The settings that all nodes should share, by name. The values are only for comparing and
     /// showing.
     pub settings: BTreeMap<String, String>,
+    /// What the node does for transactions.
+    pub transactions: TransactionCounts,
+}
+
+/// What a node does for transactions. The totals count from the node's start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TransactionCounts {
+    /// The transactions that the node coordinates now.
+    pub running: u64,
+    /// The transactions and other writes that wait at this node for a locked key.
+    pub waiting: u64,
+    /// How long the oldest of those has been under way, in milliseconds.
+    pub longest_wait_ms: u64,
+    /// The total of the transactions that were answered as done.
+    pub committed: u64,
+    /// The total of those that a step has refused.
+    pub refused: u64,
+    /// The total of the transactions whose overdue locks the node has resolved.
+    pub resolved: u64,
+}
+
+impl TransactionCounts {
+    /// The counts with the subjects of their facts.
+    fn named(&mut self) -> [(&'static str, &mut u64); 6] {
+        [
+            ("running", &mut self.running),
+            ("waiting", &mut self.waiting),
+            ("longest_wait_ms", &mut self.longest_wait_ms),
+            ("committed", &mut self.committed),
+            ("refused", &mut self.refused),
+            ("resolved", &mut self.resolved),
+        ]
+    }
 }
 
 #[doc(hidden)] // for nodes and the library
@@ -87,6 +121,9 @@ impl NodeHealth {
             facts.push(Fact::number("certificate", kind, *until_s));
         }
         facts.extend(self.settings.iter().map(|(name, value)| Fact::text("setting", name, value)));
+        let mut transactions = self.transactions;
+        facts
+            .extend(transactions.named().map(|(name, it)| Fact::number("transactions", name, *it)));
         facts.into()
     }
 
@@ -104,6 +141,12 @@ impl NodeHealth {
                 "standstill" => health.standstill = Some(text.0),
                 "certificate" => _ = health.certificates.insert(subject.0, number),
                 "setting" => _ = health.settings.insert(subject.0, text.0),
+                "transactions" => {
+                    let mut counts = health.transactions.named().into_iter();
+                    if let Some((_, count)) = counts.find(|(name, _)| *name == subject.0) {
+                        *count = number;
+                    }
+                }
                 _ => {}
             }
         }
@@ -128,6 +171,7 @@ mod tests {
             standstill: Some("what".to_owned()),
             certificates: [("node".to_owned(), 7), ("http".to_owned(), 8)].into(),
             settings: [("access.enabled".to_owned(), "true".to_owned())].into(),
+            transactions: TransactionCounts { waiting: 9, resolved: 10, ..Default::default() },
         };
         let mut facts = health.to_facts();
         for fact in facts.iter() {

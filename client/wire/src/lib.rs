@@ -38,6 +38,7 @@ mod request;
 mod response;
 mod ring;
 mod topology;
+mod transaction;
 mod update;
 mod usage;
 mod users;
@@ -52,7 +53,7 @@ pub use changes::{
 };
 pub use erase::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErasuresRequest};
 pub use error::{ErrorCode, ErrorKind, WireError};
-pub use facts::{Fact, NodeHealth};
+pub use facts::{Fact, NodeHealth, TransactionCounts};
 pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
@@ -89,9 +90,14 @@ pub use starling_event::{
     Provenance, PurgeStage, Rejected, RejectionReason, RequestId, Role, SNAPSHOT_HEADER,
     TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
 };
+pub use starling_event::{TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header};
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,
     FoundBy, Liveness, MemberInfo, NodeStatus, PeerHints, RingTable, StorageStatus, Topology,
+};
+pub use transaction::{
+    StepCondition, StepOperation, StepOutcome, StepRefusal, TRANSACTION_BYTES_MAX,
+    TRANSACTION_ID_REUSED, TRANSACTION_STEPS_MAX, TransactionStep,
 };
 pub use update::{UpdateRequest, UpdateStep};
 pub use usage::{KeyspaceUsage, NodeUsage};

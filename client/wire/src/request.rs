@@ -516,6 +516,12 @@ pub enum Request {
         /// The request.
         request: crate::QueueRequest,
     },
+    /// Carry out all these steps or none. Answered with [`Response::Transacted`] or
+    /// [`Response::TransactionRefused`].
+    Transaction {
+        /// 1 to [`crate::TRANSACTION_STEPS_MAX`].
+        steps: List<crate::TransactionStep>,
+    },
 }
 
 impl Request {
@@ -527,6 +533,7 @@ impl Request {
                 keys.iter().map(KeyEvents::size).sum()
             }
             Self::Update { update, .. } => update.size(),
+            Self::Transaction { steps } => steps.iter().map(crate::TransactionStep::size).sum(),
             Self::Import { request: ImportRequest::Events { events, .. }, .. } => {
                 events.iter().map(Row::size).sum()
             }
@@ -551,6 +558,7 @@ impl Request {
             | Self::KeyspaceDefine { .. }
             | Self::KeyspaceDefinitions
             | Self::Queue { .. }
+            | Self::Transaction { .. }
             | Self::KeyspaceStep { step: KeyspaceStep::Set(_), .. }
             | Self::Group {
                 request: GroupRequest::Introduce { .. } | GroupRequest::Start { .. },

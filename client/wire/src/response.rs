@@ -214,15 +214,34 @@ pub enum Response {
     },
     /// To [`Request::Queue`].
     Queue(crate::QueueResponse),
+    /// To [`Request::Transaction`]: all steps have happened.
+    Transacted {
+        /// One for each step, in their order.
+        steps: List<crate::StepOutcome>,
+    },
+    /// To [`Request::Transaction`]: no step has happened.
+    TransactionRefused {
+        /// The step that is to blame, from 0.
+        step: u8,
+        /// Why.
+        reason: crate::StepRefusal,
+    },
 }
 
 impl Response {
+    /// Whether it says that a write did not happen because of the state of a key. A later attempt
+    /// may find another state.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Conflict { .. } | Self::Rejected(_) | Self::TransactionRefused { .. })
+    }
+
     /// Size of all attributes and payloads in it, in bytes.
     pub fn payload_size(&self) -> usize {
         let size = |version: &Version| version.attributes.len() + version.payload.len();
         match self {
             Self::Value { version } => version.as_ref().map_or(0, size),
             Self::Updated { payload, .. } => payload.as_ref().map_or(0, |it| it.len()),
+            Self::Transacted { steps } => steps.iter().map(crate::StepOutcome::size).sum(),
             Self::History { versions, .. } => versions.iter().map(size).sum(),
             Self::Queue(crate::QueueResponse::Jobs { jobs, .. }) => {
                 jobs.iter().map(|job| size(&job.event.version)).sum()

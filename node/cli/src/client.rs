@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::output::Out;
 use super::{
     Failure, append, certificates, changes, data, erase, export, groups, hot, import, index,
-    keyspace, queue, republish, ring, status, update, user,
+    keyspace, queue, republish, ring, status, transaction, update, user,
 };
 use starling_node::config::Address;
 
@@ -142,6 +142,11 @@ pub(crate) enum ClientCommand {
     /// All changes are applied atomically and exactly once, even if other updates of the key run at
     /// the same time. The value keeps its headers.
     Update(update::UpdateArgs),
+    /// Write, check and read several keys atomically, and print the result of each step.
+    ///
+    /// The steps may be on any keys of conditional-only keyspaces. All of them happen, or none. If a
+    /// step is refused, the error names it.
+    Transaction(transaction::TransactionArgs),
     /// Read the newest value of a key.
     Get(data::GetArgs),
     /// Delete a key; its history is kept.
@@ -236,6 +241,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
     match &mut command {
         ClientCommand::Put(args) => args.read_value(out)?,
         ClientCommand::Append(args) => args.read_values(out)?,
+        ClientCommand::Transaction(args) => args.read()?,
         ClientCommand::Import(args) => args.open()?,
         ClientCommand::Export(args) => args.check()?,
         ClientCommand::Ring(args) => args.check()?,
@@ -249,6 +255,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
         ClientCommand::Put(args) => data::put(client, out, args).await,
         ClientCommand::Append(args) => append::run(client, out, args).await,
         ClientCommand::Update(args) => update::run(client, out, args).await,
+        ClientCommand::Transaction(args) => transaction::run(client, out, args).await,
         ClientCommand::Get(args) => data::get(client, out, args).await,
         ClientCommand::Del(args) => data::del(client, out, args).await,
         ClientCommand::Erase(args) => erase::run(client, out, args, connect.timeout).await,

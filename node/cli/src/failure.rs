@@ -43,6 +43,9 @@ pub enum Failure {
     /// The cluster refused, or did not answer.
     #[error("{0}{hint}", hint = hint(.0))]
     Client(#[from] ClientError),
+    /// A step has refused its transaction.
+    #[error(transparent)]
+    Step(Box<starling_client::RefusedStep>),
     /// A change of the ring may or may not have been decided.
     #[error("{0}. See `starling ring status`, or repeat the command")]
     Undecided(#[source] ClientError),
@@ -143,7 +146,7 @@ impl Failure {
             Self::Row(error) if matches!(error.without_file(), RowError::Input { .. }) => {
                 exit::OTHER
             }
-            Self::Row(_) => exit::CHANGE_REQUEST,
+            Self::Row(_) | Self::Step(_) => exit::CHANGE_REQUEST,
             Self::Usage(_) => 2,
             Self::Unhealthy(_) => exit::UNHEALTHY,
             Self::Interrupted(_) => exit::INTERRUPTED,

@@ -53,6 +53,7 @@ mod setup;
 pub mod status;
 pub mod storage;
 pub mod table;
+mod transaction;
 mod update;
 pub mod user;
 

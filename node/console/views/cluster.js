@@ -37,6 +37,20 @@ function nodes(status, processes) {
   return card("Nodes", table(["Node", "Health", "Address", "Zone", "Release", "#Up", "#Syncs", "#Certified until", "#Memory", "#On disk", "#Free disk"], rows));
 }
 
+/** What each node does for transactions. Empty until the cluster has had one. @param {Status} status */
+function transactions(status) {
+  const counts = status.nodes.flatMap(({ node, health }) => (health ? [{ node, ...health.transactions }] : []));
+  if (!counts.some((it) => it.running + it.waiting + it.committed + it.refused + it.resolved)) return [];
+  const rows = counts.map((it) => [
+    dotted(`Node ${it.node}`, colour(it.node)),
+    compact(it.running),
+    compact(it.waiting),
+    it.waiting ? duration(it.longest_wait_ms) : "–",
+    ...[it.committed, it.refused, it.resolved].map((count) => compact(count)),
+  ]);
+  return [card("Transactions", table(["Node", "#Running", "#Waiting for a lock", "#Longest wait", "#Done", "#Refused", "#Overdue"], rows))];
+}
+
 /** A backup may have left out some keyspaces. @param {Catalog} catalog @returns {[string, string]} */
 function lastBackup({ keyspaces }) {
   const ages = keyspaces.filter((it) => it.stage === "live").map((it) => it.backup_age_ms ?? Infinity);
@@ -70,6 +84,7 @@ async function overview() {
       lastBackup(catalog),
     ]),
     nodes(status, processes.nodes),
+    ...transactions(status),
     hotKeys(hot.keys),
     box(
       "columns",

@@ -52,7 +52,7 @@ pub use local::{executor, replica, storage};
 pub use logs::{cuts, log_link, tombstones};
 use peer::PeerMessage;
 pub use repair::{anti_entropy, bootstrap, handoff};
-pub use requests::{producers, reads, writes};
+pub use requests::{producers, reads, transactions, writes};
 pub use runtime::ailment::Ailment;
 use runtime::flights::FlightIds;
 use runtime::kernel::{Kernel, Phase};

@@ -2,7 +2,7 @@
 
 use starling_wire::{
     BackupRequest, ErasuresRequest, GroupRequest, IndexRequest, QueueRequest, Request, RingEdit,
-    RingRequest,
+    RingRequest, StepOperation, TransactionStep,
 };
 
 use super::Right;
@@ -31,7 +31,17 @@ pub(crate) enum Need<'a> {
 }
 
 impl<'a> Need<'a> {
-    /// What this request needs. Updates, and those of groups about offsets, need more: see
+    /// What a step of a transaction needs: the same as alone.
+    pub(crate) fn of_step(step: &'a TransactionStep) -> impl Iterator<Item = Self> {
+        let rights: &[Right] = match step.operation {
+            StepOperation::Check | StepOperation::Read => &[Right::Read],
+            StepOperation::Write(_) => &[Right::Write],
+            StepOperation::Update(_) => &[Right::Write, Right::Read],
+        };
+        rights.iter().map(|right| Self::In(*right, &step.keyspace))
+    }
+
+    /// What this request needs. Updates, transactions, and those of groups about offsets need more: see
     /// [`super::Access::check`].
     pub(crate) fn of(request: &'a Request) -> Self {
         match request {
@@ -39,6 +49,10 @@ impl<'a> Need<'a> {
             | Request::Append { keyspace, .. }
             | Request::AppendWithAliases { keyspace, .. }
             | Request::Update { keyspace, .. } => Self::In(Right::Write, keyspace),
+            // The first step stands for the transaction. One without steps is refused anyway.
+            Request::Transaction { steps } => {
+                steps.first().and_then(|step| Self::of_step(step).next()).unwrap_or(Self::Nothing)
+            }
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }
             | Request::Range { keyspace, .. }

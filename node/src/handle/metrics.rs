@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use starling_core::producers::Rejected;
 use starling_core::{Keyspaces, RingProgress};
 use starling_wire::{
-    Action, ErrorCode, Level, QueueRequest, QueueResponse, Request, Response, UsersStatus,
+    Action, ErrorCode, Level, QueueRequest, QueueResponse, Request, Response, StepRefusal,
+    UsersStatus,
 };
 
 /// Upper bounds of the histogram's buckets, in microseconds.
@@ -60,6 +61,7 @@ impl Asked {
                 return Self { kind: "append", level: "quorum" };
             }
             Request::Update { .. } => return Self { kind: "update", level: "quorum" },
+            Request::Transaction { .. } => return Self { kind: "transaction", level: "quorum" },
             Request::Get { keyspace, level, .. } => ("get", keyspace, level),
             Request::History { keyspace, level, .. } => ("history", keyspace, level),
             Request::Scan { keyspace, level, .. } | Request::Range { keyspace, level, .. } => {
@@ -138,8 +140,9 @@ pub(super) fn outcome(response: &Response) -> &'static str {
     match response {
         Response::Error(error) => error_name(error.code),
         Response::NotKept { .. } => "not_kept",
-        Response::Conflict { .. } => "conflict",
-        Response::Rejected(_) => "rejected",
+        Response::Conflict { .. }
+        | Response::TransactionRefused { reason: StepRefusal::Conflict { .. }, .. } => "conflict",
+        Response::Rejected(_) | Response::TransactionRefused { .. } => "rejected",
         Response::Index(starling_wire::IndexResponse::Behind { .. }) => "behind",
         Response::Queue(QueueResponse::Missing) => "queue_unknown",
         _ => "ok",

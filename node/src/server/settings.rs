@@ -142,6 +142,8 @@ pub(super) fn core_config(
             request_timeout_ms_max: config.limits.request_timeout_ms_max.into(),
             anti_entropy_interval_ms: config.limits.anti_entropy_interval_ms,
             group_idle_ms_max: config.limits.group_idle_ms_max,
+            // Far above the minute in which a coordinator of any node may still decide.
+            status_age_ms: config.storage.request_ids_ms.clamp(600_000, starling_wire::TTL_MS_MAX),
             topic_history_ms: config.storage.changes_age_ms_max,
             ..starling_core::limits::Limits::default()
         },

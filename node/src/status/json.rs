@@ -47,6 +47,14 @@ fn health_json(health: &NodeHealth) -> Value {
         "certificates": certificates.collect::<Map<String, Value>>(),
         "certificates_until": health.certificates.values().min().map(until),
         "settings": health.settings,
+        "transactions": {
+            "running": health.transactions.running,
+            "waiting": health.transactions.waiting,
+            "longest_wait_ms": health.transactions.longest_wait_ms,
+            "committed": health.transactions.committed,
+            "refused": health.transactions.refused,
+            "resolved": health.transactions.resolved,
+        },
     })
 }
 

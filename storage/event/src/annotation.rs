@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use starling_clock::{HybridTime, Stamp};
 
-use crate::{ATTRIBUTES_SIZE_MAX, DecodeError, Reader};
+use crate::{ATTRIBUTES_SIZE_MAX, DecodeError, Reader, Role};
 
 /// Bits of the first byte. A producer's attributes begin with 0 or 1. DO NOT CHANGE or reuse one:
 /// they are on disk.
@@ -30,51 +30,6 @@ const ALL: u8 = PART | REVISION | BATCH | INDEXED | RECORD | DEADLINE | EXPIRY;
 pub const SPAN_MAX: u32 = 1 << 20;
 /// The same before data format 4. Gaps are divided by this, as storage does not know the format.
 pub const SHORT_SPAN_MAX: u32 = 128 << 10;
-
-/// What an event is to the log and to the key index.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Role {
-    /// It takes one offset, and is a version of its key.
-    #[default]
-    Plain,
-    /// Its payload is a producer's batch, which takes several offsets. Stamp and request are those of
-    /// its last offset. Without a payload it is a *hole*: offsets whose records were compacted away.
-    Batch {
-        /// How many offsets it takes: 1 to [`SPAN_MAX`].
-        span: u32,
-        /// Its records are versions of their keys.
-        is_indexed: bool,
-    },
-    /// A record of a batch as a version of its key. The log has it as a part of that batch.
-    Record,
-    /// It tells the log that a value has expired. It takes one offset, and is no version of its key.
-    Expiry {
-        /// The stamp of the value.
-        of: Stamp,
-    },
-    /// The tombstone that an expiry adds to its key.
-    Expired {
-        /// The stamp of the expiry; [`Stamp::ZERO`] if a read has made it.
-        logged: Stamp,
-    },
-}
-
-impl Role {
-    /// Whether the event is in a log alone. Each replica derives versions of keys from it.
-    pub fn is_log_only(self) -> bool {
-        matches!(self, Self::Batch { .. } | Self::Expiry { .. })
-    }
-
-    /// Whether it is such a version, which enters no log.
-    pub fn is_derived(self) -> bool {
-        matches!(self, Self::Record | Self::Expired { .. })
-    }
-
-    /// Whether it is a delete that nobody has asked for: a value has expired.
-    pub fn is_expiry(self) -> bool {
-        matches!(self, Self::Expiry { .. } | Self::Expired { .. })
-    }
-}
 
 /// The place of an event in its append. The events of a key follow each other there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -109,6 +64,7 @@ pub struct Annotation {
     /// it.
     pub patch_hash: Option<u64>,
     /// Only a plain event has a part or the hash of a patch. Batches and their records have no revision.
+    /// An annotation does not tell a lock from a plain event: [`Role::of`] does.
     pub role: Role,
 }
 
@@ -136,7 +92,11 @@ impl Annotation {
     pub fn span(attributes: &[u8]) -> u32 {
         match Self::of(attributes).role {
             Role::Batch { span, .. } => span,
-            _ => 1,
+            Role::Plain
+            | Role::Record
+            | Role::Expiry { .. }
+            | Role::Expired { .. }
+            | Role::Lock => 1,
         }
     }
 
@@ -189,7 +149,7 @@ impl Annotation {
             out.extend_from_slice(&deadline_ms.to_le_bytes());
         }
         match self.role {
-            Role::Plain => {
+            Role::Plain | Role::Lock => {
                 if let Some(hash) = self.patch_hash {
                     out[0] |= PATCH;
                     out.extend_from_slice(&hash.to_le_bytes());

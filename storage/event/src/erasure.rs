@@ -193,7 +193,7 @@ impl Event {
     pub fn redact(&mut self) -> bool {
         let annotation =
             Annotation { deadline_ms: None, patch_hash: None, ..Annotation::of(&self.attributes) };
-        if annotation.role.is_expiry() {
+        if !annotation.role.can_be_erased() {
             return false;
         }
         let before = Attributes::decode(&self.attributes).unwrap_or_default();

@@ -18,8 +18,10 @@ pub mod cut;
 mod erasure;
 mod expiry;
 mod kind;
+mod lock;
 mod partitioning;
 mod reader;
+mod role;
 mod update;
 pub mod varint;
 
@@ -29,7 +31,7 @@ use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use starling_clock::Stamp;
 
-pub use annotation::{Annotation, Part, Role, SHORT_SPAN_MAX, SPAN_MAX, sibling};
+pub use annotation::{Annotation, Part, SHORT_SPAN_MAX, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use content::known_to_differ;
 pub use cut::{Ballot, Cut, LogId, Marks};
@@ -38,8 +40,13 @@ pub use erasure::{
 };
 pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};
 pub use kind::Kind;
+pub use lock::{
+    LOCK_PREFIX, LOCKED_KEY_SIZE_MAX, Lock, TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER,
+    is_lock_key, is_transaction_header, lock_key, without_lock_prefix,
+};
 pub use partitioning::Partitioning;
 pub use reader::Reader;
+pub use role::Role;
 pub use update::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
 
 /// Header of the events of records without a key.
@@ -110,6 +117,27 @@ impl RequestId {
         // Odd, so that its multiples differ, and far from the ids of neighbouring clients.
         const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
         Self { client: self.client.wrapping_add(STEP.wrapping_mul(before.into())).max(1), ..self }
+    }
+
+    /// The request id of what this transaction writes to a key. It does not depend on the order of
+    /// the steps. DO NOT CHANGE: nodes recognize retries by these ids.
+    #[must_use]
+    pub fn of_key(self, keyspace: KeyspaceId, key: &[u8]) -> Self {
+        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(key, keyspace.0);
+        Self { client: self.client.wrapping_add(hash).max(1), ..self }
+    }
+
+    /// The id as JSON and headers show it: the client in hexadecimal, and its count. DO NOT CHANGE: it
+    /// is stored.
+    pub fn to_text(self) -> String {
+        format!("{:016x}-{}", self.client, self.sequence)
+    }
+
+    /// The reverse of [`Self::to_text`]; `None` if the text is something else.
+    pub fn from_text(text: &str) -> Option<Self> {
+        let (client, sequence) = text.split_once('-').filter(|(client, _)| client.len() == 16)?;
+        let client = u64::from_str_radix(client, 16).ok()?;
+        Some(Self { client, sequence: sequence.parse().ok()? })
     }
 
     /// xxh3-64 of client and sequence, 8 bytes each, little-endian.
@@ -363,7 +391,7 @@ impl Event {
     /// What it is to the log and to the key index.
     #[must_use]
     pub fn role(&self) -> Role {
-        Annotation::of(&self.attributes).role
+        Role::of(&self.key, &self.attributes)
     }
 
     /// How many offsets it takes in a log.
@@ -375,13 +403,19 @@ impl Event {
     /// Whether it is a producer's batch, or a hole.
     #[must_use]
     pub fn is_batch(&self) -> bool {
-        matches!(self.role(), Role::Batch { .. })
+        self.role().is_batch()
     }
 
     /// Whether it stands for offsets without records.
     #[must_use]
     pub fn is_hole(&self) -> bool {
         self.payload.is_empty() && self.is_batch()
+    }
+
+    /// Whether consumers see something at its offsets: it is neither a hole nor a lock.
+    #[must_use]
+    pub fn is_shown(&self) -> bool {
+        self.role().is_shown() && !self.is_hole()
     }
 
     /// The stamp of its first offset.

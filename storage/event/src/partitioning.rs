@@ -91,7 +91,9 @@ impl Partitioning {
     }
 
     /// The partition of a key: the murmur2 hash of its bytes before any separator, modulo the count.
+    /// A lock is in the partition of the key that it locks.
     pub fn partition_of(self, key: &[u8]) -> u32 {
+        let key = crate::without_lock_prefix(key);
         (murmur2(self.partition_key(key)) & (u32::MAX >> 1)) % self.keyed
     }
 

@@ -9,7 +9,9 @@ use starling_mutation::{self as mutation, Mutation};
 
 use super::writes::{Evaluation, Taken, conflict, repetition};
 use super::{CutBuilder, VERSIONS_STEP};
-use crate::{Action, Annotation, ConditionOutcome, Error, Event, Expected, PartitionCursor};
+use crate::{
+    Action, Annotation, ConditionOutcome, Error, Event, Expected, PartitionCursor, RequestId,
+};
 
 /// The result of checking one event of a write.
 pub(super) enum Verdict {
@@ -84,9 +86,10 @@ impl CutBuilder<'_> {
         let newest = in_cut.as_ref().map(|it| it.stamp).or(stored);
         // An expired value counts as deleted, even if its expiry is not in the log yet.
         let shown = match (expected, &in_cut) {
-            (Expected::Absent | Expected::Version(_) | Expected::Revision(_), None) => {
-                self.replica.newest_head(log, key)?
-            }
+            (
+                Expected::Absent | Expected::Present | Expected::Version(_) | Expected::Revision(_),
+                None,
+            ) => self.replica.newest_head(log, key)?,
             _ => in_cut.clone(),
         };
         let now_ms = if mutation::is(Mutation::JudgeExpired) { 0 } else { now_ms };
@@ -108,6 +111,7 @@ impl CutBuilder<'_> {
                 is_older && !has_expired && (revision == Some(expected) || is_past)
             }
             Expected::Absent => is_older && shown.is_none_or(|it| it.action == Action::Delete),
+            Expected::Present => is_older && shown.is_some_and(|it| it.action == Action::Put),
         };
         // If the key has no event, or still has the expected version, no earlier attempt of this
         // request can have changed it. That usually saves the search for one.
@@ -134,7 +138,7 @@ impl CutBuilder<'_> {
     /// The stamp of the event that `event`'s request has already written to the key, in this cut or
     /// an earlier one.
     pub(super) fn made_before(&self, event: &Event, taken: &Taken) -> Result<Option<Stamp>, Error> {
-        if forgets_attempts(event) {
+        if forgets_attempts(event) || event.request == RequestId::default() {
             return Ok(None);
         }
         let made = taken.made.get(&(event.request, event.key.clone())).copied();

@@ -15,13 +15,13 @@ use crate::{Annotation, ConditionOutcome, Error, Event, Role};
 
 impl CutBuilder<'_> {
     /// Selects the expiries that may enter the cut, each with the stamp of the value that it
-    /// deletes. `is_changed` says whether a key may have changed, for example by an earlier write
-    /// in this cut.
+    /// deletes. `is_held_back` says whether a key is locked, or may have changed, for example by an
+    /// earlier write in this cut.
     pub(super) fn evaluate_expiries(
         &self,
         events: &[Event],
         now_ms: u64,
-        is_changed: impl Fn(&[u8]) -> bool,
+        is_held_back: impl Fn(&[u8]) -> Result<bool, Error>,
     ) -> Result<Evaluation, Error> {
         let mut taken = Vec::new();
         for event in events {
@@ -31,7 +31,7 @@ impl CutBuilder<'_> {
                 continue;
             };
             let is_newest = self.replica.newest_stamp(event.log(), &event.key)? == Some(of)
-                && !is_changed(&event.key);
+                && !is_held_back(&event.key)?;
             if deadline_ms <= Some(now_ms) && (is_newest || mutation::is(Mutation::ExpireOverNewer))
             {
                 taken.push((event.clone(), Some(of)));

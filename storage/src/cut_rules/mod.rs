@@ -10,6 +10,8 @@
 //! updates      patches of values
 //! sequences    producers' batches
 //! expiries     values whose time is over
+//! transactions the steps of transactions
+//! locks        finding, finishing and releasing the locks of transactions
 //! variations   how a repetition varies from the first write under its id
 //! marks        late, repeated and hidden events
 //! offers       cuts that are made without reports
@@ -25,11 +27,13 @@
 mod appends;
 mod conditions;
 mod expiries;
+mod locks;
 mod marks;
 mod offers;
 mod reordered;
 mod replica_view;
 mod sequences;
+mod transactions;
 mod updates;
 mod variations;
 mod writes;

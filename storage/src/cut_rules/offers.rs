@@ -27,9 +27,10 @@ impl CutBuilder<'_> {
     pub(crate) fn newest_stamps(
         &self,
         writes: &[StampedWrite],
+        compared: bool,
     ) -> Result<Vec<(Bytes, Option<Stamp>)>, Error> {
-        let keys = writes.iter().flat_map(|it| it.write.expecting()).map(|(_, key)| key);
-        keys.map(|key| Ok((key.clone(), self.replica.newest_stamp(self.log, key)?))).collect()
+        let keys = writes.iter().flat_map(|it| it.compared_keys(compared)).map(|(_, key)| key);
+        keys.map(|key| Ok((key.clone(), self.replica.newest_stamp(self.log, &key)?))).collect()
     }
 
     /// Whether a cut has all that is pending here up to its end, and no key has an event here that is

@@ -38,6 +38,9 @@ pub(crate) trait ReplicaView {
     /// Reads these changes in order: at least one, and about `bytes_max` at most.
     fn read_changes(&self, changes: &[u64], bytes_max: usize) -> Result<Vec<Change>, Error>;
 
+    /// Whether any key of the log may be locked. Usually this costs no read.
+    fn may_have_locks(&mut self, log: LogId) -> Result<bool, Error>;
+
     /// The stamp of a key's newest event, pending or not.
     fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error>;
 

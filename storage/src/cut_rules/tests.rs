@@ -59,6 +59,10 @@ impl ReplicaView for Fake {
         self.up_to
     }
 
+    fn may_have_locks(&mut self, _: LogId) -> Result<bool, Error> {
+        Ok(true)
+    }
+
     fn gap_end(&self, _: LogId) -> Stamp {
         self.gap_end
     }

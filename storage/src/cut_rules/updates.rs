@@ -1,6 +1,6 @@
 //! Evaluates updates. Each update becomes a put of the value that results from its JSON patch.
 
-use starling_event::{Rejected, RejectionReason, SNAPSHOT_HEADER};
+use starling_event::{Rejected, RejectionReason, SNAPSHOT_HEADER, is_transaction_header};
 
 use super::CutBuilder;
 use super::conditions::Verdict;
@@ -18,6 +18,13 @@ const UPDATED_BYTES_MAX: usize = 1 << 20;
 /// over a part of the value.
 const PARSED_BYTES_MAX: usize = 4 << 20;
 
+impl Taken {
+    /// Whether the cut has read or parsed so many values that it takes no further write that needs one.
+    pub(super) fn has_read_enough(&self) -> bool {
+        UPDATED_BYTES_MAX <= self.updated_bytes || PARSED_BYTES_MAX <= self.parsed_bytes
+    }
+}
+
 impl CutBuilder<'_> {
     pub(super) fn evaluate_update(
         &self,
@@ -26,7 +33,7 @@ impl CutBuilder<'_> {
         now_ms: u64,
         taken: &mut Taken,
     ) -> Result<Evaluation, Error> {
-        if UPDATED_BYTES_MAX <= taken.updated_bytes || PARSED_BYTES_MAX <= taken.parsed_bytes {
+        if taken.has_read_enough() {
             return Ok((ConditionOutcome::Postponed, Vec::new()));
         }
         let followed = match self.evaluate_event(update, expected, now_ms, taken)? {
@@ -48,8 +55,13 @@ impl CutBuilder<'_> {
 }
 
 /// Applies the patch in `update` to the `old` value. A new key gets the update's headers and
-/// deadline. An existing value keeps its own, except that the update may set a new time to live.
-fn apply(update: &Event, old: Option<&Event>, parsed: &mut usize) -> Result<Event, Rejected> {
+/// deadline. An existing value keeps its own, except that the update may set a new time to live,
+/// and that the headers which name a transaction are those of the update.
+pub(super) fn apply(
+    update: &Event,
+    old: Option<&Event>,
+    parsed: &mut usize,
+) -> Result<Event, Rejected> {
     // The coordinator has already validated the patch.
     let patch = Patch::decode(&update.payload).map_err(|_| RejectionReason::NotJson)?;
     let payload = patch.apply(old.map(|old| &old.payload[..]), parsed)?.into();
@@ -57,7 +69,8 @@ fn apply(update: &Event, old: Option<&Event>, parsed: &mut usize) -> Result<Even
     let headers_of =
         |event: &Event| Attributes::decode(&event.attributes).unwrap_or_default().headers;
     let mut headers = headers_of(old);
-    headers.retain(|(name, _)| name != SNAPSHOT_HEADER);
+    headers.retain(|(name, _)| name != SNAPSHOT_HEADER && !is_transaction_header(name));
+    headers.extend(headers_of(update).into_iter().filter(|(name, _)| is_transaction_header(name)));
     let mut timed = old;
     if let Some(ttl) = headers_of(update).into_iter().find(|(name, _)| name == TTL_HEADER) {
         headers.retain(|(name, _)| name != TTL_HEADER);

@@ -65,7 +65,9 @@ impl CutBuilder<'_> {
             // Kafka's protocol has no way to tell a producer.
             OrderedWrite::Records(..)
             | OrderedWrite::Batches { .. }
+            | OrderedWrite::Erasures(..)
             | OrderedWrite::Expiries(..) => return false,
+            OrderedWrite::Transaction(_) => unreachable!("its own rule compares a repetition"),
         };
         let named = placed(write.events(), places).into_iter();
         named.filter(|(event, _)| event.request.is_named()).any(|(event, part)| {
@@ -76,7 +78,7 @@ impl CutBuilder<'_> {
     }
 
     /// The event with this stamp in the cut, in the history of `key`, or in the log.
-    fn made_at(
+    pub(super) fn made_at(
         &mut self,
         key: &[u8],
         stamp: Stamp,

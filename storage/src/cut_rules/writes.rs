@@ -16,7 +16,8 @@ use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
 use crate::{
-    Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, StampedWrite, Variation,
+    Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, Role, StampedWrite,
+    Variation,
 };
 
 /// A cut takes no further repeated write once it has read this many bytes of their first attempts.
@@ -45,6 +46,8 @@ pub(super) struct Taken {
     pub(super) updated_bytes: usize,
     /// Total bytes that updates have parsed.
     pub(super) parsed_bytes: usize,
+    /// Keys of the log may be locked, by this cut or an earlier one.
+    pub(super) has_locks: bool,
 }
 
 /// The outcome of a write and the events that it creates, each with the stamp of the stored event
@@ -58,6 +61,11 @@ pub(super) fn repetition(stamp: Stamp) -> Evaluation {
 
 pub(super) fn conflict(newest: Option<Stamp>) -> Evaluation {
     (ConditionOutcome::Conflict(newest), Vec::new())
+}
+
+/// The revision of the event that follows one with the revision `before`.
+pub(super) fn revision_after(before: Option<u64>) -> u64 {
+    before.map_or(0, |before| before.saturating_add(1))
 }
 
 /// Whether an event in `others` would get an offset between two events of a contiguous write.
@@ -114,75 +122,100 @@ impl CutBuilder<'_> {
         has_all: bool,
     ) -> Result<Evaluated, Error> {
         let mut evaluated = Evaluated::default();
-        let mut taken = Taken::default();
+        let has_locks =
+            writes.iter().any(|it| it.has_revisions) && self.replica.may_have_locks(self.log)?;
+        let mut taken = Taken { has_locks, ..Taken::default() };
         for stamped in writes {
             let write = &stamped.write;
-            let now_ms = stamped.now_ms;
-            let (outcome, new) = match write {
-                OrderedWrite::Conditional(event, expected) => {
-                    self.evaluate_conditional(event, *expected, now_ms, &taken)?
-                }
-                OrderedWrite::Append(events, expected, checks, aliases) => {
-                    let evaluation =
-                        self.evaluate_append(events, expected, aliases, now_ms, &taken)?;
-                    match self.evaluate_checks(&events[0], checks, now_ms, &taken)? {
-                        Err(newest) if evaluation.0 == ConditionOutcome::Taken => conflict(newest),
-                        seen => {
-                            evaluated.followed.extend(seen.unwrap_or_default());
-                            evaluation
-                        }
-                    }
-                }
-                OrderedWrite::Update(event, expected) => {
-                    self.evaluate_update(event, *expected, now_ms, &mut taken)?
-                }
-                OrderedWrite::Records(events, expected) => {
-                    self.evaluate_records(events, expected, now_ms, &taken)?
-                }
-                OrderedWrite::Batches { events, may_begin } => {
-                    self.evaluate_batches(events, *may_begin, &evaluated.taken)?
-                }
-                OrderedWrite::Expiries(events, _) => {
-                    let is_changed = |key: &[u8]| !has_all || taken.newest.contains_key(key);
-                    self.evaluate_expiries(events, now_ms, is_changed)?
-                }
-            };
+            let (mut outcome, mut new) =
+                self.evaluate_write(stamped, has_all, &mut taken, &mut evaluated)?;
             if outcome == ConditionOutcome::Postponed {
                 break;
             }
-            if outcome == ConditionOutcome::Taken && is_interleaved(write, others) {
+            if let Some(lock) = self.lock_in_the_way(write, &outcome, &taken)? {
+                outcome = ConditionOutcome::Locked(Box::new(lock));
+                new.clear();
+            }
+            let is_written = outcome == ConditionOutcome::Taken
+                || (write.transaction().is_some() && !new.is_empty());
+            if is_written && is_interleaved(write, others) {
                 evaluated.outcomes.push(ConditionOutcome::Interleaved);
                 continue;
             }
             evaluated.outcomes.push(outcome);
-            for (event, followed) in new {
-                let mut made = event.clone();
+            for (mut event, followed) in new {
+                let is_lock = event.role() == Role::Lock;
                 let mut revision = None;
-                if stamped.has_revisions {
-                    let before = self.revision(&event, &taken)?;
-                    // An expiry does not increment the revision, because the next write may come
-                    // before the expiry is in the log.
-                    let next = if matches!(write, OrderedWrite::Expiries(..)) {
-                        before
-                    } else {
-                        Some(before.map_or(0, |before| before.saturating_add(1)))
-                    };
-                    let annotation =
-                        Annotation { revision: next, ..Annotation::of(&event.attributes) };
-                    // If the headers of a put leave no room for the annotation, the put gets no
-                    // revision.
-                    if let Some(attributes) = annotation.attach(&event.attributes) {
-                        made.attributes = attributes;
-                        revision = next;
-                    }
+                if stamped.has_revisions && !is_lock {
+                    revision = self.add_revision(&mut event, &taken)?;
                 }
+                taken.has_locks |= is_lock;
                 taken.made.insert((event.request, event.key.clone()), event.stamp);
-                taken.newest.insert(event.key.clone(), (event, revision));
+                taken.newest.insert(event.key.clone(), (event.clone(), revision));
                 evaluated.followed.extend(followed);
-                evaluated.taken.push(made);
+                evaluated.taken.push(event);
             }
         }
         Ok(evaluated)
+    }
+
+    /// Evaluates one write by the rule of its kind.
+    fn evaluate_write(
+        &mut self,
+        stamped: &StampedWrite,
+        has_all: bool,
+        taken: &mut Taken,
+        evaluated: &mut Evaluated,
+    ) -> Result<Evaluation, Error> {
+        let now_ms = stamped.now_ms;
+        match &stamped.write {
+            OrderedWrite::Conditional(event, expected) => {
+                self.evaluate_conditional(event, *expected, now_ms, taken)
+            }
+            OrderedWrite::Append(events, expected, checks, aliases) => {
+                let evaluation = self.evaluate_append(events, expected, aliases, now_ms, taken)?;
+                Ok(match self.evaluate_checks(&events[0], checks, now_ms, taken)? {
+                    Err(newest) if evaluation.0 == ConditionOutcome::Taken => conflict(newest),
+                    seen => {
+                        evaluated.followed.extend(seen.unwrap_or_default());
+                        evaluation
+                    }
+                })
+            }
+            OrderedWrite::Update(event, expected) => {
+                self.evaluate_update(event, *expected, now_ms, taken)
+            }
+            OrderedWrite::Records(events, expected) | OrderedWrite::Erasures(events, expected) => {
+                self.evaluate_records(events, expected, now_ms, taken)
+            }
+            OrderedWrite::Batches { events, may_begin } => {
+                self.evaluate_batches(events, *may_begin, &evaluated.taken)
+            }
+            OrderedWrite::Expiries(events, _) => {
+                let is_held_back = |key: &[u8]| {
+                    Ok(!has_all
+                        || taken.newest.contains_key(key)
+                        || self.lock_of(key, taken)?.is_some())
+                };
+                self.evaluate_expiries(events, now_ms, is_held_back)
+            }
+            OrderedWrite::Transaction(write) => {
+                self.evaluate_transaction(write, now_ms, taken, evaluated)
+            }
+        }
+    }
+
+    /// Annotates an event with its revision, and returns the revision. If the headers of a put leave
+    /// no room for the annotation, the put gets no revision.
+    fn add_revision(&self, event: &mut Event, taken: &Taken) -> Result<Option<u64>, Error> {
+        let before = self.revision(event, taken)?;
+        // An expiry does not increment the revision, because the next write may come before the
+        // expiry is in the log.
+        let revision = if event.role().is_expiry() { before } else { Some(revision_after(before)) };
+        let annotation = Annotation { revision, ..Annotation::of(&event.attributes) };
+        let Some(attributes) = annotation.attach(&event.attributes) else { return Ok(None) };
+        event.attributes = attributes;
+        Ok(revision)
     }
 
     /// Compares each repeated write with its first attempt, and looks up the offset and the revision

@@ -292,15 +292,17 @@ impl Storage {
             && !mutation::is(Mutation::TakeClosed);
         if let Outcome::Applied { previous, .. } = outcome {
             let role = event.role();
-            let again =
-                if role == Role::Plain && (previous.is_some() || self.may_follow_dropped(event)) {
-                    self.other_attempt(event, mode, &planned.attempts)?
-                } else {
-                    None
-                };
+            let again = if role.is_logged_version()
+                && (previous.is_some() || self.may_follow_dropped(event))
+            {
+                self.other_attempt(event, mode, &planned.attempts)?
+            } else {
+                None
+            };
             self.repetitions.note_planned(event, mode);
-            let is_back =
-                role == Role::Plain && mode == Mode::Copy && self.was_lost(event, provenance)?;
+            let is_back = role.is_logged_version()
+                && mode == Mode::Copy
+                && self.was_lost(event, provenance)?;
             let provenance = if is_back { Provenance::Forgotten } else { provenance };
             if role == Role::Record {
                 self.repetitions.batches.note_copied(event.stamp);
@@ -311,7 +313,7 @@ impl Storage {
                 Role::Batch { .. } => Some(event.first_stamp())
                     .filter(|_| self.repetitions.batches.may_have_records(event)),
                 Role::Expiry { of } => Some(of),
-                _ => previous,
+                Role::Plain | Role::Record | Role::Expired { .. } | Role::Lock => previous,
             };
             let entries = new_entries(view, event, previous.is_some());
             let arrival = Arrival { provenance, previous, again };
@@ -472,7 +474,11 @@ impl Storage {
                         let address = self.addresses.get(*address);
                         let sequence = self.changes.next();
                         self.repetitions.note_applied(sequence, event, address.key_hash());
-                        if event.role().is_log_only() {
+                        let role = event.role();
+                        if role == Role::Lock {
+                            self.has_had_locks.insert(event.log(), true);
+                        }
+                        if role.is_log_only() {
                             self.tree.insert_all(entries);
                         } else {
                             self.tree.insert_at(address, event);

@@ -1,4 +1,5 @@
-//! Finds the values whose time is over. `cut_rules` decides which of their expiries enter a cut.
+//! Finds the values whose time is over. `cut_rules` decides which of their expiries enter a cut. Locks
+//! have deadlines too, but do not expire: they are reported as overdue.
 //!
 //! Every replica sweeps its own schedule. It passes a value once the key has a newer version: a later
 //! write, or the tombstone of the expiry.
@@ -11,11 +12,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
+use starling_event::is_lock_key;
 
 use super::Storage;
 use crate::expiry::{Slot, Sweep};
 use crate::tree::schedule;
-use crate::{Action, Annotation, Error, Event, Expected, LogId, OrderedWrite, RequestId, Role};
+use crate::{
+    Action, Annotation, Error, Event, Expected, Lock, LogId, OrderedWrite, RequestId, Role,
+};
 
 /// Most entries of the schedule that one call looks at. Writes wait meanwhile.
 const STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
@@ -32,6 +36,8 @@ const KEY_BYTES_MAX: usize = 256 << 10;
 pub struct Due {
     /// The expiries of some logs, without stamps. Each begins with the first that is due there.
     pub writes: Vec<OrderedWrite>,
+    /// The locks that are still held after their deadlines.
+    pub locks: Vec<Lock>,
     /// More may be due.
     pub more: bool,
     /// Whether any value is going to expire.
@@ -71,7 +77,7 @@ impl Storage {
         let (mut due, mut steps) = (Due::default(), 0);
         for (log, from) in logs {
             self.swept_last = log;
-            due.writes.extend(self.sweep_log(log, from, now_ms, &mut steps)?);
+            due.writes.extend(self.sweep_log(log, from, now_ms, &mut steps, &mut due.locks)?);
             if STEPS_MAX <= steps {
                 due.more = true;
                 break;
@@ -100,6 +106,7 @@ impl Storage {
         from: Slot,
         now_ms: u64,
         steps: &mut usize,
+        locks: &mut Vec<Lock>,
     ) -> Result<Option<OrderedWrite>, Error> {
         let view = self.tree.view();
         let (mut next, mut bytes) = (None, 0);
@@ -113,11 +120,21 @@ impl Storage {
                     return Ok(false);
                 }
                 *steps += 1;
-                if view.newest_stamp(log.partition, log.keyspace, key)? == Some(slot.stamp) {
+                // A lock that was erased is as good as released.
+                let is_erased_lock = is_lock_key(key)
+                    && slot.stamp < self.retentions.erasures.before(log.keyspace, key);
+                if !is_erased_lock
+                    && view.newest_stamp(log.partition, log.keyspace, key)? == Some(slot.stamp)
+                {
                     next.get_or_insert(slot);
                     bytes += key.len();
-                    events.push(expiry(log, slot, key));
-                    expected.push(Expected::Version(slot.stamp));
+                    if is_lock_key(key) {
+                        let head = view.newest_head(log.partition, log.keyspace, key)?;
+                        locks.extend(head.as_ref().and_then(Lock::of));
+                    } else {
+                        events.push(expiry(log, slot, key));
+                        expected.push(Expected::Version(slot.stamp));
+                    }
                 }
                 Ok(true)
             })?;

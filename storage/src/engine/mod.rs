@@ -112,6 +112,9 @@ pub struct Storage {
     sharer: sharing::Sharer,
     /// The log whose schedule of expiries was swept last.
     swept_last: LogId,
+    /// For the logs that cuts have asked about: whether the tree may have an event of a lock key.
+    /// The writes of the other logs need not look for locks.
+    has_had_locks: BTreeMap<LogId, bool>,
     /// Whether other threads run jobs. If so, a commit that finds no room is refused instead of
     /// doing the background work itself.
     has_background_workers: bool,
@@ -219,6 +222,7 @@ impl Storage {
             addresses: Addresses::default(),
             sharer: sharing::Sharer::default(),
             swept_last: LogId::default(),
+            has_had_locks: BTreeMap::new(),
             has_background_workers: false,
             are_logs_out_of_space: false,
             are_tables_out_of_space: false,

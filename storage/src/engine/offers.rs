@@ -43,7 +43,7 @@ impl Storage {
         else {
             return Ok(Reply::At(log));
         };
-        let newest = CutBuilder::new(self, log).newest_stamps(writes)?;
+        let newest = CutBuilder::new(self, log).newest_stamps(writes, compared)?;
         if !mutation::is(Mutation::DraftLeavesOpen) {
             self.logs.close_log(log, cut.up_to);
         }

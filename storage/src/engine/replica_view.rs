@@ -1,6 +1,8 @@
 //! Answers the questions of the rules of cuts from the logs, the tree and the change log.
 
+use bytes::Bytes;
 use starling_clock::Stamp;
+use starling_event::{LOCK_PREFIX, is_lock_key};
 
 use super::Storage;
 use super::repetitions::key_hash;
@@ -51,6 +53,18 @@ impl ReplicaView for Storage {
 
     fn read_changes(&self, changes: &[u64], bytes_max: usize) -> Result<Vec<Change>, Error> {
         self.changes.reader().pick(changes, bytes_max)
+    }
+
+    fn may_have_locks(&mut self, log: LogId) -> Result<bool, Error> {
+        if let Some(known) = self.has_had_locks.get(&log) {
+            return Ok(*known);
+        }
+        let key = Bytes::from_static(LOCK_PREFIX);
+        let after = PartitionCursor { keyspace: log.keyspace, key, stamp: Stamp::MAX };
+        let next = self.identities(log.partition, &after, 1)?.events.pop();
+        let has_any = next.is_some_and(|it| it.log() == log && is_lock_key(&it.key));
+        self.has_had_locks.insert(log, has_any);
+        Ok(has_any)
     }
 
     fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error> {

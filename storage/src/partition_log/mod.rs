@@ -26,6 +26,7 @@ mod reader;
 mod replica;
 mod runs;
 mod saved;
+mod transaction;
 mod types;
 mod votes;
 
@@ -58,6 +59,10 @@ use replica::{Entered, Following, Replica};
 pub(crate) use runs::DIR;
 use runs::Runs;
 pub(crate) use saved::{SavedLog, SavedLogs};
+pub use transaction::{
+    Committed, Effect, LockTerms, Operation, Phase, Step, StepFailure, StepResult, Transacted,
+    TransactionWrite,
+};
 pub use types::{
     Draft, FloorRequest, LogAnswer, LogEnd, LogPage, LogPosition, LogReport, LogRequest, Logged,
     TombstoneFloor,

@@ -5,10 +5,13 @@ use std::slice;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Event, LogId, Rejected, RequestId};
+use starling_event::{Event, Lock, LogId, Rejected, RequestId, lock_key};
+
+use super::{Transacted, TransactionWrite};
 
 /// Events that are stored only if a cut takes them: at least one, of one log, in stamp order. A
-/// list of [`Expected`] has an entry for each event.
+/// list of [`Expected`] has an entry for each event. A transaction has steps instead, from which the
+/// cut makes the events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OrderedWrite {
     /// A put or a delete with a condition.
@@ -31,13 +34,18 @@ pub enum OrderedWrite {
     },
     /// [Expiries](crate::Role::Expiry), with the versions that they end. The cut may take only some.
     Expiries(Vec<Event>, Vec<Expected>),
+    /// The deletes of an erasure, each with its own request. The cut leaves out those that the log has.
+    Erasures(Vec<Event>, Vec<Expected>),
+    /// One phase of a transaction.
+    Transaction(Box<TransactionWrite>),
 }
 
 /// A condition on a key that an append does not write.
 pub type Check = (Bytes, Expected);
 
 impl OrderedWrite {
-    /// Its events, and what they expect of their keys. Batches expect nothing of keys.
+    /// Its events, and what they expect of their keys. Batches expect nothing of keys, and a
+    /// transaction has no events before a cut has evaluated it.
     pub fn parts(&self) -> (&[Event], &[Expected]) {
         match self {
             Self::Conditional(event, expected) | Self::Update(event, expected) => {
@@ -45,8 +53,10 @@ impl OrderedWrite {
             }
             Self::Append(events, expected, ..)
             | Self::Records(events, expected)
+            | Self::Erasures(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &[]),
+            Self::Transaction(_) => (&[], &[]),
         }
     }
 
@@ -58,8 +68,10 @@ impl OrderedWrite {
             }
             Self::Append(events, expected, ..)
             | Self::Records(events, expected)
+            | Self::Erasures(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &mut []),
+            Self::Transaction(_) => (&mut [], &mut []),
         }
     }
 
@@ -78,36 +90,63 @@ impl OrderedWrite {
         if let Self::Append(.., aliases) = self { aliases } else { &[] }
     }
 
+    /// The phase of a transaction, if it is one.
+    pub fn transaction(&self) -> Option<&TransactionWrite> {
+        if let Self::Transaction(write) = self { Some(write) } else { None }
+    }
+
+    /// The most events that it adds to a cut.
+    pub fn events_max(&self) -> usize {
+        self.transaction().map_or(self.events().len(), TransactionWrite::ticks)
+    }
+
     /// The number of its events and checks. Each may bring another event into the cut.
     pub fn count(&self) -> usize {
-        self.events().len() + self.checks().len()
+        let checks = self.transaction().map_or(self.checks().len(), |it| it.steps().len());
+        self.events_max() + checks
+    }
+
+    /// The keys that it writes or depends on. It has to wait while any of them is locked.
+    pub fn keys(&self) -> Vec<&Bytes> {
+        if let Some(write) = self.transaction() {
+            return write.keys();
+        }
+        let checked = self.checks().iter().map(|(key, _)| key);
+        let mut keys: Vec<_> = self.events().iter().map(|it| &it.key).chain(checked).collect();
+        keys.dedup();
+        keys
     }
 
     /// Whether its events need consecutive stamps, and get consecutive offsets.
     pub fn is_contiguous(&self) -> bool {
         match self {
-            Self::Append(..) | Self::Batches { .. } => true,
-            Self::Conditional(..) | Self::Update(..) | Self::Records(..) | Self::Expiries(..) => {
-                false
-            }
+            Self::Append(..) | Self::Batches { .. } | Self::Transaction(_) => true,
+            Self::Conditional(..)
+            | Self::Update(..)
+            | Self::Records(..)
+            | Self::Erasures(..)
+            | Self::Expiries(..) => false,
         }
     }
 
     /// Whether a conflict ends it. Otherwise it only needs later stamps.
     pub fn has_condition(&self) -> bool {
         match self {
-            Self::Conditional(..) | Self::Batches { .. } | Self::Expiries(..) => true,
+            Self::Conditional(..)
+            | Self::Batches { .. }
+            | Self::Expiries(..)
+            | Self::Transaction(_) => true,
             Self::Append(_, expected, checks, _) => {
                 !checks.is_empty() || expected.iter().any(|it| it.is_condition())
             }
             Self::Update(_, expected) => expected.is_condition(),
-            Self::Records(..) => false,
+            Self::Records(..) | Self::Erasures(..) => false,
         }
     }
 
     /// The keys that must be compared with a majority, each with the place of an event that depends on it. Expiries need
     /// not be: they hide no write that the proposer does not know of.
-    pub fn expecting(&self) -> impl Iterator<Item = (usize, &Bytes)> {
+    fn expecting(&self) -> impl Iterator<Item = (usize, &Bytes)> {
         let (events, expected) = self.parts();
         let compared = if matches!(self, Self::Expiries(..)) { 0 } else { expected.len() };
         events[..compared]
@@ -116,11 +155,23 @@ impl OrderedWrite {
             .filter(move |(at, _)| expected[*at] != Expected::Anything)
             .map(|(at, event)| (at, &event.key))
             .chain(self.checks().iter().map(|(key, _)| (0, key)))
+            .chain(self.transaction().into_iter().flat_map(|it| it.keys()).map(|key| (0, key)))
+    }
+
+    /// Notes that another replica has a newer event than this write, of the key of the event at
+    /// `place`. Nothing can be expected that is newer than the write.
+    pub fn mark_beaten(&mut self, place: usize) {
+        match self {
+            Self::Transaction(write) => write.is_beaten = true,
+            _ => self.parts_mut().1[place] = Expected::Version(Stamp::MAX),
+        }
     }
 
     /// The versions that it expects.
     pub fn versions(&self) -> impl Iterator<Item = Stamp> {
         let checked = self.checks().iter().map(|(_, expected)| expected);
+        let steps = self.transaction().into_iter().flat_map(TransactionWrite::steps);
+        let checked = checked.chain(steps.map(|step| &step.expected));
         self.parts().1.iter().chain(checked).filter_map(|expected| match expected {
             Expected::Version(stamp) => Some(*stamp),
             _ => None,
@@ -130,26 +181,38 @@ impl OrderedWrite {
     /// Notes that this try may get into a cut, so the next evaluation has to look for it.
     pub fn mark_repeated(&mut self) {
         self.parts_mut().0.iter_mut().for_each(|event| event.repeated = true);
+        if let Self::Transaction(write) = self {
+            write.repeated = true;
+        }
+    }
+
+    /// Whether an earlier try or attempt may have entered a cut.
+    pub fn is_repeated(&self) -> bool {
+        self.transaction().map_or_else(|| self.events()[0].repeated, |it| it.repeated)
     }
 
     /// The log of its events.
     pub fn log(&self) -> LogId {
-        self.events()[0].log()
+        self.transaction().map_or_else(|| self.events()[0].log(), |it| it.log)
     }
 
     /// The stamp of its first event, which names this try of it.
     pub fn first(&self) -> Stamp {
-        self.events()[0].first_stamp()
+        self.transaction().map_or_else(|| self.events()[0].first_stamp(), |it| it.first)
     }
 
     /// The stamp of its last event.
     pub fn last(&self) -> Stamp {
-        self.events().last().expect("a write has an event").stamp
+        match self.transaction() {
+            Some(write) => write.stamp_at(write.ticks() - 1),
+            None => self.events().last().expect("a write has an event").stamp,
+        }
     }
 
     /// Bytes of its keys, attributes and payloads.
     pub fn size(&self) -> usize {
         let checked = self.checks().iter().map(|(key, _)| key.len());
+        let checked = checked.chain(self.transaction().map(TransactionWrite::size));
         self.events().iter().map(Event::data_size).chain(checked).sum()
     }
 }
@@ -163,6 +226,20 @@ pub struct StampedWrite {
     pub has_revisions: bool,
     /// Values have expired if their deadlines are at or before this, in milliseconds.
     pub now_ms: u64,
+}
+
+impl StampedWrite {
+    /// The keys that must be compared with a majority, each with the place of an event that depends
+    /// on it. Locks come only from cuts, so they need no comparison at a replica that has all events
+    /// of the earlier cuts, as `has_all` says. Only keyspaces with revisions have locks.
+    pub fn compared_keys(&self, has_all: bool) -> Vec<(usize, Bytes)> {
+        let mut keys: Vec<_> = self.write.expecting().map(|(at, key)| (at, key.clone())).collect();
+        if self.has_revisions && !has_all {
+            let locks = self.write.expecting().filter_map(|(at, key)| Some((at, lock_key(key)?)));
+            keys.extend(locks);
+        }
+        keys
+    }
 }
 
 /// What an [`OrderedWrite`] expects of a key.
@@ -182,6 +259,8 @@ pub enum Expected {
     NotAfter(Stamp),
     /// What never holds: only an earlier try of the write can have happened.
     Never,
+    /// It has a value.
+    Present,
 }
 
 impl Expected {
@@ -228,4 +307,8 @@ pub enum ConditionOutcome {
     Rejected(Rejected),
     /// The cut has had enough to evaluate, and ends before it. It waits for the next cut.
     Postponed,
+    /// A transaction holds this lock on one of its keys. It has to wait.
+    Locked(Box<Lock>),
+    /// It is a phase of a transaction, and was evaluated.
+    Transacted(Transacted),
 }

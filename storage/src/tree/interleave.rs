@@ -67,7 +67,7 @@ impl TreeView {
             if cursor.key().is_some_and(|it| internal_key::is_version(it, &last)) {
                 walk.step_with(&mut cursor, steps, self)?;
             }
-            lanes.push(lane, cursor);
+            lanes.push(lane, cursor)?;
         }
         let more = !lanes.waiting.is_empty();
         let resume = (more && !last.is_empty()).then(|| key_of(&last)).transpose()?;
@@ -93,21 +93,24 @@ impl<'a> Lanes<'a> {
             let next = start_of(&Scan { partition, ..*scan });
             let mut cursor = view.cursor(partition)?;
             cursor.seek_in(scan.order, &next)?;
-            lanes.push(Lane { partition, next, cursor: None }, cursor);
+            lanes.push(Lane { partition, next, cursor: None }, cursor)?;
         }
         Ok(lanes)
     }
 
     /// Puts a lane in line, unless its cursor has left the range.
-    fn push(&mut self, mut lane: Lane<'a>, cursor: MergeCursor<'a>) {
-        let Some(internal) = cursor.key().filter(|it| is_in(lane.partition, it)) else { return };
+    fn push(&mut self, mut lane: Lane<'a>, mut cursor: MergeCursor<'a>) -> Result<(), Error> {
+        super::scan::pass_locks(&mut cursor, self.scan.order)?;
+        let Some(internal) = cursor.key().filter(|it| is_in(lane.partition, it)) else {
+            return Ok(());
+        };
         internal_key::prefix_of(internal).clone_into(&mut lane.next);
         let (key, (prefix, from, before)) = (filter_part(&lane.next), &self.bounds);
         if !key.starts_with(filter_part(prefix))
             || key < filter_part(from)
             || before.as_ref().is_some_and(|before| filter_part(before) <= key)
         {
-            return;
+            return Ok(());
         }
         let place = self.waiting.partition_point(|other| match self.scan.order {
             Order::Ascending => key <= filter_part(&other.next),
@@ -115,6 +118,7 @@ impl<'a> Lanes<'a> {
         });
         lane.cursor = Some(cursor).filter(|cursor| cursor.held_bytes() <= self.held_bytes_max);
         self.waiting.insert(place, lane);
+        Ok(())
     }
 
     /// Takes the lane with the newest event of the next key, and moves the others past that key.
@@ -133,7 +137,7 @@ impl<'a> Lanes<'a> {
                 Order::Ascending => cursor.seek_onwards(&past_key(&other.next))?,
                 Order::Descending => cursor.seek_before(&other.next)?,
             }
-            self.push(other, cursor);
+            self.push(other, cursor)?;
             // The event that has won may be newer than the cursor, which would show an older one.
             newest.cursor = None;
         }

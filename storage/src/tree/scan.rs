@@ -5,6 +5,7 @@
 //! - Each key appears once, in order, with its newest event at or before the scan's stamp.
 //! - A scan ends at its limits of events, bytes, steps and time, and returns the key it reached: a
 //!   page over millions of tombstones costs no more than any other.
+//! - The locks of transactions are passed with one seek, and are neither shown nor named.
 //! - Skipped events are not retained, and their payloads are not copied.
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use super::view::{Limits, TreeView, event, no_internal_key};
 use super::words;
 use crate::error::Error;
 use crate::types::{Deadline, Order, Scan, ScanBudget, ScanPage};
-use starling_event::{Action, Event, EventRef, KEY_SIZE_MAX};
+use starling_event::{Action, Event, EventRef, KEY_SIZE_MAX, LOCK_PREFIX};
 
 /// Versions of a key to step over before searching for the wanted one.
 const STEPS_BEFORE_SEEK: usize = 8;
@@ -42,7 +43,7 @@ impl TreeView {
         match scan.order {
             Order::Ascending => walk.ascend(&range, self)?,
             Order::Descending => {
-                while walk.enter_key(&range) {
+                while walk.enter_key(&range)? {
                     walk.step_down(self)?;
                 }
             }
@@ -89,6 +90,21 @@ pub(super) fn start_of(scan: &Scan<'_>) -> Vec<u8> {
             let end = internal_key::past(&bound(scan.prefix)).unwrap_or_else(top);
             after.into_iter().chain(scan.before.map(bound)).fold(end, Vec::min)
         }
+    }
+}
+
+/// If the cursor is on a lock key, moves it past all lock keys of that log. The prefix of those keys
+/// has no byte that internal keys escape.
+#[inline]
+pub(super) fn pass_locks(cursor: &mut MergeCursor<'_>, order: Order) -> Result<(), Error> {
+    let is_lock = |internal: &&[u8]| internal[internal_key::HEAD_SIZE..].starts_with(LOCK_PREFIX);
+    let Some(internal) = cursor.key().filter(is_lock) else { return Ok(()) };
+    let first = internal[..internal_key::HEAD_SIZE + LOCK_PREFIX.len()].to_vec();
+    match order {
+        Order::Ascending => {
+            cursor.seek_onwards(&internal_key::past(&first).expect("the prefix has letters"))
+        }
+        Order::Descending => cursor.seek_before(&first),
     }
 }
 
@@ -199,7 +215,7 @@ impl<'a> Walk<'a> {
     /// Shows the wanted events in `range`, from the cursor on.
     pub(super) fn ascend(&mut self, range: &[u8], view: &TreeView) -> Result<(), Error> {
         let floor = self.floor(view);
-        while self.enter_key(range) {
+        while self.enter_key(range)? {
             self.step_up(range, floor, view)?;
         }
         Ok(())
@@ -279,11 +295,12 @@ impl<'a> Walk<'a> {
                 self.pass_key()?;
                 passed += 1;
             }
+            pass_locks(&mut self.cursor, Order::Ascending)?;
             let is_in_range = self.cursor.key().is_some_and(|it| words::starts_with(it, range));
             if !is_in_range || self.is_full() || !is_dead(&mut self.cursor, floor)? {
                 break;
             }
-            if self.run_steps_max <= self.steps || !self.enter_key(range) {
+            if self.run_steps_max <= self.steps || !self.enter_key(range)? {
                 break;
             }
         }
@@ -323,23 +340,24 @@ impl<'a> Walk<'a> {
     }
 
     /// Makes the cursor's key the current one; false if the range or a limit ends the scan.
-    fn enter_key(&mut self, range: &[u8]) -> bool {
+    fn enter_key(&mut self, range: &[u8]) -> Result<bool, Error> {
+        pass_locks(&mut self.cursor, self.scan.order)?;
         let Some(internal) =
             self.cursor.key().filter(|internal| words::starts_with(internal, range))
         else {
-            return false;
+            return Ok(false);
         };
         let (least, before) = &self.bounds;
         if *internal < **least || before.as_ref().is_some_and(|before| **before <= *internal) {
-            return false;
+            return Ok(false);
         }
         if self.is_full() {
             self.more = true;
-            return false;
+            return Ok(false);
         }
         self.key.clear();
         self.key.extend_from_slice(internal_key::prefix_of(internal));
-        true
+        Ok(true)
     }
 
     #[inline]

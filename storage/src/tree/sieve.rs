@@ -187,7 +187,7 @@ impl Sieve {
         self.prefix.clear();
         self.prefix.extend_from_slice(prefix);
         self.partition = parts.partition;
-        self.retention = self.rules.retentions.history(parts.keyspace);
+        self.retention = self.rules.retentions.history(parts.keyspace).of_key(&parts.key);
         let floors = self.rules.retentions.tombstone_floors();
         self.floor = if mutation::is(Mutation::CollectWhileCopying) {
             floors.once_learned(parts.partition, parts.keyspace)

@@ -67,7 +67,7 @@ impl Evaluator {
 
     fn check(&mut self, own: u64, internal: &[u8], memtables: &[&Memtable]) -> Result<bool, Error> {
         let Some(parts) = internal_key::decode(internal) else { return Ok(false) };
-        let retention = self.rules.retentions.history(parts.keyspace);
+        let retention = self.rules.retentions.history(parts.keyspace).of_key(&parts.key);
         if retention == HistoryRetention::default() || marks::is_mark(parts.stamp) {
             return Ok(false);
         }

@@ -74,9 +74,10 @@ fn differences(facts: &Facts<'_>) -> Vec<Violation> {
     for ((keyspace, key), stamps) in &facts.held {
         let name = facts.name(*keyspace);
         let Some(settings) = facts.history.keyspaces.get(name) else { continue };
-        let versions_max = settings.retention.versions_max.map(usize::try_from);
+        let retention = settings.retention.of_key(key);
+        let versions_max = retention.versions_max.map(usize::try_from);
         let versions_max = versions_max.and_then(Result::ok).unwrap_or(usize::MAX);
-        let most = if settings.retention.age_ms_max.is_some() { 1 } else { versions_max };
+        let most = if retention.age_ms_max.is_some() { 1 } else { versions_max };
         for (&stamp, holders) in stamps.iter().rev().take(most) {
             let Some((_, event)) = holders.first() else { continue };
             let homes = facts.history.homes(name, event.partition);

@@ -372,7 +372,7 @@ impl<'a> Facts<'a> {
     /// old enough by true time (G5: wrong clocks "drop no data by age").
     pub(crate) fn may_be_dropped(&self, key: KeyOf<'_>, stamp: Stamp, until_us: u64) -> bool {
         let Some(keyspace) = self.history.keyspaces.get(key.0) else { return true };
-        if keyspace.keeps_all() {
+        if keyspace.retention.of_key(key.1) == starling_storage::HistoryRetention::default() {
             return false;
         }
         // Its writes are not among the operations.

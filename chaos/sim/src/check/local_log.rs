@@ -84,7 +84,7 @@ fn numbering(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Viola
         }
         let place = (facts.name(event.keyspace), &event.key);
         let may_repeat = || match event.role() {
-            Role::Plain | Role::Expiry { .. } => {
+            Role::Plain | Role::Expiry { .. } | Role::Lock => {
                 comes_again(facts, node, place, event.partition, event.stamp)
             }
             Role::Batch { .. } => facts.placement.may_have_dropped(node, place.0, event.partition),

@@ -43,6 +43,7 @@ mod reads;
 mod resurrection;
 mod retention;
 mod ring;
+pub mod serializable;
 mod session;
 mod sink;
 mod subscriptions;
@@ -51,6 +52,7 @@ mod tally;
 #[cfg(test)]
 pub(crate) mod testing;
 mod topics;
+mod transactions;
 mod transfers;
 mod union;
 mod versions;
@@ -120,6 +122,8 @@ pub enum Guarantee {
     Sink,
     /// G28: a queue hands out every write, and never after it was acknowledged.
     Queues,
+    /// G29: transactions are strictly serializable.
+    Transactions,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -155,6 +159,7 @@ impl Guarantee {
             Self::Progress => "G26 Progress",
             Self::Sink => "G27 Sink",
             Self::Queues => "G28 Queues",
+            Self::Transactions => "G29 Transactions",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -194,7 +199,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 31] = [
+pub const CHECKERS: [(&str, Checker); 32] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -223,6 +228,7 @@ pub const CHECKERS: [(&str, Checker); 31] = [
     ("erasure", erasure::check),
     ("sink", sink::check),
     ("queues", queues::check),
+    ("transactions", transactions::check),
     ("progress", progress::check),
     ("ring protocol", protocol::check),
     ("convergence", convergence::check),

@@ -19,6 +19,7 @@ mod expiring;
 mod incidents;
 mod keyspace;
 mod ledger;
+mod lists;
 mod operations;
 mod progress;
 mod protocol;
@@ -41,6 +42,7 @@ pub use expiring::{Expiring, Received, TimedRead, TimedWrite};
 pub use incidents::{Incident, IncidentKind};
 pub use keyspace::{KeyspaceFacts, LogPromise};
 pub use ledger::{Ledger, Posting, Statement, Transfer};
+pub use lists::{ListGet, ListStep, ListTransaction, ListValue, Lists};
 pub use operations::{Ask, Operation, Place, Reply, Seen};
 pub use progress::Wait;
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
@@ -107,6 +109,8 @@ pub struct History {
     pub sinks: Vec<Sink>,
     /// Work queues and their jobs. Their requests are not among the operations.
     pub queuing: Queuing,
+    /// Transactions on lists. They are not among the operations.
+    pub lists: Lists,
     /// How long clients waited while a majority was sound. Trials only.
     pub waits: Vec<Wait>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all

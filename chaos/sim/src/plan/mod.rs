@@ -59,6 +59,9 @@ pub enum Profile {
     /// As `all`, with work queues, and a twentieth of the usual load. The ring changes in five seeds of
     /// eleven, and keys are erased in two of five.
     Jobs,
+    /// As `all`, with transactions on lists, and a twentieth of the usual load. The ring changes in five
+    /// seeds of eleven.
+    Lists,
 }
 
 impl Profile {
@@ -82,6 +85,7 @@ impl fmt::Display for Profile {
             Self::Expiry => "expiry",
             Self::Erasures => "erasures",
             Self::Jobs => "jobs",
+            Self::Lists => "lists",
         })
     }
 }
@@ -417,7 +421,11 @@ impl Plan {
             if let FaultKind::Replace { node } | FaultKind::Restore { node } = kind
                 && (matches!(
                     profile,
-                    Profile::All | Profile::Expiry | Profile::Erasures | Profile::Jobs
+                    Profile::All
+                        | Profile::Expiry
+                        | Profile::Erasures
+                        | Profile::Jobs
+                        | Profile::Lists
                 ) || profile.changes_ring())
             {
                 // Writes are in flight that this disk has acked and that others receive only after
@@ -450,9 +458,12 @@ impl Draw {
             Profile::Disk => 1,
             Profile::Clock => [1, 2, 2, 2][random.random_range(0..4)],
             Profile::Expiry => [0, 0, 1, 1, 1, 2, 2, 3][random.random_range(0..8)],
-            Profile::All | Profile::Ring | Profile::Topics | Profile::Erasures | Profile::Jobs => {
-                [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)]
-            }
+            Profile::All
+            | Profile::Ring
+            | Profile::Topics
+            | Profile::Erasures
+            | Profile::Jobs
+            | Profile::Lists => [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)],
         };
         match family {
             0 => self.net(random),

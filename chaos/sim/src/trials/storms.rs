@@ -131,6 +131,34 @@ pub(super) fn jobs(seed: u64) -> History {
     storm.run()
 }
 
+fn with_transactions(seed: u64, nodes: u64, seconds: u64) -> Storm {
+    let mut storm = Storm::new(seed, nodes, seconds);
+    storm.settings.profile = Profile::Lists;
+    storm.tuning.has_transactions = true;
+    storm
+}
+
+/// Transactions compete for a few lists while messages are late.
+pub(super) fn transactions(seed: u64) -> History {
+    with_transactions(seed, 3, 5)
+        .always(FaultKind::Rough { lost: 0, repeated: 30, delay_us: 8_000 })
+        .run()
+}
+
+/// Coordinators pause until their locks are overdue, and then go on.
+pub(super) fn stalled_coordinators(seed: u64) -> History {
+    with_transactions(seed, 5, 10)
+        .repeat(2_200..2_600, 1_300..1_800, |_, node| FaultKind::Pause(node))
+        .run()
+}
+
+/// Coordinators pause for longer than a status stays.
+pub(super) fn forgotten_statuses(seed: u64) -> History {
+    let mut storm = with_transactions(seed, 5, 12);
+    storm.tuning.status_age_ms = Some(600);
+    storm.repeat(2_800..3_200, 2_000..2_500, |_, node| FaultKind::Pause(node)).run()
+}
+
 pub(super) fn one_node(seed: u64) -> History {
     Storm::new(seed, 1, 4).run()
 }

@@ -29,4 +29,5 @@ profiles! {
     expiry: Expiry,
     erasures: Erasures,
     jobs: Jobs,
+    lists: Lists,
 }

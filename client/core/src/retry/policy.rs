@@ -45,6 +45,8 @@ pub(super) struct RetryPolicy {
     pub(super) is_plain_write: bool,
     /// It reads a page of a scan, a history or a query.
     is_page: bool,
+    /// A healthy node answers within a few round trips. A transaction may wait for others.
+    is_quick: bool,
     /// The number of rounds that have ended without an answer.
     pub(super) unanswered: u32,
 }
@@ -56,6 +58,8 @@ impl RetryPolicy {
             options,
             upload_time: Duration::from_secs(1) * size / PACE,
             is_plain_write: matches!(request, Request::Write { condition: None, .. }),
+            is_quick: options.scope == Scope::Key
+                && !matches!(request, Request::Transaction { .. }),
             is_page: matches!(
                 request,
                 Request::Scan { .. }
@@ -105,7 +109,7 @@ impl RetryPolicy {
             return PAGE_HEDGE_DELAY;
         }
         // Other requests are answered when there is something to say.
-        if self.options.scope != Scope::Key {
+        if !self.is_quick {
             return self.silence();
         }
         let least = if self.options.is_write { WRITE_HEDGE_DELAY_MIN } else { HEDGE_DELAY_MIN };
@@ -120,8 +124,9 @@ impl RetryPolicy {
     /// How long an attempt of a write may take to get its stamp. `late` counts the earlier
     /// attempts that failed after their limits, and `slowest` is the duration of the longest round.
     pub(super) fn window(&self, hedge_delay: Duration, late: u32, slowest: Duration) -> Duration {
-        if self.options.scope != Scope::Key {
-            // Erasures and changes of the ring have steps before the one that the limit is about.
+        if !self.is_quick {
+            // Erasures, transactions and changes of the ring have steps before the one that the
+            // limit is about.
             return hedge_delay * 2_u32.pow(late.min(DOUBLINGS_MAX));
         }
         if self.options.caller.is_none() {

@@ -180,7 +180,7 @@ impl Round {
         first: Response,
     ) -> Next {
         let Hedge::Waiting { until } = self.hedge else { return self.end_with(first) };
-        let wait = if matches!(first, Response::Conflict { .. } | Response::Rejected(_)) {
+        let wait = if first.is_conflict() {
             // The hedge is judged later, when the condition may hold.
             policy.silence()
         } else if policy.may_be_replaced(&first, until) {
@@ -221,9 +221,7 @@ impl Round {
 
     /// Ends with the answer to the first attempt, unless it is a conflict that may not last.
     fn end_with(&self, first: Response) -> Next {
-        if matches!(first, Response::Conflict { .. } | Response::Rejected(_))
-            && self.open_hedge().is_some()
-        {
+        if first.is_conflict() && self.open_hedge().is_some() {
             return self.end(Outcome::NoAnswer);
         }
         self.end(Outcome::Answer(Role::First, first))

@@ -1,6 +1,6 @@
 """A client for Starling. Begin with `Client`, or with `AsyncClient` for asyncio."""
 
-from ._blocking import Client, Job, Keyspace, Lease, Member, Queue
+from ._blocking import Client, Job, Keyspace, Lease, Member, Queue, Transaction
 from ._client import AsyncClient
 from ._errors import (
     BatchError,
@@ -23,6 +23,7 @@ from ._queue import AsyncQueue
 from ._records import (
     Appended,
     Change,
+    Committed,
     DeadLetter,
     Erased,
     Index,
@@ -35,6 +36,7 @@ from ._records import (
     Updated,
     Written,
 )
+from ._transaction import AsyncTransaction, Step
 from ._writes import Delete, Event, Get, Part, Put, Tombstone
 
 __all__ = [
@@ -45,9 +47,11 @@ __all__ = [
     "AsyncLease",
     "AsyncMember",
     "AsyncQueue",
+    "AsyncTransaction",
     "BatchError",
     "Change",
     "Client",
+    "Committed",
     "Conflict",
     "DeadLetter",
     "Delete",
@@ -75,7 +79,9 @@ __all__ = [
     "Rejected",
     "RequestDiffers",
     "Settings",
+    "Step",
     "Tombstone",
+    "Transaction",
     "Unavailable",
     "Unreachable",
     "Updated",

@@ -14,6 +14,7 @@ from ._lease import AsyncLease
 from ._queue import AsyncQueue
 from ._records import Change, QueueSettings, Settings
 from ._runtime import Threads, complete
+from ._transaction import BaseTransaction
 
 Inner = TypeVar("Inner")
 P = ParamSpec("P")
@@ -229,6 +230,16 @@ class Keyspace(Wrapper[AsyncKeyspace]):
         return self._inner.name
 
 
+class Transaction(BaseTransaction):
+    """Steps that are sent as one request when the `with` block ends. Get one from `Client.transaction`."""
+
+    def __enter__(self) -> Self:
+        return self._begin()
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        complete(self._end(kind is not None))
+
+
 class ThreadedClient(AsyncClient):
     _runtime = Threads
 
@@ -246,6 +257,7 @@ class Client(Wrapper[AsyncClient]):
     undrop_keyspace = blocking(AsyncClient.undrop_keyspace)
     protect_keyspace = blocking(AsyncClient.protect_keyspace)
     close = blocking(AsyncClient.close)
+    transaction = adapted(AsyncClient.transaction, lambda it: Transaction(it._cluster, it._request_id, it._timeout))
 
     def create_keyspace(self, name: str, **settings: Unpack[Settings]) -> Keyspace:
         """Creates a keyspace and returns it. If the keyspace already exists, these settings are applied to it."""

@@ -16,6 +16,7 @@ from ._keyspace import AsyncKeyspace
 from ._nodes import Nodes
 from ._records import Settings
 from ._runtime import Asyncio, Runtime
+from ._transaction import AsyncTransaction
 
 DEFAULT_ADDRESS = "http://127.0.0.1:7400"
 
@@ -80,6 +81,15 @@ class AsyncClient:
     def keyspace(self, name: str = "default") -> AsyncKeyspace:
         """Returns a handle to a keyspace. This sends no request, so the keyspace need not exist yet."""
         return AsyncKeyspace(self._cluster, name)
+
+    def transaction(self, *, request_id: str | None = None, timeout: float | None = None) -> AsyncTransaction:
+        """Returns a context manager that collects steps on keys of conditional-only keyspaces.
+
+        The steps are sent as one request when the block ends, unless it raises an exception. All of them happen, or
+        none: `Conflict` and `Rejected` name the `step` that has refused. Transactions with the same `request_id` and
+        keys happen only once within an hour.
+        """
+        return AsyncTransaction(self._cluster, request_id, timeout)
 
     async def keyspaces(self) -> dict[str, Settings]:
         """Returns the settings of all keyspaces, by name."""

@@ -48,9 +48,13 @@ class OutcomeUnknown(Error):
 
 
 class Refused(Error):
-    """The request was refused. Nothing happened, and the same request would be refused again."""
+    """The request was refused. Nothing happened, and the same request would be refused again.
+
+    For a `Conflict` or a `Rejected` of a transaction, `step` is the place of the step that has refused, from 0.
+    """
 
     kind = "change_request"
+    step: int | None = None
 
 
 class Conflict(Refused):
@@ -124,8 +128,11 @@ def of_problem(problem: Json) -> Refused | Unavailable:
     if is_transient(status):
         return Unavailable(detail, code)
     if status != 412:
-        return (Rejected if code in REJECTIONS else Refused)(detail, code)
+        refused = (Rejected if code in REJECTIONS else Refused)(detail, code)
+        refused.step = problem.get("step")
+        return refused
     conflict = Conflict(detail, code)
+    conflict.step = problem.get("step")
     conflict.key = key_text(problem["key"]) if "key" in problem else None
     conflict.newest = problem.get("newest")
     conflict.revision = problem.get("revision")

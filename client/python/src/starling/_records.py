@@ -70,6 +70,12 @@ class Record:
         """Whether the next event of the partition belongs to the same append. Set in histories and changes."""
         return "continued" in self._fields
 
+    @property
+    def transaction(self) -> str | None:
+        """The id of the transaction that wrote the event, if one did."""
+        found = dict(self.headers).get("starling.transaction")
+        return None if found is None else found.decode(errors="replace")
+
 
 class Change(Record):
     """An event in the log of its partition, or a value of a snapshot."""
@@ -146,6 +152,17 @@ class Appended:
     revision: int | None
     partition: int
     offsets: list[int] | None
+
+
+@dataclass(frozen=True, slots=True)
+class Committed:
+    """The result of a put, a delete or an append in a transaction: the stamp and the revision of its last event.
+
+    `revision` is None only if the transaction was repeated after the key's history had dropped that event.
+    """
+
+    stamp: str
+    revision: int | None
 
 
 @dataclass(frozen=True, slots=True)

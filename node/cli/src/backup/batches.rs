@@ -12,7 +12,7 @@ pub(super) fn span(version: &Version) -> u64 {
 }
 
 pub(super) fn is_batch(version: &Version) -> bool {
-    matches!(Annotation::of(&version.attributes).role, Role::Batch { .. })
+    Annotation::of(&version.attributes).role.is_batch()
 }
 
 /// What an event has from offset `first` on. Its records keep their offsets and stamps.

@@ -44,6 +44,8 @@ pub(super) struct Pick {
     pub(super) at_ms: u64,
     pub(super) keyspace: Keyspace,
     pub(super) is_written: bool,
+    /// The keyspace of the groups existed at the time, but no backup has it as it was then.
+    pub(super) lacks_statuses: bool,
     /// It has had its settings since this time at the latest.
     pub(super) changed_ms: u64,
     /// The time of its backup before, and how it was then.
@@ -256,9 +258,13 @@ impl Choice {
             return;
         };
         let find = |at_ms| Pick::find(catalog, at_ms, |it| it.id == groups.id);
-        let Some(pick) = find(Some(at_ms)).or_else(|| find(None)) else {
-            return self.leave_out(GROUPS);
-        };
+        let found = find(Some(at_ms)).or_else(|| find(None));
+        let is_whole =
+            found.as_ref().is_some_and(|it| (it.keyspace.since_ms..=it.at_ms).contains(&at_ms));
+        for pick in self.picks.iter_mut().filter(|pick| pick.at_ms == at_ms) {
+            pick.lacks_statuses = !is_whole;
+        }
+        let Some(pick) = found else { return self.leave_out(GROUPS) };
         if pick.at_ms < at_ms {
             let at = utc(pick.at_ms);
             self.notices.push(format!("the groups are restored as of {at}, their last backup"));
@@ -286,6 +292,7 @@ impl Pick {
             manifest: backup.manifest,
             at_ms: at_ms.unwrap_or(backup.until_ms),
             is_written: backup.inventory.written.contains(&keyspace.id),
+            lacks_statuses: false,
             changed_ms: keyspace.changed_ms.unwrap_or(u64::MAX).min(backup.began_ms),
             earlier: earlier.filter(|(_, it)| it.id == keyspace.id),
             keyspace,

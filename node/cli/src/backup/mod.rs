@@ -27,6 +27,7 @@ mod series;
 mod settings;
 mod system;
 mod target;
+mod transactions;
 mod upkeep;
 mod writer;
 

@@ -19,6 +19,8 @@ pub(super) struct Point<'a> {
     pub(super) at_ms: u64,
     /// With the settings of that time.
     pub(super) keyspace: Keyspace,
+    /// Transactions may have had statuses at that time which the backup does not have.
+    pub(super) lacks_statuses: bool,
     /// None for one that never had an event.
     pub(super) partitions: BTreeMap<u32, Contents>,
 }
@@ -106,7 +108,13 @@ impl<'a> Point<'a> {
             if let Some(doubt) = doubt {
                 out.complain(&doubt);
             }
-            points.push(Self { series, at_ms, keyspace, partitions: own });
+            points.push(Self {
+                series,
+                at_ms,
+                keyspace,
+                lacks_statuses: pick.lacks_statuses,
+                partitions: own,
+            });
         }
         Ok(points)
     }

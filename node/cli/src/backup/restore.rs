@@ -4,7 +4,7 @@
 //!
 //! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
 //! - Nodes have the erasures before any event, so no erased value reaches a disk.
-//! - Groups have their offsets, and queues their state, before clients see a keyspace.
+//! - Groups have their offsets, queues their state, and transactions their decisions, before clients see a keyspace.
 //! - The keyspace `default` is replaced only if it was never written to.
 //! - It succeeds only once no node lacks records of the restored logs.
 
@@ -33,6 +33,7 @@ use super::series::Series;
 use super::settings;
 use super::system::{self, Restored};
 use super::target::Target;
+use super::transactions::Decided;
 use crate::Failure;
 use crate::client::interrupt;
 use crate::erase;
@@ -155,14 +156,10 @@ async fn restore(
     at_ms: u64,
 ) -> Result<(), Failure> {
     let plans = plan(client, out, args, points).await?;
-    let mut offsets = Vec::new();
-    let mut users = BTreeMap::new();
-    for point in points {
-        if point.keyspace.name == GROUPS {
-            offsets.push((point.at_ms, system::values(out, point).await?));
-        } else if point.keyspace.name == USERS {
-            users = system::values(out, point).await?;
-        }
+    let (offsets, users) = system::read(out, points).await?;
+    let mut decisions = Vec::with_capacity(plans.len());
+    for plan in &plans {
+        decisions.push(Decided::find(plan.point, &offsets).await?);
     }
     let mut restored = Vec::with_capacity(plans.len());
     for plan in &plans {
@@ -174,8 +171,9 @@ async fn restore(
     let filled = fill(client, &mut restored, &progress).await;
     progress.clear();
     filled?;
-    for keyspace in &restored {
+    for (keyspace, decided) in restored.iter().zip(&decisions) {
         delete_records(client, keyspace).await?;
+        decided.store(client, keyspace).await?;
     }
     let mut groups = BTreeSet::new();
     let mut queues = 0;
@@ -193,6 +191,9 @@ async fn restore(
         if plan.point.keyspace.protected && args.name.is_none() {
             client.step_keyspace(plan.name, restore.id(), KeyspaceStep::Protect(true)).await?;
         }
+    }
+    for (plan, decided) in plans.iter().zip(&decisions) {
+        decided.wait(client, plan.name).await?;
     }
     let users = system::restore_users(client, out, users).await?;
     // Also those that an earlier attempt has restored.

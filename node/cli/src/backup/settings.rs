@@ -63,6 +63,7 @@ mod tests {
     #[test]
     fn a_change_holds_from_its_time_on_and_no_partition_with_events_is_lost() {
         let pick = |at_ms| Pick {
+            lacks_statuses: false,
             series: 1,
             manifest: 2,
             at_ms,

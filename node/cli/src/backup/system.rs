@@ -18,6 +18,7 @@ use starling_node::io::time::utc;
 
 use super::partition::is_stale_put;
 use super::point::Point;
+use super::transactions::is_finished_status;
 use crate::Failure;
 use crate::output::{Out, printable};
 
@@ -40,8 +41,24 @@ pub(super) struct Restored<'a> {
     pub(super) ends: BTreeMap<u32, u64>,
 }
 
+/// Reads what the keyspace of the groups had at each restored time, and the users.
+pub(super) async fn read(
+    out: Out,
+    points: &[Point<'_>],
+) -> Result<(Vec<(u64, Values)>, Values), Failure> {
+    let (mut groups, mut users) = (Vec::new(), Values::new());
+    for point in points {
+        if point.keyspace.name == GROUPS {
+            groups.push((point.at_ms, values(out, point).await?));
+        } else if point.keyspace.name == USERS {
+            users = values(out, point).await?;
+        }
+    }
+    Ok((groups, users))
+}
+
 /// What a keyspace had at the time of the restore.
-pub(super) async fn values(out: Out, point: &Point<'_>) -> Result<Values, Failure> {
+async fn values(out: Out, point: &Point<'_>) -> Result<Values, Failure> {
     let keyspace = &point.keyspace;
     if point.at_ms < keyspace.since_ms {
         let what = if keyspace.name == GROUPS { "queues and offsets of groups" } else { "users" };
@@ -60,7 +77,12 @@ pub(super) async fn values(out: Out, point: &Point<'_>) -> Result<Values, Failur
                 // Copied, because they are small parts of a block.
                 let value =
                     (action == Action::Put).then(|| Bytes::copy_from_slice(&row.version.payload));
-                newest.insert(Bytes::copy_from_slice(&row.key), (stamp, value));
+                // Nodes write statuses conditionally, so no older version of one comes later.
+                if is_finished_status(&row.key, value.as_ref()) {
+                    newest.remove(&row.key.0);
+                } else {
+                    newest.insert(Bytes::copy_from_slice(&row.key), (stamp, value));
+                }
             }
         }
     }

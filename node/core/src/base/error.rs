@@ -290,6 +290,26 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("this node's disk does not take the new ring: use another node, and see to this one")]
     Outdated,
+    /// Nothing happened.
+    #[error("a transaction has held the key for longer than this attempt could wait: try again")]
+    KeyLocked,
+    /// Nothing happened.
+    #[error(
+        "keyspace {name:?} also takes plain writes, which no transaction can hold back: use a conditional-only keyspace (starling keyspace create --conditional-only), and copy the data with starling export and import"
+    )]
+    NotConditionalOnly {
+        /// The name of the keyspace.
+        name: String,
+    },
+    /// Nothing happened.
+    #[error("step {0}: {1}")]
+    InStep(usize, Box<Refusal>),
+    /// Nothing happened.
+    #[error("the transaction was given up before its decision ({0}): try again")]
+    Undecided(String),
+    /// The transaction may have happened, or may still happen.
+    #[error("the transaction may have happened ({0}): retry with the same request id")]
+    Unconfirmed(String),
 }
 
 impl Refusal {
@@ -308,7 +328,9 @@ impl Refusal {
             }
             Self::LevelTooLarge { .. } => ErrorCode::LevelTooLarge,
             Self::LevelNotForReads => ErrorCode::LevelNotForReads,
+            Self::InStep(_, refusal) => refusal.code(),
             Self::OutOfBounds(_)
+            | Self::NotConditionalOnly { .. }
             | Self::KeyspacesFull
             | Self::NotImporting
             | Self::Lifecycle(_)
@@ -332,6 +354,8 @@ impl Refusal {
             Self::NotHome { .. } => ErrorCode::NotHome,
             Self::Overloaded { .. }
             | Self::NotAsked
+            | Self::KeyLocked
+            | Self::Undecided(_)
             | Self::KeyNotPlaced
             | Self::TooManyRepetitions
             | Self::KeyspacesBusy
@@ -339,7 +363,7 @@ impl Refusal {
             | Self::NoStamp => ErrorCode::Overloaded,
             Self::Unavailable { .. } | Self::ImportNeeds(_) => ErrorCode::Unavailable,
             Self::Timeout { .. } | Self::KeyspaceTimeout { .. } => ErrorCode::Timeout,
-            Self::Failed { .. } | Self::Lost { .. } => ErrorCode::Failed,
+            Self::Failed { .. } | Self::Lost { .. } | Self::Unconfirmed(_) => ErrorCode::Failed,
             Self::Refused { outcome } => match outcome {
                 WriteOutcome::Full => ErrorCode::DiskFull,
                 WriteOutcome::Skewed => ErrorCode::ClockSkew,

@@ -135,6 +135,9 @@ pub struct Limits {
     pub subscriptions_max: usize,
     /// Longest timeout of a request, whatever its header says, in milliseconds.
     pub request_timeout_ms_max: u64,
+    /// How long the status of a transaction stays once no lock needs it, in milliseconds. A retry is
+    /// recognized for that long.
+    pub status_age_ms: u64,
     /// How long a replica may take to answer a write before it gets a hint, if the client has its
     /// answer already, in milliseconds. Shorter makes more needless hints, longer keeps more writes
     /// in memory.
@@ -204,6 +207,7 @@ impl Default for Limits {
             served_per_peer_max: 16_384,
             subscriptions_max: 1024,
             request_timeout_ms_max: 60_000,
+            status_age_ms: 3_600_000,
             hint_after_ms: 1000,
             hint_batch_timeout_ms: 5000,
             retry_ms: (100, 5000),

@@ -31,6 +31,8 @@ pub struct ConnectionId(pub u64);
 pub(crate) const OWN: ConnectionId = ConnectionId(u64::MAX);
 /// The same for queues. `u64::MAX - 1` is `reads::SHORT_GETS`.
 pub(crate) const OWN_QUEUES: ConnectionId = ConnectionId(u64::MAX - 2);
+/// The same for the statuses of transactions.
+pub(crate) const OWN_TRANSACTIONS: ConnectionId = ConnectionId(u64::MAX - 3);
 
 /// The client that waits for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! [`StateTable`]: how consumer groups and queues read and write their stored state.
+//! [`StateTable`]: how consumer groups, queues and transactions read and write their stored state.
 //!
 //! The state is in the keyspace [`GROUPS`], and its owners use the database as any client does. The
 //! driver carries out their requests, and brings back the answers.
@@ -61,7 +61,8 @@ impl<P> StateTable<P> {
         self.send(purpose, request, attempt.observed, attempt.until);
     }
 
-    fn send(&mut self, purpose: P, request: Request, observed: u64, until: u64) {
+    /// Makes a request whose event is stamped after `observed`, and not after `until` unless that is 0.
+    pub(crate) fn send(&mut self, purpose: P, request: Request, observed: u64, until: u64) {
         let header = Header {
             request: self.draw_id(),
             attempt: 0,

@@ -32,6 +32,7 @@ use crate::requests::erasing::Erasing;
 use crate::requests::expiries::Expiries;
 use crate::requests::producers::Producers;
 use crate::requests::reads::Reads;
+use crate::requests::transactions::Transactions;
 use crate::requests::writes::Writes;
 use crate::runtime::flights::{FlightIds, flight_of};
 use crate::runtime::kernel::Kernel;
@@ -199,5 +200,11 @@ owners! {
         turn: core.drive_queues(),
         timer: core.queues.poll_timeout(),
         timeout: core.queues.handle_timeout(core.kernel.now.mono),
+    }
+    transactions: Transactions = Transactions::new(seed) => {
+        pending: core.transactions.has_work(&core.writes),
+        turn: core.drive_transactions(),
+        timer: core.transactions.poll_timeout(),
+        timeout: core.transactions.handle_timeout(&mut core.kernel),
     }
 }

@@ -47,8 +47,9 @@ impl Core {
             Request::Usage => status.handle(kernel, client, Subject::Usage),
             Request::KeyspaceFacts { keyspace } => status.handle_facts(kernel, client, &keyspace),
             Request::Health => {
-                let facts = status.health(kernel, &self.moves).to_facts();
-                answer(kernel, client, Response::Facts(facts))
+                let mut health = status.health(kernel, &self.moves);
+                health.transactions = self.transactions.counts(kernel, writes);
+                answer(kernel, client, Response::Facts(health.to_facts()))
             }
             Request::KeyspaceList
             | Request::KeyspaceLayouts
@@ -99,6 +100,7 @@ impl Core {
             | Request::Append { .. }
             | Request::AppendWithAliases { .. }
             | Request::Update { .. }
+            | Request::Transaction { .. }
             | Request::Get { .. }
             | Request::History { .. }
             | Request::Range { .. }
@@ -146,6 +148,9 @@ impl Core {
             }
             Request::Update { keyspace, key, update } => {
                 update::handle(writes, kernel, client, &header, (&keyspace, key.0), update)
+            }
+            Request::Transaction { steps } => {
+                self.transactions.handle(kernel, writes, client, &header, &steps)
             }
             read => reads.handle(kernel, client, &header, read),
         }

@@ -4,7 +4,7 @@ use starling_clock::{NodeId, Stamp};
 
 use crate::Core;
 use crate::admin::status;
-use crate::base::types::{OWN_QUEUES, Output};
+use crate::base::types::{OWN_QUEUES, OWN_TRANSACTIONS, Output};
 use crate::local::storage::StorageRequest;
 use crate::logs::cuts::CutsOutput;
 use crate::logs::log_link::Requester;
@@ -134,11 +134,21 @@ impl Core {
         }
     }
 
+    /// Drives the transactions, and carries out their requests for statuses.
+    pub(super) fn drive_transactions(&mut self) {
+        self.transactions.drive(&mut self.kernel, &mut self.writes);
+        while let Some((client, header, request)) = self.transactions.poll_request() {
+            self.handle_request(client, header, request);
+        }
+    }
+
     /// Hands out the answers about stored state, and carries out the requests of groups.
     pub(super) fn drain_groups(&mut self) {
         while let Some((connection, id, response)) = self.kernel.own_answers.pop_front() {
             if connection == OWN_QUEUES {
                 self.queues.handle_stored(&self.kernel, id, response);
+            } else if connection == OWN_TRANSACTIONS {
+                self.transactions.handle_stored(&self.kernel, id, response);
             } else {
                 self.groups.handle_answer(&mut self.kernel, id, response);
             }

@@ -449,6 +449,11 @@ impl Keyspaces {
         }
     }
 
+    /// Whether the keyspace with this id and this stamp of its creation was here, and is gone for good.
+    pub(crate) fn is_purged(&self, id: KeyspaceId, created: Stamp) -> bool {
+        self.get_id(id).is_none() && self.has_noted(created)
+    }
+
     /// Whether what was created then has been seen here: it is known, or was dropped.
     fn has_noted(&self, created: Stamp) -> bool {
         self.made.get(&created.node).is_some_and(|&last| created.time <= last)

@@ -323,7 +323,7 @@ pub(crate) fn ask_storage(
 /// decided. That halves the network cost of batches, and gives every replica a log's batches in
 /// order.
 pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
-    cut.conditional.iter().any(|event| event.role().is_log_only())
+    cut.conditional.iter().any(|event| !event.role().gets_hints())
 }
 
 /// Makes storage apply the events that the next request about a log needs.

@@ -26,6 +26,8 @@ pub enum WireExpected {
     Never,
     /// The event is its producer's next batch; `true`: or the first one that is known.
     Sequence(bool),
+    /// It has a value. Only the steps of transactions expect that.
+    Present,
 }
 
 impl From<Expected> for WireExpected {
@@ -38,6 +40,7 @@ impl From<Expected> for WireExpected {
             Expected::Revision(revision) => Self::Revision(revision),
             Expected::NotAfter(stamp) => Self::NotAfter(WireStamp(stamp)),
             Expected::Never => Self::Never,
+            Expected::Present => Self::Present,
         }
     }
 }
@@ -53,6 +56,7 @@ impl WireExpected {
             Self::Revision(revision) => Expected::Revision(revision),
             Self::NotAfter(stamp) => Expected::NotAfter(stamp.0),
             Self::Never => Expected::Never,
+            Self::Present => Expected::Present,
             Self::Sequence(_) => return None,
         })
     }

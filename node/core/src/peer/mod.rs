@@ -18,6 +18,7 @@ mod queues;
 mod range;
 mod read;
 mod ring;
+mod transactions;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -33,6 +34,7 @@ pub use queues::{QueueAnswer, QueueAsk, QueueName};
 pub use range::{GetAcross, KeyRange, RangeAcross, RangeQuery};
 pub use read::{ReadAnswer, ReadQuery};
 pub use ring::{Duty, MemberReport, RingMessage, Standing};
+pub use transactions::{TransactionAnswer, WireEffect, WirePhase, WireStep};
 
 /// Longest digest in an answer, in bytes.
 const DIGEST_SIZE: usize = 36;
@@ -335,6 +337,7 @@ impl PeerMessage {
             }
             Self::Ordered { events: written, kind, .. } => events(written) + kind.size(),
             Self::Judged { answer: ConditionAnswer::Updated { payload, .. }, .. } => payload.len(),
+            Self::Judged { answer: ConditionAnswer::Transacted(answer), .. } => answer.size(),
             Self::Written { outcomes, .. } => outcomes.len(),
             Self::ReadDone { answer, .. } => match answer {
                 ReadAnswer::Event { event, .. } => event.as_ref().map_or(0, |event| event.len()),
@@ -466,6 +469,11 @@ pub enum ConditionAnswer {
         /// How this request varies from it.
         variation: starling_wire::Variation,
     },
+    /// From data format 5 on: a key is locked, and the write may wait no longer here. Nothing
+    /// happened here, and nothing will.
+    Locked,
+    /// To a phase of a transaction: it was evaluated.
+    Transacted(TransactionAnswer),
 }
 
 /// The outcome of one event at a replica.

@@ -4,11 +4,13 @@
 //! `Judge` and `Append` do not name the kind of their write, so decoding has to infer the kind from
 //! the contents. This file is the only place that does so.
 
-use starling_storage::{Event, Expected, KEY_SIZE_MAX, OrderedWrite, RequestId};
+use starling_storage::{
+    Action, Attributes, Event, Expected, KEY_SIZE_MAX, OrderedWrite, RequestId,
+};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
-use super::{PeerMessage, WireExpected, encode_event, encode_events};
+use super::{PeerMessage, WireExpected, WirePhase, encode_event, encode_events, transactions};
 use crate::base::limits::APPEND_EVENTS_MAX;
 
 /// The kind of write in a [`PeerMessage::Ordered`].
@@ -26,6 +28,8 @@ pub enum OrderedKind {
         /// Those ids.
         aliases: List<RequestId>,
     },
+    /// From data format 5 on: a phase of a transaction.
+    Transaction(WirePhase),
 }
 
 impl OrderedKind {
@@ -44,6 +48,7 @@ impl OrderedKind {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Update => 0,
+            Self::Transaction(phase) => phase.size(),
             Self::Checked(checks) | Self::Aliased { checks, .. } => {
                 checks.iter().map(|(key, _)| key.len()).sum()
             }
@@ -59,6 +64,7 @@ impl OrderedKind {
                 let is_valid = events.len() == 1 && expected[0] != Expected::Anything;
                 return is_valid.then(|| OrderedWrite::Update(events.remove(0), expected[0]));
             }
+            Self::Transaction(_) => return None,
             Self::Checked(checks) => (checks, List::default()),
             Self::Aliased { checks, aliases } => (checks, aliases),
         };
@@ -93,6 +99,12 @@ pub(crate) fn needs_append(write: &OrderedWrite) -> bool {
 
 pub(crate) fn encode(write: &OrderedWrite, envelope: Envelope) -> PeerMessage {
     let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
+    if let Some(write) = write.transaction() {
+        let events = encode_events(&transactions::events_of(write));
+        let expected = List::default();
+        let kind = OrderedKind::Transaction(WirePhase::of(&write.phase));
+        return PeerMessage::Ordered { op, epoch, events, expected, kind, seen, until, timeout_ms };
+    }
     let (events, expected) = write.parts();
     if !needs_append(write) {
         let event = encode_event(&events[0]);
@@ -133,12 +145,30 @@ pub(crate) fn decode(
             (Envelope { op, epoch, seen, until, timeout_ms }, write)
         }
         PeerMessage::Ordered { op, epoch, events, expected, kind, seen, until, timeout_ms } => {
-            let write =
-                decode_write(&events, &expected, true, check).and_then(|it| kind.complete(it));
+            let write = match kind {
+                OrderedKind::Transaction(phase) => decode_transaction(&events, phase, check),
+                kind => {
+                    decode_write(&events, &expected, true, check).and_then(|it| kind.complete(it))
+                }
+            };
             (Envelope { op, epoch, seen, until, timeout_ms }, write)
         }
         _ => unreachable!("no other message carries an ordered write"),
     }
+}
+
+fn decode_transaction(
+    events: &[Blob],
+    phase: WirePhase,
+    check: impl FnMut(&Blob) -> Option<Event>,
+) -> Option<OrderedWrite> {
+    let events = events.iter().map(check).collect::<Option<Vec<Event>>>()?;
+    phase.complete(events).map(|write| OrderedWrite::Transaction(Box::new(write)))
+}
+
+fn is_erasure(event: &Event) -> bool {
+    event.action == Action::Delete
+        && Attributes::decode(&event.attributes).is_ok_and(|it| it.is_erased())
 }
 
 fn decode_write(
@@ -168,6 +198,8 @@ fn decode_write(
         Some(OrderedWrite::Append(events, expected, Vec::new(), Vec::new()))
     } else if expected.iter().any(|it| it.is_condition()) {
         (events.len() == 1).then(|| OrderedWrite::Conditional(events.remove(0), expected[0]))
+    } else if events.iter().all(is_erasure) {
+        Some(OrderedWrite::Erasures(events, expected))
     } else {
         Some(OrderedWrite::Records(events, expected))
     }
@@ -177,7 +209,9 @@ fn decode_write(
 mod tests {
     use bytes::Bytes;
     use starling_clock::Stamp;
-    use starling_storage::{Annotation, LogId, Role, batch};
+    use starling_storage::{
+        Annotation, LogId, Operation, Phase, Role, Step, TransactionWrite, batch,
+    };
 
     use super::*;
     use crate::peer::decode_event;
@@ -194,7 +228,7 @@ mod tests {
         let put = Event { attributes: Bytes::new(), ..hole.clone() };
         let role = Role::Expiry { of: Stamp::ZERO };
         let attributes = Annotation { deadline_ms: Some(1), role, ..Annotation::default() }.alone();
-        let expiry = Event { attributes, action: starling_storage::Action::Delete, ..put.clone() };
+        let expiry = Event { attributes, action: Action::Delete, ..put.clone() };
         [put, expiry, Event { payload: "records".into(), ..hole.clone() }, hole]
     }
 
@@ -202,7 +236,20 @@ mod tests {
     fn each_kind_arrives_as_itself_in_the_message_of_earlier_releases() {
         let [put, expiry, batch, _] = events();
         let version = Expected::Version(Stamp::ZERO);
+        let mut erased = put.clone();
+        erased.redact();
+        let step =
+            |operation| Step { key: put.key.clone(), expected: Expected::Present, operation };
+        let steps = [Operation::Read, Operation::Write(vec![put.clone(); 2])].map(step).to_vec();
+        let phase = |phase| {
+            let write =
+                TransactionWrite::new(put.log(), RequestId { client: 1, sequence: 2 }, phase);
+            OrderedWrite::Transaction(Box::new(write))
+        };
         for (write, is_judge) in [
+            (phase(Phase::Apply(steps)), false),
+            (phase(Phase::Release(vec![(put.key.clone(), Stamp::MAX)])), false),
+            (OrderedWrite::Erasures(vec![erased], vec![Expected::Older]), false),
             (OrderedWrite::Conditional(put.clone(), Expected::Absent), true),
             (OrderedWrite::Conditional(put.clone(), version), true),
             (OrderedWrite::Conditional(put.clone(), Expected::NotAfter(Stamp::ZERO)), false),

@@ -8,11 +8,13 @@
 //!
 //! - A log has at most one such write in flight here. One that fails is forgotten: storage finds its
 //!   values again.
+//!
+//! The same sweep finds overdue locks. Those go to the owner of transactions instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::Stamp;
-use starling_storage::{Due, LogId, OrderedWrite};
+use starling_storage::{Due, Lock, LogId};
 
 use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
@@ -112,9 +114,18 @@ impl Expiries {
 
     fn handle_due(&mut self, kernel: &mut Kernel, writes: &mut Writes, due: Due) {
         for write in due.writes {
-            if self.is_own_turn(kernel, &write) {
+            let first = write.versions().next().expect("an expiry expects its value");
+            if self.is_own_turn(kernel, write.log(), first) {
                 self.writing.insert(write.log());
                 ordered::submit(writes, kernel, Origin::Expiries, write, TIMEOUT_MS);
+            }
+        }
+        for locks in due.locks.chunk_by(|one, next| one.log == next.log) {
+            let Lock { log, stamp, .. } = locks[0];
+            if self.is_own_turn(kernel, log, stamp) {
+                writes.overdue.extend_from_slice(locks);
+                // Until the locks are resolved, each sweep of the log would find them again.
+                self.left.insert(log, (kernel.now.mono.plus_ms(SWEEP_MS), stamp));
             }
         }
         if due.is_scheduled {
@@ -125,10 +136,10 @@ impl Expiries {
         }
     }
 
-    /// Whether this node proposes these expiries now. Otherwise it leaves their log alone for a while.
-    fn is_own_turn(&mut self, kernel: &Kernel, write: &OrderedWrite) -> bool {
-        let (log, now) = (write.log(), kernel.now.mono);
-        let first = write.versions().next().expect("an expiry expects its value");
+    /// Whether this node now sees to what is due in a log, which begins with the event stamped `first`.
+    /// Otherwise it leaves the log alone for a while.
+    fn is_own_turn(&mut self, kernel: &Kernel, log: LogId, first: Stamp) -> bool {
+        let now = kernel.now.mono;
         // An import or a restore may yet bring newer versions.
         let is_open = kernel.keyspaces.get_live(log.keyspace).is_some_and(|it| !it.is_importing());
         let Some(homes) = kernel.own_homes_of(log).filter(|_| is_open) else {

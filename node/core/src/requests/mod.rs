@@ -1,8 +1,9 @@
-//! Coordinates reads and writes, including producers' batches, expiries and erasures.
+//! Coordinates reads and writes, including producers' batches, expiries, erasures and transactions.
 
 pub(crate) mod batch;
 pub(crate) mod erasing;
 pub(crate) mod expiries;
 pub mod producers;
 pub mod reads;
+pub mod transactions;
 pub mod writes;

@@ -27,7 +27,7 @@ use crate::base::error::{Refusal, StartError};
 use crate::base::limits::Limits;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{
-    Client, ConnectionId, Instant, Now, OWN, OWN_QUEUES, Output, Ticket, Times,
+    Client, ConnectionId, Instant, Now, OWN, OWN_QUEUES, OWN_TRANSACTIONS, Output, Ticket, Times,
 };
 use crate::clock::time::{KeptClock, Timekeeper, kept_jumped_ms, reached};
 use crate::keyspaces::{KEYSPACES, Keyspace, Keyspaces, split_stamp};
@@ -313,7 +313,7 @@ impl Kernel {
     pub(crate) fn answer(&mut self, client: Client, response: Response) {
         let Client { connection, id, is_admitted } = client;
         self.in_flight -= usize::from(is_admitted);
-        if [OWN, OWN_QUEUES].contains(&connection) {
+        if [OWN, OWN_QUEUES, OWN_TRANSACTIONS].contains(&connection) {
             self.own_answers.push_back((connection, id, response));
             return;
         }
@@ -679,6 +679,16 @@ fn recovered_disks(metas: &[(String, Bytes)]) -> Result<DiskTable, StartError> {
 }
 
 pub(crate) fn check_key(key: &Bytes) -> Result<(), Refusal> {
+    if starling_event::is_lock_key(key) {
+        return Err(Refusal::OutOfBounds(
+            "the key begins with the bytes that are reserved for locks",
+        ));
+    }
+    check_stored_key(key)
+}
+
+/// Checks a key that may also be that of a lock.
+pub(crate) fn check_stored_key(key: &Bytes) -> Result<(), Refusal> {
     if key.is_empty() { Err(Refusal::KeyEmpty) } else { check_prefix(key) }
 }
 

@@ -4,7 +4,8 @@
 use starling_core::RingProgress;
 use starling_storage::{OsDisk, SyncTimes};
 use starling_wire::{
-    KeyspaceUsage, Liveness, NodeHealth, NodeStatus, NodeUsage, RingPhase, UsersStatus,
+    KeyspaceUsage, Liveness, NodeHealth, NodeStatus, NodeUsage, RingPhase, TransactionCounts,
+    UsersStatus,
 };
 
 use super::exposition::{Exposition, Type};
@@ -40,6 +41,7 @@ pub(super) fn render(observed: &Observed, lags: &Lags, expiring: &Lags) -> Strin
     if let Ok(status) = &observed.status {
         node(&mut out, status);
         health(&mut out, status, &observed.health);
+        transactions(&mut out, observed.health.transactions);
         // Otherwise the status has figures of any age.
         if observed.health.status_overdue_ms == 0 {
             repair(&mut out, status);
@@ -213,6 +215,19 @@ fn node(out: &mut Exposition, status: &NodeStatus) {
     let ahead = if status.wall_ahead_ms < 0 { -ahead } else { ahead };
     let help = "How far the node's clock is ahead of the cluster's median.";
     out.single("starling_clock_offset_seconds", Gauge, help, ahead);
+}
+
+fn transactions(out: &mut Exposition, counts: TransactionCounts) {
+    let help = "Transactions that this node coordinates now.";
+    out.single("starling_transactions_running", Gauge, help, counts.running);
+    let help = "Transactions and other writes that wait at this node for a locked key.";
+    out.single("starling_transactions_waiting", Gauge, help, counts.waiting);
+    let help = "How long the oldest of the writes that wait for a locked key has been under way.";
+    let seconds = std::time::Duration::from_millis(counts.longest_wait_ms).as_secs_f64();
+    out.single("starling_transactions_longest_wait_seconds", Gauge, help, seconds);
+    let help =
+        "Transactions whose locks were overdue, and which this node has finished or released.";
+    out.single("starling_transactions_resolved_total", Counter, help, counts.resolved);
 }
 
 fn health(out: &mut Exposition, status: &NodeStatus, health: &NodeHealth) {

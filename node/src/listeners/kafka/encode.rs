@@ -9,7 +9,7 @@
 //!   headers that do not fit.
 
 use bytes::Bytes;
-use starling_event::{Annotation, Attributes, Marks, Role, sibling};
+use starling_event::{Annotation, Attributes, Marks, sibling};
 use starling_storage::batch::{
     Batch, BatchError, Head, KEYLESS_HEADER, NewRecord, Writer, ZSTD, at_offset,
 };
@@ -237,5 +237,5 @@ impl Form {
 }
 
 fn is_batch(event: &LogEvent) -> bool {
-    matches!(Annotation::of(&event.version.attributes).role, Role::Batch { .. })
+    Annotation::of(&event.version.attributes).role.is_batch()
 }

@@ -113,6 +113,9 @@ impl Sink for Writer<'_> {
 
     fn event(&mut self, event: Event) -> Result<(), Failure> {
         let Event { keyspace, key, stamp, request, action, attributes, payload, .. } = event;
+        if !Role::of(&key, &attributes).is_shown() {
+            return Ok(());
+        }
         if !self.written.contains_key(&keyspace) {
             self.begin_keyspace(keyspace, None)?;
         }

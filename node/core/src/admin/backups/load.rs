@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use starling_clock::{NodeId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
-    Annotation, Event, LogAnswer, LogId, LogPage, LogRequest, Provenance, Role, batch,
+    Annotation, Event, LogAnswer, LogId, LogPage, LogRequest, Provenance, batch,
 };
 use starling_wire::{BackupResponse, Row, WireMarks};
 
@@ -214,7 +214,7 @@ fn event(
     row: Row,
 ) -> Result<Event, Refusal> {
     let span = Annotation::span(&row.version.attributes);
-    let is_batch = matches!(Annotation::of(&row.version.attributes).role, Role::Batch { .. });
+    let is_batch = Annotation::of(&row.version.attributes).role.is_batch();
     if starling_storage::SHORT_SPAN_MAX < span {
         kernel.require(Features::has_long_batches)?;
     }

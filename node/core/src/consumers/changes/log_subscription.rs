@@ -76,7 +76,8 @@ pub struct LogPlan {
     pub hidden: bool,
     /// Whether to unpack producers' batches into records.
     pub unpacks: bool,
-    /// Whether to send the holes that compaction has left.
+    /// Whether to send the holes that compaction has left, and the locks of transactions. Backups
+    /// need both, and Kafka's consumers the holes of topics, which have no locks.
     pub holes: bool,
     /// Whether to send every new watermark.
     pub watermarks: bool,
@@ -451,7 +452,7 @@ impl LogSubscription {
             }
             let event = change.event;
             let is_early = event.stamp < part.since && !marks.has(Marks::LATE);
-            let is_wanted = !is_early && (self.plan.holes || !event.is_hole());
+            let is_wanted = !is_early && (self.plan.holes || event.is_shown());
             if is_wanted && self.plan.wants(&event.key, event.action, marks) {
                 let event_size = event.key.len() + event.payload.len() + EVENT_OVERHEAD;
                 if !wanted.is_empty() && CHANGE_BATCH_BYTES_MAX < size + event_size {

@@ -362,6 +362,7 @@ impl Subscription {
         };
         self.plan.keyspace.is_none_or(|keyspace| keyspace == event.keyspace)
             && event.key.starts_with(&self.plan.prefix)
+            && event.role().is_shown()
             && self.plan.partitions.is_none_or(in_range)
     }
 

@@ -25,6 +25,7 @@ mod queue;
 pub mod rejoin;
 mod reminders;
 mod traffic;
+mod transacted;
 mod undelivered;
 mod votes;
 pub mod watermark;

@@ -12,12 +12,14 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::Rejected;
 use starling_event::cut::CUT_EVENTS_MAX;
-use starling_storage::{ConditionOutcome, LogReport, OrderedWrite, StampedWrite};
+use starling_storage::{ConditionOutcome, Lock, LogReport, OrderedWrite, StampedWrite};
 use starling_wire::Variation;
 
 use super::attempt::Attempt;
+use super::transacted;
 use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::local::replica::predecessor;
+use crate::peer::TransactionAnswer;
 
 /// The maximum number of events of ordered writes in one cut, and of their aliases.
 const EVENTS_MAX: usize = 1536;
@@ -45,6 +47,8 @@ pub(crate) enum Settled {
     /// The write is an update, and has produced this stamp and this value.
     Updated(Stamp, Bytes),
     Rejected(Rejected),
+    /// The write is a phase of a transaction.
+    Transacted(TransactionAnswer),
 }
 
 /// Why a write has left the queue.
@@ -52,6 +56,8 @@ pub(crate) enum Settled {
 pub(crate) enum Verdict {
     /// A decided cut has evaluated the write.
     Settled(Settled),
+    /// A decided cut has found this lock on one of the write's keys.
+    Locked(Box<Lock>),
     /// A cut has passed the write's stamp, so the write needs a later one.
     Passed,
     /// A decided cut has another event between the write's stamps, so the write needs new ones.
@@ -88,6 +94,10 @@ impl Verdict {
             ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
             ConditionOutcome::Reused => Settled::Reused,
             ConditionOutcome::Rejected(rejected) => Settled::Rejected(rejected),
+            ConditionOutcome::Transacted(outcome) => {
+                Settled::Transacted(transacted::answer(write.first(), outcome))
+            }
+            ConditionOutcome::Locked(lock) => return Some(Self::Locked(lock)),
             ConditionOutcome::Postponed => return None,
             ConditionOutcome::Interleaved => return Some(Self::Interleaved),
         }))
@@ -152,7 +162,7 @@ impl Queue {
 
     /// Fails the writes that have been part of at least one unsuccessful attempt.
     pub(super) fn give_up(&mut self, dequeued: &mut impl Extend<Dequeued>) {
-        let tried = self.0.extract_if(.., |queued| queued.stamped.write.events()[0].repeated);
+        let tried = self.0.extract_if(.., |queued| queued.stamped.write.is_repeated());
         dequeued.extend(tried.filter_map(|queued| queued.dequeued(Verdict::Failed)));
     }
 

@@ -243,7 +243,9 @@ impl AntiEntropy {
                     return Transfer::Later;
                 }
                 match placement.sharing(place.0, partition, own, peer) {
-                    Sharing::Both(kept) if is_retained(kept, rank, newer, now.age_ms) => {
+                    Sharing::Both(kept)
+                        if is_retained(kept.of_key(&place.1), rank, newer, now.age_ms) =>
+                    {
                         Transfer::Now
                     }
                     Sharing::Both(_) | Sharing::Apart => Transfer::Never,

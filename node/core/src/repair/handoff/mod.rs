@@ -101,7 +101,7 @@ impl Handoff {
     pub(crate) fn store(&mut self, kernel: &mut Kernel, target: NodeId, event: Event) {
         // Batches and expiries get no hints, because they must arrive in log order: a replica
         // treats the latest change from a producer as that producer's last batch.
-        if event.role().is_log_only() {
+        if !event.role().gets_hints() {
             return;
         }
         let request = self.request(kernel, target, event, false);

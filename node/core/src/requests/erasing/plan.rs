@@ -143,7 +143,7 @@ impl ErasurePlan {
         };
         let deletes: Vec<Event> = keys.map(delete).collect();
         let expected = vec![Expected::Older; deletes.len()];
-        OrderedWrite::Records(deletes, expected)
+        OrderedWrite::Erasures(deletes, expected)
     }
 
     /// The erasures to send to all members. `began` is a stamp after all earlier writes, and

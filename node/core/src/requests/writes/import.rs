@@ -25,7 +25,7 @@ use crate::keyspaces::{Change, Import, Keyspace};
 use crate::peer::WriteOutcome;
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Next;
-use crate::runtime::kernel::{Kernel, check_key};
+use crate::runtime::kernel::{Kernel, check_key, check_stored_key};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
 
@@ -150,7 +150,8 @@ pub(crate) fn old_event(
     import: Import,
     Row { key, version }: Row,
 ) -> Result<Event, Refusal> {
-    check_key(&key)?;
+    // A backup has the locks of its time.
+    if keyspace.is_restoring() { check_stored_key(&key) } else { check_key(&key) }?;
     super::check_payload(kernel, version.payload.len())?;
     let stamp: Stamp = version.stamp.0;
     // Storage reserves the stamps of the first millisecond for its own marks.

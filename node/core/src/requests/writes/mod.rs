@@ -28,7 +28,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use starling_clock::{HybridTime, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Action, Annotation, Event, LogId};
+use starling_storage::{Action, Annotation, Event, Lock, LogId};
 use starling_wire::{
     Condition, Durability, FirstAnswer, Header, Level, Response, RingPhase, Variation,
 };
@@ -39,7 +39,7 @@ use crate::base::quorum::Count;
 use crate::base::types::Client;
 use crate::clock::stamps::Stamps;
 use crate::keyspaces::{Keyspace, settings};
-use crate::logs::cuts::Cuts;
+use crate::logs::cuts::{Cuts, Settled};
 use crate::repair::handoff::Handoff;
 use crate::requests::reads::reader::Reading;
 use crate::runtime::asker::{Asker, drive_ready};
@@ -81,6 +81,11 @@ pub(crate) struct Writes {
     deleted: VecDeque<ordered::Deleted>,
     /// The finished searches of erasures.
     searched: VecDeque<Searched>,
+    /// The finished phases of transactions, each with its number.
+    pub(crate) transacted: VecDeque<(u64, Result<Settled, Refusal>)>,
+    /// The locks that were found overdue, and are not being resolved yet.
+    pub(crate) overdue: Vec<Lock>,
+    pub(crate) waiters: ordered::Waiters,
     dedup: Dedup,
     forwarded: ordered::Forwarded,
     pub(crate) latency: Latency,
@@ -104,6 +109,9 @@ impl Writes {
             expired: VecDeque::new(),
             deleted: VecDeque::new(),
             searched: VecDeque::new(),
+            transacted: VecDeque::new(),
+            overdue: Vec::new(),
+            waiters: ordered::Waiters::default(),
             dedup: Dedup::default(),
             forwarded: ordered::Forwarded::default(),
             latency: Latency::default(),
@@ -397,7 +405,7 @@ pub(crate) fn check_payload(kernel: &Kernel, size: usize) -> Result<(), Refusal>
 
 /// Refuses attributes that begin with an annotation, which only nodes may add. A forged one could
 /// make reads wait for the rest of an append that does not exist.
-fn check_attributes(attributes: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check_attributes(attributes: &[u8]) -> Result<(), Refusal> {
     if Annotation::is_in(attributes) {
         return Err(Refusal::Malformed(
             "attributes begin with an annotation, which only nodes add",
@@ -407,7 +415,7 @@ fn check_attributes(attributes: &[u8]) -> Result<(), Refusal> {
 }
 
 /// The greatest time that the client has observed.
-fn seen(observed: u64) -> Result<HybridTime, Refusal> {
+pub(crate) fn seen(observed: u64) -> Result<HybridTime, Refusal> {
     if mutation::is(Mutation::IgnoreObserved) {
         return Ok(HybridTime::ZERO);
     }
@@ -416,7 +424,7 @@ fn seen(observed: u64) -> Result<HybridTime, Refusal> {
 }
 
 /// Decodes the latest time that the event may be stamped with. 0 means no limit.
-fn until(packed: u64) -> Result<HybridTime, Refusal> {
+pub(crate) fn until(packed: u64) -> Result<HybridTime, Refusal> {
     match packed {
         0 => Ok(HybridTime::MAX),
         until => HybridTime::from_packed(until)

@@ -59,7 +59,7 @@ pub(crate) fn handle(
 }
 
 /// The encoded patch of an update, and its hash.
-fn patch(update: &UpdateRequest, size_max: usize) -> Result<(Bytes, u64), Refusal> {
+pub(crate) fn patch(update: &UpdateRequest, size_max: usize) -> Result<(Bytes, u64), Refusal> {
     if CONDITIONAL_BYTES_MAX < update.size() {
         return Err(Refusal::OutOfBounds("an update has at most 1 MiB"));
     }

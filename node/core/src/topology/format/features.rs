@@ -165,6 +165,11 @@ impl Features {
         5 <= self.format
     }
 
+    /// There are transactions, and with them locks.
+    pub const fn has_transactions(self) -> bool {
+        5 <= self.format
+    }
+
     /// A consumer group records where the logs began when it started.
     pub const fn has_group_starts(self) -> bool {
         5 <= self.format

@@ -13,10 +13,10 @@ use super::conditions::{Conditions, NO_VERSION};
 use super::content;
 use super::idempotency::{IdempotencyKey, tell_difference};
 use super::keys::{check_revisions, etag};
-use super::operations::{self, Element, Header, JsonText, List, NoText};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::access::{Principal, Right};
+use crate::json::bounded::{self, Element, Header, JsonText, List, NoText};
 use crate::json::{self, JsonBytes, JsonStamp, JsonTtl};
 use crate::listeners::local::acting_as;
 
@@ -258,9 +258,9 @@ impl OfKey {
             let payload = json.or(payload)?;
             append = match action {
                 Action::Put => append
-                    .event_with(payload.unwrap_or_default(), operations::attributes(headers, ttl)),
+                    .event_with(payload.unwrap_or_default(), bounded::attributes(headers, ttl)),
                 Action::Delete if payload.is_none() && ttl.is_none() => {
-                    append.delete_with(operations::attributes(headers, None))
+                    append.delete_with(bounded::attributes(headers, None))
                 }
                 Action::Delete => {
                     return Err(Problem::malformed("only a put has a payload or a ttl"));

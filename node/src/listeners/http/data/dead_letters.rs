@@ -10,11 +10,11 @@ use serde_json::json;
 use starling_wire::QUEUE_BATCH_MAX;
 
 use super::jobs::{take_count, whole};
-use super::operations::{Element, List, NoText};
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::queues::{QueueTarget, check_headers, problem};
 use crate::access::Right;
+use crate::json::bounded::{Element, List, NoText};
 use crate::queues::dead_letter_json;
 
 /// The letters of a page, unless the request says otherwise.

@@ -8,11 +8,11 @@ use serde::Deserialize;
 
 use super::conditions::Conditions;
 use super::idempotency::IdempotencyKey;
-use super::operations::NoText;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, content};
 use crate::access::{Need, Right};
+use crate::json::bounded::NoText;
 use crate::json::{self, JsonBytes};
 
 const BODY_BYTES_MAX: usize = 64 << 10;

@@ -4,9 +4,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use starling_client::{Attributes, Bytes, EventInfo, Version};
 use starling_wire::Ttl;
 
-use super::operations::{self, NoText};
 use super::problem::Problem;
 use crate::io::time::utc;
+use crate::json::bounded::{self, NoText};
 use crate::when::When;
 use crate::{json, units};
 
@@ -92,7 +92,7 @@ pub(super) fn of_write(headers: &HeaderMap) -> Result<Attributes, Problem> {
             ))
         };
         let NoText(list) = serde_json::from_slice(line.as_bytes()).map_err(wrong)?;
-        attributes.headers.extend(operations::attributes(list, None).headers);
+        attributes.headers.extend(bounded::attributes(list, None).headers);
     }
     if let Some(line) = headers.get(PRODUCED) {
         let wrong = |error| Problem::malformed(format!("Starling-Produced: {error}"));

@@ -46,6 +46,16 @@ impl IdempotencyKey {
         further.iter().map(|key| self.derived_id(target.keyspace.name(), "append", key)).collect()
     }
 
+    /// The id of a transaction with these keyspaces and keys, in any order. As with other writes, the same
+    /// name may be used for other keys. DO NOT CHANGE: a repetition may reach a node of another release.
+    pub(super) fn transaction_id(&self, keys: &[(String, Bytes)]) -> RequestId {
+        let hash = |(keyspace, key): &(String, Bytes)| {
+            xxh3_64_with_seed(key, xxh3_64_with_seed(keyspace.as_bytes(), 0))
+        };
+        let sum = keys.iter().map(hash).fold(0, u64::wrapping_add);
+        self.literal_id().unwrap_or_else(|| self.derived_id("", "transaction", &sum.to_le_bytes()))
+    }
+
     /// The id that it spells, if it is the `unknown` of an answer.
     pub(super) fn literal_id(&self) -> Option<RequestId> {
         self.0.to_str().ok().and_then(json::parse_request)

@@ -10,10 +10,10 @@ use starling_client::Index;
 use super::conditions::Conditions;
 use super::content;
 use super::keys::{row, texts};
-use super::operations::NoText;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::access::Right;
+use crate::json::bounded::NoText;
 use crate::json::fields::{self, Selection};
 
 const BODY_BYTES_MAX: usize = 4 << 10;

@@ -20,11 +20,11 @@ use starling_core::Refusal;
 use starling_wire::{QUEUE_BATCH_MAX, Text, Verdict};
 
 use super::json_response;
-use super::operations::{Element, List, NoText};
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::queues::{QueueTarget, check_headers, is_missing, problem};
 use crate::access::{Principal, Right};
+use crate::json::bounded::{Element, List, NoText};
 use crate::listeners::attempt::Attempt;
 use crate::listeners::http::connections::Connection;
 use crate::listeners::local::acting_as;

@@ -43,6 +43,7 @@ mod queues;
 mod receipts;
 mod ring;
 mod room;
+mod transaction;
 mod update;
 
 use std::sync::Arc;
@@ -249,6 +250,7 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/receive", post(jobs::receive))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/settle", post(jobs::settle))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead", get(dead_letters::list))
+        .route("/v1/transaction", post(transaction::run))
         .route("/v1/queues", get(queues::list_all))
         .route("/v1/erasures", get(erasing::status))
         .route("/v1/erasures/hurry", post(erasing::hurry))

@@ -4,7 +4,6 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use starling_client::{Bytes, ClientError, ErrorCode, ErrorKind, Level, RequestId, Stamp};
-use starling_wire::REQUEST_ID_REUSED;
 
 use super::keys::{check_revisions, etag};
 use super::parameters::Target;
@@ -37,6 +36,8 @@ pub(super) struct Problem {
     unknown: Option<Box<RequestId>>,
     /// How many keys an erasure has erased before it failed.
     erased: u32,
+    /// The step that has refused a transaction.
+    step: Option<u8>,
 }
 
 impl Problem {
@@ -45,7 +46,7 @@ impl Problem {
         if DETAIL_SIZE_MAX < detail.len() {
             detail = format!("{}..", &detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)]);
         }
-        Self { status, code, detail, key: None, newest: None, unknown: None, erased: 0 }
+        Self { status, code, detail, key: None, newest: None, unknown: None, erased: 0, step: None }
     }
 
     /// A request that will never succeed.
@@ -70,6 +71,11 @@ impl Problem {
     /// With the number of keys that an erasure has erased so far.
     pub(super) fn erased(self, keys: u64) -> Self {
         Self { erased: u32::try_from(keys).unwrap_or(u32::MAX), ..self }
+    }
+
+    /// With the step that has refused a transaction, and that step's key.
+    pub(super) fn in_step(self, step: usize, key: &[u8]) -> Self {
+        Self { step: u8::try_from(step).ok(), key: Some(key.into()), ..self }
     }
 
     /// With a more specific code.
@@ -127,6 +133,9 @@ impl Problem {
             "code": self.code,
             "detail": self.detail,
         });
+        if let Some(step) = self.step {
+            json["step"] = step.into();
+        }
         if let Some(key) = &self.key {
             json["key"] = crate::json::bytes(key);
         }
@@ -151,7 +160,7 @@ impl IntoResponse for Problem {
         let content_type = [(header::CONTENT_TYPE, CONTENT_TYPE)];
         let mut response = (self.status, content_type, self.json().to_string()).into_response();
         let headers = response.headers_mut();
-        if let Some(newest) = self.newest {
+        if let Some(newest) = self.newest.filter(|_| self.step.is_none()) {
             headers.insert(header::ETAG, etag(newest.0));
         }
         if self.status == StatusCode::SERVICE_UNAVAILABLE && self.code != TOO_LATE {
@@ -165,7 +174,7 @@ impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
         let detail = error.to_string();
         let (status, code) = match &error {
-            ClientError::Refused(wire) if wire.message.as_str() == REQUEST_ID_REUSED => {
+            ClientError::Refused(_) if error.is_id_reused() => {
                 return Self::reused();
             }
             // Any write with an `Idempotency-Key` may have happened before. With 504, its client

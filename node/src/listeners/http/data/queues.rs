@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use starling_client::{ClientError, ErrorCode, Queue, QueueSetting};
 
 use super::conditions::Conditions;
-use super::operations::NoText;
 use super::parameters::{Parameters, Target, segment};
 use super::problem::Problem;
 use super::{Data, content};
 use crate::access::{Need, Right};
+use crate::json::bounded::NoText;
 use crate::queues::{info_json, settings_json};
 
 /// Longest settings, in bytes.

@@ -154,7 +154,7 @@ impl Partition {
             let is_unfinished = self.stored.finished.next_absent(offsets.start) < offsets.end;
             self.skip_known();
             let is_next = offsets.contains(&self.scanned);
-            if event.is_hole() {
+            if !event.is_shown() {
                 self.pass_hole(offsets, is_next);
                 continue;
             }
@@ -189,7 +189,7 @@ impl Partition {
         }
     }
 
-    /// Compaction has emptied these offsets. That loses a job only if the job was known.
+    /// These offsets have locks, or compaction has emptied them. That loses a job only if the job was known.
     fn pass_hole(&mut self, offsets: Range<u64>, is_next: bool) {
         let in_window = self.window.stages(offsets.start).map(|(offset, _)| offset);
         let in_window = in_window.take_while(|offset| *offset < offsets.end);

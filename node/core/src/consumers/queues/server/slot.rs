@@ -222,7 +222,7 @@ impl Slot {
             }
             ReadKind::Look => {
                 self.partition.lose(from..first);
-                let oldest = events.first().map(|it| &it.change.event).filter(|it| !it.is_hole());
+                let oldest = events.first().map(|it| &it.change.event).filter(|it| it.is_shown());
                 let oldest_ms = oldest.map(|event| event.stamp.time.physical_ms());
                 for waiter in std::mem::take(&mut self.describing) {
                     // This step changes nothing, but ends only after the loss is stored.

@@ -228,7 +228,7 @@ impl Attempt {
         let AttemptPlan { grace, deadline, writes, up_to_max, is_awaited, is_compared, .. } = plan;
         // Reserve two places for each event of an ordered write: it may bring along the event that
         // it follows.
-        let room = writes.iter().map(|it| 2 * it.write.events().len()).sum::<usize>();
+        let room = writes.iter().map(|it| 2 * it.write.events_max()).sum::<usize>();
         let promised = report.promised;
         let owns = promised.node == own && refused <= promised;
         let ballot = if owns {

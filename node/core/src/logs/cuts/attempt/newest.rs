@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Expected, LogAnswer, LogRequest, StampedWrite};
+use starling_storage::{LogAnswer, LogRequest};
 
 use super::{Attempt, End, Phase};
 
@@ -15,7 +15,7 @@ impl Attempt {
     pub(super) fn ask_newest(&mut self) {
         let (before, (up_to, _)) = (self.before(), self.gather());
         self.inputs.writes.retain(|it| before < it.write.first() && it.write.last() <= up_to);
-        let keys: Vec<_> = self.condition_keys().cloned().collect();
+        let keys = self.condition_keys();
         if keys.is_empty() || mutation::is(Mutation::JudgeByOwn) {
             return self.make_new();
         }
@@ -27,8 +27,12 @@ impl Attempt {
     }
 
     /// The keys that ordered writes depend on.
-    fn condition_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.inputs.writes.iter().flat_map(|it| it.write.expecting()).map(|(_, key)| key)
+    fn condition_keys(&self) -> Vec<Bytes> {
+        let writes = self.inputs.writes.iter();
+        writes
+            .flat_map(|it| it.compared_keys(self.inputs.is_compared))
+            .map(|(_, key)| key)
+            .collect()
     }
 
     /// A replica has told its newest events of the keys.
@@ -39,8 +43,7 @@ impl Attempt {
         answer: Option<LogAnswer>,
     ) {
         // Its report may have been dropped since it was asked.
-        let counts =
-            keys.iter().eq(self.condition_keys()) && self.is(from, |it| it.report.is_some());
+        let counts = *keys == self.condition_keys() && self.is(from, |it| it.report.is_some());
         let Phase::AskingNewest { newest } = &mut self.phase else { return };
         let Some(LogAnswer::Newest(told)) = answer else { return self.finish(End::Failed) };
         if !counts || told.len() != keys.len() {
@@ -59,9 +62,10 @@ impl Attempt {
     fn take_newest(&mut self, told: &BTreeMap<NodeId, Vec<Option<Stamp>>>) {
         let (up_to, _) = self.gather();
         let mut places = 0..;
-        for StampedWrite { write, .. } in &mut self.inputs.writes {
-            let expecting: Vec<usize> = write.expecting().map(|(event, _)| event).collect();
-            for (event, at) in expecting.into_iter().zip(places.by_ref()) {
+        for stamped in &mut self.inputs.writes {
+            let compared = stamped.compared_keys(self.inputs.is_compared);
+            let write = &mut stamped.write;
+            for ((event, _), at) in compared.into_iter().zip(places.by_ref()) {
                 let newest = told.iter().map(|(node, newest)| (newest[at], *node)).max();
                 let Some((Some(newest), holder)) = newest else { continue };
                 if Some(newest) <= told[&self.own][at] {
@@ -75,9 +79,7 @@ impl Attempt {
                         report.pending.insert(place, newest);
                     }
                 } else {
-                    // Nothing can be expected that is newer than the write.
-                    let (_, expected) = write.parts_mut();
-                    expected[event] = Expected::Version(Stamp::MAX);
+                    write.mark_beaten(event);
                     let beaten = self.inputs.beaten.entry(write.first()).or_default();
                     *beaten = newest.max(*beaten);
                 }

@@ -97,7 +97,9 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, mess
     let fits = |write: &OrderedWrite| {
         let is_large_record = needs_append(write) && write.events().len() == 1;
         let annotations = write.events().len() * Annotation::SIZE_MAX;
-        (write.size() <= CONDITIONAL_BYTES_MAX + annotations || is_large_record)
+        (write.size() <= CONDITIONAL_BYTES_MAX + annotations
+            || is_large_record
+            || write.transaction().is_some())
             && writes.has_room(kernel, write.size())
     };
     let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));

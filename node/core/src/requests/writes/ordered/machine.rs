@@ -16,11 +16,14 @@
 //!   that it wins over everything that was acknowledged before it began. That happens only once, so
 //!   concurrent plain writes cannot starve it. The exception is an update, or a write that gets a
 //!   revision: it must never pass an event that it has not seen.
+//! - A write whose key is locked waits at its proposer, and tries again when it is woken or after a
+//!   pause. A forwarded write goes back to its origin once it may no longer be stamped.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Expected, OrderedWrite, StampedWrite};
 use starling_wire::Variation;
 
+use super::waiters::lock_terms;
 use crate::base::error::Refusal;
 use crate::base::limits::transfer_ms;
 use crate::base::quorum::{Count, Homes, Quorum};
@@ -31,6 +34,9 @@ use crate::peer::ordered::needs_append;
 
 /// Pause before a write is forwarded again, in milliseconds.
 const RETRY_MS: u64 = 50;
+/// Pause before a write that waits for a lock tries again, in milliseconds. Usually the release of
+/// the lock wakes the write sooner.
+const RECHECK_MS: u64 = 50;
 /// How long the first node to which a write is forwarded may stamp it, in milliseconds. Each
 /// further node gets twice as long.
 const STAMP_WINDOW_MS: u64 = 500;
@@ -88,6 +94,8 @@ enum Stage {
     Forwarded(NodeId, HybridTime),
     /// The write is queued for a cut on this node.
     Queued,
+    /// The write waits on this node for a lock. The next try starts at this time at the latest.
+    Parked(Instant),
 }
 
 /// The state machine for one ordered write. It has no I/O and no clock. After any input, call
@@ -113,6 +121,8 @@ pub(super) struct Coordinator {
     failed: Vec<NodeId>,
     /// A proposer has answered that it does not know the outcome of a try.
     had_unknown: bool,
+    /// A try has found a key locked.
+    has_waited: bool,
     /// How many tries took too long.
     timeouts: usize,
     /// How many tries failed because another event fell between the write's stamps.
@@ -149,6 +159,7 @@ impl Coordinator {
             proposer: NodeId::default(),
             failed: Vec::new(),
             had_unknown: false,
+            has_waited: false,
             timeouts: 0,
             interleaved: 0,
             proposer_deadline: deadline,
@@ -163,11 +174,15 @@ impl Coordinator {
 
     /// Time has passed. Early calls change nothing.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        let is_under_way = !matches!(self.stage, Stage::New(_));
+        let is_under_way = !matches!(self.stage, Stage::New(_) | Stage::Parked(_));
         if self.deadline <= now {
             // A try may still be in a cut that other nodes decide, so the outcome is unknown.
             let unknown = Refusal::Timeout { acks: 0, needed: 1 };
-            let refusal = if is_under_way || self.may_happen { unknown } else { Refusal::NotAsked };
+            let refusal = if is_under_way || self.may_happen {
+                unknown
+            } else {
+                self.unless_locked(Refusal::NotAsked)
+            };
             self.result.get_or_insert(Err(refusal));
         } else if is_under_way && self.proposer_deadline <= now {
             self.failed.push(self.proposer);
@@ -178,7 +193,34 @@ impl Coordinator {
 
     /// Whether it is time for another try.
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        self.result.is_none() && matches!(self.stage, Stage::New(from) if from <= now)
+        self.result.is_none()
+            && matches!(self.stage, Stage::New(from) | Stage::Parked(from) if from <= now)
+    }
+
+    /// Whether the write waits on this node for a lock.
+    pub(super) fn is_parked(&self) -> bool {
+        self.result.is_none() && matches!(self.stage, Stage::Parked(_))
+    }
+
+    /// Lets a write that waits for a lock try again now.
+    pub(super) fn wake(&mut self) {
+        if self.is_parked() {
+            self.stage = Stage::New(Instant::default());
+        }
+    }
+
+    /// Handles a try that has found a key locked, or reserved for an older transaction.
+    pub(super) fn handle_locked(&mut self, now: Instant) {
+        self.has_waited = true;
+        self.stage = Stage::Parked(now.plus_ms(RECHECK_MS));
+        if lock_terms(&self.write).is_some_and(|terms| !terms.waits) {
+            self.give_up(Refusal::KeyLocked);
+        }
+    }
+
+    /// The refusal for a write whose time is up: `refusal`, unless a lock has used up the time.
+    fn unless_locked(&self, refusal: Refusal) -> Refusal {
+        if self.has_waited { Refusal::KeyLocked } else { refusal }
     }
 
     /// Picks the proposer for the next try. Returns `None` if the write has failed or has to wait.
@@ -189,8 +231,9 @@ impl Coordinator {
         // reason. Asking another replica would only use up the time that the client has for a
         // retry.
         let time = HybridTime::new(known_ms, 0).max(clock);
-        if self.until <= self.seen || (!self.failed.is_empty() && self.until < time) {
-            self.give_up(Refusal::NoStamp);
+        let has_tried = !self.failed.is_empty() || self.has_waited;
+        if self.until <= self.seen || (has_tried && self.until < time) {
+            self.give_up(self.unless_locked(Refusal::NoStamp));
             return None;
         }
         let Some(homes) = homes else {
@@ -261,7 +304,7 @@ impl Coordinator {
     /// are past the client's limit.
     pub(super) fn handle_stamped(&mut self, now_ms: u64) -> Option<StampedWrite> {
         if self.until < self.write.last().time {
-            self.give_up(Refusal::NoStamp);
+            self.give_up(self.unless_locked(Refusal::NoStamp));
             return None;
         }
         self.queued += 1;
@@ -278,6 +321,11 @@ impl Coordinator {
         }
         match verdict {
             Verdict::Settled(settled) => self.finish(settled),
+            Verdict::Locked(_) => {
+                // The cut would have recognized an earlier try, and none can enter a later cut.
+                self.may_happen = 0 < self.queued;
+                self.handle_locked(now);
+            }
             Verdict::Passed => {
                 self.note_open();
                 self.stage = Stage::New(Instant::default());
@@ -322,6 +370,12 @@ impl Coordinator {
                 self.finish(Settled::Updated(stamp.0, payload.0));
             }
             ConditionAnswer::Rejected(rejected) => self.finish(Settled::Rejected(rejected)),
+            ConditionAnswer::Transacted(answer) => self.finish(Settled::Transacted(answer)),
+            ConditionAnswer::Locked => {
+                self.handle_locked(now);
+                // The proposer does the waiting, so the write goes back there with a later limit.
+                self.stage = Stage::New(now.plus_ms(1));
+            }
             ConditionAnswer::Refused => {
                 self.failed.push(self.proposer);
                 self.stage = Stage::New(now.plus_ms(RETRY_MS));
@@ -378,8 +432,8 @@ impl Coordinator {
     /// When to call [`Self::handle_timeout`] next.
     pub(super) fn poll_timeout(&self, now: Instant) -> Instant {
         match self.stage {
-            Stage::New(from) if now < from => from.min(self.deadline),
-            Stage::New(_) => self.deadline,
+            Stage::New(from) | Stage::Parked(from) if now < from => from.min(self.deadline),
+            Stage::New(_) | Stage::Parked(_) => self.deadline,
             Stage::Forwarded(..) | Stage::Queued => self.proposer_deadline.min(self.deadline),
         }
     }
@@ -406,7 +460,7 @@ impl Coordinator {
         let last = match self.stage {
             Stage::Forwarded(_, until) => until,
             Stage::Queued => self.write.last().time,
-            Stage::New(_) => HybridTime::ZERO,
+            Stage::New(_) | Stage::Parked(_) => HybridTime::ZERO,
         };
         self.seen = self.seen.max(last);
         self.stamp_window_ms = (2 * self.stamp_window_ms).min(u32::MAX.into());

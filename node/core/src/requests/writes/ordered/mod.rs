@@ -10,9 +10,10 @@ mod machine;
 #[cfg(test)]
 mod tests;
 mod ticks;
+mod waiters;
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{LogId, OrderedWrite};
+use starling_storage::{Lock, LogId, OrderedWrite, Phase, TransactionWrite};
 use starling_wire::codec::WireStamp;
 use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
@@ -21,7 +22,7 @@ use crate::base::error::Refusal;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
 use crate::clock::stamps::Stamps;
-use crate::logs::cuts::{Cuts, Settled};
+use crate::logs::cuts::{Cuts, Settled, Verdict};
 use crate::peer::ordered::{Envelope, encode, needs_append};
 use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::requests::batch::Placed;
@@ -35,15 +36,23 @@ pub(crate) use admission::{serve, submit};
 pub(super) use forwarded::Forwarded;
 pub(crate) use machine::{Bounds, LOST};
 use machine::{Coordinator, Route, View};
+pub(crate) use waiters::Waiters;
 
 /// Who waits for the outcome.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Origin {
     Client(Client),
-    Peer { node: NodeId, op: u64 },
+    Peer {
+        node: NodeId,
+        op: u64,
+    },
     Batch(PieceId),
     Expiries,
-    Erasure { flight: u64 },
+    Erasure {
+        flight: u64,
+    },
+    /// The owner of transactions, which has given the write this number.
+    Transaction(u64),
 }
 
 /// A piece of a producer's batch.
@@ -129,11 +138,37 @@ pub(super) fn drive_all(
 ) {
     while let Some(dequeued) = cuts.poll_dequeued() {
         if let Some(work) = writes.ordered.tell(dequeued.flight) {
+            if let Verdict::Locked(lock) = &dequeued.verdict
+                && is_overdue(kernel, lock, &work.machine.write)
+            {
+                writes.overdue.push(Lock::clone(lock));
+            }
             work.machine.handle_verdict(kernel.now.mono, dequeued.stamp, dequeued.verdict);
         }
     }
 
     drive_ready!(writes.ordered, kernel, |asker, work| drive(writes, cuts, asker, work, stamps));
+}
+
+/// Whether a write that has found this lock should have it resolved. A transaction need not wait for
+/// its own lock: an attempt that was given up has left it.
+fn is_overdue(kernel: &Kernel, lock: &Lock, write: &OrderedWrite) -> bool {
+    lock.deadline_ms <= kernel.time.ttl_ms(kernel.now)
+        || write.transaction().is_some_and(|it| it.transaction == lock.transaction)
+}
+
+/// Whether the write frees its keys.
+fn ends_locks(write: &TransactionWrite) -> bool {
+    matches!(write.phase, Phase::Finish { .. } | Phase::Release(_))
+}
+
+/// Lets the writes try again that are next in line for the keys of `write`.
+fn wake_next(writes: &mut Writes, write: &OrderedWrite) {
+    for flight in writes.waiters.next(write) {
+        if let Some(work) = writes.ordered.tell(flight) {
+            work.machine.wake();
+        }
+    }
 }
 
 fn drive(
@@ -152,19 +187,35 @@ fn drive(
     {
         asker.questions.forget_all();
         if let Route::Forward { to, until, timeout_ms } = route {
+            writes.waiters.leave(asker.id, &machine.write);
             let epoch = asker.kernel.epoch();
             let seen = machine.seen.packed();
             let until = until.packed();
             asker.ask_peer(to, Purpose::Logs, |op| {
                 encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
             });
+        } else if writes.waiters.is_behind_others(asker.id, &machine.write) {
+            machine.handle_locked(now);
         } else if let Err(refusal) = queue(cuts, asker, machine, stamps) {
             machine.handle_obstacle(now, refusal);
+        } else if machine.write.transaction().is_some_and(ends_locks) {
+            // The waiters get later stamps, so the same cut can hand the keys over.
+            wake_next(writes, &machine.write);
         }
+    }
+    if machine.is_parked() {
+        writes.waiters.enter(
+            asker.id,
+            &machine.write,
+            asker.kernel.time.known_ms(asker.kernel.now),
+        );
     }
     let Some(result) = machine.poll_result() else {
         return Next::Wait(Some(machine.poll_timeout(now)));
     };
+    if writes.waiters.leave(asker.id, &machine.write) {
+        wake_next(writes, &machine.write);
+    }
     stamps.forget(asker.id);
     writes.bytes -= machine.write.size();
     if 0 < machine.queued {
@@ -255,6 +306,7 @@ fn answer_to_peer(features: Features, write: &OrderedWrite, settled: Settled) ->
             ConditionAnswer::Updated { stamp: stamp.into(), payload: payload.into() }
         }
         Settled::Rejected(rejected) => ConditionAnswer::Rejected(rejected),
+        Settled::Transacted(answer) => ConditionAnswer::Transacted(answer),
     }
 }
 
@@ -270,11 +322,13 @@ impl OrderedWork {
                 let answer = match result {
                     Ok(settled) => answer_to_peer(kernel.features(), write, settled),
                     Err(_) if self.machine.may_happen => ConditionAnswer::Unknown,
+                    Err(Refusal::KeyLocked) => ConditionAnswer::Locked,
                     Err(_) => ConditionAnswer::Refused,
                 };
                 kernel.send(node, PeerMessage::Judged { op, answer });
                 kernel.served(node);
             }
+            Origin::Transaction(number) => writes.transacted.push_back((number, result)),
             Origin::Expiries => {
                 let is_written = matches!(result, Ok(Settled::Written { .. }));
                 writes.expired.push_back((write.log(), is_written));
@@ -292,7 +346,8 @@ impl OrderedWork {
                     Settled::Conflict(_)
                     | Settled::Reused
                     | Settled::Updated(..)
-                    | Settled::Rejected(_) => None,
+                    | Settled::Rejected(_)
+                    | Settled::Transacted(_) => None,
                 });
                 writes.appended.push_back((piece, placed));
             }
@@ -327,6 +382,8 @@ impl OrderedWork {
             (Settled::Conflict(newest), _) => {
                 Ok(Response::Conflict { newest: newest.max(self.newest).map(WireStamp) })
             }
+            // Only a peer that does not follow the protocol gives this answer to a client's write.
+            (Settled::Transacted(_), _) => Err(LOST),
             (Settled::Reused, _) => Err(Refusal::Malformed(REQUEST_ID_REUSED)),
         }
     }

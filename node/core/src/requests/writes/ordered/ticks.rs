@@ -26,7 +26,10 @@ pub(super) fn stamp(
     mut seen: HybridTime,
     interleaved: u8,
 ) -> Result<bool, Refusal> {
-    let ticks: u64 = write.events().iter().map(|event| u64::from(event.span())).sum();
+    let ticks: u64 = match write.transaction() {
+        Some(write) => write.ticks() as u64,
+        None => write.events().iter().map(|event| u64::from(event.span())).sum(),
+    };
     let is_spread = write.is_contiguous() && 1 < ticks;
     let is_append = matches!(write, OrderedWrite::Append(..));
     if is_spread && !(is_append && mutation::is(Mutation::AppendAroundOthers)) {
@@ -35,7 +38,16 @@ pub(super) fn stamp(
         let skipped = APPEND_TICKS_SKIPPED * i64::from(interleaved);
         seen = sibling(Stamp::new(least, now.node), skipped).time;
     }
-    // The physical time does not change during this loop, so the stamps are consecutive ticks.
+    // The physical time does not change during these loops, so the stamps are consecutive ticks.
+    if let OrderedWrite::Transaction(write) = write {
+        for tick in 0..ticks {
+            let Some(stamp) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
+            if tick == 0 {
+                write.first = stamp;
+            }
+            seen = stamp.time;
+        }
+    }
     for event in write.parts_mut().0 {
         let before_last =
             sibling(Stamp::new(seen, asker.kernel.node()), i64::from(event.span()) - 1);

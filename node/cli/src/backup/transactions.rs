@@ -1,0 +1,168 @@
+//! Ends the transactions that were under way at the time of a restore, so that none is torn apart.
+//!
+//! A restored log has the locks that were held at that time. The nodes resolve these locks like any
+//! overdue ones, by a status that the restore writes: a lock commits if its transaction had been decided
+//! by then, and is released otherwise.
+//!
+//! Invariant: the statuses are written before clients see the keyspace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use starling_client::{Client, RequestId, Stamp};
+use starling_core::groups::records;
+use starling_core::keyspaces::GROUPS;
+use starling_core::peer::WireEffect;
+use starling_core::transactions::status::{Commit, NamedLock, Status, StatusKey};
+use starling_event::{Action, Event, KeyspaceId, Lock, is_lock_key};
+use starling_node::io::time::utc;
+use starling_wire::{KeyspaceSettings, Row, TRANSACTION_STEPS_MAX, codec};
+
+use super::point::{Contents, Point};
+use super::system::{Restored, Values};
+use crate::Failure;
+use crate::output::printable;
+
+/// Requests that are sent at a time.
+const REQUESTS_MAX: usize = 64;
+
+/// By transaction, the locks of one keyspace that commit.
+#[derive(Debug, Default)]
+pub(super) struct Decided(BTreeMap<RequestId, Vec<NamedLock>>);
+
+impl Decided {
+    /// Finds the decisions. `system` has what the keyspace of the statuses had at each restored time.
+    pub(super) async fn find(point: &Point<'_>, system: &[(u64, Values)]) -> Result<Self, Failure> {
+        let mut decided = Self::default();
+        let settings = codec::decode::<KeyspaceSettings>(&point.keyspace.settings.0);
+        if settings.is_ok_and(|it| !it.conditional_only) {
+            return Ok(decided);
+        }
+        if point.lacks_statuses {
+            for contents in point.partitions.values() {
+                decided.add_from_log(point, contents).await?;
+            }
+        } else if let Some((_, values)) = system.iter().find(|(ms, _)| *ms == point.at_ms) {
+            decided.add_from_statuses(point, values);
+        }
+        Ok(decided)
+    }
+
+    fn add_from_statuses(&mut self, point: &Point<'_>, values: &Values) {
+        for (key, value) in values {
+            let Some(key) = StatusKey::decode(key) else { continue };
+            let Some(Status::Committed(commit)) = Status::decode(value) else { continue };
+            for lock in commit.locks.0.into_iter().filter(|it| it.keyspace == point.keyspace.id.0) {
+                self.0.entry(key.transaction).or_default().push(lock);
+            }
+        }
+    }
+
+    /// Learns the decisions from the releases that follow in the log: each has its decision's stamp.
+    async fn add_from_log(
+        &mut self,
+        point: &Point<'_>,
+        contents: &Contents,
+    ) -> Result<(), Failure> {
+        let is_restored = |stamp: Stamp| stamp.time.physical_ms() <= point.at_ms;
+        let mut held: BTreeMap<Bytes, (RequestId, NamedLock)> = BTreeMap::new();
+        for block in contents.older.iter().chain(&contents.log) {
+            let rows = point.series.events(block).await?.into_iter().map(|(row, _)| row);
+            for event in rows.filter(|row| is_lock_key(&row.key)).map(lock_event) {
+                if held.get(&event.key).is_some_and(|(_, lock)| event.stamp < lock.stamp.0) {
+                    continue;
+                }
+                let previous = held.remove(&event.key);
+                if is_restored(event.stamp) {
+                    held.extend(name_of(&event).map(|lock| (event.key, lock)));
+                } else if let Some((transaction, lock)) = previous
+                    && event.action == Action::Delete
+                    && Lock::decision_in(&event.payload).is_some_and(is_restored)
+                {
+                    self.0.entry(transaction).or_default().push(lock);
+                }
+            }
+        }
+        held.values().next().map_or(Ok(()), |(_, lock)| {
+            Err(Failure::Missing(format!(
+                "backup of the transactions at {}, when key '{}' of keyspace {} was locked: restore an earlier time with --at",
+                utc(point.at_ms),
+                printable(&lock.key),
+                point.keyspace.name
+            )))
+        })
+    }
+
+    /// Tells the nodes which locks of the restored keyspace commit.
+    pub(super) async fn store(
+        &self,
+        client: &Client,
+        restored: &Restored<'_>,
+    ) -> Result<(), Failure> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        client.create_keyspace(records::keyspace()).await?;
+        let (statuses, id) = (client.keyspace(GROUPS), restored.restore.id());
+        let puts = self.0.iter().map(|(transaction, locks)| {
+            let moved = |it: &NamedLock| NamedLock {
+                keyspace: id,
+                created: Stamp::ZERO.into(),
+                ..it.clone()
+            };
+            let commit =
+                Commit { digest: 0, locks: locks.iter().map(moved).collect(), is_finished: false };
+            let key = StatusKey { transaction: *transaction, restored: Some(KeyspaceId(id)) };
+            statuses.put(key.encode(), Status::Committed(commit).encode()).send()
+        });
+        let puts: Vec<_> = puts.collect();
+        stream::iter(puts).buffer_unordered(REQUESTS_MAX).try_for_each(async |_| Ok(())).await?;
+        Ok(())
+    }
+
+    /// Waits until the events of the committed locks are written, so that a scan sees no part.
+    pub(super) async fn wait(&self, client: &Client, keyspace: &str) -> Result<(), Failure> {
+        let keyspace = client.keyspace(keyspace);
+        let keys: BTreeSet<&Bytes> = self.0.values().flatten().map(|lock| &lock.key.0).collect();
+        for keys in Vec::from_iter(keys).chunks(TRANSACTION_STEPS_MAX) {
+            // A transaction waits for the locks of its keys.
+            let checks = keys.iter().map(|key| keyspace.check((*key).clone()));
+            client.transaction().steps(checks).await.map_err(starling_client::ClientError::from)?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a key and its value are a status that no restore needs. There may be millions of those.
+pub(super) fn is_finished_status(key: &[u8], value: Option<&Bytes>) -> bool {
+    let is_needed =
+        |value: &Bytes| Status::decode(value).is_some_and(|it| it.unfinished().is_some());
+    StatusKey::decode(key).is_some() && !value.is_some_and(is_needed)
+}
+
+/// The event of a lock key. The key is copied, because it is kept and is a small part of a block.
+fn lock_event(Row { key, version, .. }: Row) -> Event {
+    Event {
+        partition: Default::default(),
+        keyspace: KeyspaceId::default(),
+        key: Bytes::copy_from_slice(&key),
+        stamp: version.stamp.0,
+        request: version.request,
+        repeated: false,
+        action: version.action,
+        attributes: version.attributes.0,
+        payload: version.payload.0,
+    }
+}
+
+/// The transaction of the lock that an event takes, and how a decision names that lock.
+fn name_of(event: &Event) -> Option<(RequestId, NamedLock)> {
+    let lock = Lock::of(event)?;
+    let effect = WireEffect::Write(u16::try_from(Lock::held_in(&event.payload)?.len()).ok()?);
+    let (key, stamp) = (lock.key.into(), lock.stamp.into());
+    Some((
+        lock.transaction,
+        NamedLock { keyspace: 0, created: Stamp::ZERO.into(), key, stamp, effect },
+    ))
+}

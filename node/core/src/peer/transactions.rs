@@ -1,0 +1,260 @@
+//! A phase of a transaction on its way to the proposer of a log, and the proposer's answer.
+//!
+//! The phase travels in [`PeerMessage::Ordered`](super::PeerMessage::Ordered). The first event of
+//! that message only names the log and the transaction. The events of the steps follow in order.
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_event::LOCKED_KEY_SIZE_MAX;
+use starling_storage::{
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Committed, Effect, Event, LockTerms, Operation, Phase,
+    Role, Step, TransactionWrite,
+};
+use starling_wire::codec::bincode::{BorrowDecode, Encode};
+use starling_wire::codec::{Blob, List, WireStamp};
+use starling_wire::{StepOutcome, StepRefusal, TRANSACTION_STEPS_MAX};
+
+use super::WireExpected;
+use crate::base::limits::APPEND_EVENTS_MAX;
+
+/// See [`Phase`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub enum WirePhase {
+    /// See [`Phase::Apply`].
+    Apply(List<WireStep>),
+    /// See [`Phase::Lock`].
+    Lock {
+        /// The steps.
+        steps: List<WireStep>,
+        /// See [`LockTerms::hold_ms`].
+        hold_ms: u32,
+        /// See [`LockTerms::payload_size_max`].
+        payload_size_max: u32,
+        /// See [`LockTerms::began_ms`].
+        began_ms: u64,
+        /// See [`LockTerms::waits`].
+        waits: bool,
+    },
+    /// See [`Phase::Finish`].
+    Finish {
+        /// The key, the stamp and the effect of each lock.
+        locks: List<(Blob, WireStamp, WireEffect)>,
+        /// The stamp of the decision.
+        decision: WireStamp,
+        /// The answer includes values.
+        wants_values: bool,
+    },
+    /// See [`Phase::Release`].
+    Release(List<(Blob, WireStamp)>),
+}
+
+/// A [`Step`] without its events.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct WireStep {
+    /// The key.
+    pub key: Blob,
+    /// What must hold for it.
+    pub expected: WireExpected,
+    /// The kind of operation, and how many of the message's events it has.
+    pub effect: WireEffect,
+}
+
+/// See [`Effect`]. Statuses store it too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub enum WireEffect {
+    /// A check.
+    Check,
+    /// A read, with the stamp of the value that it has found.
+    Read(Option<WireStamp>),
+    /// A write of this many events.
+    Write(u16),
+    /// An update.
+    Update,
+}
+
+/// The outcome of a phase.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub enum TransactionAnswer {
+    /// The steps were applied, locked or finished.
+    Done {
+        /// The first stamp of the try that was evaluated.
+        first: WireStamp,
+        /// One for each step.
+        steps: List<StepOutcome>,
+    },
+    /// A step does not hold.
+    Refused {
+        /// Its place among the steps of this log.
+        place: u8,
+        /// Why.
+        reason: StepRefusal,
+    },
+    /// The locks are gone.
+    Released {
+        /// All of them were still held.
+        were_held: bool,
+    },
+}
+
+impl TransactionAnswer {
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Done { steps, .. } => steps.iter().map(StepOutcome::size).sum(),
+            Self::Refused { .. } | Self::Released { .. } => 0,
+        }
+    }
+}
+
+impl WireEffect {
+    /// The effect of an operation that has not read anything yet.
+    pub(crate) fn of(operation: &Operation) -> Self {
+        match operation {
+            Operation::Check => Self::Check,
+            Operation::Read => Self::Read(None),
+            Operation::Write(events) => {
+                Self::Write(u16::try_from(events.len()).expect("bounded by APPEND_EVENTS_MAX"))
+            }
+            Operation::Update(_) => Self::Update,
+        }
+    }
+}
+
+impl From<Effect> for WireEffect {
+    fn from(effect: Effect) -> Self {
+        match effect {
+            Effect::Check => Self::Check,
+            Effect::Read(stamp) => Self::Read(stamp.map(WireStamp)),
+            Effect::Write(count) => Self::Write(count),
+            Effect::Update => Self::Update,
+        }
+    }
+}
+
+impl From<WireEffect> for Effect {
+    fn from(effect: WireEffect) -> Self {
+        match effect {
+            WireEffect::Check => Self::Check,
+            WireEffect::Read(stamp) => Self::Read(stamp.map(|it| it.0)),
+            WireEffect::Write(count) => Self::Write(count),
+            WireEffect::Update => Self::Update,
+        }
+    }
+}
+
+impl WirePhase {
+    pub(super) fn of(phase: &Phase) -> Self {
+        let step = |step: &Step| WireStep {
+            key: Blob(step.key.clone()),
+            expected: step.expected.into(),
+            effect: WireEffect::of(&step.operation),
+        };
+        match phase {
+            Phase::Apply(steps) => Self::Apply(steps.iter().map(step).collect()),
+            &Phase::Lock(ref steps, LockTerms { hold_ms, payload_size_max, began_ms, waits }) => {
+                let steps = steps.iter().map(step).collect();
+                Self::Lock { steps, hold_ms, payload_size_max, began_ms, waits }
+            }
+            &Phase::Finish { ref locks, decision, wants_values } => {
+                let lock =
+                    |it: &Committed| (Blob(it.key.clone()), it.lock.into(), it.effect.into());
+                let locks = locks.iter().map(lock).collect();
+                Self::Finish { locks, decision: decision.into(), wants_values }
+            }
+            Phase::Release(locks) => Self::Release(
+                locks.iter().map(|(key, stamp)| (Blob(key.clone()), WireStamp(*stamp))).collect(),
+            ),
+        }
+    }
+
+    /// Bytes of its keys.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Apply(steps) | Self::Lock { steps, .. } => {
+                steps.iter().map(|it| it.key.len()).sum()
+            }
+            Self::Finish { locks, .. } => locks.iter().map(|(key, ..)| key.len()).sum(),
+            Self::Release(locks) => locks.iter().map(|(key, _)| key.len()).sum(),
+        }
+    }
+
+    /// The write with this phase and the events of its message. `None` if it is malformed.
+    pub(super) fn complete(self, events: Vec<Event>) -> Option<TransactionWrite> {
+        let mut events = events.into_iter();
+        let head = events.next()?;
+        let mut steps = |steps: List<WireStep>| {
+            steps
+                .0
+                .into_iter()
+                .map(|it| it.complete(&head, &mut events))
+                .collect::<Option<Vec<_>>>()
+        };
+        let phase = match self {
+            Self::Apply(list) => Phase::Apply(steps(list)?),
+            Self::Lock { steps: list, hold_ms, payload_size_max, began_ms, waits } => {
+                Phase::Lock(steps(list)?, LockTerms { hold_ms, payload_size_max, began_ms, waits })
+            }
+            Self::Finish { locks, decision, wants_values } => {
+                let lock = |(key, lock, effect): (Blob, WireStamp, WireEffect)| Committed {
+                    key: key.0,
+                    lock: lock.0,
+                    effect: effect.into(),
+                };
+                let locks = locks.0.into_iter().map(lock).collect();
+                Phase::Finish { locks, decision: decision.0, wants_values }
+            }
+            Self::Release(locks) => {
+                Phase::Release(locks.0.into_iter().map(|(key, stamp)| (key.0, stamp.0)).collect())
+            }
+        };
+        let mut write = TransactionWrite::new(head.log(), head.request, phase);
+        write.repeated = head.repeated;
+        let keys = write.keys();
+        let is_valid = events.next().is_none()
+            && (1..=TRANSACTION_STEPS_MAX).contains(&keys.len())
+            && keys.iter().all(|key| (1..=LOCKED_KEY_SIZE_MAX).contains(&key.len()))
+            && write.ticks() <= APPEND_EVENTS_MAX + TRANSACTION_STEPS_MAX;
+        is_valid.then_some(write)
+    }
+}
+
+impl WireStep {
+    fn complete(self, head: &Event, events: &mut impl Iterator<Item = Event>) -> Option<Step> {
+        let is_own = |event: &Event| {
+            (event.log(), &event.key, event.role()) == (head.log(), &self.key.0, Role::Plain)
+                && Annotation::strip(&event.attributes).len() + Annotation::SIZE_MAX
+                    <= ATTRIBUTES_SIZE_MAX
+        };
+        let mut next = || events.next().filter(is_own);
+        let operation = match self.effect {
+            WireEffect::Check => Operation::Check,
+            WireEffect::Read(_) => Operation::Read,
+            WireEffect::Write(0) => return None,
+            WireEffect::Write(count) => {
+                Operation::Write((0..count).map(|_| next()).collect::<Option<_>>()?)
+            }
+            WireEffect::Update => Operation::Update(next()?),
+        };
+        Some(Step { key: self.key.0, expected: self.expected.of_key()?, operation })
+    }
+}
+
+/// The events of the message that carries a write.
+pub(super) fn events_of(write: &TransactionWrite) -> Vec<Event> {
+    let head = Event {
+        partition: write.log.partition,
+        keyspace: write.log.keyspace,
+        key: write.keys()[0].clone(),
+        stamp: Stamp::ZERO,
+        request: write.transaction,
+        repeated: write.repeated,
+        action: Action::Put,
+        attributes: Bytes::new(),
+        payload: Bytes::new(),
+    };
+    let events = write.steps().iter().flat_map(|step| step.operation.events()).cloned();
+    std::iter::once(head).chain(events).collect()
+}

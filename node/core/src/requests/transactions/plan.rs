@@ -1,0 +1,290 @@
+//! [`Plan`]: a client's transaction, validated and divided among its logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::Stamp;
+use starling_event::{
+    LOCKED_KEY_SIZE_MAX, TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header,
+};
+use starling_storage::{
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Event, Expected, LogId, Operation,
+    RequestId, Step,
+};
+use starling_wire::codec::{self, Blob};
+use starling_wire::{
+    Header, NewEvent, Rejected, RejectionReason, Response, StepCondition, StepOperation,
+    StepOutcome, StepRefusal, TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX, TransactionStep,
+};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::base::error::Refusal;
+use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
+use crate::keyspaces::{Keyspace, is_internal};
+use crate::requests::writes::{check_attributes, check_payload, deadlines, update};
+use crate::runtime::kernel::{Kernel, check_key};
+use crate::topology::format::Features;
+
+/// A valid transaction.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) id: RequestId,
+    /// A hash of the steps that does not depend on their order.
+    pub(super) digest: u64,
+    /// In the order in which transactions wait for logs.
+    pub(super) parts: Vec<Part>,
+    /// The number of steps.
+    pub(super) count: usize,
+    /// Bytes of keys, attributes and payloads.
+    pub(super) size: usize,
+    pub(super) only_reads: bool,
+}
+
+/// The steps of one log.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) log: LogId,
+    /// When the log's keyspace was created.
+    pub(super) created: Stamp,
+    pub(super) steps: Vec<Step>,
+    /// The place of each step in the client's request.
+    pub(super) places: Vec<usize>,
+}
+
+/// A step that refuses its transaction, by its place in the client's request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Blame {
+    pub(super) step: usize,
+    pub(super) reason: StepRefusal,
+}
+
+impl From<Blame> for Response {
+    fn from(blame: Blame) -> Self {
+        let step = u8::try_from(blame.step).expect("a transaction has at most 100 steps");
+        Self::TransactionRefused { step, reason: blame.reason }
+    }
+}
+
+impl Plan {
+    pub(super) fn check(
+        kernel: &Kernel,
+        header: &Header,
+        steps: &[TransactionStep],
+    ) -> Result<Self, Refusal> {
+        let events: usize = steps.iter().map(TransactionStep::events).sum();
+        let size = steps.iter().map(TransactionStep::size).sum();
+        if !(1..=TRANSACTION_STEPS_MAX).contains(&steps.len()) || APPEND_EVENTS_MAX < events {
+            return Err(Refusal::OutOfBounds(
+                "a transaction has 1 to 100 steps, and writes at most 1,024 events",
+            ));
+        }
+        if TRANSACTION_BYTES_MAX < size {
+            return Err(Refusal::OutOfBounds(
+                "a transaction has at most 1 MiB, with its keys and headers: split it",
+            ));
+        }
+        if !header.request.is_named() {
+            return Err(Refusal::Malformed(
+                "a transaction needs a request id whose client is not 0",
+            ));
+        }
+        kernel.require(Features::has_transactions)?;
+        let mut parts = BTreeMap::new();
+        let mut keys = BTreeSet::new();
+        let mut digest = 0_u64;
+        for (place, asked) in steps.iter().enumerate() {
+            let in_step = |refusal| Refusal::InStep(place, Box::new(refusal));
+            let keyspace = kernel.keyspace(&asked.keyspace).map_err(in_step)?;
+            check_keyspace(&keyspace).map_err(in_step)?;
+            if !keys.insert((keyspace.id, &asked.key[..])) {
+                let rule = "an earlier step has the same key: a transaction names each key once";
+                return Err(in_step(Refusal::OutOfBounds(rule)));
+            }
+            let partition = kernel.cluster.partitioning(&keyspace).ring_partition_of(&asked.key);
+            let log = LogId { keyspace: keyspace.id, partition };
+            let maker = EventMaker { kernel, keyspace: &keyspace, log, id: header.request, events };
+            let step = maker.step(asked).map_err(in_step)?;
+            digest = digest.wrapping_add(digest_of(asked, &step));
+            let created = keyspace.created;
+            let new = || Part { log, created, steps: Vec::new(), places: Vec::new() };
+            let part = parts.entry(log).or_insert_with(new);
+            part.steps.push(step);
+            part.places.push(place);
+        }
+        let parts = parts.into_values().collect();
+        Ok(Self {
+            id: header.request,
+            digest,
+            parts,
+            count: steps.len(),
+            size,
+            only_reads: events == 0,
+        })
+    }
+
+    /// Each step with its log and its place in the client's request.
+    pub(super) fn steps(&self) -> impl Iterator<Item = (LogId, &Step, usize)> {
+        self.parts.iter().flat_map(|part| {
+            part.steps.iter().zip(&part.places).map(|(step, place)| (part.log, step, *place))
+        })
+    }
+
+    /// The place of the step with this keyspace and key.
+    pub(super) fn place_of(&self, keyspace: u64, key: &Blob) -> Option<usize> {
+        let mut steps = self.steps();
+        steps.find(|(log, step, _)| log.keyspace.0 == keyspace && step.key == key.0).map(|it| it.2)
+    }
+
+    /// Puts the outcomes of all parts into the order of the client's request. Blames the step at
+    /// which their values become too large.
+    pub(super) fn in_order(
+        &self,
+        by_part: Vec<Vec<StepOutcome>>,
+    ) -> Result<Vec<StepOutcome>, Blame> {
+        let mut outcomes = vec![StepOutcome::NotKept; self.count];
+        for (part, of_part) in self.parts.iter().zip(by_part) {
+            for (place, outcome) in part.places.iter().zip(of_part) {
+                outcomes[*place] = outcome;
+            }
+        }
+        let mut size = 0;
+        for (step, outcome) in outcomes.iter().enumerate() {
+            size += outcome.size();
+            if TRANSACTION_BYTES_MAX < size {
+                let reason = StepRefusal::Rejected(Rejected::from(RejectionReason::TooLarge));
+                return Err(Blame { step, reason });
+            }
+        }
+        Ok(outcomes)
+    }
+}
+
+impl Part {
+    /// Blames the step at this place among the part's steps.
+    pub(super) fn blame(&self, place: u8, reason: StepRefusal) -> Blame {
+        let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
+        Blame { step, reason }
+    }
+}
+
+fn check_keyspace(keyspace: &Keyspace) -> Result<(), Refusal> {
+    let name = &keyspace.settings.name.0;
+    if is_internal(name) || keyspace.is_topic() {
+        return Err(Refusal::OutOfBounds(
+            "topics and the cluster's own keyspaces take no transactions: use a conditional-only keyspace (starling keyspace create --conditional-only)",
+        ));
+    }
+    if !keyspace.settings.conditional_only {
+        return Err(Refusal::NotConditionalOnly { name: name.clone() });
+    }
+    if keyspace.is_importing() {
+        return Err(Refusal::OutOfBounds(
+            "an import that keeps stamps is filling the keyspace: finish that first",
+        ));
+    }
+    Ok(())
+}
+
+/// A hash of what the client has asked for in a step.
+fn digest_of(asked: &TransactionStep, step: &Step) -> u64 {
+    let mut head = Vec::new();
+    let is_read = asked.operation == StepOperation::Read;
+    codec::encode(&(&asked.keyspace, &asked.key, asked.condition, is_read), &mut head);
+    step.operation.events().iter().fold(xxh3_64(&head), |hash, event| {
+        // The hash of a patch does not depend on the order of the patch's members.
+        let content = Annotation::of(&event.attributes).patch_hash.or_else(|| event.content_hash());
+        xxh3_64_with_seed(&content.unwrap_or_default().to_le_bytes(), hash)
+    })
+}
+
+/// Makes the events of a step.
+struct EventMaker<'a> {
+    kernel: &'a Kernel,
+    keyspace: &'a Keyspace,
+    log: LogId,
+    id: RequestId,
+    /// The number of events of the whole transaction.
+    events: usize,
+}
+
+impl EventMaker<'_> {
+    fn step(&self, asked: &TransactionStep) -> Result<Step, Refusal> {
+        let key = asked.key.0.clone();
+        check_key(&key)?;
+        if LOCKED_KEY_SIZE_MAX < key.len() {
+            return Err(Refusal::KeyTooLarge { size: key.len(), limit: LOCKED_KEY_SIZE_MAX });
+        }
+        let expected = match asked.condition {
+            StepCondition::Any => Expected::Older,
+            StepCondition::Absent => Expected::Absent,
+            StepCondition::Present => Expected::Present,
+            StepCondition::Version(stamp) => Expected::Version(stamp.0),
+            StepCondition::Revision(revision) => Expected::Revision(revision),
+        };
+        let operation = match &asked.operation {
+            StepOperation::Check if asked.condition == StepCondition::Any => {
+                return Err(Refusal::OutOfBounds("a check needs a condition"));
+            }
+            StepOperation::Check => Operation::Check,
+            StepOperation::Read => Operation::Read,
+            StepOperation::Write(events) if events.is_empty() => {
+                return Err(Refusal::OutOfBounds("an append needs at least one event"));
+            }
+            StepOperation::Write(events) => {
+                let events =
+                    (0..).zip(events.iter()).map(|(at, it)| self.event(asked, at, it, None));
+                Operation::Write(events.collect::<Result<_, _>>()?)
+            }
+            StepOperation::Update(update) if update.version.is_some() => {
+                return Err(Refusal::Malformed("the version of an update is the step's condition"));
+            }
+            StepOperation::Update(update) => {
+                let size_max = CONDITIONAL_BYTES_MAX.min(self.kernel.limits.payload_size_max);
+                let (patch, hash) = update::patch(update, size_max)?;
+                let attributes = update.attributes.clone();
+                let new = NewEvent { action: Action::Put, attributes, payload: patch.into() };
+                Operation::Update(self.event(asked, 0, &new, Some(hash))?)
+            }
+        };
+        Ok(Step { key, expected, operation })
+    }
+
+    /// The event at `place` among those of its step, without a stamp.
+    fn event(
+        &self,
+        asked: &TransactionStep,
+        place: u16,
+        new: &NewEvent,
+        patch_hash: Option<u64>,
+    ) -> Result<Event, Refusal> {
+        check_attributes(&new.attributes)?;
+        check_payload(self.kernel, new.payload.len())?;
+        let mut attributes = Attributes::decode(&new.attributes.0)
+            .map_err(|_| Refusal::Malformed("the attributes are malformed"))?;
+        attributes.headers.retain(|(name, _)| !is_transaction_header(name));
+        attributes.headers.extend([
+            (TRANSACTION_HEADER.to_owned(), Some(self.id.to_text().into())),
+            (TRANSACTION_EVENTS_HEADER.to_owned(), Some(self.events.to_string().into())),
+        ]);
+        let attributes = attributes
+            .encode()
+            .ok()
+            .filter(|it| it.len() + Annotation::SIZE_MAX <= ATTRIBUTES_SIZE_MAX)
+            .and_then(|it| Annotation { patch_hash, ..Annotation::default() }.attach(&it))
+            .ok_or(Refusal::OutOfBounds(
+                "the headers of an event in a transaction may take 65,400 bytes: shorten them",
+            ))?;
+        let mut event = Event {
+            partition: self.log.partition,
+            keyspace: self.log.keyspace,
+            key: asked.key.0.clone(),
+            stamp: Stamp::ZERO,
+            request: self.id.of_key(self.log.keyspace, &asked.key).of_part(place),
+            repeated: false,
+            action: new.action,
+            attributes,
+            payload: new.payload.0.clone(),
+        };
+        deadlines::set(self.kernel, self.keyspace, &mut event)?;
+        Ok(event)
+    }
+}

@@ -1,0 +1,62 @@
+//! `POST /v1/transaction`: steps on several keys, of which all happen or none.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use starling_client::{RefusalReason, RefusedStep, TransactionError};
+
+use super::conditions::Conditions;
+use super::idempotency::IdempotencyKey;
+use super::parameters::Parameters;
+use super::problem::Problem;
+use super::{Data, content, json_response};
+use crate::access::{Need, Right};
+use crate::json::transactions::{self, Parsed, TEXT_SIZE_MAX};
+
+pub(super) async fn run(
+    State(data): State<Data>,
+    query: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    // The rights of the steps are checked once the body is read.
+    data.check(Need::Anywhere(Right::Read))
+        .or_else(|_| data.check(Need::Anywhere(Right::Write)))?;
+    query.end()?;
+    content::check_plain(&headers)?;
+    super::headers::check_no_ttl(&headers)?;
+    if !Conditions::of(&headers).is_empty() {
+        return Err(Problem::conflict(
+            "this resource has no ETag: give the steps their conditions",
+        ));
+    }
+    // The body holds the room for the steps until the answer.
+    let body = data.0.room.read(body, TEXT_SIZE_MAX).await?;
+    let Parsed { mut transaction, keys } =
+        transactions::parse(&data.client().await?, &body).map_err(Problem::malformed)?;
+    if let Some(name) = IdempotencyKey::of(&headers) {
+        transaction = transaction.repeating(name.transaction_id(&keys));
+    }
+    let transacted = transaction.await.map_err(problem)?;
+    drop(body);
+    let answer = transactions::transacted(&transacted, &keys).to_string();
+    let held = data.0.room.hold_value(answer.into()).await;
+    Ok(json_response(held.map_err(|problem| problem.after(transacted.request))?))
+}
+
+fn problem(error: TransactionError) -> Problem {
+    let TransactionError::Refused(refused) = error else {
+        return starling_client::ClientError::from(error).into();
+    };
+    let RefusedStep { step, key, reason, .. } = &*refused;
+    let detail = refused.to_string();
+    let problem = match reason {
+        RefusalReason::Rejected(it) => {
+            Problem::new(StatusCode::CONFLICT, &format!("{:?}", it.reason), detail)
+        }
+        RefusalReason::Conflict { newest } => Problem::conflict(detail).newest(*newest),
+        _ => Problem::conflict(detail),
+    };
+    problem.in_step(*step, key)
+}

@@ -1,0 +1,218 @@
+//! [`TransactionWrite`]: what a transaction asks of one log, and [`Transacted`], the outcome.
+//! `cut_rules` evaluates it. See `docs/internals/transactions.md`.
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_event::{Event, LogId, Rejected, RequestId, sibling};
+
+use super::Expected;
+
+/// One phase of a transaction in one log. The cut makes its events, and gives them consecutive
+/// stamps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionWrite {
+    /// The log of all its keys.
+    pub log: LogId,
+    /// The request id of the transaction.
+    pub transaction: RequestId,
+    /// The first of the [stamps](Self::ticks) that this try may use.
+    pub first: Stamp,
+    /// An earlier try or attempt may have entered a cut.
+    pub repeated: bool,
+    /// Another replica has an event of one of its keys that is too new for this cut.
+    pub is_beaten: bool,
+    /// What it does. It has at least one key, and names each key once.
+    pub phase: Phase,
+}
+
+/// What a [`TransactionWrite`] does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Evaluates the steps, and writes their events at once.
+    Apply(Vec<Step>),
+    /// Evaluates the steps, and locks all their keys or none. The lock of a step is stamped
+    /// [`TransactionWrite::first`] plus the step's place.
+    Lock(Vec<Step>, LockTerms),
+    /// Writes the events that these locks hold, and releases the locks.
+    Finish {
+        /// The locks that the decision names.
+        locks: Vec<Committed>,
+        /// The stamp of the decision.
+        decision: Stamp,
+        /// The outcome includes the values that were read or updated.
+        wants_values: bool,
+    },
+    /// Releases the locks of these keys, if the locks still have these stamps.
+    Release(Vec<(Bytes, Stamp)>),
+}
+
+/// What a transaction does to one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// The key.
+    pub key: Bytes,
+    /// What must hold for the key.
+    pub expected: Expected,
+    /// What happens if that holds.
+    pub operation: Operation,
+}
+
+/// What a [`Step`] does. Its events have no stamps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Nothing.
+    Check,
+    /// Returns the key's newest event.
+    Read,
+    /// Writes these events, of which there is at least one.
+    Write(Vec<Event>),
+    /// Applies the [patch](crate::json::Patch) that is this event's payload.
+    Update(Event),
+}
+
+/// How locks are taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockTerms {
+    /// How long the locks may be held before they are overdue, in milliseconds.
+    pub hold_ms: u32,
+    /// The largest payload that replicas accept, in bytes.
+    pub payload_size_max: u32,
+    /// When the transaction began, in milliseconds of the cluster time. Older ones get locks first.
+    pub began_ms: u64,
+    /// If a key is locked, the write waits. Otherwise it fails.
+    pub waits: bool,
+}
+
+/// A lock that a decision names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Committed {
+    /// The locked key.
+    pub key: Bytes,
+    /// The stamp of the lock.
+    pub lock: Stamp,
+    /// What the step does.
+    pub effect: Effect,
+}
+
+/// What a decision keeps of an [`Operation`]: enough to find the step's result again, but no value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// The step only checks.
+    Check,
+    /// The step has read the value with this stamp, or has found none.
+    Read(Option<Stamp>),
+    /// The step writes this many events.
+    Write(u16),
+    /// The step is an update.
+    Update,
+}
+
+/// The outcome of a [`TransactionWrite`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Transacted {
+    /// The steps were applied, locked or finished. There is a result for each.
+    Done(Vec<StepResult>),
+    /// The step at this place does not hold. Nothing was written.
+    Refused(usize, StepFailure),
+    /// The locks are gone. Says whether all of them were still held.
+    Released(bool),
+}
+
+/// The result of one step. While the step is only locked, its events have no stamps or revisions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StepResult {
+    /// The check holds. This is the stamp of the key's newest event.
+    Checked(Option<Stamp>),
+    /// The key's newest event, which may be a delete.
+    Read(Option<Event>),
+    /// The step has written.
+    Written {
+        /// The stamp of its last event.
+        stamp: Stamp,
+        /// The revision of that event, if the history still has the event.
+        revision: Option<u64>,
+        /// For an update: the new value, if it is wanted and the history still has it.
+        value: Option<Bytes>,
+    },
+    /// The step happened earlier, and its result can no longer be found.
+    NotKept,
+}
+
+/// Why a step refuses its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepFailure {
+    /// The key is not as expected. This is the stamp of its newest event, if it has one.
+    Conflict(Option<Stamp>),
+    /// The update does not apply to the value, or the values are too large.
+    Rejected(Rejected),
+}
+
+impl Operation {
+    /// The events that it writes. For an update, that is the event with the patch.
+    pub fn events(&self) -> &[Event] {
+        match self {
+            Self::Check | Self::Read => &[],
+            Self::Write(events) => events,
+            Self::Update(event) => std::slice::from_ref(event),
+        }
+    }
+}
+
+impl Effect {
+    /// The number of events that the step writes.
+    pub fn events(self) -> u16 {
+        match self {
+            Self::Check | Self::Read(_) => 0,
+            Self::Write(count) => count,
+            Self::Update => 1,
+        }
+    }
+}
+
+impl TransactionWrite {
+    /// A first try, which has no stamps yet.
+    pub fn new(log: LogId, transaction: RequestId, phase: Phase) -> Self {
+        Self { log, transaction, first: Stamp::ZERO, repeated: false, is_beaten: false, phase }
+    }
+
+    /// The steps that it evaluates.
+    pub fn steps(&self) -> &[Step] {
+        match &self.phase {
+            Phase::Apply(steps) | Phase::Lock(steps, _) => steps,
+            Phase::Finish { .. } | Phase::Release(_) => &[],
+        }
+    }
+
+    /// Its keys.
+    pub fn keys(&self) -> Vec<&Bytes> {
+        match &self.phase {
+            Phase::Apply(steps) | Phase::Lock(steps, _) => steps.iter().map(|it| &it.key).collect(),
+            Phase::Finish { locks, .. } => locks.iter().map(|it| &it.key).collect(),
+            Phase::Release(locks) => locks.iter().map(|(key, _)| key).collect(),
+        }
+    }
+
+    /// How many stamps it needs: one for each event that it may make, but at least one.
+    pub fn ticks(&self) -> usize {
+        let events = match &self.phase {
+            Phase::Apply(steps) => steps.iter().map(|it| it.operation.events().len()).sum(),
+            Phase::Lock(steps, _) => steps.len(),
+            Phase::Finish { locks, .. } => {
+                locks.iter().map(|it| 1 + usize::from(it.effect.events())).sum()
+            }
+            Phase::Release(locks) => locks.len(),
+        };
+        events.max(1)
+    }
+
+    /// The stamp that is `place` ticks after its first one.
+    pub fn stamp_at(&self, place: usize) -> Stamp {
+        sibling(self.first, i64::try_from(place).expect("a write has few events"))
+    }
+
+    /// Bytes of its keys, attributes and payloads.
+    pub fn size(&self) -> usize {
+        let events = self.steps().iter().flat_map(|it| it.operation.events());
+        self.keys().iter().map(|key| key.len()).chain(events.map(Event::data_size)).sum()
+    }
+}
