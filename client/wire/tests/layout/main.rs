@@ -17,6 +17,7 @@ mod queues;
 mod repetitions;
 mod ring;
 mod samples;
+mod transactions;
 
 use samples::Visitor;
 

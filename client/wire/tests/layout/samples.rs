@@ -177,12 +177,12 @@ fn requests() -> Vec<Request> {
 }
 
 fn requests_of_protocol_4() -> Vec<Request> {
-    [&crate::facts::requests()[..], &crate::options::requests(), &crate::queues::requests()]
+    [&crate::facts::requests()[..], &crate::options::requests(), &crate::queues::requests(), &crate::transactions::requests()]
         .concat()
 }
 
 fn responses_of_protocol_4() -> Vec<Response> {
-    [&crate::facts::responses()[..], &crate::options::responses(), &crate::queues::responses()]
+    [&crate::facts::responses()[..], &crate::options::responses(), &crate::queues::responses(), &crate::transactions::responses()]
         .concat()
 }
 

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{Client, RequestId, Stamp};
+use starling_client::{Client, RequestId, Stamp, TransactionError};
 use starling_core::groups::records;
 use starling_core::keyspaces::GROUPS;
 use starling_core::peer::WireEffect;
 use starling_core::transactions::status::{Commit, NamedLock, Status, StatusKey};
 use starling_event::{Action, Event, KeyspaceId, Lock, is_lock_key};
 use starling_node::io::time::utc;
-use starling_wire::{KeyspaceSettings, Row, TRANSACTION_STEPS_MAX, codec};
+use starling_wire::{KeyspaceSettings, Row, codec};
 
 use super::point::{Contents, Point};
 use super::system::{Restored, Values};
@@ -125,10 +125,14 @@ impl Decided {
     pub(super) async fn wait(&self, client: &Client, keyspace: &str) -> Result<(), Failure> {
         let keyspace = client.keyspace(keyspace);
         let keys: BTreeSet<&Bytes> = self.0.values().flatten().map(|lock| &lock.key.0).collect();
-        for keys in Vec::from_iter(keys).chunks(TRANSACTION_STEPS_MAX) {
-            // A transaction waits for the locks of its keys.
-            let checks = keys.iter().map(|key| keyspace.check((*key).clone()));
-            client.transaction().steps(checks).await.map_err(starling_client::ClientError::from)?;
+        // A check waits for the lock of its key. Whether the check holds does not matter.
+        let check = |key: &Bytes| client.transaction().step(keyspace.check(key.clone()).if_exists()).send();
+        let checks: Vec<_> = keys.into_iter().map(check).collect();
+        let mut answers = stream::iter(checks).buffer_unordered(REQUESTS_MAX);
+        while let Some(answer) = answers.next().await {
+            if let Err(TransactionError::Client(error)) = answer {
+                return Err(error.into());
+            }
         }
         Ok(())
     }

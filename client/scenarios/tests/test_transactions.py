@@ -1,0 +1,175 @@
+"""Transactions, through every client."""
+
+import random
+import time
+from decimal import Decimal
+
+import pytest
+import starling
+from starling import Conflict, Event, Refused, Rejected, Tombstone
+
+from awaited import Awaited, run
+from remote import Remote
+from support import background, for_all
+
+POSITIONAL = {"put": "value", "append": "events"}
+
+
+def step(action, keyspace, key, *args, **options):
+    return action, keyspace, key, args, options
+
+
+def transact(client, *steps, **options):
+    """Runs the steps as the users of this client do, and returns their results."""
+    if isinstance(client, Remote):
+        return client.transaction([as_object(*it) for it in steps], **options)
+
+    def add_to(transaction):
+        return [getattr(transaction, action)(table.name, key, *args, **rest) for action, table, key, args, rest in steps]
+
+    async def awaited():
+        async with client.inner.transaction(**options) as transaction:
+            return add_to(transaction)
+
+    if isinstance(client, Awaited):
+        added = run(awaited)
+    else:
+        with client.transaction(**options) as transaction:
+            added = add_to(transaction)
+    return [it.result for it in added]
+
+
+def as_object(action, keyspace, key, args, options):
+    fields = {name.title().replace("_", "").replace("If", "if") if "_" in name else name: it for name, it in options.items()}
+    return {"action": action, "keyspace": keyspace, "key": key, **fields, **{POSITIONAL[action]: it for it in args}}
+
+
+def transfer(accounts, source, target, amount):
+    return [
+        step("update", accounts, source, add={"balance": -amount}, min={"balance": 0}),
+        step("update", accounts, target, add={"balance": amount}),
+    ]
+
+
+def balances(client, accounts, names):
+    return [it.json()["balance"] for it in transact(client, *(step("read", accounts, name) for name in names))]
+
+
+@pytest.fixture
+def tables(client, create):
+    return [create(client, conditional_only=True, partitions=4) for _ in range(2)]
+
+
+def test_every_kind_of_step_has_its_result(client, tables):
+    one, two = tables
+    first, _, _ = transact(client, step("put", one, "a", "1"), step("put", two, "b", {"n": 1}), step("put", two, "c", ""))
+    put, updated, deleted, appended, checked, absent = transact(
+        client,
+        step("put", one, "a", b"\xff", headers={"by": "ada"}, if_version=first.stamp),
+        step("update", two, "b", merge={"state": "paid"}, add={"n": Decimal("0.10")}, if_exists=True),
+        step("delete", two, "c", if_revision=0),
+        step("append", one, "d", ["x", Tombstone(), Event("z")], if_absent=True),
+        step("check", one, "e", if_absent=True),
+        step("read", two, "f"),
+    )
+    assert (put.revision, deleted.revision, appended.revision, checked, absent) == (1, 1, 2, None, None)
+    assert updated.json(exact=True) == {"n": Decimal("1.10"), "state": "paid"}
+    read, gone = transact(client, step("read", one, "a"), step("read", two, "c"))
+    assert (read.value, read.stamp, read.revision, gone) == (b"\xff", put.stamp, 1, None)
+    assert [it.stamp for it in (two.get("b"), one.get("d"))] == [updated.stamp, appended.stamp]
+
+
+def test_a_refusal_names_its_step_and_changes_nothing(client, tables):
+    one, two = tables
+    transact(client, step("put", one, "ada", {"balance": 5}))
+    with pytest.raises(Rejected) as rejected:
+        transact(client, step("put", two, "note", ""), *transfer(one, "ada", "bob", 6))
+    with pytest.raises(Conflict) as conflict:
+        transact(client, step("put", two, "note", ""), step("read", two, "other"), step("check", one, "ada", if_absent=True))
+    assert (rejected.value.step, rejected.value.code) == (1, "BelowMinimum")
+    assert (conflict.value.step, conflict.value.key, conflict.value.newest) == (2, "ada", one.get("ada").stamp)
+    assert [it.key for table in tables for it in table.scan()] == ["ada"]
+
+
+def test_a_transaction_that_cannot_work_says_why(client, create, tables):
+    one = tables[0]
+    for steps, why in [
+        ([step("put", one, "a", ""), step("put", create(client), "a", "")], "conditional-only"),
+        ([step("put", one, "a", ""), step("read", one, "a")], "key"),
+        ([step("put", one, "a", ""), step("check", one, "b")], "condition"),
+        ([step("put", one, "a", "", if_absent=True, if_revision=1)], "one condition"),
+        ([step("put", one, str(at), "") for at in range(101)], "100 steps"),
+        ([step("put", one, key, "x" * 600_000) for key in "ab"], "1 MiB"),
+    ]:
+        with pytest.raises(Refused, match=why):
+            transact(client, *steps)
+    assert list(one.scan()) == []
+
+
+def test_consumers_see_which_events_belong_together_and_no_lock(client, tables):
+    one, two = tables
+    transact(client, step("append", one, "a", ["1", "2"]), step("put", two, "b", "3"))
+    transact(client, step("put", one, "a", "4"), step("check", two, "b", if_exists=True))
+    one.update("c", merge={"n": 1})
+    changes = {it.text: it for table in tables for it in table.changes(follow=False, hidden=True)}
+    assert sorted(changes) == ["1", "2", "3", "4", '{"n":1}']
+    assert changes["1"].transaction == changes["2"].transaction == changes["3"].transaction != changes["4"].transaction
+    assert changes["4"].transaction and changes['{"n":1}'].transaction is None
+    assert dict(changes["3"].headers)["starling.transaction.events"] == b"3"
+
+
+def test_a_repetition_happens_once_and_gets_the_first_answer(client, tables):
+    one, two = tables
+    for steps in ([step("update", one, "a", add={"n": 1})], [step("update", it, "b", add={"n": 1}) for it in tables]):
+        first = transact(client, *steps, request_id="once")
+        transact(client, *steps)
+        again = transact(client, *reversed(steps), request_id="once")
+        assert [(it.stamp, it.json()) for it in reversed(again)] == [(it.stamp, {"n": 1}) for it in first]
+    assert [it.json() for it in (one.get("a"), one.get("b"), two.get("b"))] == [{"n": 2}] * 3
+
+
+def test_an_abandoned_attempt_does_not_happen_later(connect, cluster, relay, client, tables):
+    one, two = tables
+    link = relay()
+    far = connect([link.url, cluster.url(2)], discover=False)
+    link.stall_at("POST")
+    with pytest.raises(Rejected):
+        transact(far, step("update", one, "stock", add={"n": -1}, min={"n": 0}), step("put", two, "sale", ""))
+    one.update("stock", add={"n": 10})
+    link.deliver()
+    stock, sale = transact(client, step("read", one, "stock"), step("read", two, "sale"))
+    assert (stock.json(), sale) == ({"n": 10}, None)
+
+
+def test_the_total_holds_while_transfers_contend_and_a_node_dies(cluster, create):
+    with starling.Client([cluster.url(node) for node in (1, 2, 3)], timeout=60) as client:
+        accounts, names = create(client, conditional_only=True, partitions=8), list("abcd")
+        transact(client, *(step("put", accounts, name, {"balance": 1000}) for name in names))
+
+        def move(seed):
+            pairs = [random.Random(seed * 100 + at).sample(names, 2) for at in range(25)]
+            for source, target in pairs:
+                transact(client, *transfer(accounts, source, target, 1))
+            return pairs
+
+        moving = background(for_all, move, range(8))
+        time.sleep(0.3)
+        with cluster.killed(int(next(node for node in "123" if cluster.url(node) == client.nodes[0]))):
+            while not moving.done():
+                assert sum(balances(client, accounts, names)) == 4000
+        pairs = [pair for it in moving.result() for pair in it]
+        expected = [1000 + sum((to == name) - (source == name) for source, to in pairs) for name in names]
+        assert balances(client, accounts, names) == expected
+
+
+def test_a_block_of_python_that_fails_sends_nothing(cluster, create):
+    with starling.Client(cluster.url()) as client:
+        table = create(client, conditional_only=True)
+        with pytest.raises(RuntimeError, match="only after"), client.transaction() as transaction:
+            assert transaction.put(table, "a", "").result
+        with pytest.raises(RuntimeError, match="inside"):
+            transaction.put(table, "a", "")
+        assert table.get("a") is None
+        with client.transaction() as transaction:
+            transaction.put(table, "a", "")
+        assert table.get("a").transaction == transaction.id

@@ -1,0 +1,50 @@
+//! Samples of a transaction, and of its answers.
+
+use starling_clock::Stamp;
+use starling_wire::{
+    Action, NewEvent, Rejected, RejectionReason, Request, RequestId, Response, StepCondition,
+    StepOperation, StepOutcome, StepRefusal, TransactionStep, UpdateRequest, Version, WireAttributes,
+};
+
+pub(crate) fn requests() -> [Request; 1] {
+    let attributes = WireAttributes::default;
+    let event = NewEvent { action: Action::Put, attributes: attributes(), payload: b"paid".to_vec().into() };
+    let update = UpdateRequest { steps: Vec::new().into(), attributes: attributes(), version: None };
+    let steps = [
+        (StepCondition::Any, StepOperation::Read),
+        (StepCondition::Absent, StepOperation::Write(vec![event].into())),
+        (StepCondition::Present, StepOperation::Update(update)),
+        (StepCondition::Version(Stamp::ZERO.into()), StepOperation::Check),
+        (StepCondition::Revision(300), StepOperation::Check),
+    ];
+    let step = |(condition, operation)| TransactionStep {
+        keyspace: "orders".into(),
+        key: b"order/7".to_vec().into(),
+        condition,
+        operation,
+    };
+    [Request::Transaction { steps: steps.into_iter().map(step).collect() }]
+}
+
+pub(crate) fn responses() -> [Response; 3] {
+    let stamp = Stamp::ZERO.into();
+    let version = Version {
+        stamp,
+        request: RequestId::default(),
+        action: Action::Put,
+        attributes: WireAttributes::default(),
+        payload: b"paid".to_vec().into(),
+    };
+    let steps = vec![
+        StepOutcome::Checked { newest: Some(stamp) },
+        StepOutcome::Read(Some(version)),
+        StepOutcome::Written { stamp, revision: Some(300), value: Some(b"{}".to_vec().into()) },
+        StepOutcome::NotKept,
+    ];
+    let rejected = Rejected { reason: RejectionReason::BelowMinimum, step: Some(1) };
+    [
+        Response::Transacted { steps: steps.into() },
+        Response::TransactionRefused { step: 2, reason: StepRefusal::Conflict { newest: Some(stamp) } },
+        Response::TransactionRefused { step: 3, reason: StepRefusal::Rejected(rejected) },
+    ]
+}
