@@ -18,6 +18,7 @@ SCAN_WORKERS = 16
 JOB_WORKERS = 16
 FILL_WORKERS = 256
 RATE = 1000
+ACCOUNTS = 1000
 # Large values come at a pace that overloads no system, because repeated requests would be written twice.
 LARGE_RATE = 16
 # Each load runs this long before it counts, however warm the nodes are.
@@ -43,6 +44,7 @@ TITLES = {
         "processor time of the nodes at that rate, cores",
     ],
     Group.APPENDS: ["conditional appends to one stream, one after the other, per second"],
+    Group.TRANSFERS: [f"transfers among {ACCOUNTS:,} accounts per second, {WORKERS} workers"],
     Group.RECORD: ["one Kafka record at `acks=all`, time to its answer: p50, ms"],
     Group.BYTES: [f"bytes {what} for each byte of payload, {VALUE_BYTES} B" for what in ("written", "on disk")],
     Group.LARGE: [f"bytes {what} for each byte of payload, 1 MiB" for what in ("written", "on disk")],
@@ -155,6 +157,10 @@ class Bench:
         report, doubts = self.warm(self.system.load, *shape)
         return Result([report["put"]["per_second"]], doubts)
 
+    def transfers(self) -> Result:
+        report, doubts = self.warm(self.system.load, "--workload", "transfers", "--key-count", ACCOUNTS)
+        return Result([report["put"]["per_second"]], doubts)
+
     def record(self) -> Result:
         report, doubts = self.warm(self.system.load_by_kafka, "--key-count", self.settings.keys, "--clients", 1)
         return Result([report["put"]["latency_us"]["p50"] / 1000], doubts)
@@ -171,6 +177,7 @@ CLUSTERS: list[Steps] = [
         Group.JOBS: lambda bench: bench.throughput("jobs", JOB_WORKERS),
         Group.CONSUMER: Bench.consumer,
         Group.APPENDS: Bench.appends,
+        Group.TRANSFERS: Bench.transfers,
         Group.RECORD: Bench.record,
         Group.PUTS: lambda bench: bench.throughput("put"),
     },

@@ -179,6 +179,7 @@ pub(crate) enum LoadError {
 pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
     let name = args.keyspace.clone().unwrap_or_else(|| match args.workload {
         Mix::Queue => "bench-queue".to_owned(),
+        Mix::Transfers => "bench-accounts".to_owned(),
         _ => format!("bench-{}", durability_name(args.durability)),
     });
     let mut clients = vec![connect(args).await?];
@@ -188,12 +189,13 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
     }
     let load = Arc::new(Load {
         args: args.clone(),
+        clients: clients.clone(),
         keyspaces: clients.iter().map(|client| client.keyspace(name.as_str())).collect(),
         newest: Mutex::default(),
         epoch: now(),
         results: Mutex::new(Results::new(now())),
     });
-    if !matches!(args.workload, Mix::Put | Mix::Conditional | Mix::Queue) {
+    if !matches!(args.workload, Mix::Put | Mix::Conditional | Mix::Queue | Mix::Transfers) {
         load.write_all(args.filled..args.key_count, Action::Put).await?;
         load.write_all(0..args.deleted, Action::Delete).await?;
     }
@@ -277,6 +279,7 @@ pub(crate) async fn make_keyspace(
         name: name.into(),
         replication: u8::try_from(members.min(3)).unwrap_or(3),
         durability: args.durability,
+        conditional_only: args.workload == Mix::Transfers,
         ..KeyspaceSettings::default()
     };
     match args.workload {
@@ -299,6 +302,7 @@ fn durability_name(durability: Durability) -> &'static str {
 
 struct Load {
     args: LoadArgs,
+    clients: Vec<Client>,
     keyspaces: Vec<Keyspace>,
     /// The newest known stamp of each key, for conditional writes.
     newest: Mutex<BTreeMap<Vec<u8>, Stamp>>,
@@ -328,8 +332,12 @@ impl Load {
     }
 
     fn keyspace(&self, client: u64) -> &Keyspace {
-        let count = self.keyspaces.len() as u64;
-        &self.keyspaces[usize::try_from(client % count).unwrap_or(0)]
+        &self.keyspaces[self.connection(client)]
+    }
+
+    /// Which of the connections a client uses.
+    fn connection(&self, client: u64) -> usize {
+        usize::try_from(client % self.clients.len() as u64).unwrap_or(0)
     }
 
     /// Writes or deletes each of these keys, at interval durability.
@@ -498,7 +506,7 @@ impl Load {
 
     async fn one(&self, client: u64, operation: Operation, began: Instant) {
         let keyspace = self.keyspace(client);
-        let is_put = matches!(operation, Operation::Put { .. });
+        let is_put = !matches!(operation, Operation::Get { .. });
         let result = match operation {
             Operation::Put { key, value } if self.args.workload == Mix::Conditional => {
                 let newest = self.newest().get(&key).copied();
@@ -523,6 +531,12 @@ impl Load {
                 }
                 let write = keyspace.put(key, value).level(self.args.level);
                 write.durability(self.args.durability).send().await.map(drop)
+            }
+            Operation::Transfer([from, to]) => {
+                let steps = [(from, -1), (to, 1)]
+                    .map(|(key, amount)| keyspace.update(key).add("balance", amount));
+                let client = &self.clients[self.connection(client)];
+                client.transaction().steps(steps).await.map(drop).map_err(ClientError::from)
             }
             Operation::Get { key } if self.args.workload == Mix::Scan => {
                 self.scan(keyspace, key).await

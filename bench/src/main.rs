@@ -9,6 +9,7 @@ mod hot;
 mod load;
 mod report;
 mod ring;
+mod transactions;
 mod workload;
 
 use std::io::Write;
@@ -36,6 +37,8 @@ enum Command {
     Expiry(Box<expiry::ExpiryArgs>),
     /// Update one counter of a running cluster, and build and query secondary indexes.
     Fields(Box<fields::FieldsArgs>),
+    /// Compare transactions on a running cluster with appends and updates.
+    Transactions(Box<load::LoadArgs>),
     /// Grow, heal and shrink a cluster of `scripts/cluster` under load, and print what clients notice.
     /// Needs kcat.
     Ring(Box<ring::RingArgs>),
@@ -49,6 +52,7 @@ fn main() -> ExitCode {
         Command::Load(args) => load(&args),
         Command::Expiry(args) => expiry::run(&args),
         Command::Fields(args) => block_on(Box::pin(fields::run(&args))),
+        Command::Transactions(args) => block_on(Box::pin(transactions::run(&args))),
         Command::Hot(args) => hot::run(&args),
         Command::Ring(args) => block_on(ring::run(&args)),
         Command::Engine(args) => engine::run(&args).map_err(|error| error.to_string()),

@@ -37,6 +37,8 @@ pub(crate) enum Mix {
     /// Workers that take all writes from a work queue in batches of 100, again and again; all keys are
     /// written first. Reports the jobs whose acknowledgement is confirmed as gets.
     Jobs,
+    /// Transactions that move 1 from one key of a conditional-only keyspace to another. Reported as puts.
+    Transfers,
 }
 
 /// One operation.
@@ -46,6 +48,8 @@ pub(crate) enum Operation {
     Put { key: Vec<u8>, value: Vec<u8> },
     /// Read.
     Get { key: Vec<u8> },
+    /// Move 1 from the first key to the second.
+    Transfer([Vec<u8>; 2]),
 }
 
 /// The operations of one client.
@@ -103,6 +107,11 @@ impl Workload {
             Mix::Put | Mix::Conditional | Mix::Changes | Mix::Queue | Mix::Jobs => false,
             Mix::Get | Mix::Scan => true,
             Mix::Mixed => self.random.random(),
+            Mix::Transfers => {
+                let keys = self.keys.max(2);
+                let other = (number + self.random.random_range(1..keys)) % keys;
+                return Operation::Transfer([number, other].map(|it| key_bytes(it, self.key_size)));
+            }
         };
         let key = key_bytes(number, self.key_size);
         if read {

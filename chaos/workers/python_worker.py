@@ -1,8 +1,8 @@
 """Makes the calls that `starling-chaos clients` asks for, with the Python client.
 
 Each line of input is one call, and each line of output says how one has ended: see chaos/src/real/workers/worker.rs.
-Except in the calls about jobs, use only what release 1b5acac8 offers: the released client has to run this
-program too.
+Except in the calls about jobs and transactions, use only what release 1b5acac8 offers: the released client has to
+run this program too.
 """
 
 import json
@@ -108,6 +108,17 @@ class Session:
     def acknowledge(self) -> None:
         assert self._job is not None, "no job was taken"
         self._job.acknowledge()
+
+    def transact(self, steps: list[Json]) -> list[str | None]:
+        added: list[starling.Step[Any]] = []
+        with self._client.transaction() as transaction:
+            for step in steps:
+                place = step["keyspace"], step["key"]
+                if step["patch"] is None:
+                    added.append(transaction.read(*place))
+                else:
+                    added.append(transaction.update(*place, merge=json.loads(step["patch"]), add={"n": 1}))
+        return [it.result and it.result.value.decode() for it in added]
 
 
 def outcome(session: Session, call: str, arguments: Json) -> Json:

@@ -1,7 +1,7 @@
 // Makes the calls that `starling-chaos clients` asks for, with the TypeScript client.
 //
 // Each line of input is one call, and each line of output says how one has ended: see chaos/src/real/workers/worker.rs.
-// Except in the calls about jobs, use only what release 1b5acac8 offers: the released client has to run this program too.
+// Except in the calls about jobs and transactions, use only what release 1b5acac8 offers: the released client has to run this program too.
 
 import { createInterface } from "node:readline";
 import { Client, Conflict, Rejected, StarlingError } from "starling-client";
@@ -123,6 +123,16 @@ class Session {
   async acknowledge() {
     if (!this.#job) throw new Error("no job was taken");
     await this.#job.acknowledge();
+  }
+
+  /** @param {{ steps: (Place & { patch: string | null })[] }} call */
+  async transact({ steps }) {
+    const results = await this.#client.transaction(
+      steps.map(({ patch, ...place }) =>
+        patch === null ? /** @type {const} */ ({ action: "read", ...place }) : /** @type {const} */ ({ action: "update", ...place, merge: JSON.parse(patch), add: { n: 1 } }),
+      ),
+    );
+    return results.map((it) => it?.text ?? null);
   }
 }
 

@@ -82,7 +82,7 @@ tier_soak() {
   step progress "$target/debug/starling-chaos" progress
   step "five nodes" cargo test --locked --workspace --test system soak::
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s \
-    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues
+    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues,transactions
   prepare "build the client for TypeScript" build_typescript_client
   rounds $share "$seed" life_round
   PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds

@@ -94,7 +94,7 @@ tier_system() {
   step manual scripts/checks/docs
   # Cargo has built starling-chaos for the tests of its package.
   step "chaos of clients" chaos/workers/run --seed 1 --duration 28s \
-    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues
+    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues,transactions
   step "doc tests" cargo test --locked --workspace --doc
 }
 

@@ -77,6 +77,33 @@ func (s *etcdStore) appendTo(ctx context.Context, key string, value []byte) erro
 	return nil
 }
 
+// transfer gets the new balances with each conflict, so a retry costs one more request.
+func (s *etcdStore) transfer(ctx context.Context, from, to string) error {
+	keys, amounts := []string{from, to}, []int{-1, 1}
+	reads := []etcd.Op{etcd.OpGet(from), etcd.OpGet(to)}
+	answer, err := s.client.Txn(ctx).Then(reads...).Commit()
+	for err == nil {
+		var unchanged []etcd.Cmp
+		var writes []etcd.Op
+		for place, key := range keys {
+			balance, revision := 0, int64(0)
+			for _, found := range answer.Responses[place].GetResponseRange().Kvs {
+				if balance, err = strconv.Atoi(string(found.Value)); err != nil {
+					return err
+				}
+				revision = found.ModRevision
+			}
+			unchanged = append(unchanged, etcd.Compare(etcd.ModRevision(key), "=", revision))
+			writes = append(writes, etcd.OpPut(key, strconv.Itoa(balance+amounts[place])))
+		}
+		answer, err = s.client.Txn(ctx).If(unchanged...).Then(writes...).Else(reads...).Commit()
+		if err == nil && answer.Succeeded {
+			return nil
+		}
+	}
+	return err
+}
+
 func (s *etcdStore) follow(ctx context.Context, arrived func([]byte), failed func(error)) error {
 	responses := s.client.Watch(ctx, "", etcd.WithPrefix())
 	go func() {

@@ -158,6 +158,14 @@ func (l *load) next(random *rand.ChaCha8, due time.Time) func() {
 			l.puts.record(due, l.store.put(ctx, key, value))
 		case "conditional":
 			l.puts.record(due, l.store.appendTo(ctx, key, value))
+		case "transfers":
+			err := errors.ErrUnsupported
+			if accounts, ok := l.store.(bank); ok {
+				from := rand.IntN(l.keyCount)
+				to := (from + 1 + rand.IntN(l.keyCount-1)) % l.keyCount
+				err = accounts.transfer(ctx, "account"+l.key(from), "account"+l.key(to))
+			}
+			l.puts.record(due, err)
 		default:
 			l.puts.record(due, fmt.Errorf("no such workload: %s", l.workload))
 		}

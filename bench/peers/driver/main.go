@@ -29,6 +29,12 @@ type scanner interface {
 	scan(ctx context.Context, from string, rows int64) error
 }
 
+// A bank is a store that has transactions.
+type bank interface {
+	// transfer moves 1 from one key to another. A missing key counts as 0.
+	transfer(ctx context.Context, from, to string) error
+}
+
 const scanRows = 10
 
 // unsupported has the operations that a system may lack.
@@ -73,7 +79,7 @@ func main() {
 	var s settings
 	flag.StringVar(&s.system, "system", "", "cassandra, etcd, kafka, nats or valkey")
 	flag.StringVar(&s.connect, "connect", "", "comma-separated addresses; Valkey's primary is the first")
-	flag.StringVar(&s.workload, "workload", "put", "put, get, scan, conditional, jobs, or fill: write each key once")
+	flag.StringVar(&s.workload, "workload", "put", "put, get, scan, conditional, jobs, transfers, or fill: write each key once")
 	flag.StringVar(&s.keys, "keys", "uniform", "how keys are chosen: uniform or sequential")
 	flag.StringVar(&s.pids, "pid", "", "comma-separated ids of the processes whose processor time is reported")
 	flag.IntVar(&s.keyCount, "key-count", 100_000, "number of different keys")

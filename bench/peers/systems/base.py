@@ -28,6 +28,7 @@ class Group(StrEnum):
     JOBS = "jobs"
     CONSUMER = "consumer"
     APPENDS = "appends"
+    TRANSFERS = "transfers"
     RECORD = "record"
     BYTES = "bytes"
     LARGE = "large"
@@ -39,7 +40,7 @@ class System(ABC):
     name: ClassVar[str]
     # What an acknowledged put has reached.
     promise: ClassVar[str]
-    lacks: ClassVar[frozenset[Group]] = frozenset({Group.RECORD, Group.SCANS, Group.JOBS})
+    lacks: ClassVar[frozenset[Group]] = frozenset({Group.RECORD, Group.SCANS, Group.JOBS, Group.TRANSFERS})
     # Where it does other work than the rest.
     caveats: ClassVar[dict[Group, str]] = {}
     # What it takes to install it.

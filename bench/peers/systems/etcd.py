@@ -15,6 +15,7 @@ class Etcd(NativePeer):
     lacks = frozenset({Group.RECORD, Group.JOBS})
     caveats: ClassVar = {
         **dict.fromkeys((Group.PUTS, Group.CONSUMER, Group.APPENDS), "It syncs before it answers."),
+        Group.TRANSFERS: "One transaction reads both accounts, and another writes them if they are unchanged.",
         Group.GETS: "Linearizable reads.",
     }
 

@@ -16,7 +16,7 @@ class Nats(NativePeer):
     program = "nats-server"
     needs = "Go"
     sync_interval = "2m"
-    lacks = frozenset({Group.RECORD, Group.SCANS})
+    lacks = frozenset({Group.RECORD, Group.SCANS, Group.TRANSFERS})
     caveats: ClassVar = {
         Group.GETS: "One replica answers, which may be behind.",
         Group.JOBS: "A pull consumer. It keeps no order for each key.",

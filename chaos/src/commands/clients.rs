@@ -20,7 +20,7 @@ pub(crate) struct ClientsArguments {
     /// Use the client for TypeScript in this directory, which has `package.json` and `dist`.
     #[arg(long, value_name = "DIR")]
     typescript: Option<PathBuf>,
-    /// What each client does, separated by commas. Defaults to all but `queues`, which older
+    /// What each client does, separated by commas. Defaults to all but `queues` and `transactions`, which older
     /// clients and nodes lack.
     #[arg(long, value_enum, value_delimiter = ',')]
     workload: Vec<Workload>,
@@ -51,7 +51,8 @@ impl ClientsArguments {
         let python = self.python.map(|sources| Library::Python { sources, interpreter });
         let typescript = self.typescript.map(|package| Library::TypeScript { package });
         let is_wanted = |it: &Workload| {
-            self.workload.contains(it) || self.workload.is_empty() && *it != Workload::Queues
+            let is_new = matches!(it, Workload::Queues | Workload::Transactions);
+            self.workload.contains(it) || self.workload.is_empty() && !is_new
         };
         let seed = self.seed.unwrap_or_else(draw_seed);
         let settings = WorkerSettings {

@@ -13,6 +13,7 @@
 //! | `cluster.rs`, `files.rs` | the processes; the size of their files, and damage to them |
 //! | `stock.rs`, `erasing.rs` | updates, and queries of an index; erasures |
 //! | `jobs.rs` | the workers of each keyspace's queue |
+//! | `bank/` | transactions during each step, and their audit |
 //! | `wait.rs` | waits for conditions |
 //!
 //! Invariants:
@@ -23,6 +24,7 @@
 //! - A request that fails is repeated for a while. An answer that lacks a record which was in the
 //!   log fails the run at once.
 
+mod bank;
 mod check;
 mod cluster;
 mod consumers;

@@ -1,19 +1,26 @@
 //! [`Life`]: one run, from the first start to the last check.
 
+use std::cell::Cell;
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::bank::Bank;
 use super::cluster::{Access, Cluster};
 use super::consumers::draw_turns;
 use super::failure::{Failure, Outcome, Problem};
 use super::model::Space;
 use super::settings::{Settings, name};
 use super::wait::insist;
-use super::{files, judge};
+use super::{Step, files, judge};
 use crate::processes::{HarnessError, io_error};
 use crate::real::run::interrupted;
 use crate::real::time::Clock;
+
+/// The tellers begin this long before a step, so that its first fault meets transactions.
+const TELLERS_LEAD: Duration = Duration::from_millis(40);
 
 /// A run in progress.
 pub(super) struct Life<'a> {
@@ -60,11 +67,12 @@ fn host(settings: &Settings, begun: &mut usize) -> Outcome {
             dropped: Vec::new(),
         };
         life.create_missing().await?;
+        let mut bank = Bank::open(&life.access.client, settings.seed).await?;
         for step in &settings.steps {
             *begun += 1;
             life.say(&format!("step {begun}: {}", name(step)));
-            Box::pin(life.take(*step)).await?;
-            Box::pin(life.check(*begun == settings.steps.len())).await?;
+            Box::pin(life.take_beside(*step, &mut bank)).await?;
+            Box::pin(life.check(&mut bank, *begun == settings.steps.len())).await?;
         }
         Ok::<_, Problem>(())
     });
@@ -94,9 +102,30 @@ impl Life<'_> {
         (self.settings.narrate)(&format!("{:4}.{} s  {line}", tenths / 10, tenths % 10));
     }
 
+    /// Takes a step while the bank trades.
+    async fn take_beside(&mut self, step: Step, bank: &mut Bank) -> Outcome {
+        // These steps replace the cluster, and with it the tellers' client.
+        if matches!(step, Step::Restore | Step::Lose) {
+            return self.take(step).await;
+        }
+        let (client, is_over) = (self.access.client.clone(), Cell::new(false));
+        let taking = async {
+            tokio::time::sleep(TELLERS_LEAD).await;
+            Box::pin(self.take(step)).await.map(|()| is_over.set(true))
+        };
+        tokio::try_join!(taking, Box::pin(bank.trade(&client, step, &is_over)))?;
+        if matches!(step, Step::Backup | Step::Prune) {
+            bank.drill(self.cluster, &client, None).await?;
+            self.back_up().await?;
+            let at_ms = bank.draw_moment();
+            bank.drill(self.cluster, &client, at_ms).await?;
+        }
+        Ok(())
+    }
+
     /// Every log takes a write, everything is as in the model, and the operator is told that all
     /// is well.
-    async fn check(&mut self, is_last: bool) -> Outcome {
+    async fn check(&mut self, bank: &mut Bank, is_last: bool) -> Outcome {
         let seed = self.random.next_u64();
         let turns = draw_turns(&self.spaces, &self.settings.libraries, seed, is_last);
         try_join_all(self.spaces.iter_mut().zip(turns).map(async |(space, turn)| {
@@ -105,11 +134,13 @@ impl Life<'_> {
             space.commit(&self.access).await
         }))
         .await?;
+        bank.audit(&self.access).await?;
         self.cluster.check_processes()?;
         insist("a good status", async || self.cluster.run(&["status"]).await).await?;
         // A node that has just healed may still lack its votes, and the next fault would stop its logs.
         self.cluster.wait_until_well().await?;
-        let kept = self.spaces.iter().chain(&self.dropped).map(Space::kept_bytes).sum();
+        let kept = self.spaces.iter().chain(&self.dropped).map(Space::kept_bytes);
+        let kept = kept.sum::<usize>() + bank.kept_bytes();
         let used = insist("space to come back", async || {
             let dirs = self.cluster.members.iter().map(|&it| self.cluster.node(it).data_dir());
             let used: Vec<usize> = dirs.map(|dir| files::used(&dir)).collect();

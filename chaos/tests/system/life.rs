@@ -13,6 +13,7 @@ fn no_neighbour_repair_move_or_restore_takes_records_away() {
             Step::Damage,
             Step::Wipe,
             Step::Replace,
+            Step::Backup,
             Step::Restore,
             Step::Republish,
             Step::Erase,

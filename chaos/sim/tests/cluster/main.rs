@@ -21,4 +21,5 @@ mod ring;
 mod runs;
 mod simulation;
 mod support;
+mod transactions;
 mod updates;

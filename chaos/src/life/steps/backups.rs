@@ -21,7 +21,7 @@ use super::write;
 type Keys = BTreeMap<(u32, u64), Bytes>;
 
 impl Life<'_> {
-    pub(super) async fn back_up(&self) -> Outcome {
+    pub(in crate::life) async fn back_up(&self) -> Outcome {
         self.cluster.run(&["backup", "create", &self.cluster.backups()]).await
     }
 

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use starling_sim::check::{Guarantee, Violation};
+use starling_sim::check::{Guarantee, Violation, serializable};
+use starling_sim::history::Lists;
 
 use super::check::{commits, jobs, values};
 use super::operations::Deletes;
@@ -25,6 +26,8 @@ pub(super) struct Records {
     pub(super) commits: BTreeMap<String, Vec<commits::Step>>,
     /// What happened in each queue.
     pub(super) jobs: BTreeMap<String, Vec<jobs::Step>>,
+    /// The transactions of all sessions.
+    pub(super) lists: Lists,
     pub(super) deletes: Deletes,
     /// By language, workload, and kind of call or fault.
     achieved: BTreeMap<(&'static str, Workload), BTreeMap<&'static str, u64>>,
@@ -57,7 +60,7 @@ impl Records {
         lines
     }
 
-    /// Runs the checkers of values, commits and jobs.
+    /// Runs the checkers of values, commits, jobs and transactions.
     pub(super) fn violations(&self) -> Vec<Violation> {
         let mut by_workload: BTreeMap<Workload, Vec<Violation>> = BTreeMap::new();
         for ((workload, subject), steps) in &self.values {
@@ -74,6 +77,12 @@ impl Records {
         for (queue, steps) in &self.jobs {
             violations.extend(jobs::check(queue, steps));
         }
+        violations.extend(serializable::find(&self.lists).map(|anomaly| Violation {
+            guarantee: Guarantee::Transactions,
+            at_us: self.lists.transactions.last().map_or(0, |it| it.from_us),
+            what: anomaly.what,
+            evidence: anomaly.evidence,
+        }));
         violations
     }
 

@@ -61,7 +61,7 @@ pub(super) struct Session {
     pub(super) calls: u64,
     worker: Rc<Worker>,
     relay: Rc<Relay>,
-    random: ChaCha8Rng,
+    pub(super) random: ChaCha8Rng,
     aimed: Option<Aimed>,
     has_failed: bool,
 }

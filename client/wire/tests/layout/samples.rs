@@ -177,13 +177,23 @@ fn requests() -> Vec<Request> {
 }
 
 fn requests_of_protocol_4() -> Vec<Request> {
-    [&crate::facts::requests()[..], &crate::options::requests(), &crate::queues::requests(), &crate::transactions::requests()]
-        .concat()
+    [
+        &crate::facts::requests()[..],
+        &crate::options::requests(),
+        &crate::queues::requests(),
+        &crate::transactions::requests(),
+    ]
+    .concat()
 }
 
 fn responses_of_protocol_4() -> Vec<Response> {
-    [&crate::facts::responses()[..], &crate::options::responses(), &crate::queues::responses(), &crate::transactions::responses()]
-        .concat()
+    [
+        &crate::facts::responses()[..],
+        &crate::options::responses(),
+        &crate::queues::responses(),
+        &crate::transactions::responses(),
+    ]
+    .concat()
 }
 
 fn group_offset() -> GroupOffset {

@@ -3,13 +3,19 @@
 use starling_clock::Stamp;
 use starling_wire::{
     Action, NewEvent, Rejected, RejectionReason, Request, RequestId, Response, StepCondition,
-    StepOperation, StepOutcome, StepRefusal, TransactionStep, UpdateRequest, Version, WireAttributes,
+    StepOperation, StepOutcome, StepRefusal, TransactionStep, UpdateRequest, Version,
+    WireAttributes,
 };
 
 pub(crate) fn requests() -> [Request; 1] {
     let attributes = WireAttributes::default;
-    let event = NewEvent { action: Action::Put, attributes: attributes(), payload: b"paid".to_vec().into() };
-    let update = UpdateRequest { steps: Vec::new().into(), attributes: attributes(), version: None };
+    let event = NewEvent {
+        action: Action::Put,
+        attributes: attributes(),
+        payload: b"paid".to_vec().into(),
+    };
+    let update =
+        UpdateRequest { steps: Vec::new().into(), attributes: attributes(), version: None };
     let steps = [
         (StepCondition::Any, StepOperation::Read),
         (StepCondition::Absent, StepOperation::Write(vec![event].into())),
@@ -44,7 +50,10 @@ pub(crate) fn responses() -> [Response; 3] {
     let rejected = Rejected { reason: RejectionReason::BelowMinimum, step: Some(1) };
     [
         Response::Transacted { steps: steps.into() },
-        Response::TransactionRefused { step: 2, reason: StepRefusal::Conflict { newest: Some(stamp) } },
+        Response::TransactionRefused {
+            step: 2,
+            reason: StepRefusal::Conflict { newest: Some(stamp) },
+        },
         Response::TransactionRefused { step: 3, reason: StepRefusal::Rejected(rejected) },
     ]
 }

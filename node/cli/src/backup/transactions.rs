@@ -126,7 +126,8 @@ impl Decided {
         let keyspace = client.keyspace(keyspace);
         let keys: BTreeSet<&Bytes> = self.0.values().flatten().map(|lock| &lock.key.0).collect();
         // A check waits for the lock of its key. Whether the check holds does not matter.
-        let check = |key: &Bytes| client.transaction().step(keyspace.check(key.clone()).if_exists()).send();
+        let check =
+            |key: &Bytes| client.transaction().step(keyspace.check(key.clone()).if_exists()).send();
         let checks: Vec<_> = keys.into_iter().map(check).collect();
         let mut answers = stream::iter(checks).buffer_unordered(REQUESTS_MAX);
         while let Some(answer) = answers.next().await {

@@ -2,6 +2,7 @@
 
 mod commits;
 mod jobs;
+mod lists;
 mod operations;
 mod values;
 
@@ -34,6 +35,8 @@ pub enum Workload {
     Groups,
     /// Takes, retries and acknowledges the jobs of a queue. Needs clients and nodes of 0.5 or later.
     Queues,
+    /// Appends to lists and reads them, in transactions. Needs clients and nodes of 0.5 or later.
+    Transactions,
 }
 
 impl Workload {
@@ -48,6 +51,7 @@ impl Workload {
             Self::Keyspaces => "keyspaces",
             Self::Groups => "groups",
             Self::Queues => "queues",
+            Self::Transactions => "transactions",
         }
     }
 
@@ -62,6 +66,7 @@ impl Workload {
             Self::Keyspaces => &["create", "drop", "look"],
             Self::Groups => &["receive", "commit", "offsets"],
             Self::Queues => &["take", "retry", "acknowledge"],
+            Self::Transactions => &["transact"],
         }
     }
 
@@ -75,7 +80,7 @@ impl Workload {
     }
 }
 
-/// Creates the keyspace and the queue that have the session's name, if its workload uses them.
+/// Creates the keyspaces and the queue that the session's workload uses.
 pub(super) async fn prepare(session: &Session) -> Result<(), HarnessError> {
     use Workload::{Erasures, Groups, Queues, Updates};
     if matches!(session.workload, Updates | Erasures | Groups | Queues) {
@@ -90,6 +95,8 @@ pub(super) async fn prepare(session: &Session) -> Result<(), HarnessError> {
     }
     if session.workload == Queues {
         jobs::create_queue(session).await?;
+    } else if session.workload == Workload::Transactions {
+        lists::create_keyspaces(session).await?;
     }
     Ok(())
 }
@@ -106,5 +113,6 @@ pub(super) async fn run(mut session: Session) {
         Workload::Keyspaces => values::keyspaces(session).await,
         Workload::Groups => commits::groups(session).await,
         Workload::Queues => jobs::queues(session).await,
+        Workload::Transactions => lists::transactions(session).await,
     }
 }
