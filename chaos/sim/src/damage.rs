@@ -208,7 +208,7 @@ impl World {
             let new = sides.map_or(&[][..], |sides| &sides[at].new);
             let id = EventId { keyspace: *keyspace, key, stamp: *stamp };
             let logged = || self.logged_at(partition, id, holders);
-            if kept.next((id, *action), || facts.retention, now_ms, below)
+            if kept.next((id, *action), || facts.retention.of_key(key), now_ms, below)
                 && *stamp <= up_to
                 && logged() <= up_to
             {

@@ -51,7 +51,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 }
 
 /// Whether all changes between two places may be left out: those that the log still has
-/// are of a dropped keyspace.
+/// are locks, or of a dropped keyspace.
 fn may_follow(
     facts: &Facts<'_>,
     item: &TailItem,
@@ -59,7 +59,8 @@ fn may_follow(
     from: ChangesCursor,
 ) -> bool {
     let may_skip = next.log == from.log && !matches!(item.what, Tailed::Gap { .. });
-    if !may_skip || facts.history.dropped.is_empty() {
+    let hides_some = !facts.history.dropped.is_empty() || !facts.history.lists.keyspaces.is_empty();
+    if !may_skip || !hides_some {
         return false;
     }
     let skipped = next.sequence..from.sequence;
@@ -68,7 +69,9 @@ fn may_follow(
     let is_gone = is_another_log(facts, item);
     !skipped.is_empty()
         && (!facts.judges("steps of cursors", Excuse::DiskGone.when(is_gone))
-            || between.all(|it| facts.is_dropped(it.event.keyspace)))
+            || between.all(|it| {
+                starling_event::is_lock_key(&it.event.key) || facts.is_dropped(it.event.keyspace)
+            }))
 }
 
 /// Whether the node has started a new log since, on an empty disk.

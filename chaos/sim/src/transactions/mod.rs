@@ -142,7 +142,9 @@ impl World {
     fn plan_repetition(&mut self, index: usize) {
         if self.transactions.may_repeat && self.random.random_ratio(1, 3) {
             let delay_us = [0, 0, 50_000, 300_000, 1_500_000][self.random.random_range(0..5)];
-            let attempt = u8::from(self.random.random::<bool>());
+            // Only a status recognizes a first attempt that comes long after another one (G11).
+            let may_be_copy = delay_us == 0 || self.transactions.calls[index].has_status;
+            let attempt = u8::from(!may_be_copy || self.random.random::<bool>());
             self.transactions.calls[index].attempts += 1;
             self.transactions.repetitions.push(Repetition {
                 due_us: self.now_us + delay_us,

@@ -47,11 +47,22 @@ fn in_both(operation: &StepOperation) -> Request {
     }
 }
 
+/// Repeats a transaction, as clients do, until it has happened.
+fn settle(world: &mut Script, id: u64, mut header: Header, request: &Request) -> Vec<StepOutcome> {
+    loop {
+        let pending = world.send(id, header, request.clone());
+        match world.wait(pending) {
+            Response::Transacted { steps } => return steps.0,
+            Response::Error(_) if header.attempt < 60 => world.run_ms(50),
+            other => panic!("{other:?}"),
+        }
+        header.attempt += 1;
+    }
+}
+
 /// The counts of both keyspaces at one moment.
 fn snapshot(world: &mut Script, id: u64) -> Vec<String> {
-    let pending = world.send(id, world.header(10_000), in_both(&StepOperation::Read));
-    let answer = world.wait(pending);
-    let Response::Transacted { steps } = answer else { panic!("{answer:?}") };
+    let steps = settle(world, id, world.header(10_000), &in_both(&StepOperation::Read));
     let value = |outcome: &StepOutcome| match outcome {
         StepOutcome::Read(Some(version)) => String::from_utf8_lossy(&version.payload).into_owned(),
         other => panic!("{other:?}"),
@@ -80,8 +91,7 @@ fn a_coordinator_that_dies_at_any_moment_leaves_all_or_nothing_and_soon_frees_it
         assert!(seen == counts(1) || seen == counts(2), "{after_ms}: {seen:?}");
         outcomes[usize::from(seen == counts(2))] += 1;
 
-        let pending = world.send(survivor, Header { attempt: 1, ..header }, in_both(&add_one()));
-        assert!(matches!(world.wait(pending), Response::Transacted { .. }), "{after_ms}");
+        settle(&mut world, survivor, Header { attempt: 1, ..header }, &in_both(&add_one()));
         assert_eq!(snapshot(&mut world, survivor), counts(2), "{after_ms}");
     }
     assert!(!outcomes.contains(&0), "{outcomes:?} transactions were undone and done");
@@ -147,7 +157,7 @@ fn a_request_that_cannot_be_a_transaction_is_refused() {
     let put = |keyspace, key: &[u8]| {
         step(keyspace, key, StepOperation::Write(vec![event.clone()].into()))
     };
-    let lock = starling_storage::lock_key(b"k").unwrap();
+    let lock = starling_event::lock_key(b"k").unwrap();
     let cases = [
         Vec::new(),
         vec![put("default", b"k")],

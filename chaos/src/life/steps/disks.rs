@@ -17,6 +17,8 @@ use crate::real::disk::{Disk, empty};
 /// The sizes of the values among which one is damaged, and the part by which it is found.
 const LARGE: std::ops::Range<usize> = 90_000..110_000;
 const MARK: std::ops::Range<usize> = 5_000..5_016;
+/// More values are written whenever so many looks have not found that part in a table.
+const LOOKS_PER_POUR: u32 = 50;
 /// Smaller files have little but a header.
 const FILE_BYTES_MIN: u64 = 1 << 10;
 
@@ -54,7 +56,13 @@ impl Life<'_> {
             index = self.cluster.victim();
         }
         let tables = self.cluster.storage(index).join("tables");
+        let mut looks = 0_u32;
         let path = insist("a value to damage", async || {
+            looks += 1;
+            // The later values may all have gone to a partition that this node does not have.
+            if looks.is_multiple_of(LOOKS_PER_POUR) {
+                space.pour(&self.access, 2 * MEMTABLE_BYTES, LARGE).await?;
+            }
             let found = files::find(&tables, sent_ms, &value[MARK]);
             let (path, at) =
                 found.ok_or_else(|| Problem::Broken("it is in no table".to_owned()))?;

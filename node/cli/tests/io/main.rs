@@ -47,5 +47,6 @@ mod ring;
 mod rotation;
 mod shop;
 mod support;
+mod transactions;
 mod updates;
 mod users;

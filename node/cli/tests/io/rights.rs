@@ -52,6 +52,25 @@ async fn check_fields(node: &Node, admin: &Client, reader: &str, writer: &str) {
     }
 }
 
+/// Each step of a transaction takes the rights that it takes alone.
+async fn check_steps(node: &Node, admin: &Client, reader: &str) {
+    let name = "deferred".into();
+    let settings = KeyspaceSettings { name, conditional_only: true, ..KeyspaceSettings::default() };
+    admin.create_keyspace(settings).await.unwrap();
+    let read = r#"{"action":"read","keyspace":"deferred","key":"a"}"#;
+    for (keyspace, fields, expected) in [
+        ("deferred", r#""action":"check","if_absent":true"#, 200),
+        ("deferred", r#""action":"put""#, 403),
+        ("deferred", r#""action":"update","add":{"n":1}"#, 403),
+        (USERS, r#""action":"read""#, 403),
+        (USERS, r#""action":"check","if_exists":true"#, 403),
+    ] {
+        let body =
+            format!(r#"{{"steps":[{read},{{"keyspace":"{keyspace}","key":"b",{fields}}}]}}"#);
+        assert_eq!(ask(node, "POST /v1/transaction", &[reader], &body).await.0, expected, "{body}");
+    }
+}
+
 #[tokio::test]
 async fn a_client_may_do_what_it_was_granted() {
     let dir = tempfile::tempdir().unwrap();
@@ -115,6 +134,7 @@ async fn a_client_may_do_what_it_was_granted() {
     let reader = client(credentials.unwrap()).await;
     assert!(reader.keyspace("default").get("a").await.unwrap().is_some());
     check_may_only_read(&reader).await;
+    check_steps(&node, &admin, &right).await;
 }
 
 async fn check_may_only_read(reader: &Client) {

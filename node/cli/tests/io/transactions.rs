@@ -1,0 +1,123 @@
+//! Transactions on the command line and over HTTP, and restores that meet them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use starling_client::{Client, Start, StepResult};
+use starling_node::io::time::utc;
+use starling_wire::KeyspaceStep;
+
+use crate::harness::cluster::{Cluster, fails};
+use crate::http_data::{ask, refused};
+use crate::http_semantics::{client, start};
+
+const ROUTE: &str = "POST /v1/transaction";
+
+#[test]
+fn the_command_prints_each_result_and_names_the_step_that_refuses() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create shop --conditional-only");
+    let steps = r#"{"steps": [
+        {"action": "update", "keyspace": "shop", "key": "stock", "add": {"n": 1}},
+        {"action": "read", "keyspace": "shop", "key": "\u001b[2J"},
+        {"action": "put", "keyspace": "shop", "key": "sale", "payload": "", "if_absent": true}]}"#;
+    std::fs::write(cluster.dir.path().join("steps"), steps).unwrap();
+    for _ in 0..2 {
+        let said = cluster.succeeds("transaction steps --repeat 00000000000000ab-1");
+        assert!(said.starts_with("shop stock: {\"n\":1}\n") && !said.contains('\x1b'), "{said}");
+    }
+    fails(&cluster.run("transaction steps"), 13, r#"step 2 (key "sale" of shop)"#);
+    fails(&cluster.run("transaction -"), 2, "expected steps");
+    assert_eq!(cluster.succeeds("get -k shop stock --raw"), r#"{"n":1}"#);
+}
+
+#[tokio::test]
+async fn a_malformed_transaction_is_refused_with_its_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    ask(&node, "PUT /v1/keyspaces/shop", &[], r#"{"conditional_only":true}"#).await;
+    let body = |fields: &str| format!(r#"{{"steps":[{{"keyspace":"shop","key":"k",{fields}}}]}}"#);
+    for (fields, cause) in [
+        (r#""action":"get""#, "unknown variant"),
+        (r#""action":"put","if_absnt":true"#, "if_absnt"),
+        (r#""action":"read","payload":"x""#, "step 0: this action takes no payload"),
+        (r#""action":"append""#, "needs events"),
+        (r#""action":"update","add":{"n":"1"}"#, "numbers"),
+        (r#""action":"put","payload":"","json":1"#, "either payload or json"),
+    ] {
+        let (status, text) = ask(&node, ROUTE, &[], &body(fields)).await;
+        assert!(status == 400 && text.contains(cause), "{fields}: {status} {text}");
+    }
+    let once = ["Idempotency-Key: once"];
+    assert_eq!(ask(&node, ROUTE, &once, &body(r#""action":"put","payload":"a""#)).await.0, 200);
+    assert_eq!(
+        refused(&node, ROUTE, &once, &body(r#""action":"put","payload":"b""#)).await.0 / 100,
+        4
+    );
+    assert_eq!(client(&node).await.keyspace("shop").get("k").await.unwrap().unwrap().payload, "a");
+}
+
+/// Makes transactions that each put two keys of `pairs`. Returns the time of each one's first event.
+async fn put_pairs(client: &Client, count: usize) -> Vec<u64> {
+    let pairs = client.keyspace("pairs");
+    let put_pair = async |number: usize| {
+        // They begin one after the other, so that some are in each phase at any moment.
+        tokio::time::sleep(Duration::from_millis(2 * number as u64)).await;
+        let puts = ["left", "right"].map(|side| pairs.put(format!("{number}/{side}"), ""));
+        let transacted = client.transaction().steps(puts).timeout(Duration::from_mins(1)).await;
+        let times = transacted.unwrap().steps.into_iter().map(|result| match result {
+            StepResult::Written { stamp, .. } => stamp.time.physical_ms(),
+            other => panic!("{other:?}"),
+        });
+        times.min().unwrap()
+    };
+    join_all((0..count).map(put_pair)).await
+}
+
+/// Restores `pairs` to this time, and returns the numbers of its pairs, which must be whole.
+async fn restore_pairs(cluster: &Cluster, target: &str, at_ms: u64) -> Vec<usize> {
+    let at = utc(at_ms);
+    let name = format!("{target}-{at_ms}");
+    cluster.succeeds(&format!("backup restore {target} -k pairs --as {name} --at {at}"));
+    let restored = cluster.client().await.keyspace(name);
+    let number =
+        |key: &[u8]| str::from_utf8(key).unwrap().split('/').next().unwrap().parse().unwrap();
+    let rows = restored.scan("").collect().await.unwrap();
+    let mut numbers: Vec<usize> = rows.iter().map(|row| number(&row.key)).collect();
+    numbers.sort_unstable();
+    assert!(
+        numbers.chunks(2).all(|it| it.len() == 2 && it[0] == it[1]),
+        "{target}, {at}: {numbers:?}"
+    );
+    numbers.dedup();
+    numbers
+}
+
+#[tokio::test]
+async fn a_restore_to_any_moment_has_whole_transactions_with_or_without_their_statuses() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create pairs --conditional-only -p 8");
+    let client = cluster.client().await;
+    let times = put_pairs(&client, 40).await;
+    cluster.succeeds("backup create whole");
+
+    let (id, _) = client.keyspace_definition("_groups").await.unwrap().unwrap();
+    let changes = client.keyspace("_groups").changes().from(Start::Earliest).follow(false);
+    let mut changes = changes.await.unwrap();
+    while changes.next().await.unwrap().is_some() {}
+    for (partition, before) in changes.cursor().offsets.clone() {
+        let step = KeyspaceStep::DeleteRecords { partition, before };
+        client.step_keyspace("_groups", id, step).await.unwrap();
+    }
+    cluster.succeeds("backup create bare");
+
+    for at_ms in [times[10], times[25] - 1] {
+        let restored = restore_pairs(&cluster, "whole", at_ms).await;
+        let mut due = (0..times.len()).filter(|number| times[*number] <= at_ms);
+        assert!(
+            due.all(|number| restored.contains(&number)),
+            "{restored:?} of {times:?} at {at_ms}"
+        );
+        assert_eq!(restore_pairs(&cluster, "bare", at_ms).await, restored);
+    }
+}
