@@ -22,9 +22,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Outcome<String> {
         (keyspace(&client, "bench-one").await?, keyspace(&client, "bench-other").await?);
     let key = |number: u32, round: u32| format!("{number}/{}", round % 16);
 
-    let append = async |number, round| {
-        one.append(key(number, round)).event("{}").await.map(drop).map_err(Into::into)
-    };
+    let append = async |number, round| one.append(key(number, round)).event("{}").await.map(drop);
     let within = async |number, round| {
         let transaction = client.transaction().step(one.put(key(number, round), "{}"));
         transaction.await.map(drop).map_err(Into::into)

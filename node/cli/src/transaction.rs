@@ -51,7 +51,7 @@ impl TransactionArgs {
 
 pub(super) async fn run(client: &Client, out: Out, args: TransactionArgs) -> Result<(), Failure> {
     let Parsed { mut transaction, keys } = transactions::parse(client, &args.text)
-        .map_err(|problem| Failure::Usage(printable(problem.as_bytes()).to_string()))?;
+        .map_err(|problem| Failure::Usage(printable(problem.as_bytes())))?;
     if let Some(request) = args.repeat {
         transaction = transaction.repeating(request);
     }
@@ -75,7 +75,7 @@ pub(super) async fn run(client: &Client, out: Out, args: TransactionArgs) -> Res
 
 fn describe(result: &StepResult) -> String {
     match (result, result.payload()) {
-        (_, Some(value)) => printable(value).to_string(),
+        (_, Some(value)) => printable(value),
         (StepResult::Written { stamp, .. }, None) => format!("ok, stamp {stamp}"),
         (StepResult::Read(_), None) => "no value".to_owned(),
         (StepResult::Checked, None) => "ok".to_owned(),

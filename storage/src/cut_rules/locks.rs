@@ -159,7 +159,7 @@ impl CutBuilder<'_> {
     ) -> Result<StepResult, Error> {
         let of_key = write.transaction.of_key(self.log.keyspace, &committed.key);
         let request = of_key.of_part(committed.effect.events().saturating_sub(1));
-        let last = Event { request, ..probe(write, &committed.key) };
+        let last = Event { request, repeated: true, ..probe(write, &committed.key) };
         let Some(stamp) = self.made_before(&last, taken)? else { return Ok(StepResult::NotKept) };
         let found = self.made_at(&committed.key, stamp, made)?;
         taken.updated_bytes += found.as_ref().map_or(0, Event::data_size);

@@ -247,12 +247,14 @@ impl CutBuilder<'_> {
         taken: &mut Taken,
         made: &[Event],
     ) -> Result<Option<ConditionOutcome>, Error> {
+        // The lookup is thorough only for an event that is marked as repeated.
+        let as_sent = |event: &Event| Event { repeated: write.repeated, ..event.clone() };
         let lasts = || write.steps().iter().map(|it| it.operation.events().last());
         // All steps are written together, so one lookup is enough for a first attempt.
         let searched = lasts().flatten().take(if write.repeated { usize::MAX } else { 1 });
         let mut earlier = None;
         for last in searched {
-            earlier = self.made_before(last, taken)?;
+            earlier = self.made_before(&as_sent(last), taken)?;
             if earlier.is_some() {
                 break;
             }
@@ -266,8 +268,12 @@ impl CutBuilder<'_> {
                 (_, None) => StepResult::Checked(None),
                 (operation, Some(last)) => {
                     let is_update = matches!(operation, Operation::Update(_));
-                    let Some(stamp) = self.made_before(last, taken)? else {
-                        return Ok(Some(ConditionOutcome::Reused));
+                    let Some(stamp) = self.made_before(&as_sent(last), taken)? else {
+                        if !self.may_have_dropped(&step.key, earlier)? {
+                            return Ok(Some(ConditionOutcome::Reused));
+                        }
+                        results.push(StepResult::NotKept);
+                        continue;
                     };
                     let found = self.made_at(&step.key, stamp, made)?;
                     taken.updated_bytes += found.as_ref().map_or(0, Event::data_size);
@@ -279,6 +285,14 @@ impl CutBuilder<'_> {
             });
         }
         Ok(Some(ConditionOutcome::Transacted(Transacted::Done(results))))
+    }
+
+    /// Whether the history of `key` may have dropped an event of the append that has the stamp `at`. A
+    /// replica that has gained the log since has no other trace of that event.
+    fn may_have_dropped(&self, key: &[u8], at: Stamp) -> Result<bool, Error> {
+        let gone = self.replica.horizon(self.log, key)?.map(|it| it.gone.time.physical_ms());
+        // The stamps of an append may reach into the next millisecond.
+        Ok(gone.is_some_and(|ms| at.time.physical_ms() <= ms.saturating_add(1)))
     }
 
     /// What a read of `key` has returned to a transaction that wrote an event with the stamp `at`.

@@ -3,7 +3,7 @@
 //! Checked for each subscription from its cursor on: places of one log go up by one, or a
 //! [`Tailed::Gap`] from exactly there says where it continues, or that this is another log (G6).
 //! Changes of a dropped keyspace may be missing (G10: "Dropping a keyspace drops everything in
-//! it").
+//! it"), and so may the locks of transactions (G29).
 
 use std::collections::BTreeMap;
 
@@ -58,9 +58,9 @@ fn may_follow(
     next: ChangesCursor,
     from: ChangesCursor,
 ) -> bool {
-    let may_skip = next.log == from.log && !matches!(item.what, Tailed::Gap { .. });
-    let hides_some = !facts.history.dropped.is_empty() || !facts.history.lists.keyspaces.is_empty();
-    if !may_skip || !hides_some {
+    let has_locks = !facts.history.lists.keyspaces.is_empty();
+    let has_dropped = !facts.history.dropped.is_empty() && !matches!(item.what, Tailed::Gap { .. });
+    if next.log != from.log || !(has_locks || has_dropped) {
         return false;
     }
     let skipped = next.sequence..from.sequence;

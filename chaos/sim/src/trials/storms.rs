@@ -131,6 +131,9 @@ pub(super) fn jobs(seed: u64) -> History {
     storm.run()
 }
 
+/// Delays messages, so that a pause often falls between two phases of a transaction.
+const SLOW_PHASES: FaultKind = FaultKind::Rough { lost: 0, repeated: 0, delay_us: 10_000 };
+
 fn with_transactions(seed: u64, nodes: u64, seconds: u64) -> Storm {
     let mut storm = Storm::new(seed, nodes, seconds);
     storm.settings.profile = Profile::Lists;
@@ -148,6 +151,7 @@ pub(super) fn transactions(seed: u64) -> History {
 /// Coordinators pause until their locks are overdue, and then go on.
 pub(super) fn stalled_coordinators(seed: u64) -> History {
     with_transactions(seed, 5, 10)
+        .always(SLOW_PHASES)
         .repeat(2_200..2_600, 1_300..1_800, |_, node| FaultKind::Pause(node))
         .run()
 }
@@ -156,7 +160,10 @@ pub(super) fn stalled_coordinators(seed: u64) -> History {
 pub(super) fn forgotten_statuses(seed: u64) -> History {
     let mut storm = with_transactions(seed, 5, 12);
     storm.tuning.status_age_ms = Some(600);
-    storm.repeat(2_800..3_200, 2_000..2_500, |_, node| FaultKind::Pause(node)).run()
+    storm
+        .always(SLOW_PHASES)
+        .repeat(2_800..3_200, 2_000..2_500, |_, node| FaultKind::Pause(node))
+        .run()
 }
 
 pub(super) fn one_node(seed: u64) -> History {

@@ -305,7 +305,7 @@ pub enum Refusal {
     #[error("step {0}: {1}")]
     InStep(usize, Box<Refusal>),
     /// Nothing happened.
-    #[error("the transaction was given up before its decision ({0}): try again")]
+    #[error("the transaction was given up, because {}: try again", .0.trim_end_matches(": try again"))]
     Undecided(String),
     /// The transaction may have happened, or may still happen.
     #[error("the transaction may have happened ({0}): retry with the same request id")]
@@ -364,30 +364,35 @@ impl Refusal {
             Self::Unavailable { .. } | Self::ImportNeeds(_) => ErrorCode::Unavailable,
             Self::Timeout { .. } | Self::KeyspaceTimeout { .. } => ErrorCode::Timeout,
             Self::Failed { .. } | Self::Lost { .. } | Self::Unconfirmed(_) => ErrorCode::Failed,
-            Self::Refused { outcome } => match outcome {
-                WriteOutcome::Full => ErrorCode::DiskFull,
-                WriteOutcome::Skewed => ErrorCode::ClockSkew,
-                WriteOutcome::NotHome => ErrorCode::WrongEpoch,
-                WriteOutcome::Invalid => ErrorCode::PayloadTooLarge,
-                WriteOutcome::Overloaded => ErrorCode::Overloaded,
-                WriteOutcome::NoKeyspace | WriteOutcome::OtherDisks | WriteOutcome::NewDisk => {
-                    ErrorCode::NotReady
-                }
-                WriteOutcome::Applied
-                | WriteOutcome::Older
-                | WriteOutcome::Duplicate
-                | WriteOutcome::Replaced
-                | WriteOutcome::Late
-                | WriteOutcome::Superseded(_)
-                | WriteOutcome::Closed(_)
-                | WriteOutcome::BelowFloor
-                | WriteOutcome::Poisoned => ErrorCode::Failed,
-            },
+            Self::Refused { outcome } => code_of_outcome(*outcome),
             Self::StoragePoisoned => ErrorCode::StoragePoisoned,
             Self::DiskFull => ErrorCode::DiskFull,
             Self::Damaged => ErrorCode::Damaged,
             Self::SubscriptionsMax(_) => ErrorCode::SubscriptionsMax,
         }
+    }
+}
+
+/// The code for a write that the replicas have refused with this outcome.
+fn code_of_outcome(outcome: WriteOutcome) -> ErrorCode {
+    match outcome {
+        WriteOutcome::Full => ErrorCode::DiskFull,
+        WriteOutcome::Skewed => ErrorCode::ClockSkew,
+        WriteOutcome::NotHome => ErrorCode::WrongEpoch,
+        WriteOutcome::Invalid => ErrorCode::PayloadTooLarge,
+        WriteOutcome::Overloaded => ErrorCode::Overloaded,
+        WriteOutcome::NoKeyspace | WriteOutcome::OtherDisks | WriteOutcome::NewDisk => {
+            ErrorCode::NotReady
+        }
+        WriteOutcome::Applied
+        | WriteOutcome::Older
+        | WriteOutcome::Duplicate
+        | WriteOutcome::Replaced
+        | WriteOutcome::Late
+        | WriteOutcome::Superseded(_)
+        | WriteOutcome::Closed(_)
+        | WriteOutcome::BelowFloor
+        | WriteOutcome::Poisoned => ErrorCode::Failed,
     }
 }
 

@@ -187,7 +187,7 @@ impl Coordinator {
         }
         match Finisher::begin(key_of(attempt), (commit, stamp), self.outcomes.is_none(), turn) {
             Ok(finisher) if turn.awaited.is_empty() => {
-                self.answer(&finisher, Vec::new(), attempt, turn)
+                self.answer(&finisher, Vec::new(), attempt, turn);
             }
             Ok(finisher) => self.stage = Stage::Finishing(finisher),
             Err(refusal) => turn.answer = Some(Err(Refusal::Unconfirmed(refusal.to_string()))),
