@@ -1,6 +1,7 @@
 """Transactions, through every client."""
 
 import random
+import re
 import time
 from decimal import Decimal
 
@@ -25,7 +26,9 @@ def transact(client, *steps, **options):
         return client.transaction([as_object(*it) for it in steps], **options)
 
     def add_to(transaction):
-        return [getattr(transaction, action)(table.name, key, *args, **rest) for action, table, key, args, rest in steps]
+        return [
+            getattr(transaction, action)(table.name, key, *args, **rest) for action, table, key, args, rest in steps
+        ]
 
     async def awaited():
         async with client.inner.transaction(**options) as transaction:
@@ -40,8 +43,10 @@ def transact(client, *steps, **options):
 
 
 def as_object(action, keyspace, key, args, options):
-    fields = {name.title().replace("_", "").replace("If", "if") if "_" in name else name: it for name, it in options.items()}
-    return {"action": action, "keyspace": keyspace, "key": key, **fields, **{POSITIONAL[action]: it for it in args}}
+    fields = {re.sub("_(.)", lambda found: found[1].upper(), name): it for name, it in options.items()}
+    if args:
+        fields[POSITIONAL[action]] = args[0]
+    return {"action": action, "keyspace": keyspace, "key": key, **fields}
 
 
 def transfer(accounts, source, target, amount):
@@ -62,7 +67,9 @@ def tables(client, create):
 
 def test_every_kind_of_step_has_its_result(client, tables):
     one, two = tables
-    first, _, _ = transact(client, step("put", one, "a", "1"), step("put", two, "b", {"n": 1}), step("put", two, "c", ""))
+    first, _, _ = transact(
+        client, step("put", one, "a", "1"), step("put", two, "b", {"n": 1}), step("put", two, "c", "")
+    )
     put, updated, deleted, appended, checked, absent = transact(
         client,
         step("put", one, "a", b"\xff", headers={"by": "ada"}, if_version=first.stamp),
@@ -85,7 +92,9 @@ def test_a_refusal_names_its_step_and_changes_nothing(client, tables):
     with pytest.raises(Rejected) as rejected:
         transact(client, step("put", two, "note", ""), *transfer(one, "ada", "bob", 6))
     with pytest.raises(Conflict) as conflict:
-        transact(client, step("put", two, "note", ""), step("read", two, "other"), step("check", one, "ada", if_absent=True))
+        transact(
+            client, step("put", two, "note", ""), step("read", two, "other"), step("check", one, "ada", if_absent=True)
+        )
     assert (rejected.value.step, rejected.value.code) == (1, "BelowMinimum")
     assert (conflict.value.step, conflict.value.key, conflict.value.newest) == (2, "ada", one.get("ada").stamp)
     assert [it.key for table in tables for it in table.scan()] == ["ada"]

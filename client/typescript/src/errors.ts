@@ -61,8 +61,6 @@ export class OutcomeUnknown extends StarlingError {
 /** The request was refused. Nothing happened, and the same request would be refused again. */
 export class Refused extends StarlingError {
   readonly kind = "change_request";
-  /** For a `Conflict` or a `Rejected` of a transaction, the place of the step that has refused, from 0. */
-  declare step?: number;
 }
 
 /**
@@ -73,17 +71,25 @@ export class Conflict extends Refused {
   readonly key?: string;
   readonly newest?: string;
   readonly revision?: number;
+  /** In a transaction, the place of the step with that condition, from 0. */
+  readonly step?: number;
 
-  constructor({ detail, code, key, newest, revision }: Problem) {
+  constructor({ detail, code, key, newest, revision, step }: Problem) {
     super(detail, code);
     this.key = key && keyText(key);
     this.newest = newest;
     this.revision = revision;
+    this.step = step;
   }
 }
 
 /** An update cannot be applied to the current value, for example because it would violate `min` or `max`. */
-export class Rejected extends Refused {}
+export class Rejected extends Refused {
+  /** In a transaction, `step` is the place of that update, from 0. */
+  constructor(message: string, code?: string, readonly step?: number) {
+    super(message, code);
+  }
+}
 
 /**
  * The `requestId` was already used for a different write, so this one has not happened. Only a client with `strictIds`
@@ -126,7 +132,6 @@ export const isAbsent = (code = ""): boolean => ["KeyUnknown", "KeyDeleted", "Ke
 export function errorOf(problem: Problem): Refused | Unavailable {
   const { status, detail, code } = problem;
   if (isTransient(status)) return new Unavailable(detail, code);
-  const refused = status === 412 ? new Conflict(problem) : new (REJECTIONS.includes(code ?? "") ? Rejected : Refused)(detail, code);
-  if (problem.step !== undefined) refused.step = problem.step;
-  return refused;
+  if (status === 412) return new Conflict(problem);
+  return REJECTIONS.includes(code ?? "") ? new Rejected(detail, code, problem.step) : new Refused(detail, code);
 }

@@ -48,28 +48,31 @@ class OutcomeUnknown(Error):
 
 
 class Refused(Error):
-    """The request was refused. Nothing happened, and the same request would be refused again.
-
-    For a `Conflict` or a `Rejected` of a transaction, `step` is the place of the step that has refused, from 0.
-    """
+    """The request was refused. Nothing happened, and the same request would be refused again."""
 
     kind = "change_request"
-    step: int | None = None
 
 
 class Conflict(Refused):
     """A condition on `key` does not hold, so nothing was written.
 
-    `newest` and `revision` are the stamp and the revision of the key's newest version, if it has one.
+    `newest` and `revision` are the stamp and the revision of the key's newest version, if it has one. In a
+    transaction, `step` is the place of the step with that condition, from 0.
     """
 
     key: str | None = None
     newest: str | None = None
     revision: int | None = None
+    step: int | None = None
 
 
 class Rejected(Refused):
-    """An update cannot be applied to the current value, for example because it would violate `min` or `max`."""
+    """An update cannot be applied to the current value, for example because it would violate `min` or `max`.
+
+    In a transaction, `step` is the place of that update, from 0.
+    """
+
+    step: int | None = None
 
 
 class RequestDiffers(Refused):
@@ -127,10 +130,12 @@ def of_problem(problem: Json) -> Refused | Unavailable:
     code = problem.get("code")
     if is_transient(status):
         return Unavailable(detail, code)
+    if code in REJECTIONS:
+        rejected = Rejected(detail, code)
+        rejected.step = problem.get("step")
+        return rejected
     if status != 412:
-        refused = (Rejected if code in REJECTIONS else Refused)(detail, code)
-        refused.step = problem.get("step")
-        return refused
+        return Refused(detail, code)
     conflict = Conflict(detail, code)
     conflict.step = problem.get("step")
     conflict.key = key_text(problem["key"]) if "key" in problem else None
