@@ -247,8 +247,9 @@ impl CutBuilder<'_> {
         taken: &mut Taken,
         made: &[Event],
     ) -> Result<Option<ConditionOutcome>, Error> {
-        // The lookup is thorough only for an event that is marked as repeated.
-        let as_sent = |event: &Event| Event { repeated: write.repeated, ..event.clone() };
+        // The lookup searches near the event's stamp, and is thorough only if the event is repeated.
+        let as_sent =
+            |event: &Event| Event { stamp: write.first, repeated: write.repeated, ..event.clone() };
         let lasts = || write.steps().iter().map(|it| it.operation.events().last());
         // All steps are written together, so one lookup is enough for a first attempt.
         let searched = lasts().flatten().take(if write.repeated { usize::MAX } else { 1 });

@@ -156,8 +156,18 @@ pub(super) fn stalled_coordinators(seed: u64) -> History {
         .run()
 }
 
-/// Coordinators pause for longer than a status stays.
+/// Coordinators pause for longer than a status stays. In odd seeds, all nodes crash for that long, so
+/// that no node can finish a transaction meanwhile.
 pub(super) fn forgotten_statuses(seed: u64) -> History {
+    if !seed.is_multiple_of(2) {
+        let mut storm = with_transactions(seed, 3, 16).always(SLOW_PHASES);
+        storm.tuning.status_age_ms = Some(600);
+        for (from_ms, node) in (1..5).flat_map(|round| (1..=3).map(move |id| (round * 3_500, id))) {
+            let fault = power_loss(&mut storm.random, NodeId(node));
+            storm = storm.once(from_ms - 2_000..from_ms - 500, fault);
+        }
+        return storm.run();
+    }
     let mut storm = with_transactions(seed, 5, 12);
     storm.tuning.status_age_ms = Some(600);
     storm
