@@ -268,15 +268,18 @@ impl<'a> Indexer<'a> {
     }
 
     async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
-        let checkpoint = self.changes.checkpoint();
-        let state = &mut self.writer.state;
-        state.progress.next =
-            checkpoint.cursor().offsets.get(&state.progress.partition).copied().unwrap_or_default();
-        state.checkpoint = checkpoint.to_string();
+        self.writer.state.progress.next = self.next_offset();
+        self.writer.state.checkpoint = self.changes.checkpoint().to_string();
         self.writer.commit(batch).await?;
         self.erased.note_stored(self.index.handle.mono(), &mut self.writer);
         self.erased.erase_if_due(self.service, &mut self.writer).await;
         Ok(())
+    }
+
+    /// Where the stream has got to in the log.
+    fn next_offset(&self) -> u64 {
+        let partition = self.writer.state.progress.partition;
+        self.changes.cursor().offsets.get(&partition).copied().unwrap_or_default()
     }
 
     async fn check_progress(&mut self) -> Result<(), ClientError> {
@@ -284,7 +287,9 @@ impl<'a> Indexer<'a> {
         let is_told =
             told.is_some_and(|it| it.payload == layout::encode(&self.writer.state.progress));
         let has_erased = self.erased.erase_if_due(self.service, &mut self.writer).await;
-        if is_told && !has_erased {
+        // The log may end with the locks of a transaction, which the stream passes without an event.
+        let has_moved = self.next_offset() != self.writer.state.progress.next;
+        if is_told && !has_erased && !has_moved {
             return Ok(());
         }
         self.commit(Batch::default()).await

@@ -7,6 +7,7 @@ use starling_client::{Client, Start, StepResult};
 use starling_node::io::time::utc;
 use starling_wire::KeyspaceStep;
 
+use crate::harness::DEADLINE;
 use crate::harness::cluster::{Cluster, fails};
 use crate::http_data::{ask, refused};
 use crate::http_semantics::{client, start};
@@ -55,6 +56,22 @@ async fn a_malformed_transaction_is_refused_with_its_cause() {
         4
     );
     assert_eq!(client(&node).await.keyspace("shop").get("k").await.unwrap().unwrap().payload, "a");
+}
+
+#[tokio::test]
+async fn a_query_ends_although_its_log_ends_with_locks() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create users --conditional-only -p 1");
+    cluster.succeeds("keyspace create visits --conditional-only -p 1");
+    let client = cluster.client().await;
+    let users = client.keyspace("users");
+    users.index("by-age").create("age").await.unwrap();
+    users.put("ada", r#"{"age":36}"#).if_absent().await.unwrap();
+    let query = async || users.index("by-age").query().timeout(DEADLINE).collect().await.unwrap();
+    assert_eq!(query().await.len(), 1);
+    let visit = client.transaction().step(users.check("ada").if_exists());
+    visit.step(client.keyspace("visits").put("1", "ada")).await.unwrap();
+    assert_eq!(query().await.len(), 1);
 }
 
 /// Makes transactions that each put two keys of `pairs`. Returns the time of each one's first event.
