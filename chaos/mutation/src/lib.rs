@@ -367,7 +367,7 @@ mutations! {
         "a coordinator commits after the floor in its status has expired";
     ReadOnce: "transactions", "transactions",
         "a snapshot reads each log only once";
-    ReadIgnoresLocks: "transactions", "transactions",
+    ReadIgnoresLocks: "transactions", "forgotten_statuses",
         "a snapshot does not wait for locks";
 }
 

@@ -233,8 +233,11 @@ impl World {
                 FaultKind::Narrow { bytes_per_ms } => self.network.make_narrow(*bytes_per_ms),
                 FaultKind::Partition(shape) => shapes.push(shape.clone()),
                 FaultKind::Pause(node) => {
+                    // In a ring that begins small, the node may not have joined yet.
                     let node = self.index_of(*node);
-                    self.nodes[node].paused = true;
+                    if let Some(node) = self.nodes.get_mut(node) {
+                        node.paused = true;
+                    }
                 }
                 FaultKind::Slow { node, factor } => {
                     let node = self.index_of(*node);
