@@ -182,3 +182,16 @@ def test_a_block_of_python_that_fails_sends_nothing(cluster, create):
         with client.transaction() as transaction:
             transaction.put(table, "a", "")
         assert table.get("a").transaction == transaction.id
+
+
+def test_a_group_catches_up_although_its_log_ends_with_locks(client, tables):
+    one, two = tables
+    one.put("ada", "", if_absent=True)
+    transact(client, step("check", one, "ada", if_exists=True), step("put", two, "visit", ""))
+    member = one.group(one.name)
+    running = background(member.run, lambda _: None)
+    try:
+        one.wait_for_group(one.name, timeout=12)
+    finally:
+        member.stop()
+        running.result(60)
