@@ -360,7 +360,7 @@ impl ChangeLog {
         candidates.sort_unstable();
         for sequence in candidates.into_iter().rev() {
             // An unpublished change cannot be read, so a matching hash counts as a match.
-            if sequence >= end || reader.read(sequence, 1, 1)?.iter().any(|c| c.event.id() == id) {
+            if sequence >= end || reader.get(sequence)?.is_some_and(|it| it.event.id() == id) {
                 return Ok(Some(sequence));
             }
         }

@@ -82,7 +82,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Size of the cache for consumers that catch up, in bytes.
+    /// Size of the cache of the change log's frames, in bytes.
     pub(crate) fn frame_cache_bytes(&self) -> u64 {
         (self.tree.block_cache_bytes / 4).min(32 << 20)
     }

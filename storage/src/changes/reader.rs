@@ -65,7 +65,13 @@ impl ChangeReader {
         changes.collect()
     }
 
-    /// The same if they are in memory. See `LogReader::pick_recent`.
+    /// One change, if it is readable yet. Its frame is cached, because a commit of copies looks up
+    /// thousands of changes that share a few large frames.
+    pub(crate) fn get(&self, sequence: u64) -> Result<Option<Change>, Error> {
+        Ok(self.pick(&[sequence], 1)?.pop())
+    }
+
+    /// As [`Self::pick`], if the changes are in memory. See `LogReader::pick_recent`.
     pub(crate) fn pick_recent(&self, sequences: &[u64], bytes_max: usize) -> Option<Vec<Change>> {
         let records = self.log.pick_recent(sequences, bytes_max)?.into_iter().zip(sequences);
         records.map(|(payload, &number)| decode(&Record { number, payload }).ok()).collect()

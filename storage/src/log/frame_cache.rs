@@ -1,7 +1,7 @@
 //! [`FrameCache`]: the frames of a log that were read last, verified and decompressed.
 //!
 //! A frame of the change log mixes the events of all partitions. Without the cache, a consumer that
-//! catches up reads every frame once for each partition.
+//! catches up reads every frame once for each partition, and a commit of copies once for each event.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -7,7 +7,7 @@ use crate::support::*;
 use proptest::prelude::*;
 use starling_clock::Stamp;
 use starling_storage::{
-    Earlier, Event, HistoryRetention, Mode, Order, Outcome, Provenance, RequestId, SimDisk,
+    Config, Earlier, Event, HistoryRetention, Mode, Order, Outcome, Provenance, RequestId, SimDisk,
     Storage, Sync, Write,
 };
 
@@ -222,4 +222,26 @@ proptest! {
             prop_assert_eq!(changes.iter().filter(|change| change.again.is_none()).count(), latest.len());
         }
     }
+}
+
+/// As in a restored log with transactions, each of which has a lock, a release and a value.
+#[test]
+fn copies_of_requests_with_several_events_read_each_frame_once() {
+    const REQUESTS: u64 = 300;
+    let disk = SimDisk::new(1);
+    let mut config = Config { log_buffer_bytes_max: 4 << 10, ..Config::default() };
+    config.tree.block_cache_bytes = 4 << 20;
+    let mut storage = open_with(&disk, config.clone()).unwrap();
+    let page = |key: &'static [u8], from_ms: u64| -> Vec<Write> {
+        let events =
+            (1..=REQUESTS).map(|at| Event { key: key.into(), ..attempt(at, from_ms + at) });
+        events.map(|event| copy(&event)).collect()
+    };
+    storage.commit(page(b"first", 0), Sync::Now, 1).unwrap();
+    storage.commit(page(b"second", 1000), Sync::Now, 1).unwrap();
+    drop(storage);
+    let mut storage = open_with(&disk, config).unwrap();
+    let before = disk.calls();
+    storage.commit(page(b"third", 3000), Sync::Now, 1).unwrap();
+    assert!(disk.calls() - before < REQUESTS / 10, "{} calls", disk.calls() - before);
 }

@@ -162,7 +162,7 @@ impl Repetitions {
             traces.extend(unpublished.iter().filter_map(|it| self.last_writes.get(*it)));
             let mut addresses = Addresses::default();
             for &sequence in published.iter().take(CHANGES_READ_MAX) {
-                for change in reader.read(sequence, 1, 1)? {
+                if let Some(change) = reader.get(sequence)? {
                     let trace = Trace::of(&change, &mut addresses);
                     traces.push(trace);
                     // Each change also stores the greatest stamp of the earlier attempts, which

@@ -42,7 +42,7 @@ impl Storage {
             && let Some(change) = self.changes.find(EventId { keyspace, key, stamp })?
             && (self.first_change(log)..self.change_range().1).contains(&change)
         {
-            event = self.changes.reader().read(change, 1, 1)?.pop().map(|change| change.event);
+            event = self.changes.reader().get(change)?.map(|change| change.event);
         }
         let event = self.retentions.erasures.redacted(event);
         Ok(Some(event.map_or(Earlier::Dropped(stamp), Earlier::Kept)))
