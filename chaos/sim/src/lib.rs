@@ -68,6 +68,7 @@ use clients::Clients;
 use history::History;
 use plan::{Plan, Profile};
 use trace::Trace;
+use transactions::ListLoad;
 use workload::{Mix, Workload};
 use world::World;
 
@@ -144,6 +145,15 @@ impl Settings {
             self.profile,
             Profile::Topics | Profile::Expiry | Profile::Erasures | Profile::Jobs | Profile::Lists
         )
+    }
+
+    /// What clients do to lists. Updates are a part of the usual load.
+    fn list_load(&self) -> Option<ListLoad> {
+        if self.profile == Profile::Lists {
+            Some(ListLoad::Transactions)
+        } else {
+            (!self.has_own_load()).then_some(ListLoad::Updates)
+        }
     }
 
     /// Whether the ring changes, and may begin small.
@@ -235,13 +245,12 @@ pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
     let (has_appends, has_expiry) = (settings.has_appends(), settings.has_expiry());
     let has_erasures = settings.has_erasures();
     let has_queues = settings.profile == Profile::Jobs;
-    let has_transactions = settings.profile == Profile::Lists;
     let tuning = Tuning {
         has_appends,
         has_expiry,
         has_erasures,
         has_queues,
-        has_transactions,
+        lists: settings.list_load(),
         ..Tuning::default()
     };
     run_with(settings, trace, &tuning)
@@ -262,8 +271,8 @@ struct Tuning {
     has_erasures: bool,
     /// There are work queues, and their clients.
     has_queues: bool,
-    /// There are lists, and clients with transactions on them.
-    has_transactions: bool,
+    /// There are lists, and clients that append to them.
+    lists: Option<ListLoad>,
     /// Replaces the time for which the statuses of transactions stay.
     status_age_ms: Option<u64>,
 }
@@ -290,8 +299,8 @@ fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &
     if let Some(age_ms) = tuning.status_age_ms {
         world.settings.limits.status_age_ms = age_ms;
     }
-    if tuning.has_transactions {
-        world.start_transactions();
+    if let Some(load) = tuning.lists {
+        world.start_transactions(load);
     }
     if settings.profile == Profile::Topics {
         // The keyspaces exist before faults begin.

@@ -58,7 +58,8 @@ fn may_follow(
     next: ChangesCursor,
     from: ChangesCursor,
 ) -> bool {
-    let has_locks = !facts.history.lists.keyspaces.is_empty();
+    let mut transactions = facts.history.lists.transactions.iter();
+    let has_locks = transactions.any(|it| 1 < it.steps.len() && it.steps.iter().any(|it| it.appends));
     let has_dropped = !facts.history.dropped.is_empty() && !matches!(item.what, Tailed::Gap { .. });
     if next.log != from.log || !(has_locks || has_dropped) {
         return false;

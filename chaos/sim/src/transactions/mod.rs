@@ -8,7 +8,7 @@
 //! Invariants:
 //!
 //! - No attempt has a stamp limit, so an attempt may take effect at any later time.
-//! - A run without transactions has no events and no random draws from here.
+//! - A run without lists has no events and no random draws from here.
 
 mod answers;
 mod requests;
@@ -30,8 +30,6 @@ pub(crate) const TRANSACTIONS: ConnectionId = ConnectionId(1 << 60);
 const KEYSPACES: [(&str, Option<u32>); 2] = [("lists", None), ("short-lists", Some(2))];
 const PARTITIONS: u32 = 2;
 const LISTS: usize = 8;
-/// Time between the decisions of the clients, in microseconds.
-const TICK_US: u64 = 20_000;
 /// How long nodes may take for a request, in milliseconds.
 const TIMEOUT_MS: u32 = 4_000;
 /// No transaction begins while this many recent ones wait for their answers.
@@ -40,6 +38,26 @@ const WAITING_MAX: usize = 6;
 const RECENT_US: u64 = 600_000;
 /// How often all lists are read at the end, until that succeeds.
 const LAST_READS_MAX: usize = 20;
+
+/// What the clients do to the lists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ListLoad {
+    /// Single updates, which take no locks.
+    #[default]
+    Updates,
+    /// Transactions of up to four steps, and some single updates.
+    Transactions,
+}
+
+impl ListLoad {
+    /// Time between the decisions of the clients, in microseconds.
+    fn tick_us(self) -> u64 {
+        match self {
+            Self::Updates => 80_000,
+            Self::Transactions => 20_000,
+        }
+    }
+}
 
 /// Where the answer to a request belongs.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +95,7 @@ struct Repetition {
 /// What these clients know and wait for.
 #[derive(Default)]
 pub(crate) struct TransactionClients {
+    load: ListLoad,
     /// The requests that create the keyspaces, until they are acknowledged.
     uncreated: BTreeMap<&'static str, Request>,
     awaited: BTreeMap<u64, Awaited>,
@@ -91,7 +110,8 @@ pub(crate) struct TransactionClients {
 impl World {
     /// Declares the keyspaces, and starts the clients. They may repeat transactions only if statuses
     /// outlast the run.
-    pub(crate) fn start_transactions(&mut self) {
+    pub(crate) fn start_transactions(&mut self, load: ListLoad) {
+        self.transactions.load = load;
         for (name, history_versions_max) in KEYSPACES {
             let settings = KeyspaceSettings {
                 replication: u8::try_from(self.nodes.len().min(3)).expect("at most 3"),
@@ -113,7 +133,7 @@ impl World {
         if self.clients.stopped {
             return;
         }
-        self.at(TICK_US, NOBODY, Event::TransactionClientsAct);
+        self.at(self.transactions.load.tick_us(), NOBODY, Event::TransactionClientsAct);
         if let Some((&name, request)) = self.transactions.uncreated.first_key_value() {
             let request = request.clone();
             let id = self.new_request();

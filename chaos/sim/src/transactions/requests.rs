@@ -9,7 +9,7 @@ use starling_wire::{
     UpdateStep,
 };
 
-use super::{Awaited, Call, KEYSPACES, LISTS};
+use super::{Awaited, Call, KEYSPACES, LISTS, ListLoad};
 use crate::history::{ListStep, ListTransaction, ListValue};
 use crate::world::World;
 
@@ -40,6 +40,10 @@ fn append(index: usize, most: Option<usize>) -> UpdateRequest {
 impl World {
     /// Records a new transaction of one to four steps, and returns its index.
     pub(super) fn draw_transaction(&mut self) -> usize {
+        if self.transactions.load == ListLoad::Updates {
+            let list = self.random.random_range(0..LISTS);
+            return self.plan_transaction(vec![ListStep { list, appends: true, seen: Vec::new() }]);
+        }
         let only_reads = self.random.random_ratio(1, 4);
         let count = self.random.random_range(1..=4);
         let lists: BTreeSet<usize> =
@@ -68,7 +72,8 @@ impl World {
         };
         let logs: BTreeSet<_> = asked.iter().map(log_of).collect();
         let has_status = 1 < logs.len() && steps.iter().any(|step| step.appends);
-        let is_single = asked.len() == 1 && self.random.random_ratio(2, 3);
+        let is_single = asked.len() == 1
+            && (self.transactions.load == ListLoad::Updates || self.random.random_ratio(2, 3));
         let request =
             match asked.remove(0) {
                 TransactionStep {

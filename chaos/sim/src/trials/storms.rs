@@ -10,6 +10,7 @@ use starling_wire::KeyspaceSettings;
 
 use crate::history::History;
 use crate::plan::{Fault, FaultKind, Plan, Profile, Shape, WrongList};
+use crate::transactions::ListLoad;
 use crate::{SETTLE_US, Settings, Tuning, run_with};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -137,7 +138,7 @@ const SLOW_PHASES: FaultKind = FaultKind::Rough { lost: 0, repeated: 0, delay_us
 fn with_transactions(seed: u64, nodes: u64, seconds: u64) -> Storm {
     let mut storm = Storm::new(seed, nodes, seconds);
     storm.settings.profile = Profile::Lists;
-    storm.tuning.has_transactions = true;
+    storm.tuning.lists = Some(ListLoad::Transactions);
     storm
 }
 
