@@ -12,7 +12,7 @@ pub enum IndexRequest {
     Create {
         /// Its name.
         name: Text,
-        /// Names with dots between them, or a JSON pointer.
+        /// Its fields, as [`join_fields`] writes them.
         field: Text,
     },
     /// Drops one, if it exists.
@@ -26,6 +26,34 @@ pub enum IndexRequest {
     Query(Box<IndexQuery>),
     /// Waits until all indexes are this fresh, and erases their replaced and deleted entries.
     Forget(Freshness),
+    /// Reads a page of the rows whose first fields have these values. The query's bounds are about
+    /// the next field.
+    QueryWithin(List<Scalar>, Box<IndexQuery>),
+}
+
+/// The fields of an index as one text. DO NOT CHANGE: it is stored.
+///
+/// A single field stays as it is. Several get commas between them and a dot before the first, with
+/// which no single field begins.
+///
+/// # Errors
+/// Why the fields cannot be joined.
+pub fn join_fields(fields: &[&str]) -> Result<String, &'static str> {
+    match fields {
+        [] => Err("an index has 1 to 4 fields"),
+        [field] if field.starts_with('.') => Err("a field does not begin with a dot"),
+        [field] => Ok((*field).to_owned()),
+        _ if fields.iter().any(|field| field.contains(',')) => {
+            Err("in an index of several fields, no field has a comma")
+        }
+        _ => Ok(format!(".{}", fields.join(","))),
+    }
+}
+
+/// The reverse of [`join_fields`].
+pub fn split_fields(joined: &str) -> Vec<&str> {
+    let several = joined.strip_prefix('.').filter(|fields| fields.contains(','));
+    several.map_or(vec![joined], |fields| fields.split(',').collect())
 }
 
 impl IndexRequest {
@@ -34,17 +62,24 @@ impl IndexRequest {
         matches!(self, Self::Create { .. } | Self::Drop { .. })
     }
 
+    /// Whether it reads rows.
+    pub fn is_query(&self) -> bool {
+        matches!(self, Self::Query(_) | Self::QueryWithin(..))
+    }
+
     /// The bytes of its parts whose sizes vary.
     pub fn size(&self) -> usize {
-        let query = match self {
+        let (fixed, query) = match self {
             Self::Create { name, field } => return name.len() + field.len(),
             Self::Drop { name } => return name.len(),
             Self::Forget(Freshness::Offsets(offsets)) => return 8 * offsets.len(),
             Self::List | Self::Forget(_) => return 0,
-            Self::Query(query) => query,
+            Self::Query(query) => (&[][..], query),
+            Self::QueryWithin(fixed, query) => (&fixed[..], query),
         };
-        let bounds = query.lower.iter().chain(&query.upper).map(|(bound, _)| match bound {
-            Scalar::Bool(_) => 0,
+        let bounds = query.lower.iter().chain(&query.upper).map(|(bound, _)| bound);
+        let bounds = bounds.chain(fixed).map(|bound| match bound {
+            Scalar::Bool(_) => 1,
             Scalar::Number(text) | Scalar::String(text) => text.len(),
         });
         let offsets = if let Freshness::Offsets(it) = &query.freshness { it.len() } else { 0 };
@@ -101,7 +136,7 @@ pub enum Freshness {
 pub struct IndexState {
     /// Its name.
     pub name: Text,
-    /// As it was given.
+    /// Its fields, as [`join_fields`] writes them.
     pub field: Text,
     /// The partitions that are still being built.
     pub building: u32,

@@ -58,7 +58,10 @@ pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
 pub use import::{ImportRequest, ImportState};
-pub use index::{Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState, Scalar};
+pub use index::{
+    Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState, Scalar, join_fields,
+    split_fields,
+};
 pub use layout::{Layout, Topic};
 pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};

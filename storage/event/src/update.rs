@@ -18,11 +18,43 @@ pub enum Operator {
     Max,
     /// Requires that the key has a value.
     Exists,
+    /// Requires that a field has this value beforehand. A missing field counts as `null`.
+    IfEqual,
+    /// Requires that a field has another value beforehand.
+    IfNotEqual,
+    /// Adds the elements of an array at the end of the array in a field.
+    Append,
+    /// The same for the elements that the field does not have yet.
+    Include,
+    /// Removes all elements that equal one of these from the array in a field.
+    Remove,
+    /// Applies a merge patch before all other changes, if the key has no value.
+    Initial,
+    /// Limits the update's time to live to a key that has no value.
+    InitialTtl,
 }
 
 impl Operator {
     /// By number.
-    pub const ALL: [Self; 5] = [Self::Merge, Self::Add, Self::Min, Self::Max, Self::Exists];
+    pub const ALL: [Self; 12] = [
+        Self::Merge,
+        Self::Add,
+        Self::Min,
+        Self::Max,
+        Self::Exists,
+        Self::IfEqual,
+        Self::IfNotEqual,
+        Self::Append,
+        Self::Include,
+        Self::Remove,
+        Self::Initial,
+        Self::InitialTtl,
+    ];
+
+    /// Whether nodes of data format 4 know this operator.
+    pub fn is_basic(self) -> bool {
+        matches!(self, Self::Merge | Self::Add | Self::Min | Self::Max | Self::Exists)
+    }
 }
 
 /// Why a value cannot be updated.
@@ -37,7 +69,7 @@ pub enum RejectionReason {
     NotObject,
     /// The field is not a number.
     NotNumber,
-    /// The sum would have more than 38 digits.
+    /// The sum would have more than 38 digits, even if it is rounded to 18 decimals.
     Overflow,
     /// The field would be less than its minimum.
     BelowMinimum,
@@ -45,6 +77,10 @@ pub enum RejectionReason {
     AboveMaximum,
     /// The value or its headers are too large, before the update or after it.
     TooLarge,
+    /// A condition on the value of a field does not hold.
+    ConditionFailed,
+    /// The field is not an array.
+    NotArray,
 }
 
 /// An update that has changed nothing.

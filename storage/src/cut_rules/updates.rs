@@ -72,7 +72,9 @@ pub(super) fn apply(
     headers.retain(|(name, _)| name != SNAPSHOT_HEADER && !is_transaction_header(name));
     headers.extend(headers_of(update).into_iter().filter(|(name, _)| is_transaction_header(name)));
     let mut timed = old;
-    if let Some(ttl) = headers_of(update).into_iter().find(|(name, _)| name == TTL_HEADER) {
+    if let Some(ttl) = headers_of(update).into_iter().find(|(name, _)| name == TTL_HEADER)
+        && !patch.has_initial_ttl()
+    {
         headers.retain(|(name, _)| name != TTL_HEADER);
         headers.push(ttl);
         timed = update;

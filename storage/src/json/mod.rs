@@ -2,7 +2,11 @@
 //!
 //! Only the objects on the way to a field are taken apart, so everything else keeps its text.
 
+mod array;
+mod conditions;
 mod field;
+mod identity;
+mod indexed;
 mod number;
 mod patch;
 mod patch_hash;
@@ -10,6 +14,7 @@ mod patch_hash;
 mod tests;
 
 pub use field::Field;
+pub use indexed::{ELEMENTS_MAX, IndexedFields};
 pub use number::Number;
 pub use patch::Patch;
 pub use patch_hash::patch_hash;

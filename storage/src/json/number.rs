@@ -4,6 +4,8 @@ use serde_json::value::RawValue;
 
 /// Most digits of a sum, as in DynamoDB. They fit into 128 bits.
 const DIGITS_MAX: u32 = 38;
+/// A sum is never rounded to fewer decimals than this.
+const EXACT_DECIMALS: u32 = 18;
 
 /// A number of any length.
 #[derive(Clone, Debug)]
@@ -50,9 +52,18 @@ impl Number {
         [sign].into_iter().chain(unsigned.map(|byte| byte ^ flip)).collect()
     }
 
-    /// The sum as JSON, with as many decimals as the more precise of the two; `None` if it has too many digits.
+    /// The sum as JSON, with as many decimals as the more precise of the two; `None` if it has too
+    /// many digits.
+    ///
+    /// Decimals beyond [`EXACT_DECIMALS`] are rounded as far as the sum needs the room. Otherwise
+    /// one rounding residue of floats, such as 5.551115123125783e-17, would limit a counter to a million.
     pub(super) fn plus(&self, other: &Self) -> Option<String> {
-        let decimals = u32::try_from(-self.exponent.min(other.exponent).min(0)).ok()?;
+        let exact = u32::try_from(-self.exponent.min(other.exponent).min(0)).unwrap_or(u32::MAX);
+        let decimals = exact.min(EXACT_DECIMALS)..=exact.min(DIGITS_MAX);
+        decimals.rev().find_map(|decimals| self.sum_with(other, decimals))
+    }
+
+    fn sum_with(&self, other: &Self, decimals: u32) -> Option<String> {
         let unit = 10_u128.checked_pow(decimals)?;
         let sum = self.scaled(decimals)?.checked_add(other.scaled(decimals)?)?;
         let size = Some(sum.unsigned_abs()).filter(|size| *size < 10_u128.pow(DIGITS_MAX))?;
@@ -63,13 +74,18 @@ impl Number {
         })
     }
 
+    /// The number in units of its last decimal, rounded half away from zero.
     fn scaled(&self, decimals: u32) -> Option<i128> {
-        if self.digits.is_empty() {
+        let shift = self.exponent + i64::from(decimals);
+        let dropped = usize::try_from(-shift).unwrap_or(0);
+        let Some(kept) = self.digits.len().checked_sub(dropped).filter(|_| !self.digits.is_empty())
+        else {
             return Some(0);
-        }
-        let factor =
-            10_i128.checked_pow(u32::try_from(self.exponent + i64::from(decimals)).ok()?)?;
-        let size = self.digits.parse::<i128>().ok()?.checked_mul(factor)?;
+        };
+        let (kept, dropped) = self.digits.split_at(kept);
+        let kept: i128 = if kept.is_empty() { 0 } else { kept.parse().ok()? };
+        let factor = 10_i128.checked_pow(u32::try_from(shift.max(0)).ok()?)?;
+        let size = kept.checked_mul(factor)?.checked_add(i128::from("5" <= dropped))?;
         Some(if self.is_negative { -size } else { size })
     }
 }

@@ -11,10 +11,14 @@ use std::collections::btree_map::Entry;
 use serde_json::value::RawValue;
 use starling_event::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
 
+use super::array::Array;
+use super::conditions::OldValue;
 use super::field::members;
+use super::identity::Identity;
 use super::{DEPTH_MAX, Field, Number, text};
 
-/// The steps of an update. Changes apply in their order, and bounds to the result.
+/// The steps of an update. Conditions apply to the old value, then come the initial fields and the
+/// changes in their order, and bounds apply to the result.
 #[derive(Debug)]
 pub struct Patch {
     steps: Vec<Step>,
@@ -29,6 +33,30 @@ enum Step {
     Min(Field, Number),
     Max(Field, Number),
     Exists,
+    IfEqual(Field, Identity),
+    IfNotEqual(Field, Identity),
+    /// The operand of these three is the text of an array.
+    Append(Field, String),
+    Include(Field, String),
+    Remove(Field, String),
+    Initial(Merge),
+    InitialTtl,
+}
+
+impl Step {
+    /// Steps apply in the order of their stages.
+    fn stage(&self) -> u8 {
+        match self {
+            Self::Exists | Self::IfEqual(..) | Self::IfNotEqual(..) => 0,
+            Self::Initial(_) | Self::InitialTtl => 1,
+            Self::Merge(_)
+            | Self::Add(..)
+            | Self::Append(..)
+            | Self::Include(..)
+            | Self::Remove(..) => 2,
+            Self::Min(..) | Self::Max(..) => 3,
+        }
+    }
 }
 
 /// A merge patch.
@@ -46,6 +74,7 @@ enum Change {
 enum Node<'a> {
     Text(Cow<'a, str>),
     Object(Object<'a>),
+    Array(Array<'a>),
 }
 
 #[derive(Default)]
@@ -80,17 +109,37 @@ impl Patch {
         let step = |(operator, field, operand): &(usize, String, String)| {
             let number =
                 || Number::parse(operand).ok_or("expected a JSON number, such as 1, -2 or 0.5");
+            let merge = || Merge::parse(operand.trim_start_matches('\u{feff}'), 1);
+            let identity = || {
+                let json = serde_json::from_str::<&RawValue>(operand);
+                let json = json.map_err(|_| r#"expected a JSON value, such as 7 or "placed""#);
+                json.map(|json| Identity::of(json.get(), &mut 0))
+            };
+            let array = || {
+                let expected = r#"expected a JSON array of elements, such as ["red"]"#;
+                Array::parse(operand).map(|_| operand.clone()).ok_or(expected)
+            };
             Ok(match Operator::ALL.get(*operator).ok_or(MALFORMED)? {
-                Operator::Merge => {
-                    Step::Merge(Merge::parse(operand.trim_start_matches('\u{feff}'), 1)?)
-                }
+                Operator::Merge => Step::Merge(merge()?),
                 Operator::Add => Step::Add(field.parse()?, number()?),
                 Operator::Min => Step::Min(field.parse()?, number()?),
                 Operator::Max => Step::Max(field.parse()?, number()?),
                 Operator::Exists => Step::Exists,
+                Operator::IfEqual => Step::IfEqual(field.parse()?, identity()?),
+                Operator::IfNotEqual => Step::IfNotEqual(field.parse()?, identity()?),
+                Operator::Append => Step::Append(field.parse()?, array()?),
+                Operator::Include => Step::Include(field.parse()?, array()?),
+                Operator::Remove => Step::Remove(field.parse()?, array()?),
+                Operator::Initial => Step::Initial(merge()?),
+                Operator::InitialTtl => Step::InitialTtl,
             })
         };
         Ok(Self { steps: steps.iter().map(step).collect::<Result<_, &str>>()?, size_max })
+    }
+
+    /// Whether the update's time to live is only for a key that has no value.
+    pub(crate) fn has_initial_ttl(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::InitialTtl))
     }
 
     /// The new value. A key without one has the empty object. Adds the bytes that it parses to
@@ -103,6 +152,7 @@ impl Patch {
         if value.is_none() && self.steps.iter().any(|step| matches!(step, Step::Exists)) {
             return Err(RejectionReason::NoValue.into());
         }
+        let is_new = value.is_none();
         let value = value.unwrap_or(b"{}");
         self.check_size(value.len())?;
         let value = text(value).ok_or(RejectionReason::NotJson)?;
@@ -113,10 +163,12 @@ impl Patch {
                 Err(_) => RejectionReason::NotJson,
             })?;
         let mut steps: Vec<_> = self.steps.iter().zip(0..).collect();
-        steps.sort_by_key(|(step, _)| matches!(step, Step::Min(..) | Step::Max(..)));
+        steps.retain(|(step, _)| is_new || !matches!(step, Step::Initial(_)));
+        steps.sort_by_key(|(step, _)| step.stage());
+        let mut old = OldValue::new(value);
         let mut sort_keys = SortKeys::new();
         for (step, number) in steps {
-            root.apply(step, &mut sort_keys, parsed)
+            root.apply(step, &mut old, &mut sort_keys, parsed)
                 .map_err(|reason| Rejected { reason, step: Some(number) })?;
         }
         let mut new = String::with_capacity(value.len());
@@ -167,6 +219,16 @@ impl<'a> Node<'a> {
         if let Self::Object(object) = self { Some(object) } else { None }
     }
 
+    /// `null` counts as the empty array.
+    fn as_array(&mut self, parsed: &mut usize) -> Result<&mut Array<'a>, RejectionReason> {
+        if let Self::Text(Cow::Borrowed(text)) = *self {
+            *parsed += text.len();
+            let array = if text == "null" { Some(Array::default()) } else { Array::parse(text) };
+            *self = Self::Array(array.ok_or(RejectionReason::NotArray)?);
+        }
+        if let Self::Array(array) = self { Ok(array) } else { Err(RejectionReason::NotArray) }
+    }
+
     fn as_number(&self, parsed: &mut usize) -> Result<Number, RejectionReason> {
         let Self::Text(text) = self else { return Err(RejectionReason::NotNumber) };
         *parsed += text.len();
@@ -205,11 +267,24 @@ impl<'a> Object<'a> {
     fn apply(
         &mut self,
         step: &'a Step,
+        old: &mut OldValue<'a>,
         sort_keys: &mut SortKeys<'a>,
         parsed: &mut usize,
     ) -> Result<(), RejectionReason> {
+        let elements = |text| Array::parse(text).expect("it was checked");
         match step {
-            Step::Merge(merge) => self.merge(merge, parsed)?,
+            Step::IfEqual(field, wanted) if old.identity(field, parsed) != *wanted => {
+                return Err(RejectionReason::ConditionFailed);
+            }
+            Step::IfNotEqual(field, unwanted) if old.identity(field, parsed) == *unwanted => {
+                return Err(RejectionReason::ConditionFailed);
+            }
+            Step::Merge(merge) | Step::Initial(merge) => self.merge(merge, parsed)?,
+            Step::Append(field, text) => self.array(field, parsed)?.append(elements(text)),
+            Step::Include(field, text) => {
+                self.array(field, parsed)?.include(elements(text), parsed);
+            }
+            Step::Remove(field, text) => self.array(field, parsed)?.remove(elements(text), parsed),
             Step::Add(field, amount) => {
                 let node = self.field(field, "0", parsed)?;
                 let sum = node.as_number(parsed)?.plus(amount).ok_or(RejectionReason::Overflow)?;
@@ -221,9 +296,22 @@ impl<'a> Object<'a> {
             Step::Max(field, most) if self.compare(field, most, sort_keys, parsed)?.is_gt() => {
                 return Err(RejectionReason::AboveMaximum);
             }
-            Step::Min(..) | Step::Max(..) | Step::Exists => {}
+            Step::Min(..)
+            | Step::Max(..)
+            | Step::Exists
+            | Step::IfEqual(..)
+            | Step::IfNotEqual(..)
+            | Step::InitialTtl => {}
         }
         Ok(())
+    }
+
+    fn array(
+        &mut self,
+        field: &Field,
+        parsed: &mut usize,
+    ) -> Result<&mut Array<'a>, RejectionReason> {
+        self.field(field, "[]", parsed)?.as_array(parsed)
     }
 
     /// Compares the number in a field with a bound.
@@ -251,7 +339,9 @@ impl<'a> Object<'a> {
                 Change::Set(text) => *self.member(name.clone(), text) = Node::Text(text.into()),
                 Change::Merge(inner) => {
                     let node = self.member(name.clone(), "{}");
-                    if matches!(node, Node::Text(text) if !text.starts_with('{')) {
+                    if matches!(node, Node::Array(_))
+                        || matches!(node, Node::Text(text) if !text.starts_with('{'))
+                    {
                         *node = Node::Object(Self::default());
                     }
                     // A name with half of a surrogate pair shows only now.
@@ -273,6 +363,7 @@ impl<'a> Object<'a> {
             match node {
                 Node::Text(text) => out.push_str(text),
                 Node::Object(object) => object.write(out),
+                Node::Array(array) => array.write(out),
             }
         }
         out.push('}');

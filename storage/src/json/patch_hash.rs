@@ -4,6 +4,7 @@ use starling_event::Operator;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::field::members;
+use super::identity::Identity;
 
 /// The hash of an update's steps and attributes. The steps must be those of a valid
 /// [`Patch`](super::Patch). Their order does not count, and neither does that of the members of a
@@ -11,8 +12,19 @@ use super::field::members;
 pub fn patch_hash(steps: &[(Operator, &str, &str)], attributes: &[u8]) -> u64 {
     let hashes = steps.iter().map(|&(operator, field, operand)| {
         let operand = match operator {
-            Operator::Merge => merge_hash(operand.trim_start_matches('\u{feff}')),
-            _ => xxh3_64(operand.as_bytes()),
+            Operator::Merge | Operator::Initial => {
+                merge_hash(operand.trim_start_matches('\u{feff}'))
+            }
+            Operator::IfEqual
+            | Operator::IfNotEqual
+            | Operator::Append
+            | Operator::Include
+            | Operator::Remove => xxh3_64(&Identity::of(operand.trim(), &mut 0).0.to_le_bytes()),
+            Operator::Add
+            | Operator::Min
+            | Operator::Max
+            | Operator::Exists
+            | Operator::InitialTtl => xxh3_64(operand.as_bytes()),
         };
         xxh3_64_with_seed(field.as_bytes(), operand.wrapping_add(operator as u64))
     });

@@ -1,5 +1,7 @@
 use proptest::prelude::*;
-use starling_event::Operator::{self, Add, Exists, Max, Merge, Min};
+use starling_event::Operator::{
+    self, Add, Append, Exists, IfEqual, IfNotEqual, Include, Initial, Max, Merge, Min, Remove,
+};
 use starling_event::RejectionReason;
 
 use super::{Field, Number, Patch};
@@ -44,13 +46,69 @@ fn sums_are_exact() {
         ("18446744073709551615", "1", Some("18446744073709551616")),
         (&nines, "1", None),
         ("1e400", "1", None),
-        ("0e-2000000000", "0", None),
+        ("100000000000000000000", "1e-18", None),
     ] {
         let new = sum.map(|sum| format!(r#"{{"n":{sum}}}"#)).ok_or(RejectionReason::Overflow);
         assert_eq!(apply(&format!(r#"{{"n":{number}}}"#), &[(Add, "n", amount)]), new);
     }
     let new = apply("{}", &[(Add, "a.b", "2"), (Add, "/c.d~1", "3")]);
     assert_eq!(new.unwrap(), r#"{"a":{"b":2},"c.d/":3}"#);
+}
+
+#[test]
+fn a_residue_of_floats_makes_no_later_sum_overflow() {
+    let sum = |number: &str, amount| apply(&format!(r#"{{"n":{number}}}"#), &[(Add, "n", amount)]);
+    let residue = "5.551115123125783e-17";
+    assert_eq!(sum("1", residue).unwrap(), r#"{"n":1.00000000000000005551115123125783}"#);
+    assert_eq!(sum(residue, "1e19").unwrap(), r#"{"n":10000000000000000000.000000000000000056}"#);
+    assert_eq!(sum("0e-2000000000", "-2").unwrap(), format!(r#"{{"n":-2.{}}}"#, "0".repeat(37)));
+    assert_eq!(sum(residue, "1e20"), Err(RejectionReason::Overflow));
+}
+
+#[test]
+fn conditions_compare_the_old_value_as_json() {
+    let value = r#"{"state":"pl\u0061ced","n":1.0,"to":{"a":[1,2],"b":null}}"#;
+    let holds = |step| match apply(value, &[(Merge, "", r#"{"state":"paid","n":2}"#), step]) {
+        Err(reason) => reason != RejectionReason::ConditionFailed,
+        Ok(_) => true,
+    };
+    for (field, operand, is_equal) in [
+        ("state", r#""placed""#, true),
+        ("state", r#""paid""#, false),
+        ("n", " 1e0", true),
+        ("n", r#""1.0""#, false),
+        ("to", r#"{"b":null, "a":[1,2.0]}"#, true),
+        ("to.a", "[2,1]", false),
+        ("missing.x", "null", true),
+        ("n.x", "null", true),
+    ] {
+        assert_eq!(holds((IfEqual, field, operand)), is_equal, "{field} {operand}");
+        assert_eq!(holds((IfNotEqual, field, operand)), !is_equal, "{field} {operand}");
+    }
+}
+
+#[test]
+fn arrays_gain_and_lose_elements() {
+    let value = r#"{"a":[1, 2.50, {"x":1,"y":2}, 1],"n":null,"s":"text"}"#;
+    let changed = |step| {
+        let new = apply(value, &[step])?;
+        Ok(step.1.parse::<Field>().unwrap().find(new.as_bytes()).unwrap().to_owned())
+    };
+    assert_eq!(changed((Append, "a", "[1]")).unwrap(), r#"[1,2.50,{"x":1,"y":2},1,1]"#);
+    assert_eq!(changed((Include, "a", "[2.5,3,3]")).unwrap(), r#"[1,2.50,{"x":1,"y":2},1,3]"#);
+    assert_eq!(changed((Remove, "a", r#"[1.0,{"y":2,"x":1},7]"#)).unwrap(), "[2.50]");
+    assert_eq!(changed((Append, "n", "[[]]")).unwrap(), "[[]]");
+    assert_eq!(changed((Include, "b.c", "[true]")).unwrap(), "[true]");
+    assert_eq!(changed((Remove, "s", "[1]")), Err(RejectionReason::NotArray));
+    let replaced = apply("{}", &[(Append, "a", "[1]"), (Merge, "", r#"{"a":{"b":1}}"#)]);
+    assert_eq!(replaced.unwrap(), r#"{"a":{"b":1}}"#);
+}
+
+#[test]
+fn initial_fields_come_first_and_only_for_a_new_value() {
+    let steps = [(Add, "n", "1"), (Initial, "", r#"{"n":10,"since":2026}"#)];
+    assert_eq!(patch(&steps).unwrap().apply(None, &mut 0).unwrap(), r#"{"n":11,"since":2026}"#);
+    assert_eq!(apply("{}", &steps).unwrap(), r#"{"n":1}"#);
 }
 
 #[test]
@@ -117,6 +175,9 @@ fn malformed_steps_are_refused() {
         (Add, "a..b", "1"),
         (Add, "/~", "1"),
         (Min, "", "1"),
+        (IfEqual, "a", "placed"),
+        (Append, "a", "1"),
+        (Initial, "", "[]"),
     ] {
         assert!(patch(&[step]).is_err(), "{step:?}");
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_wire::{IndexRequest, Request, Response};
+use starling_wire::{Request, Response};
 
 use super::types::{Context, Nodes, Options, Scope};
 use crate::standing::Standing;
@@ -62,11 +62,8 @@ impl RetryPolicy {
                 && !matches!(request, Request::Transaction { .. }),
             is_page: matches!(
                 request,
-                Request::Scan { .. }
-                    | Request::Range { .. }
-                    | Request::History { .. }
-                    | Request::Index { request: IndexRequest::Query(_), .. }
-            ),
+                Request::Scan { .. } | Request::Range { .. } | Request::History { .. }
+            ) || matches!(request, Request::Index { request, .. } if request.is_query()),
             unanswered: 0,
         }
     }

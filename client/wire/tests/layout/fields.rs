@@ -12,14 +12,17 @@ fn blob() -> Blob {
 pub(crate) fn requests(version: Version) -> Vec<Request> {
     let steps =
         Operator::ALL.map(|operator| UpdateStep { operator, field: "n".into(), operand: blob() });
-    let update = UpdateRequest {
-        steps: steps.to_vec().into(),
-        attributes: version.attributes,
-        version: Some(version.stamp),
-    };
+    let (basic, further): (Vec<_>, Vec<_>) =
+        steps.into_iter().partition(|it| it.operator.is_basic());
+    let updates = [basic, further].map(|steps| {
+        let attributes = version.attributes.clone();
+        let update =
+            UpdateRequest { steps: steps.into(), attributes, version: Some(version.stamp) };
+        Request::Update { keyspace: "orders".into(), key: blob(), update }
+    });
     let query = |lower, freshness| {
         let (lower, upper) = (Some((lower, true)), Some((Scalar::Bool(true), false)));
-        IndexRequest::Query(Box::new(IndexQuery {
+        Box::new(IndexQuery {
             name: "i".into(),
             lower,
             upper,
@@ -27,29 +30,41 @@ pub(crate) fn requests(version: Version) -> Vec<Request> {
             cursor: Some(blob()),
             limit: 300,
             freshness,
-        }))
+        })
     };
     let of_index = [
         IndexRequest::Create { name: "i".into(), field: "n".into() },
         IndexRequest::Drop { name: "i".into() },
         IndexRequest::List,
         IndexRequest::Forget(Freshness::Now),
-        query(Scalar::Number("1".into()), Freshness::Any),
-        query(Scalar::String("Oslo".into()), Freshness::Now),
+        IndexRequest::Query(query(Scalar::Number("1".into()), Freshness::Any)),
+        IndexRequest::Query(query(Scalar::String("Oslo".into()), Freshness::Now)),
+        IndexRequest::QueryWithin(
+            vec![Scalar::Bool(false)].into(),
+            query(Scalar::Bool(false), Freshness::Any),
+        ),
     ];
     let of_index = of_index.map(|request| Request::Index { keyspace: "orders".into(), request });
-    of_index
-        .into_iter()
-        .chain([Request::Update { keyspace: "orders".into(), key: blob(), update }])
-        .collect()
+    of_index.into_iter().chain(updates).collect()
 }
 
 pub(crate) fn responses(version: Version) -> Vec<Response> {
     use RejectionReason::{
-        AboveMaximum, BelowMinimum, NoValue, NotJson, NotNumber, NotObject, Overflow, TooLarge,
+        AboveMaximum, BelowMinimum, ConditionFailed, NoValue, NotArray, NotJson, NotNumber,
+        NotObject, Overflow, TooLarge,
     };
-    let reasons =
-        [NoValue, NotJson, NotObject, NotNumber, Overflow, BelowMinimum, AboveMaximum, TooLarge];
+    let reasons = [
+        NoValue,
+        NotJson,
+        NotObject,
+        NotNumber,
+        Overflow,
+        BelowMinimum,
+        AboveMaximum,
+        TooLarge,
+        ConditionFailed,
+        NotArray,
+    ];
     let mut responses =
         reasons.map(|reason| Response::Rejected(Rejected { reason, step: Some(2) })).to_vec();
     responses.push(Response::Updated { stamp: version.stamp, payload: Some(blob()) });

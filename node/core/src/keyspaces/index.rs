@@ -9,8 +9,8 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use starling_storage::KeyspaceId;
-use starling_storage::json::Field;
-use starling_wire::KEYSPACE_NAME_SIZE_MAX;
+use starling_storage::json::IndexedFields;
+use starling_wire::{KEYSPACE_NAME_SIZE_MAX, split_fields};
 
 use super::settings::require;
 use super::{Keyspace, Keyspaces, is_system};
@@ -28,7 +28,7 @@ pub struct IndexSpec {
     pub source: KeyspaceId,
     /// Its name among the indexes of that.
     pub name: String,
-    /// A [`Field`], as it was given.
+    /// Its fields, as [`starling_wire::join_fields`] writes them.
     pub field: String,
 }
 
@@ -62,11 +62,11 @@ impl IndexSpec {
         keyspace
     }
 
-    /// Checks its name and its field.
+    /// Checks its name and its fields.
     ///
     /// # Errors
     /// [`Refusal::OutOfBounds`].
-    pub fn check(&self) -> Result<Field, Refusal> {
+    pub fn check(&self) -> Result<IndexedFields, Refusal> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         let field = if !(1..=NAME_SIZE_MAX).contains(&self.name.len())
             || !self.name.bytes().all(is_allowed)
@@ -75,9 +75,9 @@ impl IndexSpec {
         } else if KEYSPACE_NAME_SIZE_MAX < self.field.len()
             || KEYSPACE_NAME_SIZE_MAX < self.keyspace().len()
         {
-            Err("the name and the field of the index are too long together: shorten one")
+            Err("the name and the fields of the index are too long together: shorten one")
         } else {
-            self.field.parse()
+            IndexedFields::parse(&split_fields(&self.field))
         };
         field.map_err(Refusal::OutOfBounds)
     }

@@ -239,7 +239,7 @@ impl EventMaker<'_> {
             }
             StepOperation::Update(update) => {
                 let size_max = CONDITIONAL_BYTES_MAX.min(self.kernel.limits.payload_size_max);
-                let (patch, hash) = update::patch(update, size_max)?;
+                let (patch, hash) = update::patch(self.kernel, update, size_max)?;
                 let attributes = update.attributes.clone();
                 let new = NewEvent { action: Action::Put, attributes, payload: patch.into() };
                 Operation::Update(self.event(asked, 0, &new, Some(hash))?)

@@ -12,8 +12,9 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Event, KeyspaceId, Provenance};
+use starling_storage::{Annotation, Event, KeyspaceId, Provenance};
 use starling_wire::{Header, ImportRequest, Response, Row};
 
 use super::Writes;
@@ -128,8 +129,8 @@ fn checked(
         return Err(Refusal::OutOfBounds("a batch of an import has 1 to 16,384 events"));
     }
     let mut events: Vec<Event> = Vec::with_capacity(rows.len());
-    for row in rows {
-        super::check_attributes(&row.version.attributes)?;
+    for mut row in rows {
+        row.version.attributes.0 = checked_attributes(keyspace, &row.version.attributes.0)?;
         let mut event = old_event(kernel, keyspace, import, row)?;
         super::deadlines::set_by_stamp(kernel, keyspace, &mut event)?;
         if events
@@ -141,6 +142,18 @@ fn checked(
         events.push(event);
     }
     Ok(events)
+}
+
+/// The attributes of an imported event. Its annotation may have a revision and nothing else, and only
+/// a keyspace that counts revisions keeps that.
+fn checked_attributes(keyspace: &Keyspace, attributes: &Bytes) -> Result<Bytes, Refusal> {
+    let plain = Annotation::strip(attributes);
+    super::check_attributes(&plain)?;
+    let annotation = Annotation::of(attributes);
+    if annotation != (Annotation { revision: annotation.revision, ..Annotation::default() }) {
+        return Err(Refusal::Malformed("the annotation of an imported event has only a revision"));
+    }
+    Ok(if keyspace.settings.conditional_only { attributes.clone() } else { plain })
 }
 
 /// Converts a row to an event that keeps the row's stamp.

@@ -35,7 +35,7 @@ pub(crate) fn handle(
         ));
     }
     let (payload, hash) =
-        patch(&update, CONDITIONAL_BYTES_MAX.min(kernel.limits.payload_size_max))?;
+        patch(kernel, &update, CONDITIONAL_BYTES_MAX.min(kernel.limits.payload_size_max))?;
     let mut event = Event {
         partition: kernel.cluster.partitioning(&keyspace).ring_partition_of(&key),
         keyspace: keyspace.id,
@@ -59,7 +59,14 @@ pub(crate) fn handle(
 }
 
 /// The encoded patch of an update, and its hash.
-pub(crate) fn patch(update: &UpdateRequest, size_max: usize) -> Result<(Bytes, u64), Refusal> {
+pub(crate) fn patch(
+    kernel: &Kernel,
+    update: &UpdateRequest,
+    size_max: usize,
+) -> Result<(Bytes, u64), Refusal> {
+    if !update.steps.iter().all(|step| step.operator.is_basic()) {
+        kernel.require(Features::has_conditions_on_fields)?;
+    }
     if CONDITIONAL_BYTES_MAX < update.size() {
         return Err(Refusal::OutOfBounds("an update has at most 1 MiB"));
     }

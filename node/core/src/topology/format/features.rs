@@ -170,6 +170,16 @@ impl Features {
         5 <= self.format
     }
 
+    /// Updates can depend on fields, change arrays, and have initial fields.
+    pub const fn has_conditions_on_fields(self) -> bool {
+        5 <= self.format
+    }
+
+    /// An index can have several fields, and the elements of an array.
+    pub const fn has_compound_indexes(self) -> bool {
+        5 <= self.format
+    }
+
     /// A consumer group records where the logs began when it started.
     pub const fn has_group_starts(self) -> bool {
         5 <= self.format
