@@ -76,7 +76,11 @@ pub(crate) async fn run(args: &FieldsArgs) -> Outcome<String> {
     }
     let [among_few, among_many] = times.map(median_ms);
     row("query for 10 rows: p50, ms", among_few)?;
-    row("the same among ten times the keys: of that", among_many / among_few)?;
+    row(
+        "the same, relative to a scan of 10 rows in key order",
+        among_few / scan(&small, few).await?,
+    )?;
+    row("the query among ten times the keys: of that among the few", among_many / among_few)?;
     let twins = [keyspace("bench-deleted").await?, keyspace("bench-erased").await?];
     for (title, figure) in erasing::run(&client, &twins, few).await? {
         row(title, figure)?;
@@ -138,6 +142,18 @@ async fn query(index: &Index, group: u32) -> Outcome<Duration> {
     } else {
         Ok(now() - began)
     }
+}
+
+/// How long a scan of [`ROWS`] rows from some key on takes, in milliseconds.
+async fn scan(keyspace: &Keyspace, keys: u32) -> Outcome<f64> {
+    let mut times = Vec::new();
+    for number in 0..QUERIES {
+        let from = key_bytes((number * 7919 % keys).into(), 16);
+        let began = now();
+        keyspace.scan("").from(from).page_size(ROWS).pages().next().await?;
+        times.push(now() - began);
+    }
+    Ok(median_ms(times))
 }
 
 /// How long a query takes that waits for all earlier writes, while new keys come from `first` on.

@@ -63,8 +63,7 @@ impl From<wire::Version> for Version {
 #[non_exhaustive]
 pub struct EventInfo {
     /// The number of the event among the events of its key, counted from 0. Only conditional-only
-    /// keyspaces count revisions. Events that were imported with their stamps, or written before
-    /// data format 3, have no revision.
+    /// keyspaces count revisions. Events that were written before data format 3 have no revision.
     pub revision: Option<u64>,
     /// Whether this is the first event of its [append](crate::Append). Always true for a single put
     /// or delete. A stream may start in the middle of an append after a gap, or when it starts from

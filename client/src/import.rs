@@ -14,7 +14,8 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use starling_clock::Stamp;
 use starling_wire::{
-    self as wire, ErrorCode, ImportRequest, ImportState, Request, Response, WireAttributes,
+    self as wire, Annotation, ErrorCode, ImportRequest, ImportState, Request, Response,
+    WireAttributes,
 };
 
 use crate::call::Target;
@@ -94,13 +95,25 @@ impl Import {
     /// # Errors
     /// A [`ClientError`] if a request fails. It is safe to repeat the call.
     pub async fn write(&mut self, rows: impl IntoIterator<Item = Row>) -> Result<(), ClientError> {
+        self.write_with_revisions(rows.into_iter().map(|row| (row, None))).await
+    }
+
+    /// Like [`Self::write`], for events that keep their [revisions](crate::EventInfo::revision) if the
+    /// keyspace is conditional-only. Needs data format 5.
+    ///
+    /// # Errors
+    /// The same as for [`Self::write`].
+    pub async fn write_with_revisions(
+        &mut self,
+        rows: impl IntoIterator<Item = (Row, Option<u64>)>,
+    ) -> Result<(), ClientError> {
         let mut batches: BTreeMap<u32, Vec<(usize, Vec<wire::Row>)>> = BTreeMap::new();
-        for row in rows {
+        for (row, revision) in rows {
             let partition = self.keyspace.partition_of(&row.key);
             if self.is_complete || Some(&row.version.stamp) <= self.logged.get(&partition) {
                 continue;
             }
-            let row = to_wire(row)?;
+            let row = to_wire(row, revision)?;
             let batches = batches.entry(partition).or_default();
             match batches.last_mut() {
                 Some((size, rows)) if *size + row.size() <= BATCH_BYTES_MAX => {
@@ -202,10 +215,13 @@ impl Import {
     }
 }
 
-fn to_wire(Row { key, version }: Row) -> Result<wire::Row, ClientError> {
+fn to_wire(Row { key, version }: Row, revision: Option<u64>) -> Result<wire::Row, ClientError> {
     let attributes = version.attributes.encode();
     let attributes = attributes
         .map_err(|error| ClientError::refused(ErrorCode::OutOfBounds, error.to_string()))?;
+    // As in a cut, an event whose headers leave no room gets no revision.
+    let annotation = Annotation { revision, ..Annotation::default() };
+    let attributes = annotation.attach(&attributes).unwrap_or(attributes);
     let version = wire::Version {
         stamp: version.stamp.into(),
         request: version.request,

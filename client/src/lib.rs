@@ -112,7 +112,7 @@ pub use release::Release;
 pub use requests::{
     Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, IfDiffers, Index,
     IndexInfo, KeyConflict, Query, QueryCursor, QueryPages, Receipt, Rejection, Republish,
-    Republished, Scan, ScanPages, Update, UpdateError, Updated, Write,
+    Republished, Scan, ScanPages, TypeMismatch, Update, UpdateError, Updated, Write,
 };
 pub use requests::{
     RefusalReason, RefusedStep, Step, StepResult, Transacted, Transaction, TransactionError,

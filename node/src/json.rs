@@ -4,6 +4,7 @@ pub(crate) mod bounded;
 pub mod fields;
 pub mod ring;
 pub mod transactions;
+pub(crate) mod updates;
 
 use std::fmt;
 use std::str::FromStr;

@@ -58,7 +58,8 @@ impl History {
         self.from(successor(stamp).unwrap_or(Stamp::MAX))
     }
 
-    /// Reads only the versions from this [revision](EventInfo::revision) on. The client first
+    /// Reads only the versions from this [revision](EventInfo::revision) on. If the value of the
+    /// revision before has expired, they begin with its expiry. The client first
     /// searches backwards from the newest version to find the revision, so [`Self::after`] reads
     /// half as much. The read fails with [`ClientError::Refused`] if the key's events have no
     /// revisions. If [`Self::from`] is set too, the later start applies.
@@ -147,33 +148,35 @@ impl HistoryPages {
             History { from_revision: None, to: Stamp::MAX, page_size: 1, ..self.history.clone() };
         let mut pages = all.from(Stamp::ZERO).newest_first().pages();
         let mut oldest = None;
-        let mut expiry = None;
+        // The oldest event with the wanted revision. An expiry repeats the revision of its value.
+        let mut start = None;
         while let Some(page) = pages.kept_page().await? {
             for (Version { stamp, .. }, EventInfo { revision, is_expiry, .. }) in page {
-                let Some(revision) = revision else {
-                    let problem = "the events of this key have no revisions: read from a stamp";
-                    return refuse(ErrorCode::OutOfBounds, problem);
-                };
-                // An expiry has the same revision as the value before it, so keep looking for that
-                // value.
-                if is_expiry && revision == wanted {
-                    expiry = Some(stamp);
-                    continue;
+                match (revision, start) {
+                    // Who has read the revision before does not know yet that its value has expired.
+                    (Some(revision), _) if is_expiry && wanted.checked_sub(1) == Some(revision) => {
+                        return Ok(stamp);
+                    }
+                    (Some(revision), _) if revision < wanted => {
+                        return Ok(start.or(successor(stamp)).unwrap_or(stamp));
+                    }
+                    (Some(revision), _) if revision == wanted => start = Some(stamp),
+                    // The revisions have begun anew with the wanted one.
+                    (_, Some(start)) => return Ok(start),
+                    (Some(revision), None) => {
+                        let left = u32::try_from(revision - wanted).unwrap_or(u32::MAX);
+                        oldest = Some(stamp);
+                        pages.history.page_size = left.saturating_add(1).min(PAGE_SIZE_DEFAULT);
+                    }
+                    (None, None) => {
+                        let problem = "the events of this key have no revisions: read from a stamp";
+                        return refuse(ErrorCode::OutOfBounds, problem);
+                    }
                 }
-                if revision <= wanted {
-                    return Ok(if revision == wanted {
-                        stamp
-                    } else {
-                        successor(stamp).unwrap_or(stamp)
-                    });
-                }
-                let left = u32::try_from(revision - wanted).unwrap_or(u32::MAX);
-                oldest = Some(stamp);
-                pages.history.page_size = left.min(PAGE_SIZE_DEFAULT);
             }
         }
-        match (expiry, oldest) {
-            (Some(expiry), _) => Ok(expiry),
+        match (start, oldest) {
+            (Some(start), _) => Ok(start),
             (None, Some(oldest)) => Err(ClientError::NotKept { oldest }),
             // The key has no events, and events written from now on may have lower revisions than
             // the wanted one.

@@ -1,6 +1,9 @@
 //! [`Index`]: a secondary index of a keyspace.
 
-use starling_wire::{ErrorCode, IndexRequest, IndexResponse, IndexState, Request, Response};
+use starling_wire::{
+    ErrorCode, IndexRequest, IndexResponse, IndexState, Request, Response, join_fields,
+    split_fields,
+};
 
 use super::{Handle, Options, Query};
 use crate::error::ClientError;
@@ -19,14 +22,17 @@ pub struct Index {
 pub struct IndexInfo {
     /// The name of the index.
     pub name: String,
-    /// The indexed field, as it was given when the index was created.
+    /// The indexed field, as it was given when the index was created. Several have commas between
+    /// them.
     pub field: String,
+    /// Each of the indexed fields.
+    pub fields: Vec<String>,
     /// The number of partitions that are still being built.
     pub building: u32,
     /// The number of keys in the index.
     pub indexed: u64,
     /// The number of keys whose values are not JSON, or have no string, number or boolean in the
-    /// field.
+    /// first field.
     pub skipped: u64,
     /// The number of events that the index has yet to process.
     pub lag: u64,
@@ -56,6 +62,16 @@ impl Index {
         self.keyspace.ask_index(request, Options::default()).await.map(drop)
     }
 
+    /// Like [`Self::create`], for up to four fields. One of them may stand for the elements of an
+    /// array, as `$.tags[*]` or `$.items[*].sku`. Several fields and arrays need data format 5.
+    ///
+    /// # Errors
+    /// The same as for [`Self::create`].
+    pub async fn create_on(&self, fields: &[&str]) -> Result<(), ClientError> {
+        let joined = join_fields(fields);
+        self.create(&joined.map_err(|why| ClientError::refused(ErrorCode::OutOfBounds, why))?).await
+    }
+
     /// Drops the index, if it exists. Needs the `admin` right.
     ///
     /// # Errors
@@ -81,7 +97,7 @@ impl Index {
         })
     }
 
-    /// Starts a query, which reads rows in the order of the indexed field.
+    /// Starts a query, which reads rows in the order of the indexed fields.
     pub fn query(&self) -> Query {
         Query::new(self.keyspace.clone(), &self.name)
     }
@@ -96,7 +112,8 @@ impl Handle {
         };
         let info = |IndexState { name, field, building, indexed, skipped, lag }| IndexInfo {
             name: name.0,
-            field: field.0,
+            field: split_fields(&field).join(","),
+            fields: split_fields(&field).into_iter().map(str::to_owned).collect(),
             building,
             indexed,
             skipped,

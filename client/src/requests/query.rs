@@ -19,7 +19,7 @@ const BEHIND: &str = "the index is behind its keyspace: try again, or query with
 
 /// A string, a number or a boolean to look for. The number 1 equals 1.0, but not the string "1".
 #[derive(Clone, Debug)]
-pub struct FieldValue(Scalar);
+pub struct FieldValue(pub(super) Scalar);
 
 impl FieldValue {
     /// Creates a number from any type that is displayed as a JSON number.
@@ -65,7 +65,8 @@ impl FromStr for QueryCursor {
 
 /// A read of the rows whose indexed field is in a range, ordered by the field and then by key. Read
 /// them page by page with [`Query::pages`], or all at once with [`Query::collect`]. A range matches
-/// only values of the same type as its bounds.
+/// only values of the same type as its bounds. A row comes once, however many elements of its array
+/// match.
 ///
 /// A row whose field changes within the range during the query is not missed, but may come out of
 /// order, or more than once.
@@ -73,7 +74,9 @@ impl FromStr for QueryCursor {
 #[must_use = "nothing is read until pages are asked for"]
 pub struct Query {
     keyspace: Handle,
-    wanted: IndexQuery,
+    /// The values of the first fields.
+    pub(super) fixed: Vec<Scalar>,
+    pub(super) wanted: IndexQuery,
     options: Options,
 }
 
@@ -91,10 +94,17 @@ impl Query {
             limit,
             freshness,
         };
-        Self { keyspace, wanted, options: Options::default() }
+        Self { keyspace, fixed: Vec::new(), wanted, options: Options::default() }
     }
 
     shared_options!(without_level);
+
+    /// In an index of several fields, matches only rows whose first field equals `value`. A further
+    /// call fixes the second field, and so on. All other methods are then about the next field.
+    pub fn within(mut self, value: impl Into<FieldValue>) -> Self {
+        self.fixed.push(value.into().0);
+        self
+    }
 
     /// Matches only rows whose field equals `value`.
     pub fn equal_to(self, value: impl Into<FieldValue>) -> Self {
@@ -158,17 +168,28 @@ impl Query {
         QueryPages { query: self, done: false }
     }
 
-    /// Reads all rows into memory.
+    /// Reads all rows into memory. If there are none, logs a [mismatch of types](Self::type_mismatch)
+    /// as a warning.
     ///
     /// # Errors
     /// The [`ClientError`] of the first page that fails.
     pub async fn collect(self) -> Result<Vec<Row>, ClientError> {
-        let mut pages = self.pages();
+        let mut pages = self.clone().pages();
         let mut all = Vec::new();
         while let Some(page) = pages.next().await? {
             all.extend(page);
         }
+        if all.is_empty()
+            && let Some(mismatch) = Box::pin(self.type_mismatch()).await
+        {
+            tracing::warn!(index = self.wanted.name.as_str(), "{mismatch}");
+        }
         Ok(all)
+    }
+
+    /// A query of the same index, without values and bounds.
+    pub(super) fn unbounded(&self) -> Self {
+        Self { options: self.options, ..Self::new(self.keyspace.clone(), &self.wanted.name) }
     }
 }
 
@@ -198,14 +219,20 @@ impl QueryPages {
         if self.done {
             return Ok(None);
         }
-        let Query { keyspace, wanted, options } = &mut self.query;
+        let Query { keyspace, fixed, wanted, options } = &mut self.query;
         check_page_size(wanted.limit)?;
         let timeout = options.timeout.unwrap_or(keyspace.client.config.request_timeout);
         let deadline = Deadline::after(timeout);
         let mut delay = None;
         loop {
             let options = Options { timeout: Some(deadline.remaining()), ..*options };
-            match keyspace.ask_index(IndexRequest::Query(Box::new(wanted.clone())), options).await {
+            let query = Box::new(wanted.clone());
+            let request = if fixed.is_empty() {
+                IndexRequest::Query(query)
+            } else {
+                IndexRequest::QueryWithin(fixed.clone().into(), query)
+            };
+            match keyspace.ask_index(request, options).await {
                 Ok(IndexResponse::Page { rows, cursor }) => {
                     self.done = cursor.is_none();
                     wanted.cursor = cursor;

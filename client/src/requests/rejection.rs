@@ -1,6 +1,6 @@
 //! [`UpdateError`] and [`Rejection`]: why an update has failed.
 
-use starling_wire::{ErrorCode, Rejected, RejectionReason, UpdateStep};
+use starling_wire::{ErrorCode, Operator, Rejected, RejectionReason, UpdateStep};
 
 use crate::error::ClientError;
 
@@ -32,16 +32,20 @@ impl Rejection {
         let step = step.and_then(|at| steps.get(usize::from(at))).filter(|it| !it.field.is_empty());
         let field = step.map(|it| it.field.0.clone());
         let subject = field.as_ref().map_or("the value".to_owned(), |it| format!("field {it:?}"));
-        let bound = step.map(|it| String::from_utf8_lossy(&it.operand)).unwrap_or_default();
+        let operand = step.map(|it| excerpt(&it.operand)).unwrap_or_default();
+        let is_negated = step.is_some_and(|it| it.operator == Operator::IfNotEqual);
         let problem = match reason {
             RejectionReason::NoValue => "the key has no value".to_owned(),
             RejectionReason::NotJson => "the value is not JSON".to_owned(),
             RejectionReason::NotObject if field.is_some() => format!("{subject} is not within an object"),
             RejectionReason::NotObject => "the value is not a JSON object".to_owned(),
             RejectionReason::NotNumber => format!("{subject} is not a number"),
+            RejectionReason::NotArray => format!("{subject} is not an array"),
+            RejectionReason::ConditionFailed if is_negated => format!("{subject} is {operand}"),
+            RejectionReason::ConditionFailed => format!("{subject} is not {operand}"),
             RejectionReason::Overflow => format!("{subject} would have more than 38 digits"),
-            RejectionReason::BelowMinimum => format!("{subject} would be less than {bound}"),
-            RejectionReason::AboveMaximum => format!("{subject} would be greater than {bound}"),
+            RejectionReason::BelowMinimum => format!("{subject} would be less than {operand}"),
+            RejectionReason::AboveMaximum => format!("{subject} would be greater than {operand}"),
             RejectionReason::TooLarge => "the value is too large for an update, or would be: the limit is 1 MiB, or limits.payload_size_max, and 65,502 bytes of headers".to_owned(),
             _ => format!("{subject} cannot be updated"),
         };
@@ -56,6 +60,14 @@ impl Rejection {
         }
         rejection
     }
+}
+
+/// The beginning of an operand, for a message.
+fn excerpt(operand: &[u8]) -> String {
+    const SHOWN_MAX: usize = 100;
+    let shown = String::from_utf8_lossy(&operand[..operand.len().min(SHOWN_MAX)]);
+    let shown = shown.replace(char::is_control, " ");
+    if SHOWN_MAX < operand.len() { shown + ".." } else { shown }
 }
 
 impl From<UpdateError> for ClientError {

@@ -89,8 +89,41 @@ impl Update {
         self.step(Operator::Merge, "", patch)
     }
 
+    /// Like [`Self::merge`], but only if the key has no value, and before all other changes. Needs
+    /// data format 5, as do the methods for arrays and the conditions on fields.
+    pub fn initial(self, patch: impl Into<Bytes>) -> Self {
+        self.step(Operator::Initial, "", patch)
+    }
+
+    /// Adds `elements`, a JSON array, at the end of the array in a field. A missing field counts as
+    /// the empty array.
+    pub fn append(self, field: &str, elements: impl Into<Bytes>) -> Self {
+        self.step(Operator::Append, field, elements)
+    }
+
+    /// Like [`Self::append`], but leaves out the elements that the array already has.
+    pub fn include(self, field: &str, elements: impl Into<Bytes>) -> Self {
+        self.step(Operator::Include, field, elements)
+    }
+
+    /// Removes all elements from the array in a field that equal one of `elements`, a JSON array.
+    pub fn remove(self, field: &str, elements: impl Into<Bytes>) -> Self {
+        self.step(Operator::Remove, field, elements)
+    }
+
+    /// Rejects the update unless the field equals this JSON value beforehand. A string needs its
+    /// quotes, and a missing field counts as `null`.
+    pub fn if_equal(self, field: &str, json: impl Into<Bytes>) -> Self {
+        self.step(Operator::IfEqual, field, json)
+    }
+
+    /// The opposite of [`Self::if_equal`].
+    pub fn if_not_equal(self, field: &str, json: impl Into<Bytes>) -> Self {
+        self.step(Operator::IfNotEqual, field, json)
+    }
+
     /// Adds a number to a field, which counts as 0 if it is missing. The sum is exact, with up to
-    /// 38 digits.
+    /// 38 digits. A longer one is rounded, but never to fewer than 18 decimals.
     pub fn add(self, field: &str, amount: impl Display) -> Self {
         self.step(Operator::Add, field, amount.to_string())
     }
@@ -122,6 +155,12 @@ impl Update {
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(Ttl::Ms(ttl::milliseconds(ttl)));
         self
+    }
+
+    /// Limits [`Self::ttl`] or [`Self::forever`] to a key that has no value. An existing value keeps
+    /// its expiry time.
+    pub fn ttl_only_if_new(self) -> Self {
+        self.step(Operator::InitialTtl, "", "")
     }
 
     /// Removes the value's expiry time.

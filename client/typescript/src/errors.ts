@@ -21,7 +21,7 @@ export interface Problem {
   step?: number;
 }
 
-const REJECTIONS = ["NotJson", "NotObject", "NotNumber", "Overflow", "BelowMinimum", "AboveMaximum", "TooLarge"];
+const REJECTIONS = ["NotJson", "NotObject", "NotNumber", "NotArray", "Overflow", "BelowMinimum", "AboveMaximum", "TooLarge", "ConditionFailed"];
 
 /**
  * The base class of this package's errors. `kind` says what the caller should do, and `code` is the node's error code,

@@ -15,6 +15,7 @@ import type * as options from "./options.js";
 import * as pages from "./pages.js";
 import { Queue, type QueueOptions } from "./queue.js";
 import { type Appended, Change, type Erased, type Index, type Page, Row, Updated, type Written } from "./rows.js";
+import { takeChanges } from "./updates.js";
 import { now, pause } from "./waiting.js";
 
 /** The longest wait for a group in one request. */
@@ -74,12 +75,13 @@ export class Keyspace {
 
   /**
    * Changes fields of a JSON value atomically, and returns the new value. Throws `Rejected` if the update cannot be
-   * applied, for example because it would violate a bound, and `Conflict` if `ifExists` or `ifVersion` does not hold.
+   * applied, for example because of a bound or `ifEqual`, and `Conflict` if `ifExists` or `ifVersion` does not hold.
    */
-  async update(key: Key, { merge, add, min, max, ttl, ifExists, ifVersion, ...rest }: options.UpdateOptions): Promise<Updated> {
+  async update(key: Key, { merge, add, min, max, ttl, ifExists, ifVersion, ...others }: options.UpdateOptions): Promise<Updated> {
     if (ifExists && ifVersion !== undefined) throw new TypeError("expected either ifExists or ifVersion");
-    const query = { key: checkedKey(key), add: amounts(add), min: amounts(min), max: amounts(max) };
-    const call = this.#write("PATCH", "keys", query, rest, merge && stringify(merge));
+    const { changes, rest } = takeChanges(others);
+    const query = { key: checkedKey(key), add: amounts(add), min: amounts(min), max: amounts(max), changes: changes && true };
+    const call = this.#write("PATCH", "keys", query, rest, changes ? stringify({ merge, ...changes }) : merge && stringify(merge));
     call.headers = { "if-match": ifExists ? "*" : tag(ifVersion), "starling-ttl": ttlText(ttl) };
     const { response, text } = await this.#cluster.request(call);
     return new Updated(String(response.headers.get("etag")).split('"')[1], text || undefined);
@@ -136,13 +138,16 @@ export class Keyspace {
     return pages.page(this.#cluster, this.#path, pages.scan(prefix, settings));
   }
 
-  /** Yields the rows whose indexed field equals a value or lies within bounds, in the order of that field. */
-  query(index: string, wanted: options.Scalar | options.QueryOptions, more?: options.QueryOptions): AsyncGenerator<Row> {
+  /**
+   * Yields the rows whose indexed field equals a value or lies within bounds, in the order of that field. In an index of
+   * several fields, give an array with the values of the first fields, and bounds for the next one in `more`.
+   */
+  query(index: string, wanted: options.Scalar | readonly options.Scalar[] | options.QueryOptions, more?: options.QueryOptions): AsyncGenerator<Row> {
     return pages.rows(this.#cluster, this.#path, pages.query(index, wanted, more));
   }
 
   /** Returns one page of `query`, with the cursor of the next. */
-  async queryPage(index: string, wanted: options.Scalar | options.QueryOptions, more?: options.QueryOptions): Promise<Page> {
+  async queryPage(index: string, wanted: options.Scalar | readonly options.Scalar[] | options.QueryOptions, more?: options.QueryOptions): Promise<Page> {
     return pages.page(this.#cluster, this.#path, pages.query(index, wanted, more));
   }
 
@@ -206,10 +211,13 @@ export class Keyspace {
     return Lease.take(this.#cluster, `${this.#path}/keys`, checkedKey(key), settings);
   }
 
-  /** Creates an index on a JSON field unless it exists. Waits until it is built, unless `wait` is false. */
-  async createIndex(name: string, field: string, { wait = true, ...rest }: { wait?: boolean } & RequestOptions = {}): Promise<void> {
+  /**
+   * Creates an index unless it exists. Waits until it is built, unless `wait` is false. `field` is a field of the JSON
+   * values, or an array of up to four. One of them may stand for the elements of an array, as "$.tags[*]".
+   */
+  async createIndex(name: string, field: string | readonly string[], { wait = true, ...rest }: { wait?: boolean } & RequestOptions = {}): Promise<void> {
     const path = `indexes/${segment(name)}`;
-    let index = await this.#cluster.json<Index>({ ...this.#write("PUT", path, {}, rest, JSON.stringify({ field })), answer: "slow" });
+    let index = await this.#cluster.json<Index>({ ...this.#write("PUT", path, {}, rest, JSON.stringify(typeof field === "string" ? { field } : { fields: field })), answer: "slow" });
     while (wait && !index.ready) {
       await pause(rest.signal);
       index = await this.#cluster.json(this.#read(path, {}, rest));

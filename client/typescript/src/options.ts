@@ -51,7 +51,25 @@ export interface AppendOptions extends WriteOptions, Omit<Part, "key" | "events"
   also?: readonly Part[];
 }
 
-export interface UpdateOptions extends WriteOptions {
+/** The options of an update that need data format 5. */
+export interface FieldOptions {
+  /** Rejects the update unless each field has its value beforehand. A missing field counts as null. */
+  ifEqual?: Record<string, unknown>;
+  /** Rejects the update if a field has its value beforehand. */
+  ifNotEqual?: Record<string, unknown>;
+  /** A merge patch that applies first, and only if the key has no value. */
+  initial?: object;
+  /** Like `ttl`, but only if the key has no value. */
+  initialTtl?: Ttl;
+  /** Elements to remove from arrays. */
+  remove?: Record<string, readonly unknown[]>;
+  /** Elements to add at the ends of arrays. A missing field counts as the empty array. */
+  append?: Record<string, readonly unknown[]>;
+  /** Like `append`, but leaves out the elements that an array already has. */
+  include?: Record<string, readonly unknown[]>;
+}
+
+export interface UpdateOptions extends WriteOptions, FieldOptions {
   /** A JSON merge patch: sets the fields that it has, and removes the fields that it sets to null. */
   merge?: object;
   /** Numbers to add to fields. A missing field counts as 0. */

@@ -31,12 +31,18 @@ export function scan(prefix: Key, { gte, lt, descending, level, ...options }: Sc
   return { path: "keys", query: { prefix: checkedKey(prefix), from: gte, before: lt, descending, level }, options };
 }
 
-export function query(index: string, wanted: Scalar | QueryOptions, more?: QueryOptions): Listing {
+const isBounds = (wanted: unknown): wanted is QueryOptions =>
+  typeof wanted === "object" && wanted !== null && ![Array, Date, Decimal].some((kind) => wanted instanceof kind);
+
+export function query(index: string, wanted: Scalar | readonly Scalar[] | QueryOptions, more?: QueryOptions): Listing {
+  const values = isBounds(wanted) ? [] : [wanted].flat();
   // A value that is undefined by mistake must not select everything.
-  if (wanted === undefined || wanted === null || Array.isArray(wanted) || wanted instanceof Date) throw new TypeError("expected a value to look for, or bounds");
-  const bounds: QueryOptions = typeof wanted === "object" && !(wanted instanceof Decimal) ? wanted : { gte: wanted, lte: wanted };
-  const { gte, gt, lte, lt, descending, wait, ...options } = { ...bounds, ...more };
-  return { path: `indexes/${segment(index)}/keys`, query: { from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt), descending, wait }, options, index };
+  const isScalar = (it: unknown): boolean => it instanceof Decimal || (it !== undefined && typeof it !== "object");
+  if (!isBounds(wanted) && !(values.length > 0 && values.every(isScalar))) throw new TypeError("expected a value to look for, or bounds");
+  const { gte, gt, lte, lt, descending, wait, ...options } = { ...(isBounds(wanted) ? wanted : {}), ...more };
+  const bounds = { from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt) };
+  const value = values.map((it) => String(scalar(it)));
+  return { path: `indexes/${segment(index)}/keys`, query: { value, ...bounds, descending, wait }, options, index };
 }
 
 /** A node says nothing while a query waits for its index, so this asks whether the index was the cause. */
@@ -55,9 +61,10 @@ export async function page(cluster: Cluster, keyspace: string, listing: Listing,
   checkOptions(rest, "cursor");
   for (;;) {
     const query = { ...listing.query, limit: pageSize, cursor: cursor ?? undefined };
-    const answer = await cluster.json<{ keys?: Fields[]; versions?: Fields[]; cursor: string | null }>({ path: `${keyspace}/${listing.path}`, query, answer: "slow", timeout, signal }).catch(async (error) => {
+    const answer = await cluster.json<{ keys?: Fields[]; versions?: Fields[]; cursor: string | null; note?: string }>({ path: `${keyspace}/${listing.path}`, query, answer: "slow", timeout, signal }).catch(async (error) => {
       throw await explain(cluster, keyspace, listing, error, { signal });
     });
+    if (answer.note) cluster.warn(`index "${listing.index}": ${answer.note}`);
     const rows = (answer.keys ?? answer.versions ?? []).map((row) => new Row(Object.assign(row, listing.shared)));
     cursor = answer.cursor ?? undefined;
     if (rows.length > 0 || cursor === undefined) return { rows, cursor };

@@ -190,7 +190,10 @@ export interface Erased {
  */
 export interface Index {
   name: string;
+  /** All `fields`, with commas between them. */
   field: string;
+  /** Nodes of release 0.4 send only `field`. */
+  fields?: string[];
   ready: boolean;
   building: number;
   indexed: number;

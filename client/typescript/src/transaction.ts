@@ -6,8 +6,9 @@ import { type JsonBytes, type Key, type Value, checkOptions, fromJson, text, ttl
 import { Refused } from "./errors.js";
 import { Event, type EventOptions, type Part, Tombstone, encodePart } from "./events.js";
 import { Decimal, stringify } from "./numbers.js";
-import type { Amounts, UpdateOptions, WriteOptions } from "./options.js";
+import type { Amounts, FieldOptions, UpdateOptions, WriteOptions } from "./options.js";
 import { type Committed, type Fields, Row, Updated } from "./rows.js";
+import { takeChanges } from "./updates.js";
 
 /** The time by which a transaction may take longer than a write: a dead coordinator holds its keys up that long. */
 const LOCK_WAIT_MS = 1000;
@@ -21,7 +22,7 @@ interface Target extends Omit<Part, "events"> {
   ifExists?: boolean;
 }
 
-type Changes = Pick<UpdateOptions, "merge" | "add" | "min" | "max" | "ttl">;
+type Changes = Pick<UpdateOptions, "merge" | "add" | "min" | "max" | "ttl"> & FieldOptions;
 
 /** One step of a transaction. Its fields mean what they mean in the keyspace's method of the same name. */
 export type Step = Target &
@@ -68,9 +69,12 @@ function encode({ keyspace, key, ifAbsent, ifExists, ifVersion, ifRevision, ...s
     case "append":
       checkOptions(step, "action", "events");
       return encoded("append", step.events);
-    case "update":
-      checkOptions(step, "action", "merge", "add", "min", "max", "ttl");
-      return { ...encoded("update"), merge: step.merge, add: asNumbers(step.add), min: asNumbers(step.min), max: asNumbers(step.max), ttl: ttlText(step.ttl) };
+    case "update": {
+      const { changes, rest } = takeChanges(step);
+      checkOptions(rest, "action", "merge", "add", "min", "max", "ttl");
+      const amounts = { add: asNumbers(step.add), min: asNumbers(step.min), max: asNumbers(step.max) };
+      return { ...encoded("update"), ...changes, ...amounts, merge: step.merge, ttl: ttlText(step.ttl) };
+    }
     default:
       checkOptions(step, "action");
       return encoded(step.action);

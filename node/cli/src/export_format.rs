@@ -188,6 +188,8 @@ pub struct Entry {
     pub stamp: Option<Stamp>,
     /// The request that made it. Exports of earlier releases have none.
     pub request: Option<RequestId>,
+    /// Its number among the events of its key, if its keyspace counts them.
+    pub revision: Option<u64>,
     /// Its headers and the producer's time.
     pub attributes: Attributes,
     /// `None`: the key was deleted.
@@ -206,7 +208,7 @@ pub enum Line {
 }
 
 /// Appends the line of an event.
-pub fn encode(key: &[u8], version: &Version, out: &mut Vec<u8>) {
+pub fn encode(key: &[u8], version: &Version, revision: Option<u64>, out: &mut Vec<u8>) {
     out.push(b'{');
     put_bytes("key", key, out);
     out.extend(format!(",\"stamp\":\"{}\",", version.stamp).as_bytes());
@@ -224,6 +226,9 @@ pub fn encode(key: &[u8], version: &Version, out: &mut Vec<u8>) {
     }
     if let Some(produced_ms) = version.attributes.produced_ms {
         out.extend(format!(",\"produced\":\"{}\"", utc(produced_ms)).as_bytes());
+    }
+    if let Some(revision) = revision {
+        out.extend(format!(",\"revision\":{revision}").as_bytes());
     }
     out.extend(format!(",\"request\":\"{}\"}}\n", json::request(version.request)).as_bytes());
 }
@@ -256,6 +261,7 @@ struct Fields<'a> {
     key_base64: Option<String>,
     stamp: Option<String>,
     request: Option<String>,
+    revision: Option<u64>,
     #[serde(default)]
     deleted: bool,
     #[serde(borrow)]
@@ -327,7 +333,7 @@ pub fn decode(line: &[u8]) -> Result<Line, String> {
         (false, None, Some(value)) => Some(from_base64(value)?),
         _ => return Err("it must have one of 'value', 'value_base64' and 'deleted'".to_owned()),
     };
-    Ok(Line::Entry(Entry { key, stamp, request, attributes, value }))
+    Ok(Line::Entry(Entry { key, stamp, request, revision: fields.revision, attributes, value }))
 }
 
 #[cfg(test)]
@@ -350,7 +356,7 @@ mod tests {
             payload: entry.value.clone().unwrap_or_default(),
         };
         let mut line = Vec::new();
-        encode(&entry.key, &version, &mut line);
+        encode(&entry.key, &version, entry.revision, &mut line);
         line
     }
 
@@ -360,6 +366,7 @@ mod tests {
             key: Bytes::copy_from_slice(key),
             stamp: Some(STAMP),
             request: REQUEST,
+            revision: Some(u64::MAX),
             attributes: Attributes::default(),
             value: value.map(Bytes::copy_from_slice),
         };
@@ -427,6 +434,7 @@ mod tests {
                 key: "k".into(),
                 stamp: Some(STAMP),
                 request: REQUEST,
+                revision: None,
                 attributes,
                 value: Some("v".into()),
             };
@@ -445,8 +453,14 @@ mod tests {
             let attributes = Attributes { produced_ms: Some(0), headers: vec![header; count] };
             assert!(attributes.encode().is_ok());
             let (key, value) = (vec![0xff; KEY_SIZE_MAX].into(), Some("".into()));
-            let line =
-                encoded(&Entry { key, stamp: Some(STAMP), request: REQUEST, attributes, value });
+            let line = encoded(&Entry {
+                key,
+                stamp: Some(STAMP),
+                request: REQUEST,
+                revision: Some(u64::MAX),
+                attributes,
+                value,
+            });
             assert!(line.len() <= room, "{} bytes of {name:?}", line.len());
         }
     }

@@ -23,9 +23,10 @@ pub(crate) enum Command {
         /// The name of the index: up to 64 letters, digits, '-' and '_'.
         name: String,
         /// The field of the JSON values to index: a path such as city or address.city, or a JSON
-        /// pointer.
-        #[arg(long)]
-        field: String,
+        /// pointer. '$.tags[*]' and '$.items[*].sku' index the first 100 elements of an array. Repeat
+        /// it for an index of up to four fields.
+        #[arg(long, required = true)]
+        field: Vec<String>,
         /// Do not wait until the index is built.
         #[arg(long)]
         no_wait: bool,
@@ -48,9 +49,10 @@ pub(crate) struct QueryArgs {
     /// The name of the index.
     index: String,
     /// Find the keys whose field equals this value. As in JSON, 42 is a number and true is a
-    /// boolean; '"42"' and Oslo are strings.
-    #[arg(allow_negative_numbers = true, conflicts_with_all = ["lower", "upper"])]
-    value: Option<String>,
+    /// boolean; '"42"' and Oslo are strings. In an index of several fields, the values are those of the
+    /// first fields, and the bounds are about the next one.
+    #[arg(allow_negative_numbers = true)]
+    value: Vec<String>,
     /// Only values that are greater than or equal to this one.
     #[arg(long, group = "lower", value_name = "VALUE", allow_negative_numbers = true)]
     from: Option<String>,
@@ -86,8 +88,14 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
     match command {
         Command::Create { keyspace, name, field, no_wait } => {
             let index = keyspace.of(client).index(name);
-            index.create(&field).await?;
-            show(&if no_wait { index.info().await? } else { built(out, &index).await? })
+            index.create_on(&field.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            let info = if no_wait { index.info().await? } else { built(out, &index).await? };
+            if info.is_ready() && info.indexed == 0 && 0 < info.skipped {
+                out.complain(
+                    "no value has a string, a number or a boolean in that field. For the elements of an array, write --field '$.NAME[*]'",
+                );
+            }
+            show(&info)
         }
         Command::List(keyspace) => keyspace.of(client).indexes().await?.iter().try_for_each(show),
         Command::Drop { keyspace, name } => {
@@ -147,8 +155,9 @@ fn line(info: &IndexInfo) -> String {
 
 pub(super) async fn query(client: &Client, out: Out, args: QueryArgs) -> Result<(), Failure> {
     let QueryArgs { keyspace, index, value, from, after, to, before, cursor, .. } = args;
+    let mut is_empty = cursor.is_none();
     let selection = Selection {
-        value,
+        values: value,
         from,
         after,
         to,
@@ -167,8 +176,9 @@ pub(super) async fn query(client: &Client, out: Out, args: QueryArgs) -> Result<
         for read in pages.next_with_info().await?.unwrap_or_default() {
             print_row(out, &read, args.keys)?;
             left = left.saturating_sub(1);
+            is_empty = false;
         }
-        let Some(cursor) = pages.cursor() else { return Ok(()) };
+        let Some(cursor) = pages.cursor() else { break };
         if left == 0 {
             return out.notice(
                 &json!({ "cursor": cursor.to_string() }),
@@ -177,4 +187,8 @@ pub(super) async fn query(client: &Client, out: Out, args: QueryArgs) -> Result<
         }
         query = query.resume(cursor).wait(false);
     }
+    if is_empty && let Some(mismatch) = query.type_mismatch().await {
+        out.complain(&mismatch.to_string());
+    }
+    Ok(())
 }

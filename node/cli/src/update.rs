@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use starling_client::{Client, ClientError, RejectionReason, RequestId, Stamp, UpdateError};
-use starling_node::json::fields::{Amount, with_ttl};
+use starling_node::json::fields::{Amount, Operand, with_ttl};
 use starling_node::{json, units};
 use starling_wire::Ttl;
 
@@ -23,6 +23,17 @@ pub(crate) struct UpdateArgs {
     /// remove the fields that it sets to null.
     #[arg(long, group = "change", value_name = "JSON")]
     merge: Option<String>,
+    /// Remove all elements with this value from the array in a field, such as tags=red. The value is
+    /// JSON, or else a string. Can be repeated.
+    #[arg(long, group = "change", value_name = "FIELD=VALUE")]
+    remove: Vec<Operand>,
+    /// Add an element at the end of the array in a field. A missing field counts as []. Can be
+    /// repeated.
+    #[arg(long, group = "change", value_name = "FIELD=VALUE")]
+    append: Vec<Operand>,
+    /// Like --append, unless the array already has the element. Can be repeated.
+    #[arg(long, group = "change", value_name = "FIELD=VALUE")]
+    include: Vec<Operand>,
     /// Add a number to a field, such as stock=-1 or stock.oslo=2.5. A missing field counts as 0.
     /// Can be repeated.
     #[arg(long, group = "change", value_name = "FIELD=NUMBER")]
@@ -37,6 +48,19 @@ pub(crate) struct UpdateArgs {
     /// keeps its expiry time].
     #[arg(long, group = "change", value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
+    /// If the key has no value, first apply this JSON merge patch.
+    #[arg(long, group = "change", value_name = "JSON")]
+    initial: Option<String>,
+    /// Like --ttl, but only if the key has no value.
+    #[arg(long, group = "change", conflicts_with = "ttl", value_name = "TIME", value_parser = units::ttl)]
+    initial_ttl: Option<Ttl>,
+    /// Reject the update unless the field has this value beforehand, such as state=placed. A missing
+    /// field counts as null. Can be repeated.
+    #[arg(long, value_name = "FIELD=VALUE")]
+    if_equal: Vec<Operand>,
+    /// Reject the update if the field has this value beforehand. Can be repeated.
+    #[arg(long, value_name = "FIELD=VALUE")]
+    if_not_equal: Vec<Operand>,
     /// Reject the update if the key has no value [default: start from {}].
     #[arg(long)]
     if_exists: bool,
@@ -57,6 +81,22 @@ pub(super) async fn run(client: &Client, out: Out, args: UpdateArgs) -> Result<(
     let mut update = with_ttl(args.keyspace.of(client).update(args.key.clone()), args.ttl);
     if let Some(patch) = args.merge {
         update = update.merge(patch);
+    }
+    if let Some(patch) = args.initial {
+        update = update.initial(patch);
+    }
+    if args.initial_ttl.is_some() {
+        update = with_ttl(update, args.initial_ttl).ttl_only_if_new();
+    }
+    let array = |it: &Operand| format!("[{}]", it.json);
+    update = args.remove.iter().fold(update, |update, it| update.remove(&it.field, array(it)));
+    update = args.append.iter().fold(update, |update, it| update.append(&it.field, array(it)));
+    update = args.include.iter().fold(update, |update, it| update.include(&it.field, array(it)));
+    for Operand { field, json } in args.if_equal {
+        update = update.if_equal(&field, json);
+    }
+    for Operand { field, json } in args.if_not_equal {
+        update = update.if_not_equal(&field, json);
     }
     update = args.add.iter().fold(update, |update, it| update.add(&it.field, &it.number));
     update = args.min.iter().fold(update, |update, it| update.min(&it.field, &it.number));

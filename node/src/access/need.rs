@@ -58,7 +58,10 @@ impl<'a> Need<'a> {
             | Request::Range { keyspace, .. }
             | Request::Scan { keyspace, .. }
             | Request::KeyspaceFacts { keyspace }
-            | Request::Index { keyspace, request: IndexRequest::List | IndexRequest::Query(_) }
+            | Request::Index {
+                keyspace,
+                request: IndexRequest::List | IndexRequest::Query(_) | IndexRequest::QueryWithin(..),
+            }
             | Request::Backup {
                 keyspace,
                 request: BackupRequest::Versions { .. } | BackupRequest::Describe,

@@ -67,7 +67,7 @@ impl Asked {
             Request::Scan { keyspace, level, .. } | Request::Range { keyspace, level, .. } => {
                 ("scan", keyspace, level)
             }
-            Request::Index { request: starling_wire::IndexRequest::Query(_), .. } => {
+            Request::Index { request, .. } if request.is_query() => {
                 return Self { kind: "query", level: "quorum" };
             }
             Request::Erase { .. } => return Self { kind: "erase", level: "" },

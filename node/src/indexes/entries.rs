@@ -38,7 +38,7 @@ impl Entries {
     /// Reads up to `limit` entries, or fewer if further rounds would be needed after `due`.
     pub(super) async fn read(
         index: &Index,
-        range: &Range,
+        range: &Range<'_>,
         limit: u32,
         due: Instant,
     ) -> Result<Self, ClientError> {
@@ -79,7 +79,7 @@ struct Run {
 }
 
 impl Run {
-    fn new(index: &Index, range: &Range, partition: u32, limit: u32) -> Self {
+    fn new(index: &Index, range: &Range<'_>, partition: u32, limit: u32) -> Self {
         let keys = Keys(partition);
         let scan = index.entries.scan(keys.entry(b"")).level(Level::Quorum);
         let scan =

@@ -29,14 +29,14 @@ use starling_core::keyspaces::IndexSpec;
 use tokio::time::{sleep, timeout};
 
 use super::erased::ErasedEntries;
-use super::layout::{self, Keys, Stage, VALUE_BYTES_MAX, Value};
+use super::layout::{self, Keys, Stage};
 use super::writer::{Batch, KEYS_MAX, Writer};
 use super::{Index, Service, ailing, refused};
 use crate::io::repeats::Repeats;
 
 /// Start partial batches this many batch durations apart. Each batch costs a cut, so this makes
 /// busy nodes write fewer and larger batches.
-const SPACING: u64 = 2;
+const SPACING: u64 = 1;
 /// The least and the greatest interval between partial batches, in milliseconds.
 const INTERVAL_MS: (u64, u64) = (20, 500);
 /// The least time to collect changes, so that a batch gets those that have queued up at their node
@@ -205,10 +205,8 @@ impl<'a> Indexer<'a> {
     /// The value of the reverse entry for a key with this version: `None` for a delete, and empty
     /// if the field is missing or cannot be indexed.
     fn value(&self, version: &Version) -> Option<Bytes> {
-        (version.action == Action::Put).then(|| {
-            let value = Value::of_field(&self.index.field, &version.payload);
-            value.map(|it| it.sort_key(VALUE_BYTES_MAX)).unwrap_or_default().into()
-        })
+        let is_put = version.action == Action::Put;
+        is_put.then(|| layout::reverse_of(&self.index.fields, &version.payload))
     }
 
     /// Reads the next page of the current build stage as a batch, and advances the state past that

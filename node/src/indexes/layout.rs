@@ -4,11 +4,13 @@
 //! The *source* is the keyspace that is indexed. An *entry* maps a field value to a key of the
 //! source, and a *reverse entry* maps that key back to its indexed value.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::{Attributes, ClientError, ErrorCode, Row};
-use starling_storage::json::{Field, Number};
+use starling_storage::json::{IndexedFields, Number};
 use starling_wire::Scalar;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -18,7 +20,13 @@ pub(super) const SEPARATOR: u8 = b'#';
 /// The prefix of the keys that hold each partition's [`Progress`], so that one scan reads them all.
 pub(super) const PROGRESS: &str = "done#";
 /// An entry holds at most this many bytes of a string or a number.
-pub(super) const VALUE_BYTES_MAX: usize = 512;
+const VALUE_BYTES_MAX: usize = 512;
+/// The same in an index of several fields or of an array. All entries of a key must fit into one append.
+const SHORT_VALUE_BYTES_MAX: usize = 128;
+/// The sort key of a field after the first that has no value. It precedes all others.
+const NO_VALUE: u8 = b'a';
+/// The first byte of a reverse entry with several sort keys.
+const SEVERAL: u8 = 0;
 /// A longer key is truncated to this many bytes, and followed by its hash.
 const KEY_BYTES_MAX: usize = 1024;
 /// The header of a reverse entry that holds the whole key, if the key was truncated.
@@ -105,8 +113,8 @@ impl Keys {
         [format!("{}#v/", self.0).as_bytes(), position].concat().into()
     }
 
-    /// The key of the reverse entry for a key of the source. Its payload is the sort key of the
-    /// indexed value, or empty if the source's value lacks the field.
+    /// The key of the reverse entry for a key of the source. Its payload is made by
+    /// [`reverse_of`].
     pub(super) fn reverse(self, key: &[u8]) -> Bytes {
         position(format!("{}#k/", self.0).as_bytes(), key).into()
     }
@@ -135,6 +143,63 @@ pub(super) fn key_of(keys: Keys, reverse: &Row) -> Bytes {
         .unwrap_or_else(|| reverse.key.slice(keys.reverse(b"").len()..))
 }
 
+/// How many bytes of a string or a number the entries of an index hold.
+pub(super) fn value_bytes_max(fields: &IndexedFields) -> usize {
+    if fields.is_basic() { VALUE_BYTES_MAX } else { SHORT_VALUE_BYTES_MAX }
+}
+
+/// The values of an entry's fields. The first field always has one.
+pub(super) struct Values(pub(super) Vec<Option<Value>>);
+
+impl Values {
+    /// The values of each entry that a payload needs.
+    pub(super) fn all(fields: &IndexedFields, payload: &[u8]) -> impl Iterator<Item = Self> {
+        let rows = fields.find(payload).into_iter();
+        rows.map(|texts| Self(texts.into_iter().map(Value::of_json).collect()))
+            .filter(|values| values.0[0].is_some())
+    }
+
+    /// The sort keys of the fields, one after the other.
+    pub(super) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
+        let of_field = |value: &Option<Value>| {
+            value.as_ref().map_or(vec![NO_VALUE], |it| it.sort_key(bytes_max))
+        };
+        self.0.iter().flat_map(of_field).collect()
+    }
+}
+
+/// The payload of the reverse entry for a value of the source. It is empty if the value has no entry.
+pub(super) fn reverse_of(fields: &IndexedFields, payload: &[u8]) -> Bytes {
+    let sort_keys = Values::all(fields, payload).map(|it| it.sort_key(value_bytes_max(fields)));
+    let mut sort_keys: BTreeSet<Vec<u8>> = sort_keys.collect();
+    if sort_keys.len() < 2 {
+        return sort_keys.pop_first().unwrap_or_default().into();
+    }
+    let mut reverse = vec![SEVERAL];
+    for sort_key in sort_keys {
+        let size = u16::try_from(sort_key.len()).expect("sort keys are short");
+        reverse.extend(size.to_be_bytes().into_iter().chain(sort_key));
+    }
+    reverse.into()
+}
+
+/// The sort keys in the payload of a reverse entry.
+pub(super) fn sort_keys_in(reverse: &[u8]) -> Result<BTreeSet<&[u8]>, ClientError> {
+    let mut rest = match reverse {
+        [] => return Ok(BTreeSet::new()),
+        [SEVERAL, rest @ ..] => rest,
+        single => return Ok([single].into()),
+    };
+    let mut sort_keys = BTreeSet::new();
+    while let Some((size, tail)) = rest.split_first_chunk() {
+        let (sort_key, tail) =
+            tail.split_at_checked(u16::from_be_bytes(*size).into()).ok_or_else(foreign)?;
+        sort_keys.insert(sort_key);
+        rest = tail;
+    }
+    Ok(sort_keys)
+}
+
 /// A field value that can be indexed.
 #[derive(Clone, Debug)]
 pub(super) enum Value {
@@ -144,8 +209,8 @@ pub(super) enum Value {
 }
 
 impl Value {
-    pub(super) fn of_field(field: &Field, payload: &[u8]) -> Option<Self> {
-        match field.find(payload)? {
+    fn of_json(json: &str) -> Option<Self> {
+        match json {
             "false" => Some(Self::Bool(false)),
             "true" => Some(Self::Bool(true)),
             text if text.starts_with('"') => serde_json::from_str(text).ok().map(Self::String),
@@ -185,13 +250,22 @@ mod tests {
     #[test]
     fn entries_are_stored_as_documented() {
         let entry = |json: &str| {
-            let value =
-                Value::of_field(&"f".parse().unwrap(), format!(r#"{{"f":{json}}}"#).as_bytes())?;
+            let value = Value::of_json(json)?;
             Some(Keys(3).entry(&position(&value.sort_key(VALUE_BYTES_MAX), b"key")))
         };
         assert_eq!(entry("true").unwrap(), &b"3#v/b\x01key"[..]);
         assert_eq!(entry("12.50").unwrap(), &b"3#v/n\x02\x80\0\0\0\0\0\0\x02125\0key"[..]);
         assert_eq!(entry(r#""a\u0000""#).unwrap(), &b"3#v/sb\x01\0key"[..]);
         assert_eq!(["null", "[1]", "{}"].map(entry), [None, None, None]);
+    }
+
+    #[test]
+    fn the_entries_of_several_fields_and_of_elements_are_stored_as_documented() {
+        let fields = IndexedFields::parse(&["$.f[*]", "g"]).unwrap();
+        assert_eq!(reverse_of(&fields, br#"{"f":[true,true],"g":"a"}"#), &b"b\x01sb\0"[..]);
+        let several = reverse_of(&fields, br#"{"f":[true,null,false]}"#);
+        assert_eq!(several, &b"\0\0\x03b\0a\0\x03b\x01a"[..]);
+        assert_eq!(sort_keys_in(&several).unwrap(), [&b"b\0a"[..], b"b\x01a"].into());
+        assert!(reverse_of(&fields, br#"{"g":1}"#).is_empty());
     }
 }

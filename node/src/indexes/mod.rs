@@ -5,6 +5,7 @@
 //! layout      the keys and values in the keyspace of an index
 //! indexer     follows the log of one partition, and finds its entries
 //! writer      changes the entries of one partition
+//! events      the events of one append of the writer
 //! supervisor  runs the indexers of the partitions whose first replica this node is
 //! requests    creates, drops and lists indexes, and erases their old entries
 //! freshness   waits for an index to catch up
@@ -21,6 +22,7 @@ mod ailing;
 mod cursor;
 mod entries;
 mod erased;
+mod events;
 mod freshness;
 mod indexer;
 mod layout;
@@ -46,7 +48,7 @@ use starling_client::{
 };
 use starling_core::Refusal;
 use starling_core::keyspaces::IndexSpec;
-use starling_storage::json::Field;
+use starling_storage::json::IndexedFields;
 use starling_wire::{Request, Response};
 use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::task::LocalSet;
@@ -88,7 +90,7 @@ struct Service {
 struct Index {
     handle: Handle,
     client: Client,
-    field: Field,
+    fields: IndexedFields,
     /// The core's description of the source keyspace.
     described: Arc<starling_core::Keyspace>,
     /// The keyspace that is indexed.
@@ -132,7 +134,7 @@ impl Service {
     ) -> Result<Index, ClientError> {
         let client = self.client().await?.clone();
         Ok(Index {
-            field: spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?,
+            fields: spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?,
             handle: self.context.handle.clone(),
             described: Arc::clone(source),
             source: client.keyspace(source.settings.name.as_str()),

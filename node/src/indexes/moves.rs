@@ -9,6 +9,7 @@
 //! - Every change within the [`Span`] that moves a row backwards within the range is found.
 //! - A row that was only added, or rewritten with the same field, is not found if the source still
 //!   has its earlier version.
+//! - Of a row with several entries, only the first within the range counts.
 //! - Each search gets further, in bounded time and memory.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +50,7 @@ impl Moves {
     /// Searches the beginning of `span`.
     pub(super) async fn find(
         reader: &RowReader<'_>,
-        range: &Range,
+        range: &Range<'_>,
         span: Span,
     ) -> Result<Self, ClientError> {
         let index = reader.index;
@@ -68,8 +69,7 @@ impl Moves {
         let take = |lookup: &Lookup, answer: Response| {
             if let Response::Value { version } = answer {
                 let put = version.filter(|it| it.action == Action::Put);
-                let position =
-                    put.and_then(|it| range.position_of(&index.field, &lookup.key, &it.payload.0));
+                let position = put.and_then(|it| range.position_of(&lookup.key, &it.payload.0));
                 positions.extend(position.map(|it| (lookup.key.clone(), it)));
             } else {
                 forgotten.insert(lookup.key.clone());
@@ -100,7 +100,7 @@ impl Moves {
 /// The first puts of `span` within the range, and the stamp up to which those are all.
 async fn read_puts(
     reader: &RowReader<'_>,
-    range: &Range,
+    range: &Range<'_>,
     span: Span,
 ) -> Result<(BTreeMap<Stamp, Put>, Stamp), ClientError> {
     let index = reader.index;
@@ -117,8 +117,7 @@ async fn read_puts(
                 let stamp = change.version.stamp;
                 if span.after < stamp
                     && stamp <= end
-                    && let Some(position) =
-                        range.position_of(&index.field, &change.key, &change.version.payload)
+                    && let Some(position) = range.position_of(&change.key, &change.version.payload)
                 {
                     // Copy the key: it shares its buffer with values.
                     let key = Bytes::copy_from_slice(&change.key);

@@ -6,6 +6,8 @@
 //!   its current field value is in the range, even if its entry is outdated.
 //! - A query that waits for its index misses no row that matches throughout. Unless it saw all entries
 //!   at once, it ends with the rows whose entries may have moved past it (`moves.rs`).
+//! - A row with several entries is returned at the first of them that matches. If that one is added
+//!   behind the cursor, it counts as a move.
 //! - A page ends by rows, by bytes or by time. So it may be short or empty, but its cursor advances.
 
 use std::time::Duration;
@@ -15,7 +17,7 @@ use futures_util::future::try_join;
 use starling_client::{Action, ClientError, NodeId, Stamp};
 use starling_core::limits::PAGE_MS;
 use starling_core::replica::predecessor;
-use starling_wire::{IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row};
+use starling_wire::{IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row, Scalar};
 
 use super::cursor::{Cursor, Span};
 use super::entries::Entries;
@@ -30,6 +32,7 @@ const ROWS_MAX: u32 = 1000;
 pub(super) async fn answer(
     service: &Service,
     index: &Index,
+    fixed: &[Scalar],
     mut query: IndexQuery,
     timeout: Duration,
 ) -> Result<IndexResponse, ClientError> {
@@ -42,7 +45,7 @@ pub(super) async fn answer(
     let first_round = if cursor.is_none() { ROUND_FIRST } else { ROUND_MIN };
     let mut page = Page {
         reader: RowReader { service, index, due, first_round },
-        range: Range::of(&query, after)?,
+        range: Range::of(&index.fields, fixed, &query, after)?,
         limit: query.limit.clamp(1, ROWS_MAX),
         rows: Vec::new(),
         bytes: 0,
@@ -80,7 +83,8 @@ pub(super) async fn answer(
         _ => freshness::stamp_of(index, &query.freshness),
     };
     let is_one_view = cursor.is_none() && entries.is_one_view;
-    let done = page.add(entries.found.iter().map(|it| it.key.clone())).await?;
+    let done =
+        page.add(entries.found.iter().map(|it| (it.key.clone(), Some(&it.position[..])))).await?;
     let next = if entries.has_more || done < entries.found.len() {
         Some(Cursor::Entries { after: entries.found[done - 1].position.clone(), began })
     } else if let Some(began) = began.filter(|_| !is_one_view) {
@@ -91,10 +95,22 @@ pub(super) async fn answer(
     Ok(page.finish(next.as_ref()))
 }
 
+/// Whether an entry is a further one of a row whose `first` entry was on an earlier page.
+fn is_repetition(
+    range: &Range<'_>,
+    first: &[u8],
+    further: &[Vec<u8>],
+    entry: Option<&[u8]>,
+) -> bool {
+    let is_further =
+        further.iter().any(|position| Some(&position[..]) == entry && position != first);
+    is_further && !range.positions.contains(&first.to_vec())
+}
+
 /// A page that is being filled.
 struct Page<'a> {
     reader: RowReader<'a>,
-    range: Range,
+    range: Range<'a>,
     limit: u32,
     /// Each with its position.
     rows: Vec<(Vec<u8>, Row)>,
@@ -107,20 +123,26 @@ impl Page<'_> {
     }
 
     /// Reads rows for as long as the page has room and time, and adds those that match. Returns how
-    /// many keys it has dealt with.
-    async fn add(&mut self, keys: impl Iterator<Item = Bytes>) -> Result<usize, ClientError> {
+    /// many keys it has dealt with. Each key comes with the position of the entry that names it, if any.
+    async fn add(
+        &mut self,
+        keys: impl Iterator<Item = (Bytes, Option<&[u8]>)>,
+    ) -> Result<usize, ClientError> {
         let Self { reader, range, limit, rows, bytes } = self;
         let room = if *bytes < PAGE_BYTES_MAX { *limit as usize - rows.len() } else { 0 };
-        let lookups: Vec<Lookup> = keys.take(room).map(|key| Lookup { key, at: None }).collect();
-        let field = &reader.index.field;
+        let (lookups, entries): (Vec<Lookup>, Vec<_>) =
+            keys.take(room).map(|(key, entry)| (Lookup { key, at: None }, entry)).unzip();
+        let mut entries = entries.into_iter();
         let take = |Lookup { key, .. }: &Lookup, answer: Response| {
+            let entry = entries.next().flatten();
             if let Response::Value { version: Some(version) } = answer
                 && version.action == Action::Put
-                && let Some(position) = range.position_of(field, key, &version.payload.0)
+                && let [first, further @ ..] = &range.positions_of(key, &version.payload.0)[..]
+                && !is_repetition(range, first, further, entry)
             {
                 let row = Row { key: key.clone().into(), version };
                 *bytes += row.size();
-                rows.push((position, row));
+                rows.push((first.clone(), row));
             }
             *bytes < PAGE_BYTES_MAX
         };
@@ -140,7 +162,7 @@ impl Page<'_> {
     /// Adds the rows that moved at the beginning of `span`, and returns the cursor for the rest.
     async fn add_moved(&mut self, span: Span) -> Result<Option<Cursor>, ClientError> {
         let Moves { keys, reached } = Moves::find(&self.reader, &self.range, span).await?;
-        let done = self.add(keys.values().cloned()).await?;
+        let done = self.add(keys.values().map(|key| (key.clone(), None))).await?;
         let after = keys.keys().nth(done).map_or(reached, |left| predecessor(*left));
         Ok((after < span.until).then_some(Cursor::Moves(Span { after, ..span })))
     }

@@ -10,7 +10,10 @@ use starling_client::{
 };
 use starling_core::keyspaces::IndexSpec;
 use starling_core::{Keyspace, Refusal};
-use starling_wire::{Freshness, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX};
+use starling_wire::{
+    Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX, Scalar,
+    split_fields,
+};
 
 use super::erased::erase_obsolete;
 use super::layout::{SEPARATOR, Stage};
@@ -52,13 +55,19 @@ pub(super) async fn answer(
         return forget(service, dropped, Vec::new(), wanted.clone(), timeout).await;
     }
     let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
-    let mut specs = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec);
+    let specs: Vec<_> = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec).collect();
+    let named = |name: &str| specs.iter().find(|it| it.name == name);
+    let find = async |fixed: &[Scalar], wanted: IndexQuery| {
+        let spec = named(&wanted.name).ok_or_else(|| unknown("index", &wanted.name))?;
+        query::answer(service, &service.open(source, spec).await?, fixed, wanted, timeout).await
+    };
     match request {
-        IndexRequest::Create { name, field } => match specs.find(|it| it.name == name.0) {
+        IndexRequest::Create { name, field } => match named(&name) {
             Some(known) if known.field == field.0 => {}
             Some(IndexSpec { name, field, .. }) => {
+                let fields = split_fields(field).join(",");
                 let problem =
-                    format!("index {name:?} exists, on the field {field:?}: drop it first");
+                    format!("index {name:?} exists, on the field {fields:?}: drop it first");
                 return Err(refused(ErrorCode::KeyspaceExists, problem));
             }
             None => {
@@ -71,21 +80,16 @@ pub(super) async fn answer(
             }
         },
         IndexRequest::Drop { name } => {
-            if let Some(spec) = specs.find(|it| it.name == name.0) {
+            if let Some(spec) = named(&name) {
                 service.client().await?.drop_keyspace(&spec.keyspace()).await?;
             }
         }
         IndexRequest::Forget(wanted) => {
-            return forget(service, source, specs.collect(), wanted, timeout).await;
+            return forget(service, source, specs.clone(), wanted, timeout).await;
         }
-        IndexRequest::List => return list(service, source, specs.collect()).await,
-        IndexRequest::Query(wanted) => {
-            let spec = specs
-                .find(|it| it.name == wanted.name.0)
-                .ok_or_else(|| unknown("index", &wanted.name))?;
-            return query::answer(service, &service.open(source, &spec).await?, *wanted, timeout)
-                .await;
-        }
+        IndexRequest::List => return list(service, source, specs.clone()).await,
+        IndexRequest::Query(wanted) => return find(&[], *wanted).await,
+        IndexRequest::QueryWithin(fixed, wanted) => return find(&fixed, *wanted).await,
     }
     Ok(IndexResponse::Done)
 }
@@ -177,14 +181,21 @@ fn definition(
     source: &Keyspace,
     spec: &IndexSpec,
 ) -> Result<KeyspaceDefinition, ClientError> {
-    spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?;
-    if !snapshot.features().has_indexes() {
+    let fields = spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?;
+    let (is_possible, problem) = if fields.is_basic() {
+        (snapshot.features().has_indexes(), "indexes need data format 4: upgrade all nodes first")
+    } else {
+        let problem =
+            "indexes of several fields or of arrays need data format 5: upgrade all nodes first";
+        (snapshot.features().has_compound_indexes(), problem)
+    };
+    if !is_possible {
         let code = if snapshot.settled_format.is_some() {
             ErrorCode::OutOfBounds
         } else {
             ErrorCode::NotReady
         };
-        return Err(refused(code, "indexes need data format 4: upgrade all nodes first"));
+        return Err(refused(code, problem));
     }
     let indexes = snapshot.keyspaces.iter().filter(|it| IndexSpec::of(&it.settings.name).is_some());
     let partitions = indexes.map(|it| it.partitions()).sum::<u32>() + source.partitions();

@@ -6,18 +6,20 @@
 //!
 //! - Entries and state are one append, on condition that the state is unchanged. So a second
 //!   writer, or a stalled one, does no harm.
+//! - A batch may need several appends, but all entries of a key change in one of them.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use starling_client::{ClientError, Cursor, Keyspace, Level, Stamp};
-use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, KEY_SIZE_MAX};
+use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 
-use super::layout::{self, Keys, Progress, Stage, State, VALUE_BYTES_MAX};
+use super::events::Events;
+use super::layout::{self, Keys, Progress, Stage, State};
 
-/// The most keys in a batch. Each key takes up to three events of the append, and the state takes
-/// one.
+/// The most keys in a batch. Outside arrays, each key takes up to three events of an append, and the
+/// state takes one.
 pub(super) const KEYS_MAX: u32 = 340;
 /// How many reverse entries are read concurrently.
 const SMALL_READS: usize = 128;
@@ -28,21 +30,19 @@ const _: () = assert!(3 * (KEYS_MAX as usize) < APPEND_EVENTS_MAX);
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) keys: BTreeMap<Bytes, Option<Bytes>>,
-    /// An upper bound on the size of the events for these keys, in bytes.
+    /// The size of these keys and values, in bytes.
     bytes: usize,
 }
 
 impl Batch {
     pub(super) fn add(&mut self, key: &[u8], value: Option<Bytes>) {
-        self.bytes += 5 * key.len() + 3 * (VALUE_BYTES_MAX + 64);
+        self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         // Copy the key: it shares its buffer with values, which would otherwise stay in memory.
         self.keys.insert(Bytes::copy_from_slice(key), value);
     }
 
-    /// Whether the batch is full. The limit leaves room for one more key of the largest size, and
-    /// for the state.
     pub(super) fn is_full(&self) -> bool {
-        KEYS_MAX as usize <= self.keys.len() || APPEND_BYTES_MAX <= self.bytes + 16 * KEY_SIZE_MAX
+        KEYS_MAX as usize <= self.keys.len() || APPEND_BYTES_MAX / 4 <= self.bytes
     }
 }
 
@@ -50,6 +50,8 @@ pub(super) struct Writer {
     entries: Keyspace,
     pub(super) keys: Keys,
     pub(super) state: State,
+    /// The state of the last append.
+    stored: State,
     /// The stamp of the stored state.
     pub(super) version: Option<Stamp>,
 }
@@ -58,14 +60,15 @@ impl Writer {
     pub(super) async fn open(entries: Keyspace, partition: u32) -> Result<Self, ClientError> {
         let keys = Keys(partition);
         let stored = entries.get(keys.state()).level(Level::Quorum).await?;
-        let state = match &stored {
+        let state: State = match &stored {
             Some(stored) => layout::decode(&stored.payload)?,
             None => State {
                 progress: Progress { partition, ..Progress::default() },
                 ..State::default()
             },
         };
-        Ok(Self { entries, keys, state, version: stored.map(|it| it.stamp) })
+        let version = stored.map(|it| it.stamp);
+        Ok(Self { entries, keys, stored: state.clone(), state, version })
     }
 
     /// Whether the partition has no entries.
@@ -100,50 +103,54 @@ impl Writer {
     /// Writes the entries that have changed for the keys of a batch, together with the state, and
     /// then publishes the progress.
     pub(super) async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
-        let entries = &self.entries;
+        let entries = self.entries.clone();
         let keys = self.keys;
-        let progress = &mut self.state.progress;
         let read = |key: &Bytes| entries.get(keys.reverse(key)).level(Level::Quorum).into_future();
         let stored: Vec<_> =
             stream::iter(batch.keys.keys()).map(read).buffered(SMALL_READS).try_collect().await?;
-        let stored = stored.into_iter().map(|it| it.map(|version| version.payload));
-        let changed: Vec<_> =
-            batch.keys.into_iter().zip(stored).filter(|((_, new), old)| new != old).collect();
-        for ((_, new), old) in &changed {
-            for (value, step) in [(new, 1), (old, -1)] {
-                let Some(value) = value else { continue };
-                let count =
-                    if value.is_empty() { &mut progress.skipped } else { &mut progress.indexed };
-                *count = count.saturating_add_signed(step);
+        let mut events = Events::default();
+        for ((key, new), old) in batch.keys.into_iter().zip(stored) {
+            let old = old.map(|version| version.payload);
+            if new == old {
+                continue;
             }
+            let of_key = Events::of_change(keys, &key, old.as_ref(), new.as_ref())?;
+            if !events.has_room_for(&of_key) {
+                self.append(self.partial_state(), std::mem::take(&mut events)).await?;
+            }
+            events.extend(of_key);
+            self.count(new.as_ref(), 1);
+            self.count(old.as_ref(), -1);
         }
+        self.append(self.state.clone(), events).await?;
+        let progress = entries.put(keys.progress(), layout::encode(&self.state.progress));
+        progress.level(Level::Quorum).await.map(drop)
+    }
 
-        let mut append =
-            entries.append(keys.state()).expect(self.version).event(layout::encode(&self.state));
-        for ((key, new), old) in changed {
-            let entry = |value: &Option<Bytes>| {
-                value
-                    .as_ref()
-                    .filter(|it| !it.is_empty())
-                    .map(|it| keys.entry(&layout::position(it, &key)))
-            };
-            if let Some(entry) = entry(&old) {
-                append = append.key(entry).delete();
-            }
-            if let Some(entry) = entry(&new) {
-                append = append.key(entry).event(key.clone());
-            }
-            append = append.key(keys.reverse(&key));
-            append = match new {
-                Some(value) => append.event_with(value, layout::attributes(&key)),
-                None => append.delete(),
-            };
+    fn count(&mut self, reverse: Option<&Bytes>, step: i64) {
+        let Some(reverse) = reverse else { return };
+        let Progress { indexed, skipped, .. } = &mut self.state.progress;
+        let count = if reverse.is_empty() { skipped } else { indexed };
+        *count = count.saturating_add_signed(step);
+    }
+
+    /// The state after a part of a batch. An indexer that resumes from it does the whole batch again.
+    fn partial_state(&self) -> State {
+        let mut state = self.stored.clone();
+        state.progress.indexed = self.state.progress.indexed;
+        state.progress.skipped = self.state.progress.skipped;
+        if self.state.progress.stage < state.progress.stage {
+            state.progress.stage = self.state.progress.stage;
+            state.after = None;
         }
+        state
+    }
+
+    async fn append(&mut self, state: State, events: Events) -> Result<(), ClientError> {
+        let append = self.entries.append(self.keys.state()).expect(self.version);
+        let append = events.add_to(append.event(layout::encode(&state)));
         self.version = Some(append.await?.versions[0]);
-        entries
-            .put(keys.progress(), layout::encode(&self.state.progress))
-            .level(Level::Quorum)
-            .await
-            .map(drop)
+        self.stored = state;
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use starling_client::{FieldValue, Index, IndexInfo, Query, QueryCursor, Update};
 use starling_storage::json::{Field, Number};
@@ -31,6 +32,31 @@ impl FromStr for Amount {
     }
 }
 
+/// A field and any value, written `state=placed`. Text that is not JSON is a string as it stands.
+#[derive(Clone, Debug)]
+pub struct Operand {
+    /// As it was written.
+    pub field: String,
+    /// The value.
+    pub json: String,
+}
+
+impl FromStr for Operand {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        const EXPECTED: &str = "expected a field and a value, such as state=placed";
+        let (field, value) = text.split_once('=').ok_or(EXPECTED)?;
+        field.parse::<Field>()?;
+        let is_json = serde_json::from_str::<&RawValue>(value).is_ok_and(|it| it.get() == value);
+        if !is_json && value.starts_with(['{', '[']) {
+            return Err("the value is malformed JSON. If it is a string, put it in double quotes");
+        }
+        let json = if is_json { value.to_owned() } else { Value::from(value).to_string() };
+        Ok(Self { field: field.to_owned(), json })
+    }
+}
+
 /// Gives an update its time to live, if there is one.
 pub fn with_ttl(update: Update, ttl: Option<Ttl>) -> Update {
     match ttl.map(units::ttl_length) {
@@ -43,9 +69,9 @@ pub fn with_ttl(update: Update, ttl: Option<Ttl>) -> Update {
 /// The options of a query.
 #[derive(Debug)]
 pub struct Selection {
-    /// Only this value.
-    pub value: Option<String>,
-    /// The least value.
+    /// The values of the first fields.
+    pub values: Vec<String>,
+    /// The least value of the next field.
     pub from: Option<String>,
     /// The same, left out.
     pub after: Option<String>,
@@ -67,20 +93,27 @@ impl Selection {
     /// # Errors
     /// It has two bounds on one side.
     pub fn of(self, index: &Index) -> Result<Query, &'static str> {
-        const TWICE: &str = "a query has either a value, or at most one lower and one upper bound";
-        let mut query = match (&self.value, &self.from, &self.after) {
-            (None, None, None) => index.query(),
-            (Some(least), None, None) | (None, Some(least), None) => {
-                index.query().from(typed(least))
-            }
-            (None, None, Some(bound)) => index.query().after(typed(bound)),
-            _ => return Err(TWICE),
+        const TWICE: &str = "a query has at most one lower and one upper bound";
+        let has_bounds =
+            [&self.from, &self.after, &self.to, &self.before].iter().any(|it| it.is_some());
+        // The last value goes as a range, which nodes before data format 5 understand too.
+        let last = self.values.last().filter(|_| !has_bounds);
+        let fixed = &self.values[..self.values.len() - usize::from(last.is_some())];
+        let mut query = fixed.iter().fold(index.query(), |query, value| query.within(typed(value)));
+        if let Some(value) = last {
+            query = query.equal_to(typed(value));
+        }
+        query = match (&self.from, &self.after) {
+            (None, None) => query,
+            (Some(least), None) => query.from(typed(least)),
+            (None, Some(bound)) => query.after(typed(bound)),
+            (Some(_), Some(_)) => return Err(TWICE),
         };
-        query = match (&self.value, &self.to, &self.before) {
-            (None, None, None) => query,
-            (Some(most), None, None) | (None, Some(most), None) => query.to(typed(most)),
-            (None, None, Some(bound)) => query.before(typed(bound)),
-            _ => return Err(TWICE),
+        query = match (&self.to, &self.before) {
+            (None, None) => query,
+            (Some(most), None) => query.to(typed(most)),
+            (None, Some(bound)) => query.before(typed(bound)),
+            (Some(_), Some(_)) => return Err(TWICE),
         };
         if self.is_descending {
             query = query.descending();
@@ -105,8 +138,9 @@ fn typed(text: &str) -> FieldValue {
 
 /// An index, and how far it is.
 pub fn index(info: &IndexInfo) -> Value {
-    let IndexInfo { name, field, building, indexed, skipped, lag, .. } = info;
+    let IndexInfo { name, field, fields, building, indexed, skipped, lag, .. } = info;
     json!({
-        "name": name, "field": field, "ready": info.is_ready(), "building": building, "indexed": indexed, "skipped": skipped, "lag": lag,
+        "name": name, "field": field, "fields": fields, "ready": info.is_ready(),
+        "building": building, "indexed": indexed, "skipped": skipped, "lag": lag,
     })
 }

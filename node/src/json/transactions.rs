@@ -1,22 +1,19 @@
 //! A transaction and its result in JSON, as HTTP and the command line have them.
 
-use std::collections::BTreeMap;
+use std::mem::take;
 
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
-use starling_client::{Bytes, Client, Keyspace, Step, StepResult, Transacted, Transaction, Update};
-use starling_storage::json::{Field, Number};
+use starling_client::{Bytes, Client, Keyspace, Step, StepResult, Transacted, Transaction};
 use starling_wire::{APPEND_EVENTS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
 
 use super::bounded::{Element, Header, JsonText, List, NoText, attributes};
 use super::fields::with_ttl;
+use super::updates::Changes;
 use super::{JsonBytes, JsonStamp, JsonTtl};
 
 /// The longest text of a transaction: as JSON, a byte may take six.
 pub const TEXT_SIZE_MAX: usize = 7 * TRANSACTION_BYTES_MAX;
-/// The longest text of a step's `add`, `min` or `max`.
-const AMOUNTS_SIZE_MAX: usize = 64 << 10;
 const TOO_MANY: &str = "a transaction has at most 100 steps, and writes at most 1,024 events";
 
 #[derive(Deserialize)]
@@ -49,8 +46,22 @@ struct WantedStep {
     headers: NoText<List<Header>>,
     ttl: Option<JsonTtl>,
     events: Option<NoText<List<WantedEvent>>>,
+    // The members of `Changes`. Serde cannot flatten a struct that keeps JSON as text.
+    #[serde(default)]
+    if_equal: JsonText,
+    #[serde(default)]
+    if_not_equal: JsonText,
+    #[serde(default)]
+    initial: JsonText,
+    initial_ttl: Option<JsonTtl>,
     #[serde(default)]
     merge: JsonText,
+    #[serde(default)]
+    remove: JsonText,
+    #[serde(default)]
+    append: JsonText,
+    #[serde(default)]
+    include: JsonText,
     #[serde(default)]
     add: JsonText,
     #[serde(default)]
@@ -124,25 +135,41 @@ pub fn parse(client: &Client, text: &[u8]) -> Result<Parsed, String> {
 }
 
 impl WantedStep {
+    fn take_changes(&mut self) -> Changes {
+        Changes {
+            if_equal: take(&mut self.if_equal),
+            if_not_equal: take(&mut self.if_not_equal),
+            initial: take(&mut self.initial),
+            initial_ttl: take(&mut self.initial_ttl),
+            merge: take(&mut self.merge),
+            remove: take(&mut self.remove),
+            append: take(&mut self.append),
+            include: take(&mut self.include),
+            add: take(&mut self.add),
+            min: take(&mut self.min),
+            max: take(&mut self.max),
+        }
+    }
+
     /// Refuses a field that the action would ignore.
-    fn check_fields(&self) -> Result<(), String> {
+    fn check_fields(&self, changes: &Changes) -> Result<(), String> {
         use Action::{Append, Delete, Put, Update};
-        let has_amounts =
-            [&self.merge, &self.add, &self.min, &self.max].iter().any(|it| it.0.is_some());
+        let change = changes.any_name();
         let fields: [(&str, bool, &[Action]); 5] = [
             ("payload or json", self.payload.is_some() || self.json.0.is_some(), &[Put]),
             ("headers", !self.headers.0.elements.is_empty(), &[Put, Delete]),
             ("ttl", self.ttl.is_some(), &[Put, Update]),
             ("events", self.events.is_some(), &[Append]),
-            ("merge, add, min or max", has_amounts, &[Update]),
+            (change.unwrap_or_default(), change.is_some(), &[Update]),
         ];
         let misplaced =
             fields.iter().find(|(_, is_given, of)| *is_given && !of.contains(&self.action));
         misplaced.map_or(Ok(()), |(name, ..)| Err(format!("this action takes no {name}")))
     }
 
-    fn into_step(self, client: &Client) -> Result<Step, String> {
-        self.check_fields()?;
+    fn into_step(mut self, client: &Client) -> Result<Step, String> {
+        let changes = self.take_changes();
+        self.check_fields(&changes)?;
         let keyspace = client.keyspace(self.keyspace);
         let key = self.key.0;
         let mut step = match self.action {
@@ -159,17 +186,8 @@ impl WantedStep {
                 append(&keyspace, key, events.elements)?
             }
             Action::Update => {
-                let mut update = keyspace.update(key);
-                if let Some(patch) = self.merge.0 {
-                    update = update.merge(patch);
-                }
-                update =
-                    with_amounts(update, &self.add, |it, field, number| it.add(field, number))?;
-                update =
-                    with_amounts(update, &self.min, |it, field, number| it.min(field, number))?;
-                update =
-                    with_amounts(update, &self.max, |it, field, number| it.max(field, number))?;
-                with_ttl(update, self.ttl.map(|it| it.0)).into()
+                let ttl = self.ttl.map(|it| it.0);
+                changes.apply(with_ttl(keyspace.update(key), ttl), ttl.is_some())?.into()
             }
             Action::Check => keyspace.check(key),
             Action::Read => keyspace.get(key).into(),
@@ -209,28 +227,6 @@ fn append(keyspace: &Keyspace, key: Bytes, events: Vec<WantedEvent>) -> Result<S
         };
     }
     Ok(append.into())
-}
-
-/// Adds a step to an update for each member of `amounts`, which maps fields to numbers.
-fn with_amounts(
-    mut update: Update,
-    amounts: &JsonText,
-    add: fn(Update, &str, &str) -> Update,
-) -> Result<Update, &'static str> {
-    const EXPECTED: &str =
-        r#"add, min and max map fields to numbers, as {"stock":-1}, in at most 64 KiB"#;
-    let Some(text) = &amounts.0 else { return Ok(update) };
-    if AMOUNTS_SIZE_MAX < text.len() {
-        return Err(EXPECTED);
-    }
-    let amounts: BTreeMap<String, &RawValue> =
-        serde_json::from_slice(text).map_err(|_| EXPECTED)?;
-    for (field, number) in amounts {
-        field.parse::<Field>()?;
-        Number::parse(number.get()).ok_or(EXPECTED)?;
-        update = add(update, &field, number.get());
-    }
-    Ok(update)
 }
 
 /// The result of a transaction whose steps had these keys.

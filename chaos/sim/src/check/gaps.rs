@@ -59,7 +59,8 @@ fn may_follow(
     from: ChangesCursor,
 ) -> bool {
     let mut transactions = facts.history.lists.transactions.iter();
-    let has_locks = transactions.any(|it| 1 < it.steps.len() && it.steps.iter().any(|it| it.appends));
+    let has_locks =
+        transactions.any(|it| 1 < it.steps.len() && it.steps.iter().any(|it| it.appends));
     let has_dropped = !facts.history.dropped.is_empty() && !matches!(item.what, Tailed::Gap { .. });
     if next.log != from.log || !(has_locks || has_dropped) {
         return false;

@@ -6,7 +6,17 @@ from typing import Literal
 from ._encoding import Json, key_text
 
 Kind = Literal["nothing_happened", "unknown", "change_request", "try_elsewhere"]
-REJECTIONS = {"NotJson", "NotObject", "NotNumber", "Overflow", "BelowMinimum", "AboveMaximum", "TooLarge"}
+REJECTIONS = {
+    "NotJson",
+    "NotObject",
+    "NotNumber",
+    "NotArray",
+    "Overflow",
+    "BelowMinimum",
+    "AboveMaximum",
+    "TooLarge",
+    "ConditionFailed",
+}
 
 
 class Error(Exception):
@@ -67,7 +77,7 @@ class Conflict(Refused):
 
 
 class Rejected(Refused):
-    """An update cannot be applied to the current value, for example because it would violate `min` or `max`.
+    """An update cannot be applied to the current value, for example because of `min`, `max` or `if_equal`.
 
     In a transaction, `step` is the place of that update, from 0.
     """

@@ -1,9 +1,8 @@
 """The requests to one keyspace."""
 
 import json
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from decimal import Decimal
 from time import monotonic
 from typing import Any, Literal, Unpack
 
@@ -33,9 +32,8 @@ from ._lease import AsyncLease
 from ._pages import HistoryOptions, QueryOptions, Scalar, ScanOptions
 from ._queue import AsyncQueue
 from ._records import Appended, Change, Erased, Index, Page, Record, Updated, Written
+from ._updates import Amounts, FieldOptions, changes_of
 from ._writes import Delete, Events, Get, Part, Put
-
-Amounts = Mapping[str, float | Decimal]
 
 # The longest wait for a group in one request, in seconds.
 POLL = 10
@@ -160,12 +158,17 @@ class AsyncKeyspace:
         if_version: str | None = None,
         request_id: str | None = None,
         timeout: float | None = None,
+        **options: Unpack[FieldOptions],
     ) -> Updated:
         """Changes fields of a JSON value atomically, and returns the new value.
 
         `merge` is a JSON merge patch. `add` maps fields to the numbers to add, and `min` and `max` map fields to the
-        bounds of the result. Raises `Rejected` if the update cannot be applied, for example because it would violate a
-        bound, and `Conflict` if `if_exists` or `if_version` does not hold.
+        bounds of the result. `remove`, `append` and `include` map arrays to lists of elements; `include` appends only
+        those that the array lacks. `if_equal` and `if_not_equal` map fields to the values that they must have, or must
+        not have, beforehand. The merge patch `initial` and `initial_ttl` apply only if the key has no value.
+
+        Raises `Rejected` if the update cannot be applied, for example because of a bound or of `if_equal`, and
+        `Conflict` if `if_exists` or `if_version` does not hold.
         """
         if if_exists and if_version is not None:
             raise TypeError("expected either if_exists or if_version")
@@ -174,6 +177,9 @@ class AsyncKeyspace:
             query[name] = [f"{field}={number}" for field, number in (amounts or {}).items()]
         head = {"if-match": "*" if if_exists else tag(if_version), "starling-ttl": ttl_text(ttl)}
         body = b"" if merge is None else dumps(merge)
+        if changes_of(options):
+            query["changes"] = True
+            body = dumps(changes_of(options, merge=merge))
         call = Call("PATCH", f"{self._path}/keys", query, body, head, timeout).named(request_id)
         response = await self._cluster.request(call)
         return Updated(response.headers["etag"].split('"')[1], response.content or None)
@@ -281,6 +287,7 @@ class AsyncKeyspace:
     ) -> AsyncGenerator[Record, None]:
         """Yields the records whose indexed field equals a value or lies within bounds, in the order of that field.
 
+        In an index of several fields, the values are those of the first fields, and the bounds are about the next one.
         The query first waits until the index has all earlier writes. With `wait=False`, recent records may be missing.
         `cursor` continues after a page of `query_page`. `timeout` is for each page.
         """
@@ -406,10 +413,14 @@ class AsyncKeyspace:
         """
         return AsyncLease(self._cluster, f"{self._path}/keys", key_bytes(key), value_bytes(holder), ttl, wait, on_lost)
 
-    async def create_index(self, name: str, field: str, *, wait: bool = True) -> None:
-        """Creates an index on a JSON field unless it exists. Waits until it is built, unless `wait` is false."""
+    async def create_index(self, name: str, field: str | Sequence[str], *, wait: bool = True) -> None:
+        """Creates an index unless it exists. Waits until it is built, unless `wait` is false.
+
+        `field` is a field of the JSON values, or a list of up to four. One of them may stand for the elements of an
+        array, as "$.tags[*]" or "$.items[*].sku".
+        """
         path = f"{self._path}/indexes/{segment(name)}"
-        body = dumps({"field": field})
+        body = dumps({"field": field} if isinstance(field, str) else {"fields": list(field)})
         index = await self._json(Call("PUT", path, body=body, answer="slow").named())
         while wait and not index["ready"]:
             await self._cluster.pause()

@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import TypedDict
 
 from ._call import Call
-from ._cluster import Cluster
+from ._cluster import Cluster, log
 from ._encoding import Json, Key, Level, When, dumps, key_bytes, segment, to_json
 from ._errors import Error, Unavailable
 from ._records import Page, Record
@@ -73,6 +73,8 @@ class Listing:
             except Unavailable as error:
                 raise await self.explain(cluster, keyspace, error) from None
             self.query["cursor"] = page["cursor"]
+            if "note" in page:
+                log.warning("index %r: %s", self.index, page["note"])
             rows = page["keys" if "keys" in page else "versions"]
             if rows or page["cursor"] is None:
                 return Page([Record(row | self.shared) for row in rows], page["cursor"])
@@ -135,9 +137,10 @@ def query(
     timeout: float | None = None,
 ) -> Listing:
     # A value that is None by mistake must not select everything.
-    if len(equal_to) > 1 or None in equal_to:
-        raise TypeError("expected one text, number or boolean to look for")
-    bounds = {"value": next(iter(equal_to), None), "from": gte, "after": gt, "to": lte, "before": lt}
+    if None in equal_to:
+        raise TypeError("expected a text, a number or a boolean to look for")
+    bounds = {"from": gte, "after": gt, "to": lte, "before": lt}
     wanted: Json = {name: dumps(it) for name, it in bounds.items() if it is not None}
+    wanted["value"] = [dumps(it) for it in equal_to]
     wanted |= {"descending": descending, "wait": wait, "limit": page_size, "cursor": cursor}
     return Listing(f"indexes/{segment(index)}/keys", wanted, timeout, index=index)

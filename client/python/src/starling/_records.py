@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 from ._encoding import Durability, Json, from_json, key_bytes, key_text, loads
 
@@ -197,11 +197,13 @@ class Index(TypedDict):
     """A secondary index and its progress.
 
     `building` counts the partitions that are still being built, `indexed` the keys in the index, `skipped` the keys
-    whose values lack the field, and `lag` the events that the index has yet to process.
+    whose values lack the field, and `lag` the events that the index has yet to process. `field` has all `fields`, with
+    commas between them. Nodes of release 0.4 send only `field`.
     """
 
     name: str
     field: str
+    fields: NotRequired[list[str]]
     ready: bool
     building: int
     indexed: int

@@ -1,15 +1,14 @@
 """Steps on several keys, of which all happen or none."""
 
-import copy
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar, Unpack
 
 from ._call import Call
 from ._cluster import Cluster
 from ._encoding import Headers, Json, Key, Ttl, Value, dumps, from_json, ttl_text
 from ._errors import Refused
-from ._keyspace import Amounts
 from ._records import Committed, Record, Updated
+from ._updates import Amounts, FieldOptions, changes_of
 from ._writes import Event, Events, Part, Tombstone
 
 T = TypeVar("T")
@@ -122,11 +121,10 @@ class BaseTransaction:
         if_exists: bool = False,
         if_version: str | None = None,
         if_revision: int | None = None,
+        **options: Unpack[FieldOptions],
     ) -> Step[Updated]:
-        """Changes fields of a JSON value. A violated bound refuses the whole transaction with `Rejected`."""
-        changes = {"merge": merge, "add": add, "min": min, "max": max}
-        # Copied, because the program may change its mappings before the block ends.
-        given = {name: copy.deepcopy(dict(change)) for name, change in changes.items() if change is not None}
+        """Changes fields of a JSON value. A bound or `if_equal` refuses the whole transaction with `Rejected`."""
+        given = changes_of(options, merge=merge, add=add, min=min, max=max)
         part = Part(key, if_version=if_version, if_revision=if_revision)
         return self._add("update", keyspace, part, updated, ttl=ttl_text(ttl), if_exists=if_exists, **given)
 

@@ -285,7 +285,7 @@ impl Export<'_> {
     ) -> Result<(), Failure> {
         export_format::name_ttl(&mut version, starling_node::json::expires_ms(info), self.has_ttl);
         let mut line = Vec::new();
-        export_format::encode(key, &version, &mut line);
+        export_format::encode(key, &version, info.revision, &mut line);
         if self.is_terminal {
             line = json_for_terminal(&String::from_utf8_lossy(&line)).into_bytes();
         }

@@ -16,7 +16,7 @@ use starling_client::{
 };
 use starling_core::keyspaces::KeyspaceSpec;
 use starling_node::io::time::Clock;
-use starling_wire::{self as wire, KEY_SIZE_MAX, Topology, WireAttributes};
+use starling_wire::{self as wire, Annotation, KEY_SIZE_MAX, Topology, WireAttributes};
 
 use super::sorted::{Sorted, Unsorted};
 use super::source::{Source, SourceRows};
@@ -27,6 +27,8 @@ use crate::rows::{Row, RowError};
 
 /// Bytes of events that are written at a time, to all partitions at once.
 const CHUNK_BYTES: u64 = 2 << 20;
+/// The first data format whose nodes take the revisions of imported events.
+const REVISIONS_FORMAT: u32 = 5;
 
 pub(super) async fn run(
     client: &Client,
@@ -45,9 +47,15 @@ pub(super) async fn run(
     let (mut sorted, events) = sorted.map_err(|error| temporary(io::Error::other(error)))??;
 
     create(client, out, &name, settings).await?;
+    let keeps_revisions = !sorted.has_revisions || takes_revisions(client).await?;
+    if !keeps_revisions {
+        out.complain(
+            "the events lose their revisions, because the cluster is not at data format 5",
+        );
+    }
     let progress = out.progress_bar(Some(sorted.size)).with_message("writing");
     let written = tokio::select! {
-        written = write(client, &name, &mut sorted, &progress) => written,
+        written = write(client, &name, &mut sorted, keeps_revisions, &progress) => written,
         () = interrupt() => Err(Failure::Interrupted("interrupted; to continue, run the same command again".to_owned())),
     };
     progress.finish_and_clear();
@@ -117,11 +125,13 @@ fn event(row: Row, now_ms: Option<u64>, payload_size_max: u64) -> Result<wire::R
             payload.len()
         ));
     }
+    let attributes = row.attributes.encode().map_err(|error| error.to_string())?;
+    let annotation = Annotation { revision: row.revision, ..Annotation::default() };
     let version = wire::Version {
         stamp: stamp.into(),
         request: row.request.unwrap_or_default(),
         action,
-        attributes: WireAttributes(row.attributes.encode().map_err(|error| error.to_string())?),
+        attributes: WireAttributes(annotation.attach(&attributes).unwrap_or(attributes)),
         payload: payload.into(),
     };
     Ok(wire::Row { key: row.key.into(), version })
@@ -155,11 +165,17 @@ async fn create(
     Ok(())
 }
 
+async fn takes_revisions(client: &Client) -> Result<bool, ClientError> {
+    let node = client.topology().await?.node;
+    Ok(REVISIONS_FORMAT <= client.release(node.0).await?.format)
+}
+
 /// Returns whether there was anything left to do.
 async fn write(
     client: &Client,
     name: &str,
     sorted: &mut Sorted,
+    keeps_revisions: bool,
     progress: &ProgressBar,
 ) -> Result<bool, Failure> {
     let mut import = client.import(name, sorted.digest).await?;
@@ -172,7 +188,11 @@ async fn write(
             import.finish().await?;
             return Ok(true);
         }
-        import.write(rows).await?;
+        let kept = |row: wire::Row| {
+            let revision = Annotation::of(&row.version.attributes).revision;
+            (row.into(), revision.filter(|_| keeps_revisions))
+        };
+        import.write_with_revisions(rows.into_iter().map(kept)).await?;
         progress.inc(size);
     }
 }

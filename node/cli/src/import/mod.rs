@@ -18,6 +18,7 @@ mod order;
 mod receipts;
 mod sorted;
 mod source;
+mod types;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -163,6 +164,8 @@ struct Bad {
     skipped: u64,
     first_skipped: Option<RowError>,
     stopped: Option<RowError>,
+    /// What the user may want to do about columns of numbers.
+    advice: Option<String>,
 }
 
 /// The results of all rows.
@@ -266,6 +269,9 @@ async fn write_rows(
     let stopped = interrupted || (tally.failed > 0 && !args.keep_going);
     let bad = if stopped { Bad::default() } else { bad_out.await.unwrap_or_default() };
     progress.finish_and_clear();
+    if let Some(advice) = bad.advice.as_ref().filter(|_| bad.stopped.is_none()) {
+        out.complain(advice);
+    }
     report(out, &tally, &bad, Duration::from_micros(clock.mono().0))?;
     let place = locked(&journal).place();
     conclude(out, &args, &numbering, place, tally, bad, interrupted)
@@ -361,6 +367,7 @@ impl Reader {
                 }
             }
         }
+        bad.advice = rows.advice();
         // The row before the place was read by the earlier run.
         if bad.stopped.is_none() && rows.number() + 1 < begin {
             bad.stopped =

@@ -11,6 +11,7 @@ use indicatif::ProgressBar;
 use starling_node::{json, units};
 use starling_wire::PAYLOAD_SIZE_LIMIT;
 
+use super::types::TypeOptions;
 use crate::Failure;
 use crate::input::{Input, Text};
 use crate::rows::{Format, KeyFields, KeyPath, Layout, Rows};
@@ -36,6 +37,8 @@ pub(super) struct Options {
     /// vertical bar, detected from the first line].
     #[arg(long, value_name = "CHARACTER", value_parser = parse_separator)]
     separator: Option<u8>,
+    #[command(flatten)]
+    pub(super) types: TypeOptions,
     /// The field of a JSON document that holds the array of rows, such as `Items`.
     #[arg(long, value_name = "FIELD", conflicts_with_all = ["columns", "separator"])]
     rows: Option<String>,
@@ -102,6 +105,12 @@ impl Options {
                 return Err(usage("this file is not an export, so it has no stamps to keep"));
             }
             opened.layout = self.layout(path, &opened.input)?;
+        }
+        let is_json = |it: &Layout| matches!(it.format, Format::Jsonl | Format::Kcat);
+        if self.types.are_given() && opened.layout.as_ref().is_none_or(is_json) {
+            return Err(usage(
+                "--type and --infer-types are for tables: JSON has types of its own",
+            ));
         }
         Ok(opened)
     }

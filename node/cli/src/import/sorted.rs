@@ -6,9 +6,9 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::FileExt;
 
-use starling_client::{Row, Stamp};
+use starling_client::Stamp;
 use starling_storage::offline::sort::{Sorter, Spill};
-use starling_wire::{self as wire, codec};
+use starling_wire::{self as wire, Annotation, codec};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Files without names, so that even a killed import leaves none behind.
@@ -42,12 +42,19 @@ pub(super) struct Unsorted {
     places: Sorter<TempFiles>,
     digest: u64,
     size: u64,
+    has_revisions: bool,
 }
 
 impl Unsorted {
     pub(super) fn new() -> io::Result<Self> {
         let events = BufWriter::new(tempfile::tempfile()?);
-        Ok(Self { events, places: Sorter::new(TempFiles), digest: 0, size: 0 })
+        Ok(Self {
+            events,
+            places: Sorter::new(TempFiles),
+            digest: 0,
+            size: 0,
+            has_revisions: false,
+        })
     }
 
     /// Adds the event of row `number`.
@@ -59,6 +66,7 @@ impl Unsorted {
         let key = [&event.version.stamp.0.to_bytes()[..], &number.to_be_bytes()].concat();
         let place = [self.size, bytes.len() as u64].map(u64::to_be_bytes).concat();
         self.size += bytes.len() as u64;
+        self.has_revisions |= Annotation::of(&event.version.attributes).revision.is_some();
         self.places.push(key, place)
     }
 
@@ -79,7 +87,8 @@ impl Unsorted {
         }
         places.rewind()?;
         let (events, places) = (self.events.into_inner()?, BufReader::new(places.into_inner()?));
-        Ok(Sorted { events, places, duplicate, digest: self.digest, size: self.size })
+        let Self { digest, size, has_revisions, .. } = self;
+        Ok(Sorted { events, places, duplicate, digest, size, has_revisions })
     }
 }
 
@@ -94,17 +103,19 @@ pub(super) struct Sorted {
     pub(super) digest: u64,
     /// The size of all events, in bytes.
     pub(super) size: u64,
+    /// Whether any event has a revision.
+    pub(super) has_revisions: bool,
 }
 
 impl Sorted {
     /// The next events, until they have `bytes_min` bytes, and their size; none after the last.
-    pub(super) fn take(&mut self, bytes_min: u64) -> io::Result<(Vec<Row>, u64)> {
+    pub(super) fn take(&mut self, bytes_min: u64) -> io::Result<(Vec<wire::Row>, u64)> {
         let (mut rows, mut taken) = (Vec::new(), 0);
         while taken < bytes_min && !self.places.fill_buf()?.is_empty() {
             let (offset, size) = (read_u64(&mut self.places)?, read_u64(&mut self.places)?);
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
             self.events.read_exact_at(&mut bytes, offset)?;
-            rows.push(codec::decode::<wire::Row>(&bytes).map_err(io::Error::other)?.into());
+            rows.push(codec::decode::<wire::Row>(&bytes).map_err(io::Error::other)?);
             taken += size;
         }
         Ok((rows, taken))
@@ -144,7 +155,7 @@ mod tests {
         assert_eq!(shuffled.duplicate, None);
         let pages =
             std::iter::from_fn(|| Some(shuffled.take(100).unwrap().0).filter(|it| !it.is_empty()));
-        let payloads: Vec<_> = pages.flatten().map(|row| row.version.payload).collect();
+        let payloads: Vec<_> = pages.flatten().map(|row| row.version.payload.0).collect();
         assert_eq!(payloads, (0..100).map(|ms| ms.to_string()).collect::<Vec<_>>());
         assert_eq!(shuffled.digest, sorted(0..100).digest);
         assert_ne!(shuffled.digest, sorted(0..99).digest);

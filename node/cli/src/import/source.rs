@@ -15,10 +15,14 @@ use indicatif::ProgressBar;
 use super::folder::Listing;
 use super::numbering::Numbering;
 use super::options::{Opened, Options};
+use super::types::{Survey, Type, Typing, columns_of};
 use crate::Failure;
 use crate::export_format::Head;
 use crate::input::Text;
-use crate::rows::{Row, RowError, Rows};
+use crate::rows::{Row, RowError, Rows, listed};
+
+/// Without types, this many rows of tables are examined for columns of numbers.
+const SAMPLE_ROWS: u64 = 1000;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -34,6 +38,7 @@ pub(super) struct Source {
     pub(super) has_records: bool,
     /// What the user may not expect.
     pub(super) warnings: BTreeSet<String>,
+    typing: Option<Typing>,
 }
 
 /// A file whose turn has not come.
@@ -47,6 +52,43 @@ struct Waiting {
 impl Source {
     /// Finds the files at these paths, and refuses what cannot be imported.
     pub(super) fn open(
+        paths: &[PathBuf],
+        options: &Options,
+        needs_stamps: bool,
+    ) -> Result<Self, Failure> {
+        let mut source = Self::open_untyped(paths, options, needs_stamps)?;
+        if !options.types.are_given() {
+            return Ok(source);
+        }
+        let mut survey = Survey::default();
+        if source.paths().all(|path| path != Path::new("-") && path.is_file()) {
+            survey = Self::open_untyped(paths, options, needs_stamps)?.survey();
+        } else if options.types.infer_types {
+            return Err(Failure::Usage(
+                "--infer-types reads its input twice, and so takes no pipe: save the input to a file, or use --type".to_owned(),
+            ));
+        }
+        let typing = Typing::new(&options.types, &survey, &source.numbering)?;
+        if options.types.infer_types {
+            source.warnings.extend(typing.describe(&survey, &source.numbering));
+        }
+        source.typing = Some(typing);
+        Ok(source)
+    }
+
+    /// Reads all rows. The import itself reports those that are bad.
+    fn survey(self) -> Survey {
+        let mut survey = Survey::default();
+        let rows = self.rows(None, &ProgressBar::hidden());
+        for row in
+            rows.take_while(|row| row.as_ref().err().is_none_or(RowError::is_of_one_row)).flatten()
+        {
+            survey.add(&row);
+        }
+        survey
+    }
+
+    fn open_untyped(
         paths: &[PathBuf],
         options: &Options,
         needs_stamps: bool,
@@ -65,6 +107,7 @@ impl Source {
             size: Some(0),
             has_records: false,
             warnings: listing.warning().into_iter().collect(),
+            typing: None,
         };
         for (index, path) in listing.files.iter().enumerate() {
             let named = |failure| match failure {
@@ -110,7 +153,14 @@ impl Source {
 
     /// Its rows, for a keyspace with this key separator.
     pub(super) fn rows(self, separator: Option<u8>, progress: &ProgressBar) -> SourceRows {
-        SourceRows { source: self, separator, progress: progress.clone(), base: 0, rows: None }
+        SourceRows {
+            source: self,
+            separator,
+            progress: progress.clone(),
+            base: 0,
+            rows: None,
+            sample: Survey::default(),
+        }
     }
 }
 
@@ -123,6 +173,8 @@ pub(super) struct SourceRows {
     /// Those of the file that is being read.
     base: u64,
     rows: Option<Rows<Text>>,
+    /// The first rows of tables, if their columns get no types.
+    sample: Survey,
 }
 
 impl SourceRows {
@@ -133,6 +185,27 @@ impl SourceRows {
 
     pub(super) fn numbering(&self) -> &Numbering {
         &self.source.numbering
+    }
+
+    /// Names the columns that look like numbers, and were stored as text.
+    pub(super) fn advice(&self) -> Option<String> {
+        let columns = columns_of(&self.sample.types(), Type::Number);
+        (!columns.is_empty()).then(|| {
+            format!(
+                "these columns look like numbers, but are stored as text: {}. To store numbers, add --infer-types or --type COLUMN=number",
+                listed(&columns)
+            )
+        })
+    }
+
+    fn typed(&mut self, row: Row) -> Result<Row, RowError> {
+        if let Some(typing) = &self.source.typing {
+            return typing.apply(row);
+        }
+        if self.sample.rows() < SAMPLE_ROWS && self.rows.as_ref().is_some_and(Rows::is_table) {
+            self.sample.add(&row);
+        }
+        Ok(row)
     }
 
     fn begin(&mut self, Waiting { path, base, opened }: Waiting) -> Result<(), Failure> {
@@ -156,7 +229,10 @@ impl Iterator for SourceRows {
     fn next(&mut self) -> Option<Self::Item> {
         let error = loop {
             match self.rows.as_mut().and_then(Iterator::next) {
-                Some(Ok(row)) => return Some(Ok(Row { number: self.base + row.number, ..row })),
+                Some(Ok(row)) => match self.typed(row) {
+                    Ok(row) => return Some(Ok(Row { number: self.base + row.number, ..row })),
+                    Err(error) => break error,
+                },
                 Some(Err(error)) => break error,
                 None => {}
             }

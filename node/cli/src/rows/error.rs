@@ -95,6 +95,12 @@ pub enum RowError {
     /// The fields of the key are too long together.
     #[error("row {number}: its key would have {size} bytes, and the limit is {KEY_SIZE_MAX}")]
     LongKey { number: u64, size: usize },
+    /// A cell does not fit the type of its column.
+    #[error("row {number}: '{text}' in column '{column}' {problem}")]
+    Cell { number: u64, column: String, text: String, problem: String },
+    /// `--type` names a column that the table does not have.
+    #[error("the table has no column '{column}': name one of its columns with --type ({names})")]
+    NoTypedColumn { column: String, names: String },
     /// An error in one of several files.
     #[error("{file}: {error}")]
     InFile { file: String, error: Box<Self> },
@@ -146,6 +152,7 @@ impl RowError {
             | Self::BeforePlace { .. }
             | Self::HeaderNotUtf8
             | Self::NotInColumns { .. }
+            | Self::NoTypedColumn { .. }
             | Self::OtherTopic { .. }
             | Self::TwiceInHeader { .. }
             | Self::NotInHeader { .. }
@@ -158,6 +165,7 @@ impl RowError {
             | Self::NoKey { .. }
             | Self::SeparatorInKey { .. }
             | Self::LongKey { .. }
+            | Self::Cell { .. }
             | Self::BadKey { .. } => true,
         }
     }
@@ -173,7 +181,7 @@ impl RowError {
 }
 
 /// The beginning of a text from the file.
-pub(super) fn excerpt(text: &str) -> String {
+pub(crate) fn excerpt(text: &str) -> String {
     match text.char_indices().nth(EXCERPT_MAX) {
         Some((end, _)) => printable(&text.as_bytes()[..end]) + "..",
         None => printable(text.as_bytes()),
@@ -181,7 +189,7 @@ pub(super) fn excerpt(text: &str) -> String {
 }
 
 /// The first of these names.
-pub(super) fn listed(names: &[String]) -> String {
+pub(crate) fn listed(names: &[String]) -> String {
     let first: Vec<_> = names.iter().take(LISTED_MAX).map(|name| excerpt(name)).collect();
     first.join(", ") + if LISTED_MAX < names.len() { ", .." } else { "" }
 }

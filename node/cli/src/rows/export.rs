@@ -13,7 +13,7 @@ use super::{Row, RowError, first_export, read_line};
 use crate::export_format::{self, Entry, Head, LINE_SIZE_MAX, Line};
 
 /// The fields that the line of an event can have.
-const FIELDS: [&str; 9] = [
+const FIELDS: [&str; 10] = [
     "key",
     "key_base64",
     "stamp",
@@ -23,6 +23,7 @@ const FIELDS: [&str; 9] = [
     "headers",
     "produced",
     "request",
+    "revision",
 ];
 
 /// Whether this line is an event of an export, with nothing that importing it as one would lose.
@@ -104,8 +105,17 @@ pub(super) fn next_picked(
     Ok(None)
 }
 
-fn row(Entry { key, stamp, request, attributes, value }: Entry, number: u64) -> Row {
-    Row { number, key, payload: value, exported: stamp, request, attributes, keyless_in: None }
+fn row(Entry { key, stamp, request, revision, attributes, value }: Entry, number: u64) -> Row {
+    Row {
+        number,
+        key,
+        payload: value,
+        exported: stamp,
+        request,
+        revision,
+        attributes,
+        keyless_in: None,
+    }
 }
 
 fn malformed(reason: &str, number: u64) -> RowError {

@@ -30,6 +30,7 @@ use starling_client::{Attributes, RequestId, Stamp};
 
 use self::csv::Csv;
 pub use self::error::RowError;
+pub(crate) use self::error::{excerpt, listed};
 use self::export::Export;
 pub use self::format::{Format, Layout};
 use self::json::Json;
@@ -51,6 +52,8 @@ pub struct Row {
     pub exported: Option<Stamp>,
     /// The request that made an exported event.
     pub request: Option<RequestId>,
+    /// The revision of an exported event.
+    pub revision: Option<u64>,
     /// Headers and time of an exported event.
     pub attributes: Attributes,
     /// The partition of a record of Kafka that had no key.
@@ -150,6 +153,11 @@ impl<R: BufRead> Rows<R> {
         if let (Source::Kcat(next), Source::Kcat(earlier)) = (&mut self.source, earlier.source) {
             next.topic = earlier.topic;
         }
+    }
+
+    /// Whether the rows are those of a table, whose fields are all text.
+    pub fn is_table(&self) -> bool {
+        matches!(self.source, Source::Csv(_))
     }
 
     /// The number of the row that [`Iterator::next`] returned last, good or bad.

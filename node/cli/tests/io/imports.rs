@@ -7,6 +7,7 @@ use starling_client::{Row, Start, Version};
 use starling_clock::{HybridTime, NodeId, Stamp};
 
 use crate::harness::cluster::{Cluster, fails};
+use crate::harness::until;
 
 /// Afterwards old versions are dropped, and those that still waited would enter the log out of order.
 #[tokio::test]
@@ -131,4 +132,38 @@ fn exported_text_is_no_formula(cluster: &Cluster) {
     assert_eq!(done.stdout, b"'=a,b,c\n'=1+1,-5,@ann\n");
     assert!(String::from_utf8_lossy(&done.stderr).contains("2 cells got an apostrophe"));
     assert_eq!(cluster.succeeds("export --format csv --verbatim"), "=a,b,c\n=1+1,-5,@ann\n");
+}
+
+#[tokio::test]
+async fn revisions_survive_an_import_and_a_reader_learns_of_an_expiry() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("status --wait-complete --wait-format 5");
+    cluster.succeeds("keyspace create seats -p 1 --conditional-only");
+    cluster.succeeds("append -k seats 12A free offered");
+    cluster.succeeds("append -k seats 12A reserved --ttl 1ms");
+    let client = cluster.client().await;
+    let from = async |keyspace: &str, revision| {
+        let mut pages = client.keyspace(keyspace).history("12A").from_revision(revision).pages();
+        let events = pages.next_with_info().await.unwrap().unwrap_or_default();
+        events.iter().map(|(_, it)| (it.revision.unwrap(), it.is_expiry)).collect::<Vec<_>>()
+    };
+    until(async || from("seats", 2).await == [(2, false), (2, true)]).await;
+    assert_eq!(from("seats", 3).await, [(2, true)]);
+    assert_eq!(from("seats", 4).await, []);
+    cluster.succeeds("append -k seats 12A sold --if-absent");
+    assert_eq!(from("seats", 3).await, [(2, true), (3, false)]);
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("seats.jsonl");
+    cluster.succeeds(&format!("export -k seats --history -o {}", file.display()));
+    cluster.succeeds(&format!("import -k moved --keep-stamps {}", file.display()));
+    fails(&cluster.run("append -k moved 12A boarded --if-revision 2"), 13, "not as expected");
+    cluster.succeeds("append -k moved 12A boarded --if-revision 3");
+    let revisions: Vec<u64> = from("moved", 1).await.iter().map(|it| it.0).collect();
+    assert_eq!(revisions, [1, 2, 2, 3, 4]);
+
+    cluster.succeeds("keyspace create plain -p 1");
+    cluster.succeeds(&format!("import -k plain --keep-stamps {}", file.display()));
+    let (_, info) = client.keyspace("plain").get("12A").send_with_info().await.unwrap().unwrap();
+    assert_eq!(info.revision, None);
 }

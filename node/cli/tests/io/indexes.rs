@@ -249,3 +249,33 @@ async fn an_index_follows_its_keyspace() {
     client.purge_keyspace("t").await.unwrap();
     until(async || entries(&client).await.is_empty()).await;
 }
+
+#[tokio::test]
+async fn a_row_comes_once_for_all_its_elements() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("status --wait-complete --wait-format 5");
+    cluster.succeeds("keyspace create t -p 1");
+    let table = cluster.client().await.keyspace("t");
+    let numbers = |from: usize| format!("{:?}", Vec::from_iter(from..from + 101));
+    // One batch of the indexer has more entries than an append takes.
+    for row in 10..22 {
+        set(&table, &row.to_string(), &numbers(row)).await;
+    }
+    assert!(cluster.succeeds("index create -k t i --field $.f[*] --field g").contains("12 keys"));
+    let all = Vec::from_iter((10..22).map(|row| row.to_string()));
+    let index = table.index("i");
+    assert_eq!(keys(index.query().to(40).page_size(50)).await, all);
+    assert_eq!(cluster.succeeds("query -k t i --keys 120"), "21\n", "only the first 100 count");
+
+    // The row gains an element behind the cursor, and so would be taken for a repetition at its other one.
+    set(&table, "a", "[1001]").await;
+    set(&table, "b", "[1005]").await;
+    let mut pages = index.query().from(1000).page_size(1).pages();
+    let mut found = pages.next().await.unwrap().unwrap();
+    set(&table, "b", "[1000,1005]").await;
+    while let Some(page) = pages.next().await.unwrap() {
+        found.extend(page);
+    }
+    assert_eq!(found.iter().map(|row| &row.key[..]).collect::<Vec<_>>(), [b"a", b"b"]);
+    fails(&cluster.run("index create -k t j --field $.f[*] --field $.g[*]"), 13, "only one field");
+}

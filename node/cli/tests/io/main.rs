@@ -48,5 +48,6 @@ mod rotation;
 mod shop;
 mod support;
 mod transactions;
+mod typed_imports;
 mod updates;
 mod users;

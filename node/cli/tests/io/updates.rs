@@ -97,3 +97,16 @@ async fn an_append_checks_keys_without_writing_them() {
     let claims = join_all([claim("9#a", "9#b"), claim("9#b", "9#a")]).await;
     assert_eq!(claims.iter().flatten().count(), 1, "{claims:?}");
 }
+
+#[test]
+fn the_command_has_conditions_on_fields_and_changes_arrays() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("status --wait-complete --wait-format 5");
+    let place = r#"update o --initial {"state":"placed"} --initial-ttl 1h --append tags=a=b --include tags=7"#;
+    assert_eq!(cluster.succeeds(place), "{\"state\":\"placed\",\"tags\":[\"a=b\",7]}\n");
+    let pay = r#"update o --merge {"state":"paid"} --if-equal state=placed --remove tags=a=b"#;
+    assert_eq!(cluster.succeeds(pay), "{\"state\":\"paid\",\"tags\":[7]}\n");
+    fails(&cluster.run(pay), 13, r#"field "state" is not "placed""#);
+    fails(&cluster.run("update o --add n=1 --if-not-equal tags=[7.0]"), 13, "is [7.0]");
+    fails(&cluster.run("update o --append tags={a}"), 2, "malformed JSON");
+}

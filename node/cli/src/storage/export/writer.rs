@@ -124,7 +124,7 @@ impl Sink for Writer<'_> {
             written.lacks_records = true;
             return Ok(());
         }
-        let deadline_ms = Annotation::of(&attributes).deadline_ms;
+        let Annotation { deadline_ms, revision, .. } = Annotation::of(&attributes);
         let attributes = Attributes::decode(&attributes);
         written.lost_attributes |= attributes.is_err();
         written.rows += 1;
@@ -132,7 +132,7 @@ impl Sink for Writer<'_> {
         self.line.clear();
         let mut version = Version { stamp, request, action, attributes, payload };
         export_format::name_ttl(&mut version, deadline_ms, false);
-        export_format::encode(&key, &version, &mut self.line);
+        export_format::encode(&key, &version, revision, &mut self.line);
         if self.nodes.len() < MEMBERS_MAX {
             self.nodes.insert(stamp.node);
         }

@@ -21,7 +21,8 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Definition {
-    field: String,
+    field: Option<String>,
+    fields: Option<NoText<Vec<String>>>,
 }
 
 fn index(target: &Target) -> Index {
@@ -58,9 +59,14 @@ pub(super) async fn create(
     check_change(&target, query, &headers)?;
     content::check_plain(&headers)?;
     let body = target.data.0.room.read(body, BODY_BYTES_MAX).await?;
-    let NoText(Definition { field }) = serde_json::from_slice(&body)
+    let NoText(definition) = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected a field: {error}")))?;
-    index(&target).create(&field).await?;
+    let fields = match definition {
+        Definition { field: Some(field), fields: None } => vec![field],
+        Definition { field: None, fields: Some(NoText(fields)) } => fields,
+        _ => return Err(Problem::malformed("expected a field: either `field` or `fields`")),
+    };
+    index(&target).create_on(&fields.iter().map(String::as_str).collect::<Vec<_>>()).await?;
     target.data.json(fields::index(&index(&target).info().await?))
 }
 
@@ -75,8 +81,9 @@ pub(super) async fn drop(
 }
 
 pub(super) async fn query(target: Target, mut query: Parameters) -> Result<Response, Problem> {
+    let is_first_page = !query.has("cursor");
     let selection = Selection {
-        value: query.take("value")?,
+        values: std::iter::from_fn(|| query.take("value").transpose()).collect::<Result<_, _>>()?,
         from: query.take("from")?,
         after: query.take("after")?,
         to: query.take("to")?,
@@ -91,7 +98,16 @@ pub(super) async fn query(target: Target, mut query: Parameters) -> Result<Respo
     }
     query.end()?;
     let _turn = target.data.0.queries.acquire().await.expect("never closed");
-    let mut pages = wanted.pages();
+    let mut pages = wanted.clone().pages();
     let rows = texts(pages.next_with_info().await?.unwrap_or_default().iter().map(row));
+    if is_first_page
+        && rows.is_empty()
+        && pages.cursor().is_none()
+        && let Some(mismatch) = wanted.type_mismatch().await
+    {
+        return target
+            .data
+            .json(json!({ "keys": [], "cursor": null, "note": mismatch.to_string() }));
+    }
     target.data.page("keys", rows, pages.cursor().map(|it| it.to_string())).await
 }

@@ -1,4 +1,4 @@
-//! `PATCH` of a key: a merge patch in the body, and additions and bounds in the query.
+//! `PATCH` of a key: a merge patch or any [`Changes`] in the body, and additions and bounds in the query.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -14,7 +14,9 @@ use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{content, json_response};
 use crate::access::Right;
+use crate::json::bounded::NoText;
 use crate::json::fields::{Amount, with_ttl};
+use crate::json::updates::Changes;
 
 pub(super) async fn run(
     mut target: Target,
@@ -29,7 +31,11 @@ pub(super) async fn run(
     let room = &target.data.0.room;
     // It holds the room for the patch until the answer.
     let body = room.read(body, APPEND_BYTES_MAX).await?;
-    if !body.is_empty() {
+    if query.take_flag("changes")?.unwrap_or(false) {
+        let NoText::<Changes>(changes) = serde_json::from_slice(&body)
+            .map_err(|error| Problem::malformed(format!("expected changes: {error}")))?;
+        update = changes.apply(update, ttl(&headers)?.is_some()).map_err(Problem::malformed)?;
+    } else if !body.is_empty() {
         update = update.merge(Bytes::copy_from_slice(&body));
     }
     while let Some(Amount { field, number }) = query.take("add")? {

@@ -1,0 +1,128 @@
+//! Reads numbers as spreadsheets write them: with a decimal point or comma, and separators of thousands.
+
+/// The character between the whole part of a number and its fraction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(in crate::import) enum DecimalMark {
+    /// 1,234.5
+    Point,
+    /// 1.234,5
+    Comma,
+}
+
+/// Spreadsheets keep this many digits of a number, so a longer whole number is an id.
+const DIGITS_MAX: usize = 15;
+/// These separate thousands with either decimal mark.
+const SEPARATORS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '\u{2019}'];
+
+/// What the text of a cell means as a number. Each number is JSON.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Numeral {
+    /// The same with either mark.
+    Plain(String),
+    /// It is a number only with this mark.
+    Marked(DecimalMark, String),
+    /// It is one number with a decimal point, and another with a decimal comma.
+    Ambiguous { point: String, comma: String },
+}
+
+impl Numeral {
+    /// `None` if the text is no number, or has a leading zero, which a number would lose.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        Some(match (read(text, '.', ','), read(text, ',', '.')) {
+            (Some(point), Some(comma)) if point == comma => Self::Plain(point),
+            (Some(point), Some(comma)) => Self::Ambiguous { point, comma },
+            (Some(point), None) => Self::Marked(DecimalMark::Point, point),
+            (None, comma) => Self::Marked(DecimalMark::Comma, comma?),
+        })
+    }
+}
+
+/// Whether a number is written as phone numbers and ids are.
+pub(super) fn looks_like_a_code(text: &str) -> bool {
+    text.starts_with('+') || (DIGITS_MAX < text.len() && text.bytes().all(|it| it.is_ascii_digit()))
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The number as JSON, if `mark` is its decimal mark. `separator` may then separate its thousands.
+fn read(text: &str, mark: char, separator: char) -> Option<String> {
+    // Accountants put a negative amount in parentheses.
+    let enclosed = text.strip_prefix('(').and_then(|it| it.strip_suffix(')'));
+    let negated = enclosed.or_else(|| text.strip_prefix(['-', '\u{2212}']));
+    let unsigned = negated.or_else(|| text.strip_prefix('+')).unwrap_or(text);
+    let (mantissa, exponent) =
+        unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
+    if let Some(power) = exponent.get(1..) {
+        power.parse::<i16>().ok()?;
+    }
+    let mut json = String::from(if negated.is_some() { "-" } else { "" });
+    match mantissa.split_once(mark) {
+        Some((whole, fraction)) if is_digits(fraction) => {
+            json += &whole_digits(if whole.is_empty() { "0" } else { whole }, separator)?;
+            json.extend([".", fraction]);
+        }
+        Some(_) => return None,
+        None => json += &whole_digits(mantissa, separator)?,
+    }
+    Some(json + exponent)
+}
+
+/// The digits of a whole part. Its groups have three digits, or two before the last as in India.
+fn whole_digits(text: &str, separator: char) -> Option<String> {
+    if text != "0" && text.starts_with('0') {
+        return None;
+    }
+    let Some(found) = text.chars().find(|it| !it.is_ascii_digit()) else {
+        return is_digits(text).then(|| text.to_owned());
+    };
+    let groups: Vec<&str> = text.split(found).collect();
+    let [first, middle @ .., last] = &groups[..] else { return None };
+    let all_have = |size: usize| first.len() <= size && middle.iter().all(|it| it.len() == size);
+    let is_grouped = (found == separator || SEPARATORS.contains(&found))
+        && groups.iter().all(|group| is_digits(group))
+        && last.len() == 3
+        && (all_have(3) || (found == ',' && all_have(2)));
+    is_grouped.then(|| groups.concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DecimalMark::{Comma, Point};
+    use super::*;
+
+    #[test]
+    fn numbers_are_read_as_spreadsheets_write_them() {
+        for (text, json) in
+            [("0", "0"), ("\u{2212}7", "-7"), ("1\u{a0}234", "1234"), ("2E+03", "2E+03")]
+        {
+            assert_eq!(Numeral::parse(text), Some(Numeral::Plain(json.into())), "{text}");
+        }
+        for (text, mark, json) in [
+            ("19.90", Point, "19.90"),
+            ("0,125", Comma, "0.125"),
+            (".5", Point, "0.5"),
+            ("1234,567", Comma, "1234.567"),
+            ("1.234.567", Comma, "1234567"),
+            ("(1,234.50)", Point, "-1234.50"),
+            ("12,34,567", Point, "1234567"),
+            ("1'234.5", Point, "1234.5"),
+            ("-1 234,5", Comma, "-1234.5"),
+            ("1,5E-07", Comma, "1.5E-07"),
+        ] {
+            assert_eq!(Numeral::parse(text), Some(Numeral::Marked(mark, json.into())), "{text}");
+        }
+        let either = Numeral::Ambiguous { point: "1234".into(), comma: "1.234".into() };
+        assert_eq!(Numeral::parse("1,234"), Some(either));
+    }
+
+    #[test]
+    fn codes_dates_and_amounts_with_units_are_no_numbers() {
+        let texts =
+            "007|01.5|1.2.2024|2024-01-02|47 22 33|1,2,3|1.|-|1e|e5|$5|5%|NaN|1 234.567,8|10.0.0.1";
+        for text in texts.split('|') {
+            assert_eq!(Numeral::parse(text), None, "{text}");
+        }
+    }
+}
