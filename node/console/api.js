@@ -29,11 +29,11 @@ export function pathOf(kind, name) {
   return `${kind}/${encodeURIComponent(name)}`;
 }
 
-/** @typedef {Record<string, Bytes | null | undefined>} Query */
+/** @typedef {Record<string, Bytes | string[] | null | undefined>} Query */
 
-/** @param {string} path @param {Query} query Empty values are left out. @param {RequestInit} options */
+/** @param {string} path @param {Query} query Empty values are left out, and an array repeats its name. @param {RequestInit} options */
 export async function request(path, query = {}, options = {}) {
-  const pairs = Object.entries(query).flatMap(([name, value]) => (value ? [`${name}=${encode(value)}`] : []));
+  const pairs = Object.entries(query).flatMap(([name, values]) => [values].flat().flatMap((it) => (it ? [`${name}=${encode(it)}`] : [])));
   const headers = new Headers(options.headers);
   const authorization = sessionStorage.getItem(CREDENTIALS);
   if (authorization) headers.set("authorization", authorization);

@@ -3,8 +3,8 @@
 /** @import {Bytes, Keyspace, Row} from "./types.js" */
 import { Problem, lines, request } from "./api.js";
 
-/** @typedef {{prefix: string, text: string, index: string, from: string, to: string}} Search */
-/** @typedef {{rows: Row[], cursor: string | null, size: number, hasGap?: boolean}} Page */
+/** @typedef {{prefix: string, text: string, index: string, values: string[], from: string, to: string, descending: string}} Search */
+/** @typedef {{rows: Row[], cursor: string | null, size: number, hasGap?: boolean, note?: string}} Page */
 
 const PAGE_MAX = 250;
 /** Of all answers together, in characters. */
@@ -16,13 +16,13 @@ const EMPTY_PAGES_MAX = 20;
 const textOf = (bytes) => (typeof bytes === "string" ? bytes : new TextDecoder().decode(Uint8Array.from(atob(bytes.base64), (it) => it.charCodeAt(0))));
 
 /** @param {string} path @param {Search} search @param {string | null} cursor @param {number} limit @returns {AsyncGenerator<Page>} */
-async function* keyPages(path, { prefix, index, from, to }, cursor, limit) {
-  const [below, query] = index ? [`indexes/${encodeURIComponent(index)}/keys`, { from, to: to || from }] : ["keys", { prefix }];
+async function* keyPages(path, { prefix, index, values, from, to, descending }, cursor, limit) {
+  const [below, query] = index ? [`indexes/${encodeURIComponent(index)}/keys`, { value: values, from, to, descending }] : ["keys", { prefix }];
   do {
     const text = await (await request(`${path}/${below}`, { ...query, cursor, limit: String(limit) })).text();
     const page = JSON.parse(text);
     cursor = page.cursor;
-    yield { rows: page.keys, cursor, size: text.length };
+    yield { rows: page.keys, cursor, size: text.length, note: page.note };
   } while (cursor);
 }
 
@@ -43,13 +43,14 @@ async function* logPages(path, from, signal) {
  */
 export async function find({ path, hasKeys }, search, { cursor, wanted, most }, signal) {
   const [text, limit] = [search.text.toLowerCase(), search.text || (search.index && search.prefix) ? PAGE_MAX : Math.min(wanted, PAGE_MAX)];
-  const found = { rows: /** @type {Row[]} */ ([]), cursor, read: 0, hasGap: false };
+  const found = { rows: /** @type {Row[]} */ ([]), cursor, read: 0, hasGap: false, note: "" };
   let [size, emptyPages] = [0, 0];
   for await (const page of hasKeys ? keyPages(path, search, cursor, limit) : logPages(path, cursor, signal)) {
     found.rows.push(...page.rows.filter((it) => textOf(it.key).startsWith(search.prefix) && (!text || textOf(it.payload).toLowerCase().includes(text))));
     found.cursor = page.cursor;
     found.read += page.rows.length;
     found.hasGap ||= page.hasGap ?? false;
+    found.note ||= page.note ?? "";
     size += page.size;
     emptyPages += Number(!page.rows.length);
     if (found.rows.length >= wanted || found.read >= most || size >= SIZE_MAX || emptyPages >= EMPTY_PAGES_MAX || signal.aborted) break;

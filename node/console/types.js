@@ -42,6 +42,8 @@
  *   age_ms_max: number | null, partition_bytes_max: number | null, node_bytes_max: number | null, unenforced_bound: boolean,
  *   lacking_logs: number, files_given_up: number}} NodeUsage
  * @typedef {{nodes: NodeUsage[], unreported: number[], old_versions_percent: number | null}} Usage
+ * @typedef {{name: string, fields: string[], ready: boolean, building: number, indexed: number, skipped: number, lag: number}} Index
+ * @typedef {{done: boolean, nodes: {node: number, stage: string, erasures?: number, purged?: number}[]}} Erasures
  * @typedef {{keyspace: string, queue: string}} QueueName
  * @typedef {{backlog: number, leased: number, retrying: number, dead: number, failures: number, lost: number,
  *   oldest: string | null, full: boolean}} QueueCounts

@@ -57,7 +57,7 @@ export function problem(error) {
 export function table(columns, rows, none = "") {
   if (!rows.length) return empty(none);
   const aligned = columns.map((name) => ({ className: name.startsWith("#") ? "number" : "" }));
-  const head = h("tr", {}, ...columns.map((name, at) => h("th", aligned[at], name.replace("#", ""))));
+  const head = h("tr", {}, ...columns.map((name, at) => h("th", aligned[at], name.replace(/^#/, ""))));
   const body = rows.map((row) => h("tr", {}, ...row.map((cell, at) => h("td", aligned[at], cell))));
   return box("scroll", h("table", {}, h("thead", {}, head), h("tbody", {}, ...body)));
 }

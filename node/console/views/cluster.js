@@ -6,6 +6,7 @@ import { chart } from "../chart.js";
 import { box, h } from "../dom.js";
 import { compact, duration, latency, size, sum } from "../format.js";
 import { badge, card, colour, dotted, heading, live, notice, table, tiles } from "../widgets.js";
+import { erasures } from "./erasures.js";
 import { hotKeys } from "./hot.js";
 
 /** @param {Finding} finding */
@@ -71,8 +72,8 @@ function byNode(loads, title, values, format) {
 
 /** @returns {Promise<Node[]>} */
 async function overview() {
-  /** @type {[Status, {nodes: NodeLoad[]}, Hot, {nodes: Process[]}, Catalog]} */
-  const [status, { nodes: loads }, hot, processes, catalog] = await Promise.all([get("status"), get("load"), get("hot", { limit: "5" }), get("nodes"), get("catalog")]);
+  /** @type {[Status, {nodes: NodeLoad[]}, Hot, {nodes: Process[]}, Catalog, Node | null]} */
+  const [status, { nodes: loads }, hot, processes, catalog, erased] = await Promise.all([get("status"), get("load"), get("hot", { limit: "5" }), get("nodes"), get("catalog"), erasures()]);
   const now = (/** @type {(load: NodeLoad) => number[]} */ of) => compact(sum(loads.map((load) => of(load).at(-1) ?? 0)));
   return [
     ...status.attention.map(advice),
@@ -85,6 +86,7 @@ async function overview() {
     ]),
     nodes(status, processes.nodes),
     ...transactions(status),
+    ...(erased ? [erased] : []),
     hotKeys(hot.keys),
     box(
       "columns",

@@ -9,6 +9,7 @@ import { duration, number, size } from "../format.js";
 import { ask, askName, badge, bar, button, card, field, heading, link, live, loaded, notice, table, ttlInput } from "../widgets.js";
 import { records } from "./find.js";
 import { hotKeys, rateCells, total } from "./hot.js";
+import { indexes } from "./indexes.js";
 import { askAlter } from "./settings.js";
 
 /** @param {Settings} it */
@@ -110,7 +111,8 @@ export function keyspace(query, signal) {
   const name = query.get("name") ?? "";
   const load = async () => {
     const keyspace = await describe(name);
-    return [actions(keyspace), records(keyspace, query, signal), live(signal, () => details(name))];
+    const mayHaveIndexes = !keyspace.settings.topic && !name.startsWith("_");
+    return [actions(keyspace), records(keyspace, query, signal), mayHaveIndexes && indexes(keyspace, signal), live(signal, () => details(name))];
   };
   return [heading(name, link(address("keyspaces"), "All keyspaces"), " · ", link(address("changes", { keyspace: name }), "Follow its changes")), loaded(load)];
 }

@@ -24,6 +24,11 @@ const load = hosts.map(async (host, at) => {
 });
 await put("orders", "order/1", "{}");
 await api("PUT", "keyspaces/orders/indexes/by-state", '{"field":"state"}');
+await api("PUT", "keyspaces/quakes/indexes/by-network", '{"fields":["net","mag"]}');
+await put("orders", "order/0", "{}");
+await api("POST", "keyspaces/orders/erase", '{"keys":["order/0"]}');
+for (const keyspace of ["accounts", "transfers"]) await api("PUT", `keyspaces/${keyspace}`, '{"conditional_only":true}');
+await api("POST", "transaction", JSON.stringify({ steps: ["accounts", "transfers"].map((keyspace) => ({ action: "put", keyspace, key: "7", json: {} })) }));
 await api("PUT", "keyspaces/ledger", '{"conditional_only":true}');
 for (const amounts of [[100], [-40, -2]]) {
   await api("POST", "keyspaces/ledger/append", JSON.stringify({ key: "account/7", events: amounts.map((amount) => ({ json: { amount }, headers: [["type", "booked"]] })) }));
@@ -42,6 +47,13 @@ for (const look of ["light", "dark", "narrow"]) {
     await page.waitForFunction(() => !document.body.textContent?.includes("Loading…"));
     await page.screenshot({ path: `${process.argv[2]}/${view.split("?")[0]}-${look}.png` });
   }
+  await open(page, "keyspace?name=quakes&index=by-network&value=uw&from=0.2&descending=true");
+  await page.locator(".opener").nth(1).click();
+  await page.screenshot({ path: `${process.argv[2]}/records-${look}.png`, fullPage: true });
+  await api("PATCH", "keyspaces/quakes/keys/uw61345682?add=mag=0.01");
+  await open(page, "key?keyspace=quakes&key=uw61345682");
+  await page.locator("del").first().waitFor();
+  await page.screenshot({ path: `${process.argv[2]}/differences-${look}.png` });
   await open(page, "key?keyspace=ledger&key=account/7");
   await page.locator(".append").first().waitFor();
   await page.screenshot({ path: `${process.argv[2]}/events-${look}.png` });

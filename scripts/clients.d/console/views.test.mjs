@@ -317,9 +317,48 @@ test("records are found by a text, a bounded number at a time, or by an index, a
   const found = page.locator("section", { hasText: "Download" });
   await found.waitFor();
   await page.getByLabel("Index").selectOption("by-size");
-  await enter("Equals", "2");
+  await enter("size equals", "2");
   await found.getByRole("link", { name: "size-10" }).waitFor({ state: "detached" });
   assert.equal(await found.getByRole("link").innerText(), "size-2");
+});
+
+test("an index is created, searched with an open range and dropped, and its rows have columns and open in place", async () => {
+  await api("PUT", "keyspaces/carts", '{"partitions":1}');
+  for (const day of [1, 2, 3]) await put("carts", `cart-${day}`, `{"id":12345678901234567890,${JSON.stringify(HOSTILE)}:"7","to":{"name":"ada"},"day":${day}}`);
+  await open(page, "keyspace?name=carts");
+  await press("New index");
+  for (const [label, text] of [["Name", "latest"], ["Field", "to.name"], ["Second field", "day"]]) await page.getByLabel(label, { exact: true }).fill(text);
+  await press("Create the index");
+  await page.getByRole("row", { name: "latest to.name, day ready 3 0 0 events" }).waitFor();
+  await page.getByRole("combobox", { name: "Index" }).selectOption("latest");
+  await page.getByLabel("to.name equals").fill("ada");
+  await page.getByLabel("Order").selectOption("descending");
+  await enter("Up to", "2");
+  const found = page.locator("section", { hasText: "Download" });
+  await found.getByRole("link", { name: "cart-3" }).waitFor({ state: "detached" });
+  await found.getByRole("row", { name: 'cart-2 ada 2 12345678901234567890 "7"' }).waitFor();
+  assert.deepEqual(await found.getByRole("link").allInnerTexts(), ["cart-2", "cart-1"]);
+  assert.deepEqual(await found.locator("th").allInnerTexts(), ["Key", "to.name", "day", "id", HOSTILE, "Written"]);
+  await press("Open cart-1");
+  await see('"day": 1');
+  await enter("Up to", "two");
+  await see("has numbers and no string in its second field");
+  await press("Drop");
+  await enter("to confirm", "latest");
+  await see("None yet.");
+});
+
+test("differences fold what is unchanged, and the first page shows the state of erasures", async () => {
+  const fields = Object.fromEntries(Array.from({ length: 20 }, (_, at) => [`field-${at}`, at]));
+  for (const last of [1, 2]) await put("carts", "long", JSON.stringify({ ...fields, last }));
+  await open(page, "key?keyspace=carts&key=long");
+  const newest = page.locator("pre", { has: page.locator("del") });
+  await press("19 unchanged lines");
+  await newest.getByText('"field-0"').waitFor();
+  await api("POST", "keyspaces/carts/erase", '{"keys":["long"]}');
+  await open(page, "cluster");
+  await see("they may still be on disk");
+  await cluster("starling", "keyspace", "drop", "carts", "--yes");
 });
 
 test("a log-only topic shows its records, and no error", async () => {
@@ -383,7 +422,7 @@ test("with TLS and rights, a user logs in and sees only what was granted", async
   await page.getByRole("link", { name: "orders" }).waitFor();
   assert.equal(await page.locator("tbody tr").count(), 1);
 
-  const buttons = () => page.locator("main").getByRole("button").allTextContents();
+  const buttons = () => page.locator("main button:not(.opener)").allTextContents();
   assert.deepEqual(await buttons(), []);
   await follow("orders");
   await see("Download");
