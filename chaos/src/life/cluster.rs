@@ -13,9 +13,9 @@ use super::{Settings, Step};
 use crate::child::Process;
 use crate::processes::{NodeProcess, PATIENCE, ProcessCluster, free_places, io_error};
 use crate::real::disk::Disk;
-use crate::real::kafka;
 use crate::real::run::NODE_SETTINGS;
 use crate::real::time::Clock;
+use crate::real::{kafka, syncs};
 
 const FOUNDERS: u16 = 3;
 pub(super) const MEMTABLE_BYTES: usize = 512 << 10;
@@ -41,6 +41,8 @@ pub(super) struct Cluster {
     pub(super) members: VecDeque<usize>,
     /// The nodes' own file systems, if a step fills one and the machine can mount them.
     pub(super) disks: Option<Vec<Disk>>,
+    /// The library that delays the nodes' syncs, if a step needs it.
+    slow_syncs: Option<String>,
     brokers: Vec<String>,
     change_log_bytes: usize,
 }
@@ -56,7 +58,9 @@ impl Cluster {
         processes.detach();
         let can_mount =
             || Disk::obstacle().is_none() && Disk::mount(processes.path().join("trial")).is_ok();
+        let stalls = settings.steps.contains(&Step::Stall);
         let mut cluster = Self {
+            slow_syncs: stalls.then(|| syncs::compile(&processes)).transpose()?,
             disks: (settings.steps.contains(&Step::Fill) && can_mount()).then(Vec::new),
             processes,
             members: VecDeque::new(),
@@ -99,6 +103,10 @@ impl Cluster {
         ];
         let limits = limits.map(|(name, it)| (format!("STARLING_STORAGE__{name}"), it.to_string()));
         self.processes.add_environment(index, limits);
+        if let Some(library) = self.slow_syncs.clone() {
+            self.processes.add_environment(index, [("LD_PRELOAD".to_owned(), library)]);
+            syncs::name_file(&mut self.processes, index);
+        }
         self.brokers.push(kafka::listen(&mut self.processes, index)?);
         if let Some(disks) = &mut self.disks {
             disks.push(Disk::mount(self.processes.nodes()[index].data_dir())?);

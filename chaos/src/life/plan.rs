@@ -55,6 +55,9 @@ pub enum Step {
     Crash,
     /// Pause a node while the others take writes.
     Pause,
+    /// Slow down the syncs of all disks, and then let one disk hang while the others take writes.
+    /// Needs a C compiler.
+    Stall,
     /// Replace a node's disk with an empty one.
     Wipe,
     /// Damage a value of `ledger` in the tables of a running node, which heals itself.

@@ -49,7 +49,7 @@ pub(crate) mod run;
 mod scenario;
 mod schedule;
 mod settings;
-mod syncs;
+pub(crate) mod syncs;
 mod tails;
 pub(crate) mod time;
 mod transfers;

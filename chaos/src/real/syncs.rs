@@ -10,13 +10,13 @@ use super::cluster::run_program;
 use crate::processes::{HarnessError, NodeProcess, ProcessCluster, io_error};
 
 /// The delay of a disk that has stalled: longer than any fault lasts.
-pub(super) const STALLED: Duration = Duration::from_hours(24);
+pub(crate) const STALLED: Duration = Duration::from_hours(24);
 /// Tells the library where its file is.
 const VARIABLE: &str = "CHAOS_SYNC_DELAY_FILE";
 const WHAT: &str = "the delay of syncs";
 
-/// Compiles the library, and gives each node its file. Returns the path for `LD_PRELOAD`.
-pub(super) fn prepare(processes: &mut ProcessCluster) -> Result<String, HarnessError> {
+/// Compiles the library. Returns the path for `LD_PRELOAD`.
+pub(crate) fn compile(processes: &ProcessCluster) -> Result<String, HarnessError> {
     let source = processes.path().join("syncs.c");
     let library = source.with_extension("so");
     fs::write(&source, include_str!("syncs.c")).map_err(io_error(WHAT))?;
@@ -33,16 +33,17 @@ pub(super) fn prepare(processes: &mut ProcessCluster) -> Result<String, HarnessE
                 .to_owned(),
         ));
     }
-
-    let files: Vec<PathBuf> = processes.nodes().iter().map(file_of).collect();
-    for (index, file) in files.iter().enumerate() {
-        processes.add_environment(index, [(VARIABLE.to_owned(), file.display().to_string())]);
-    }
     Ok(library.display().to_string())
 }
 
+/// Tells the library in a node where that node's file is.
+pub(crate) fn name_file(processes: &mut ProcessCluster, index: usize) {
+    let file = file_of(&processes.nodes()[index]).display().to_string();
+    processes.add_environment(index, [(VARIABLE.to_owned(), file)]);
+}
+
 /// Sets the delay of a node's syncs, including those that already wait.
-pub(super) fn delay(node: &NodeProcess, delay: Duration) -> Result<(), HarnessError> {
+pub(crate) fn delay(node: &NodeProcess, delay: Duration) -> Result<(), HarnessError> {
     let file = file_of(node);
     let draft = file.with_extension("new");
     let written = fs::write(&draft, delay.as_millis().to_string());

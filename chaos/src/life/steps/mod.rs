@@ -47,6 +47,7 @@ impl Life<'_> {
             Step::Kill => self.kill().await,
             Step::Crash => self.crash().await,
             Step::Pause => self.pause().await,
+            Step::Stall => self.stall().await,
             Step::Wipe => self.wipe().await,
             Step::Damage => self.damage().await,
             Step::Discard => {

@@ -10,6 +10,10 @@ use super::super::judge::REPLICAS;
 use super::super::run::Life;
 use super::super::wait::insist;
 use super::write;
+use crate::real::syncs::{self, STALLED};
+
+/// How long a sync of a slow disk takes.
+const SLOW: Duration = Duration::from_millis(30);
 
 impl Life<'_> {
     pub(super) async fn add(&mut self) -> Outcome {
@@ -84,5 +88,21 @@ impl Life<'_> {
         write(&self.access, self.spaces.iter_mut().filter(|it| !it.definition.is_topic())).await?;
         self.cluster.processes.signal(index, Signal::CONT)?;
         self.cluster.wait_until_well().await
+    }
+
+    /// As in a pause, topics get nothing while the disk hangs.
+    pub(super) async fn stall(&mut self) -> Outcome {
+        self.delay_all_syncs(SLOW)?;
+        write(&self.access, &mut self.spaces).await?;
+        let index = self.victim();
+        syncs::delay(self.cluster.node(index), STALLED)?;
+        write(&self.access, self.spaces.iter_mut().filter(|it| !it.definition.is_topic())).await?;
+        self.delay_all_syncs(Duration::ZERO)?;
+        self.cluster.wait_until_well().await
+    }
+
+    fn delay_all_syncs(&self, delay: Duration) -> Outcome {
+        let mut members = self.cluster.members.iter();
+        Ok(members.try_for_each(|&index| syncs::delay(self.cluster.node(index), delay))?)
     }
 }

@@ -119,7 +119,10 @@ impl Cluster {
         };
         let mut libraries = Vec::new();
         if kinds.contains(&Kind::Stall) {
-            libraries.push(syncs::prepare(&mut cluster.processes)?);
+            libraries.push(syncs::compile(&cluster.processes)?);
+            for index in 0..cluster.processes.nodes().len() {
+                syncs::name_file(&mut cluster.processes, index);
+            }
         }
         libraries.extend(faketime().filter(|_| has_clocks).map(|it| it.display().to_string()));
         if !libraries.is_empty() {
