@@ -108,12 +108,14 @@ pub async fn describe(
                 continue;
             }
             let from = offset.unwrap_or_default();
+            // Kafka's consumers never commit past locks and hidden events at the end of a log.
+            let lag = written_ms.map_or(0, |_| end.saturating_sub(from).saturating_sub(lost));
             progress.push(Progress {
                 keyspace: place.0,
                 partition,
                 offset,
                 end,
-                lag: end.saturating_sub(from).saturating_sub(lost),
+                lag,
                 lost,
                 behind_ms,
                 expires_in_ms: kept_ms

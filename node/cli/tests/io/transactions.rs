@@ -59,7 +59,7 @@ async fn a_malformed_transaction_is_refused_with_its_cause() {
 }
 
 #[tokio::test]
-async fn a_query_ends_although_its_log_ends_with_locks() {
+async fn queries_and_groups_catch_up_although_a_log_ends_with_locks() {
     let cluster = Cluster::start(&[]);
     cluster.succeeds("keyspace create users --conditional-only -p 1");
     cluster.succeeds("keyspace create visits --conditional-only -p 1");
@@ -72,6 +72,12 @@ async fn a_query_ends_although_its_log_ends_with_locks() {
     let visit = client.transaction().step(users.check("ada").if_exists());
     visit.step(client.keyspace("visits").put("1", "ada")).await.unwrap();
     assert_eq!(query().await.len(), 1);
+
+    // A consumer of Kafka commits the offset after the last event that it has got.
+    let mut cursor = users.changes().await.unwrap().cursor();
+    cursor.offsets.insert(0, 1);
+    client.group("mail").reset("users", &cursor).await.unwrap();
+    assert!(cluster.succeeds("groups describe mail").contains("at 1 of 3  0 events left"));
 }
 
 /// Makes transactions that each put two keys of `pairs`. Returns the time of each one's first event.
