@@ -62,7 +62,10 @@ def test_an_update_depends_on_fields_and_changes_arrays(client, create):
     time.sleep(0.01)
     assert orders.update("7", **place).json() == paid.json() | {"items": 2 * [{"sku": 1}]}
     assert deadline and orders.get("7").expires == deadline
-    for code, changes in [("ConditionFailed", {"if_equal": {"state": "placed"}}), ("NotArray", {"append": {"state": [1]}})]:
+    for code, changes in [
+        ("ConditionFailed", {"if_equal": {"state": "placed"}}),
+        ("NotArray", {"append": {"state": [1]}}),
+    ]:
         with pytest.raises(Rejected) as caught:
             orders.update("7", **changes)
         assert caught.value.code == code

@@ -44,6 +44,9 @@ fn columns_get_their_types_or_the_import_names_the_cell() {
             && value("a").contains(":1234567890123456789,")
     );
 
+    let told = String::from_utf8(import("--infer-types ", "id,cost\nf,$5\n").stderr).unwrap();
+    assert!(told.contains("column 'cost' stays text, because row 1 has '$5'"), "{told}");
+
     let unclear = "id,n\nd,5\ne,\"1,234\"\n";
     for (options, table, cause) in [
         (

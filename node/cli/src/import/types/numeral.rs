@@ -37,6 +37,13 @@ impl Numeral {
     }
 }
 
+/// Whether the text would be a number without the symbols around it, such as a currency.
+pub(super) fn has_symbols(text: &str) -> bool {
+    let is_symbol = |it: char| "$€£¥₹%".contains(it);
+    let bare = text.trim_matches(|it: char| is_symbol(it) || it.is_whitespace());
+    text.contains(is_symbol) && Numeral::parse(bare).is_some()
+}
+
 /// Whether a number is written as phone numbers and ids are.
 pub(super) fn looks_like_a_code(text: &str) -> bool {
     text.starts_with('+') || (DIGITS_MAX < text.len() && text.bytes().all(|it| it.is_ascii_digit()))
@@ -48,9 +55,9 @@ fn is_digits(text: &str) -> bool {
 
 /// The number as JSON, if `mark` is its decimal mark. `separator` may then separate its thousands.
 fn read(text: &str, mark: char, separator: char) -> Option<String> {
-    // Accountants put a negative amount in parentheses.
+    // Accountants put a negative amount in parentheses, or the minus after it.
     let enclosed = text.strip_prefix('(').and_then(|it| it.strip_suffix(')'));
-    let negated = enclosed.or_else(|| text.strip_prefix(['-', '\u{2212}']));
+    let negated = enclosed.or(text.strip_prefix(['-', '\u{2212}'])).or(text.strip_suffix('-'));
     let unsigned = negated.or_else(|| text.strip_prefix('+')).unwrap_or(text);
     let (mantissa, exponent) =
         unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
@@ -94,9 +101,13 @@ mod tests {
 
     #[test]
     fn numbers_are_read_as_spreadsheets_write_them() {
-        for (text, json) in
-            [("0", "0"), ("\u{2212}7", "-7"), ("1\u{a0}234", "1234"), ("2E+03", "2E+03")]
-        {
+        for (text, json) in [
+            ("0", "0"),
+            ("\u{2212}7", "-7"),
+            ("1\u{a0}234", "1234"),
+            ("2E+03", "2E+03"),
+            ("4-", "-4"),
+        ] {
             assert_eq!(Numeral::parse(text), Some(Numeral::Plain(json.into())), "{text}");
         }
         for (text, mark, json) in [

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::numeral::{DecimalMark, Numeral, looks_like_a_code};
+use super::numeral::{DecimalMark, Numeral, has_symbols, looks_like_a_code};
 use super::{Type, boolean, cells};
 use crate::rows::{Row, excerpt};
 
@@ -34,6 +34,8 @@ struct Column {
     numbers: u64,
     booleans: u64,
     others: u64,
+    /// Those of the others that are amounts of money, or percentages.
+    amounts: u64,
     /// The row and the text of the first cell that is no number.
     first_other: Option<(u64, String)>,
     /// Whether a cell is a number only with a decimal point, and whether one is so with a comma.
@@ -57,6 +59,7 @@ impl Column {
             self.numbers += 1;
         } else {
             *if boolean(text).is_some() { &mut self.booleans } else { &mut self.others } += 1;
+            self.amounts += u64::from(has_symbols(text));
             self.first_other.get_or_insert_with(cell);
         }
     }
@@ -101,9 +104,12 @@ impl Survey {
         self.columns.iter().filter_map(type_of).collect()
     }
 
-    /// The columns that mostly have numbers, each with the row and the text of a cell that is none.
+    /// The columns that mostly have numbers or amounts, each with the row and the text of a cell that is none.
     pub(super) fn near_misses(&self) -> impl Iterator<Item = (&String, &(u64, String))> {
-        let near = self.columns.iter().filter(|(_, it)| it.others + it.booleans < it.numbers);
+        let near = self
+            .columns
+            .iter()
+            .filter(|(_, it)| it.others + it.booleans - it.amounts < it.numbers + it.amounts);
         near.filter_map(|(name, column)| Some((name, column.first_other.as_ref()?)))
     }
 
