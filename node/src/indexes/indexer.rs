@@ -34,11 +34,8 @@ use super::writer::{Batch, KEYS_MAX, Writer};
 use super::{Index, Service, ailing, refused};
 use crate::io::repeats::Repeats;
 
-/// Start partial batches this many batch durations apart. Each batch costs a cut, so this makes
-/// busy nodes write fewer and larger batches.
-const SPACING: u64 = 1;
-/// The least and the greatest interval between partial batches, in milliseconds.
-const INTERVAL_MS: (u64, u64) = (20, 500);
+/// The least interval between partial batches, in milliseconds. Each batch costs a cut.
+const INTERVAL_MS: u64 = 20;
 /// The least time to collect changes, so that a batch gets those that have queued up at their node
 /// meanwhile.
 const LINGER_MIN: Duration = Duration::from_millis(2);
@@ -147,9 +144,7 @@ impl<'a> Indexer<'a> {
                 let page = self.build().await?;
                 self.commit(page).await?;
             }
-            due = began.plus_ms(
-                (SPACING * handle.mono().since_ms(began)).clamp(INTERVAL_MS.0, INTERVAL_MS.1),
-            );
+            due = began.plus_ms(INTERVAL_MS);
         }
     }
 
