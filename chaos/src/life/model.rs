@@ -157,7 +157,8 @@ impl Space {
             let is_history = if self.definition.is_topic() { !record.may_go } else { keeps_all };
             !record.is_erased && (is_history || Some(record.serial) == value)
         };
-        writes.iter().copied().filter(is_kept).collect()
+        // A tombstone stays only as long as an older version of its key does (G10).
+        writes.iter().copied().filter(is_kept).skip_while(|it| it.value.is_none()).collect()
     }
 
     /// What one replica must store, in its logs and in its tree.

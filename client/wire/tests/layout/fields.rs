@@ -9,7 +9,7 @@ fn blob() -> Blob {
     b"7".to_vec().into()
 }
 
-pub(crate) fn requests(version: Version) -> Vec<Request> {
+pub(crate) fn requests(version: &Version) -> Vec<Request> {
     let steps =
         Operator::ALL.map(|operator| UpdateStep { operator, field: "n".into(), operand: blob() });
     let (basic, further): (Vec<_>, Vec<_>) =

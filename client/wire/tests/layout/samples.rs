@@ -171,7 +171,7 @@ fn requests() -> Vec<Request> {
         [Expectation::Any, Expectation::Absent, version, Expectation::Revision(7)].map(of_key);
     requests.push(Request::Append { keyspace: "orders".into(), keys: keys.to_vec().into() });
     requests.extend(crate::erasing::requests(self::version().stamp));
-    requests.extend(crate::fields::requests(self::version()));
+    requests.extend(crate::fields::requests(&self::version()));
     requests.push(crate::repetitions::request());
     requests
 }

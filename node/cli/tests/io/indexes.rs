@@ -256,13 +256,13 @@ async fn a_row_comes_once_for_all_its_elements() {
     cluster.succeeds("status --wait-complete --wait-format 5");
     cluster.succeeds("keyspace create t -p 1");
     let table = cluster.client().await.keyspace("t");
-    let numbers = |from: usize| format!("{:?}", Vec::from_iter(from..from + 101));
+    let numbers = |from: usize| format!("{:?}", (from..from + 101).collect::<Vec<_>>());
     // One batch of the indexer has more entries than an append takes.
     for row in 10..22 {
         set(&table, &row.to_string(), &numbers(row)).await;
     }
     assert!(cluster.succeeds("index create -k t i --field $.f[*] --field g").contains("12 keys"));
-    let all = Vec::from_iter((10..22).map(|row| row.to_string()));
+    let all: Vec<_> = (10..22).map(|row| row.to_string()).collect();
     let index = table.index("i");
     assert_eq!(keys(index.query().to(40).page_size(50)).await, all);
     assert_eq!(cluster.succeeds("query -k t i --keys 120"), "21\n", "only the first 100 count");
