@@ -9,7 +9,7 @@ import { leaves, members, textAt } from "../json.js";
 import { data, empty, link, note, table } from "../widgets.js";
 import { headerLines } from "./events.js";
 
-const COLUMNS_MAX = 8;
+const COLUMNS_MAX = 6;
 const CELL_MAX = 60;
 
 /** A string has no quotes, unless it would then pass for another type. @param {string | undefined} json */
@@ -50,7 +50,8 @@ function opener(record) {
 export function recordTable(keyspace, records, searched, none) {
   if (!records.length) return [empty(none)];
   const objects = records.map((it) => members(it.payload));
-  const all = columnsOf(objects, searched.fields, searched.text);
+  const repeatsKey = (/** @type {string[]} */ path) => records.every((it, at) => textAt(objects[at], path) === JSON.stringify(it.key));
+  const all = columnsOf(objects, searched.fields, searched.text).filter((path) => !repeatsKey(path));
   const paths = all.slice(0, COLUMNS_MAX);
   const hasOthers = objects.some((it) => !it?.size);
   const hasNumbers = (/** @type {string[]} */ path) => objects.every((it) => /^(-?\d|null$|$)/.test(textAt(it, path) ?? ""));
