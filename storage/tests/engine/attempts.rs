@@ -245,3 +245,15 @@ fn copies_of_requests_with_several_events_read_each_frame_once() {
     storage.commit(page(b"third", 3000), Sync::Now, 1).unwrap();
     assert!(disk.calls() - before < REQUESTS / 10, "{} calls", disk.calls() - before);
 }
+
+#[test]
+fn a_repetition_is_recognized_after_the_clocks_have_jumped_by_days() {
+    let mut storage = open(&SimDisk::new(1));
+    for ms in 1..500 {
+        storage.commit(vec![write(&attempt(ms, ms), Mode::Direct)], Sync::Now, 1).unwrap();
+        work_all(&mut storage, 5);
+    }
+    let repetition = Event { repeated: true, ..attempt(1, 8 * 24 * 3_600_000) };
+    storage.commit(vec![write(&repetition, Mode::Again)], Sync::Now, 1).unwrap();
+    assert_eq!(storage.view().changes(500, 9, 9999).unwrap()[0].again, Some(stamp(1)));
+}

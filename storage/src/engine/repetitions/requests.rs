@@ -92,6 +92,9 @@ impl Storage {
             return Ok(Vec::new());
         }
         let first = self.first_change(log);
+        // The clocks may have jumped since the first attempt, so the stamp of a retry says nothing
+        // about where that attempt is.
+        let near = near.filter(|_| depth != Depth::All);
         let search = Search { wanted: Wanted::Request(request), near, first, depth };
         let mut traces = self.repetitions.find(&self.changes, search)?;
         traces.retain(|trace| trace.keyspace == log.keyspace);
