@@ -422,7 +422,8 @@ test("with TLS and rights, a user logs in and sees only what was granted", async
   await page.getByRole("link", { name: "orders" }).waitFor();
   assert.equal(await page.locator("tbody tr").count(), 1);
 
-  const buttons = () => page.locator("main button:not(.opener)").allTextContents();
+  // All but the buttons that open a row.
+  const buttons = () => page.locator("main").getByRole("button", { name: /^(?!Open )/ }).allTextContents();
   assert.deepEqual(await buttons(), []);
   await follow("orders");
   await see("Download");
