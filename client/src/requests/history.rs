@@ -153,7 +153,7 @@ impl HistoryPages {
         while let Some(page) = pages.kept_page().await? {
             for (Version { stamp, .. }, EventInfo { revision, is_expiry, .. }) in page {
                 match (revision, start) {
-                    // Who has read the revision before does not know yet that its value has expired.
+                    // A reader that has the previous revision must learn that its value has expired.
                     (Some(revision), _) if is_expiry && wanted.checked_sub(1) == Some(revision) => {
                         return Ok(stamp);
                     }
@@ -161,7 +161,7 @@ impl HistoryPages {
                         return Ok(start.or(successor(stamp)).unwrap_or(stamp));
                     }
                     (Some(revision), _) if revision == wanted => start = Some(stamp),
-                    // The revisions have begun anew with the wanted one.
+                    // The revisions of the key have restarted at the wanted one.
                     (_, Some(start)) => return Ok(start),
                     (Some(revision), None) => {
                         let left = u32::try_from(revision - wanted).unwrap_or(u32::MAX);

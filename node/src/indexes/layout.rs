@@ -159,7 +159,7 @@ impl Values {
             .filter(|values| values.0[0].is_some())
     }
 
-    /// The sort keys of the fields, one after the other.
+    /// The concatenated sort keys of the fields.
     pub(super) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
         let of_field = |value: &Option<Value>| {
             value.as_ref().map_or(vec![NO_VALUE], |it| it.sort_key(bytes_max))

@@ -104,7 +104,8 @@ impl Survey {
         self.columns.iter().filter_map(type_of).collect()
     }
 
-    /// The columns that mostly have numbers or amounts, each with the row and the text of a cell that is none.
+    /// The columns that mostly have numbers or amounts. Each comes with the row and the text of its
+    /// first cell that is not a number.
     pub(super) fn near_misses(&self) -> impl Iterator<Item = (&String, &(u64, String))> {
         let near = self
             .columns

@@ -145,7 +145,7 @@ fn checked(
 }
 
 /// The attributes of an imported event. Its annotation may have a revision and nothing else, and only
-/// a keyspace that counts revisions keeps that.
+/// a keyspace that counts revisions keeps the revision.
 fn checked_attributes(keyspace: &Keyspace, attributes: &Bytes) -> Result<Bytes, Refusal> {
     let plain = Annotation::strip(attributes);
     super::check_attributes(&plain)?;
