@@ -29,22 +29,28 @@ COMPILING_MAX = 0.01
 REST_PROCESSOR_SECONDS = 0.2
 REST_BYTES = 1 << 20
 REST_SECONDS_MAX = 30
+# A rate is marked if the generator takes more than this share of the processor time in use.
+GENERATOR_SHARE_MAX = 0.5
 # A consumer that receives less than this share of the puts is falling behind.
 DELIVERED_MIN = 0.9
 
+# These follow each rate. All processes share the cores, so a costly generator lowers the rate.
+COSTS = ["- processor time of the nodes for each, µs", "- processor time of the generator for each, µs"]
+
 # The rows of each group, in the order of its figures.
 TITLES = {
-    Group.PUTS: [f"puts per second, {WORKERS} workers"],
-    Group.GETS: [f"gets per second, {WORKERS} workers"],
-    Group.SCANS: [f"scans of 10 rows in key order per second, {SCAN_WORKERS} workers"],
-    Group.JOBS: [f"jobs per second, {JOB_WORKERS} workers, batches of 100, acknowledgements confirmed"],
+    Group.PUTS: [f"puts per second, {WORKERS} workers", *COSTS],
+    Group.GETS: [f"gets per second, {WORKERS} workers", *COSTS],
+    Group.SCANS: [f"scans of 10 rows in key order per second, {SCAN_WORKERS} workers", *COSTS],
+    Group.JOBS: [f"jobs per second, {JOB_WORKERS} workers, batches of 100, acknowledgements confirmed", *COSTS],
     Group.CONSUMER: [
         f"put to consumer at {RATE:,}/s: p50, ms",
         f"put to consumer at {RATE:,}/s: p99, ms",
         "processor time of the nodes at that rate, cores",
     ],
-    Group.APPENDS: ["conditional appends to one stream, one after the other, per second"],
-    Group.TRANSFERS: [f"transfers among {ACCOUNTS:,} accounts per second, {WORKERS} workers"],
+    Group.APPENDS: ["conditional appends to one stream, one after the other, per second", *COSTS],
+    Group.CONDITIONAL: [f"conditional writes of different keys per second, {WORKERS} workers", *COSTS],
+    Group.TRANSFERS: [f"transfers among {ACCOUNTS:,} accounts per second, {WORKERS} workers", *COSTS],
     Group.RECORD: ["one Kafka record at `acks=all`, time to its answer: p50, ms"],
     Group.BYTES: [f"bytes {what} for each byte of payload, {VALUE_BYTES} B" for what in ("written", "on disk")],
     Group.LARGE: [f"bytes {what} for each byte of payload, 1 MiB" for what in ("written", "on disk")],
@@ -73,6 +79,17 @@ def check(report: Report) -> None:
     for requests in (report["put"], report["get"]):
         if requests["errors"]:
             raise Failure(f"{requests['errors']} requests have failed, the last with: {requests['last_error']}")
+
+
+def rate_of(report: Report, doubts: list[str]) -> Result:
+    """The rate of a load's operations, and their COSTS."""
+    requests = max(report["put"], report["get"], key=lambda it: it["operations"])
+    if not requests["operations"]:
+        raise Failure("no request has succeeded")
+    nodes, generator = (report[name] / requests["operations"] for name in ("server_cpu_us", "own_cpu_us"))
+    if GENERATOR_SHARE_MAX * (nodes + generator) < generator:
+        doubts = [*doubts, "The generator takes more processor time than the nodes do, so it limits the rate."]
+    return Result([requests["per_second"], nodes, generator], doubts)
 
 
 @dataclass
@@ -138,8 +155,7 @@ class Bench:
 
     def throughput(self, workload: str, workers: int = WORKERS) -> Result:
         shape = ("--workload", workload, "--key-count", self.settings.keys, "--clients", workers)
-        report, doubts = self.warm(self.system.load, *shape)
-        return Result([report["put" if workload == "put" else "get"]["per_second"]], doubts)
+        return rate_of(*self.warm(self.system.load, *shape))
 
     def consumer(self) -> Result:
         report, doubts = self.warm(self.system.load, "--key-count", self.settings.keys, "--rate", RATE, "--follow")
@@ -154,12 +170,15 @@ class Bench:
     def appends(self) -> Result:
         # A shorter key than the others, so that only conditional writes touch it.
         shape = ("--workload", "conditional", "--clients", 1, "--key-count", 1, "--key-size", 8)
-        report, doubts = self.warm(self.system.load, *shape)
-        return Result([report["put"]["per_second"]], doubts)
+        return rate_of(*self.warm(self.system.load, *shape))
+
+    def conditional(self) -> Result:
+        # Keys of a size of their own, which the workers take in turn, so that no write conflicts.
+        keys = ("--keys", "sequential", "--key-count", WORKERS * (self.settings.keys // WORKERS + 1), "--key-size", 12)
+        return rate_of(*self.warm(self.system.load, "--workload", "conditional", "--clients", WORKERS, *keys))
 
     def transfers(self) -> Result:
-        report, doubts = self.warm(self.system.load, "--workload", "transfers", "--key-count", ACCOUNTS)
-        return Result([report["put"]["per_second"]], doubts)
+        return rate_of(*self.warm(self.system.load, "--workload", "transfers", "--key-count", ACCOUNTS))
 
     def record(self) -> Result:
         report, doubts = self.warm(self.system.load_by_kafka, "--key-count", self.settings.keys, "--clients", 1)
@@ -177,6 +196,7 @@ CLUSTERS: list[Steps] = [
         Group.JOBS: lambda bench: bench.throughput("jobs", JOB_WORKERS),
         Group.CONSUMER: Bench.consumer,
         Group.APPENDS: Bench.appends,
+        Group.CONDITIONAL: Bench.conditional,
         Group.TRANSFERS: Bench.transfers,
         Group.RECORD: Bench.record,
         Group.PUTS: lambda bench: bench.throughput("put"),
@@ -211,7 +231,7 @@ def step(title: str) -> Iterator[None]:
 def measure(kind: type[System], settings: Settings) -> dict[Group, Result]:
     """A result for each chosen group that the system has."""
     results = {group: Result() for group in settings.groups if group not in kind.lacks}
-    needed = {*results, Group.BYTES} if {Group.GETS, Group.SCANS, Group.JOBS} & {*results} else {*results}
+    needed = {*results, Group.BYTES} if {Group.GETS, Group.SCANS, Group.JOBS, Group.CONSUMER} & {*results} else {*results}
     for steps in CLUSTERS:
         if groups := [group for group in steps if group in needed]:
             with step(f"{kind.name}, from start to stop"), running(kind) as system:

@@ -2,6 +2,7 @@
 //! an open loop (at a fixed rate, so that a slow answer cannot hide the requests that would have
 //! followed it).
 
+mod http;
 mod jobs;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use starling_client::{
 use starling_event::Action;
 use tokio::task::JoinSet;
 
+use self::http::{HttpClient, HttpError};
 use crate::cpu::cpu_us;
 use crate::report::{Report, Results};
 use crate::workload::{KeyChoice, Mix, Operation, Workload, WorkloadConfig, key_bytes};
@@ -63,6 +65,10 @@ pub(crate) struct LoadArgs {
     /// Connections to each node, shared by the clients.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     connections: u16,
+    /// Send puts and gets over HTTP without TLS, as the clients for Python and TypeScript do. Each client
+    /// has its own connection to one of the addresses, at the keyspace's levels and durability.
+    #[arg(long, conflicts_with_all = ["rate", "connections", "level"])]
+    http: bool,
     /// Requests per second (open loop); a closed loop by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
@@ -450,6 +456,7 @@ impl Load {
             (Mix::Changes, _) => self.catch_up(time).await,
             (Mix::Queue, _) => self.queue(time).await,
             (Mix::Jobs, _) => self.drain_queues(time).await,
+            _ if self.args.http => self.over_http(time).await,
             (_, None) => self.closed_loop(time).await,
             (_, Some(rate)) => self.open_loop(time, rate).await,
         }
@@ -468,6 +475,38 @@ impl Load {
             });
         }
         tasks.join_all().await;
+    }
+
+    /// A closed loop over HTTP. A client ends at its first error, which may have closed its connection.
+    async fn over_http(self: &Arc<Self>, time: Duration) {
+        let end = now() + time;
+        let mut tasks = JoinSet::new();
+        for (client, address) in (0..self.args.clients.into()).zip(self.args.connect.iter().cycle())
+        {
+            let (load, address) = (Arc::clone(self), address.clone());
+            tasks.spawn(async move {
+                let mut workload = load.args.workload_of(client);
+                let mut http = HttpClient::connect(&address, load.keyspace(0).name()).await?;
+                while now() < end {
+                    let began = now();
+                    match (workload.next(), load.args.workload) {
+                        (Operation::Put { key, value }, Mix::Put | Mix::Mixed) => {
+                            http.put(&key, value).await?;
+                            load.record(true, began, Ok(()));
+                        }
+                        (Operation::Get { key }, Mix::Get | Mix::Mixed) => {
+                            http.get(&key).await?;
+                            load.record(false, began, Ok(()));
+                        }
+                        _ => return Err("--http needs the workload put, get or mixed".into()),
+                    }
+                }
+                Ok::<(), HttpError>(())
+            });
+        }
+        for error in tasks.join_all().await.into_iter().filter_map(Result::err) {
+            self.results().puts.record_error(error.to_string());
+        }
     }
 
     async fn open_loop(self: &Arc<Self>, time: Duration, rate: u32) {
@@ -545,6 +584,10 @@ impl Load {
                 keyspace.get(key).level(self.args.level).send().await.map(drop)
             }
         };
+        self.record(is_put, began, result);
+    }
+
+    fn record(&self, is_put: bool, began: Instant, result: Result<(), ClientError>) {
         let results = &mut *self.results();
         let measured = if is_put { &mut results.puts } else { &mut results.gets };
         match result {

@@ -168,6 +168,16 @@ impl ProcessCluster {
         settings: &str,
         program: Option<&Path>,
     ) -> Result<Self, HarnessError> {
+        Self::prepare_in_zones(places, 1, settings, program)
+    }
+
+    /// Like [`Self::prepare_at`], with nodes that take turns among this many zones.
+    pub(crate) fn prepare_in_zones(
+        places: &[Place],
+        zones: usize,
+        settings: &str,
+        program: Option<&Path>,
+    ) -> Result<Self, HarnessError> {
         let binary = program.map_or_else(binary, |path| Ok(path.to_owned()))?;
         let dir =
             TempDir::with_prefix("starling-chaos").map_err(io_error("temporary directory"))?;
@@ -179,7 +189,7 @@ impl ProcessCluster {
             ["cert", "client", "--ca", &text(&tls), "--name", "chaos", "--dir", &text(&tls)];
         cluster.starling(&client)?;
         for (id, place) in (1..).zip(places) {
-            let node = cluster.prepare_node(id, *place, places, settings)?;
+            let node = cluster.prepare_node(id, *place, (places, zones), settings)?;
             cluster.nodes.push(node);
         }
         Ok(cluster)
@@ -189,12 +199,13 @@ impl ProcessCluster {
         &self,
         id: u64,
         place: Place,
-        places: &[Place],
+        (places, zones): (&[Place], usize),
         settings: &str,
     ) -> Result<NodeProcess, HarnessError> {
         let node = self.new_node(id, place)?;
-        let entry = |(id, place): (u64, &Place)| {
-            format!("  {{ id = {id}, address = \"{}\" }},\n", place.reached_at)
+        let entry = |(id, place): (usize, &Place)| {
+            let zone = if zones == 1 { String::new() } else { ((id - 1) % zones).to_string() };
+            format!("  {{ id = {id}, address = \"{}\", zone = \"{zone}\" }},\n", place.reached_at)
         };
         let list: Vec<String> = (1..).zip(places).map(entry).collect();
         self.configure(&node, "", &format!("members = [\n{}]\n", list.concat()), settings)?;

@@ -6,15 +6,21 @@ use starling_wire::Topology;
 use crate::ring::RingStatus;
 
 /// The ring of these members; `None` if this library would place keys differently from the nodes,
-/// as it would after a node was replaced. [`Client::homes`](crate::Client::homes) asks the nodes instead.
+/// as it may after a change of the ring: see [`seated_epoch_of`].
+/// [`Client::homes`](crate::Client::homes) asks the nodes instead.
 pub fn epoch_of(topology: &Topology) -> Option<Epoch> {
-    unseated(topology).filter(|epoch| epoch.digest() == topology.epoch_digest)
+    matching(topology, unseated(topology)?)
 }
 
-/// As [`epoch_of`], also after nodes were replaced.
+/// As [`epoch_of`], also after any change of the ring.
 pub fn seated_epoch_of(topology: &Topology, ring: &RingStatus) -> Option<Epoch> {
     let epoch = unseated(topology)?.seated(|node| ring.member(node).map_or(node, |it| it.seat));
-    epoch.ok().filter(|epoch| epoch.digest() == topology.epoch_digest)
+    matching(topology, epoch.ok()?.placed(ring.placement.clone())?)
+}
+
+/// `epoch`, or the same members placed evenly: whichever the nodes have.
+fn matching(topology: &Topology, epoch: Epoch) -> Option<Epoch> {
+    [epoch.clone().evenly(), epoch].into_iter().find(|it| it.digest() == topology.epoch_digest)
 }
 
 fn unseated(topology: &Topology) -> Option<Epoch> {

@@ -74,8 +74,11 @@ pub struct NodeConfig {
     /// The share of the keys that a node that joins gets, relative to the others': 1 to 1000.
     pub weight: u32,
     /// Threads for the encryption and the protocols of connections; 0: the node's main thread does
-    /// that. By default two fewer than the cores, and at most 8.
+    /// that. By default two fewer than the node's cores, and at most 8.
     pub threads: Option<usize>,
+    /// How many nodes run on this machine. Each takes its part of the cores and of the memory for the
+    /// defaults of `node.threads` and for `storage.cache_percent`.
+    pub nodes_on_machine: usize,
 }
 
 impl Default for NodeConfig {
@@ -88,6 +91,7 @@ impl Default for NodeConfig {
             zone: String::new(),
             weight: 1,
             threads: None,
+            nodes_on_machine: 1,
         }
     }
 }
@@ -200,7 +204,7 @@ impl Default for HttpConfig {
             listen: None,
             advertise: None,
             data: HttpData::Loopback,
-            connections_max: 512,
+            connections_max: 10_000,
             hosts: Names::default(),
             origins: Names::default(),
             tls: false,

@@ -140,6 +140,12 @@ pub enum NodeError {
         "a table or a log was damaged: restart the node, and it copies from the others what that has lost"
     )]
     DamagedTable,
+    /// The node had an empty data directory, and has learned the cluster's placement. It can be
+    /// restarted.
+    #[error(
+        "the cluster began with an earlier release: restart the node, and it places keys as that did"
+    )]
+    HashedPlacement,
     /// The system cannot create a thread or timer.
     #[error("the system is out of resources: {0}")]
     System(#[source] io::Error),
@@ -162,6 +168,7 @@ impl NodeError {
             | Self::OtherRing { .. }
             | Self::OtherProcess { .. }
             | Self::Abandoned { .. }
+            | Self::HashedPlacement
             | Self::SetBack => 3,
             Self::Config(_) | Self::Ring(_) | Self::Core(_) | Self::MetricsToken(_) => 2,
             Self::Join(error) => error.exit_code(),

@@ -105,7 +105,8 @@ fn run_until(
     let (config, node, cluster) = (&config, data_dir.identity().node, &data_dir.identity().cluster);
     let files = settings::certificate_files(config, node, data_dir.joined().is_some())?;
     let loaded = tls::load_node(&files, node, wall_s())?;
-    let (workers, _threads) = Workers::start(config.node.threads).map_err(NodeError::System)?;
+    let (workers, _threads) = Workers::start(config.node.threads, config.node.nodes_on_machine)
+        .map_err(NodeError::System)?;
     let local = LocalSet::new();
     runtime.block_on(async {
         let server =
@@ -128,6 +129,9 @@ fn run_until(
         if matches!(ended, Err(NodeError::SetBack)) {
             let disk = OsDisk::new(data_dir.storage()).map_err(NodeError::System)?;
             starling_storage::offline::renew(&disk, DiskId(draw_seed()?))?;
+        }
+        if matches!(ended, Err(NodeError::HashedPlacement)) {
+            data_dir.adopt_hashed_placement()?;
         }
         if matches!(ended, Err(NodeError::DamagedTable)) {
             healing::repair(&data_dir)?;

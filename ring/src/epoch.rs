@@ -12,7 +12,9 @@
 use starling_clock::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::Partitions;
+use crate::placement::{Change, History, PLACEMENT_SIZE_MAX, Placement};
+use crate::shares::Shares;
+use crate::{Partitions, ReplicationFactor};
 
 /// The most members of one epoch.
 pub const MEMBERS_MAX: usize = 10_000;
@@ -81,10 +83,11 @@ pub struct Epoch {
     members: Vec<Member>,
     /// Of each member.
     seats: Vec<NodeId>,
+    placement: Placement,
 }
 
 impl Epoch {
-    /// An epoch of `members`, in any order.
+    /// An epoch of `members`, in any order, with [`Placement::Hashed`].
     ///
     /// # Errors
     /// [`EpochError`] for the first invalid member.
@@ -118,7 +121,7 @@ impl Epoch {
             return Err(EpochError::TotalWeight(total_weight));
         }
         let seats = members.iter().map(|member| member.node).collect();
-        Ok(Self { number, partitions, members, seats })
+        Ok(Self { number, partitions, members, seats, placement: Placement::Hashed })
     }
 
     /// Gives each member a *seat*: the number that placement hashes and sorts by, at first its id.
@@ -137,12 +140,57 @@ impl Epoch {
         Self { number, ..self }
     }
 
+    /// The same members with an even placement that has no earlier layouts.
+    #[must_use]
+    pub fn evenly(self) -> Self {
+        Self { placement: Placement::even(), ..self }
+    }
+
+    /// The same members with this placement; `None` if its earlier layouts are not valid epochs.
+    /// Seats must be given first.
+    pub fn placed(self, placement: Placement) -> Option<Self> {
+        let mut changes = placement.changes().iter().rev();
+        changes.try_fold(self.by_seat().ok()?, |layout, change| layout.before(change))?;
+        Some(Self { placement, ..self })
+    }
+
+    /// The same members with the method of placement of `previous`, which they replace. Seats must
+    /// be given first.
+    #[must_use]
+    pub fn following(self, previous: &Self) -> Self {
+        let Placement::Even(History(mut changes)) = previous.placement.clone() else {
+            return Self { placement: Placement::Hashed, ..self };
+        };
+        let [before, after] = [previous, &self].map(|it| it.by_seat().expect("seats are distinct"));
+        changes.extend(Change::between(&before.members, &after.members));
+        let placement = Placement::Even(History(changes));
+        let is_too_long = PLACEMENT_SIZE_MAX < placement.encode().len();
+        if is_too_long { self.evenly() } else { Self { placement, ..self } }
+    }
+
+    /// How its partitions get their replicas.
+    pub fn placement(&self) -> &Placement {
+        &self.placement
+    }
+
+    /// Each member's fair share of the replicas of a keyspace, rounded up, in the order of the members.
+    pub fn fair_shares(&self, replication: ReplicationFactor, partitions: u32) -> Vec<u32> {
+        let shares = Shares::new(self, replication.get().into());
+        (0..).take(self.members.len()).map(|it| shares.rounded(it, partitions).1).collect()
+    }
+
+    /// The layout before a change of a layout whose members are named after their seats.
+    pub(crate) fn before(&self, change: &Change) -> Option<Self> {
+        Self::new(self.number, self.partitions, change.undo(&self.members)).ok()
+    }
+
     /// The seat of each member, in their order.
     pub fn seats(&self) -> &[NodeId] {
         &self.seats
     }
 
-    /// The epoch that placement sees: its members are named after their seats.
+    /// The epoch that placement sees: its members are named after their seats. It has no
+    /// earlier layouts.
     pub(crate) fn by_seat(&self) -> Result<Self, EpochError> {
         let member = |(member, &node): (&Member, &NodeId)| Member { node, ..member.clone() };
         Self::new(
@@ -176,7 +224,7 @@ impl Epoch {
     /// xxh3-64 of the canonical encoding: nodes with equal digests have the same epoch.
     ///
     /// The encoding, little-endian: number u64, partitions u32, count of members u32, then for each
-    /// member node u64, weight u32, size of the zone's name u8, the name. If any seat is not its member's id, all seats follow, as u64.
+    /// member node u64, weight u32, size of the zone's name u8, the name. If any seat is not its member's id, all seats follow, as u64. The encoding of the [`Placement`] comes last.
     pub fn digest(&self) -> u64 {
         let mut bytes = Vec::with_capacity(16 + self.members.len() * 32);
         bytes.extend_from_slice(&self.number.to_le_bytes());
@@ -192,6 +240,7 @@ impl Epoch {
         if !self.members.iter().map(|member| &member.node).eq(&self.seats) {
             bytes.extend(self.seats.iter().flat_map(|seat| seat.0.to_le_bytes()));
         }
+        bytes.extend(self.placement.encode());
         xxh3_64(&bytes)
     }
 }

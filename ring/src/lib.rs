@@ -21,16 +21,23 @@
 
 mod epoch;
 mod hash;
+mod holdings;
+mod level;
 mod moves;
 mod partition;
 mod placement;
+mod proposers;
 mod shares;
+mod stripe;
 mod table;
+mod walk;
 
 pub use epoch::{
     Epoch, EpochError, MEMBERS_MAX, Member, TOTAL_WEIGHT_MAX, WEIGHT_MAX, ZONE_SIZE_MAX,
 };
 pub use moves::{Move, moves};
 pub use partition::{PARTITIONS_MAX, Partition, Partitions, PartitionsError};
-pub use placement::VIRTUAL_NODES_PER_WEIGHT;
+pub use placement::{History, PLACEMENT_SIZE_MAX, Placement};
+pub use stripe::STRIPE;
 pub use table::{REPLICATION_MAX, ReplicationError, ReplicationFactor, RoutingTable};
+pub use walk::VIRTUAL_NODES_PER_WEIGHT;

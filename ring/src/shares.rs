@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::Epoch;
+use crate::{Epoch, WEIGHT_MAX};
 
 /// A member holds at most its fair share times this percentage, rounded up.
 const CAP_PERCENT: u128 = 105;
@@ -42,6 +42,9 @@ pub(crate) struct Shares {
     pub(crate) zone_limit: Vec<u32>,
     /// The most partition replicas of each member.
     pub(crate) cap: Vec<u32>,
+    /// The fair share of each member, in [`UNIT`]s, and the number of partitions that it is of.
+    fair: Vec<u128>,
+    partitions: u32,
 }
 
 impl Shares {
@@ -67,13 +70,28 @@ impl Shares {
         let partitions = epoch.partitions().count();
         let levels = levels(&zone_weights, &zone_limit, partitions, replicas);
         let full = u128::from(partitions) * UNIT;
-        let cap = epoch.members().iter().zip(&zone_of).map(|(member, &zone)| {
-            let share = full.min(levels[zone as usize] * u128::from(member.weight));
+        let fair = epoch
+            .members()
+            .iter()
+            .zip(&zone_of)
+            .map(|(member, &zone)| full.min(levels[zone as usize] * u128::from(member.weight)));
+        let fair: Vec<u128> = fair.collect();
+        let cap = fair.iter().map(|share| {
             let cap = (share * CAP_PERCENT).div_ceil(100 * UNIT);
             u32::try_from(cap).expect("a share is at most 65,536").min(partitions)
         });
         let cap = cap.collect();
-        Self { replicas, zone_members, zone_of, zone_limit, cap }
+        Self { replicas, zone_members, zone_of, zone_limit, cap, fair, partitions }
+    }
+
+    /// A member's fair share of the replicas of `size` partitions, rounded down and up.
+    pub(crate) fn rounded(&self, member: u32, size: u32) -> (u32, u32) {
+        let share = self.fair[member as usize] * u128::from(size);
+        let whole = UNIT * u128::from(self.partitions);
+        let narrow = |count| u32::try_from(count).expect("a share is at most 65,536");
+        // A share that is a whole number must not be rounded down for its rounding error.
+        let error = u128::from(WEIGHT_MAX) * u128::from(size);
+        (narrow((share + error) / whole), narrow(share.div_ceil(whole)))
     }
 
     pub(crate) fn zone_of(&self, member: u32) -> u32 {

@@ -9,11 +9,13 @@
 //! Lists of different replication factors are not prefixes of each other, as the load caps differ.
 //! A keyspace that changes its factor moves data.
 
+use std::collections::BTreeMap;
+
 use starling_clock::NodeId;
 
-use crate::placement::place;
+use crate::holdings::Holdings;
 use crate::shares::Shares;
-use crate::{Epoch, Partition, Partitions};
+use crate::{Epoch, Partition, Partitions, Placement, level, proposers, walk};
 
 /// The largest replication factor.
 pub const REPLICATION_MAX: u8 = 16;
@@ -56,12 +58,14 @@ impl ReplicationFactor {
 /// The home replicas of every partition, in one epoch at one replication factor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutingTable {
-    epoch: u64,
-    partitions: Partitions,
+    /// The epoch, with its members named after their seats.
+    layout: Epoch,
+    placement: Placement,
     replication: ReplicationFactor,
     /// Length of each list: the replication factor, or less if there are fewer members.
     list_length: usize,
-    /// The preference lists, concatenated.
+    /// The preference lists, concatenated: as seats, and as nodes.
+    seats: Vec<NodeId>,
     homes: Vec<NodeId>,
     /// The members, sorted.
     nodes: Vec<NodeId>,
@@ -72,36 +76,38 @@ pub struct RoutingTable {
 impl RoutingTable {
     /// Places all partitions of `epoch`. Costs O(virtual nodes x log) for the ring and a few steps
     /// per replica: milliseconds for tens of nodes, a second for thousands of nodes with the most
-    /// partitions.
-    #[expect(clippy::missing_panics_doc, reason = "an epoch is checked when it is made")]
+    /// partitions. An even placement takes about as long again for each of its earlier layouts.
     pub fn new(epoch: &Epoch, replication: ReplicationFactor) -> Self {
-        let seated = epoch.by_seat().expect("no two members share a seat");
-        let shares = Shares::new(&seated, replication.get().into());
-        let list_length = shares.replicas as usize;
-        let mut by_seat: Vec<u32> = (0..).take(epoch.members().len()).collect();
-        by_seat.sort_by_key(|&member| epoch.seats()[member as usize]);
-        let places = place(&seated, &shares).into_iter();
-        let members: Vec<u32> = places.map(|seat| by_seat[seat as usize]).collect();
-        let nodes: Vec<NodeId> = epoch.members().iter().map(|member| member.node).collect();
+        Self::reusing(epoch, replication, &[])
+    }
 
-        let mut loads = vec![0; nodes.len()];
-        for &member in &members {
-            loads[member as usize] += 1;
+    /// The same as [`Self::new`], but quicker if one of the `known` tables has the same layout, or
+    /// one that an even placement has come from.
+    #[expect(clippy::missing_panics_doc, reason = "an epoch is checked when it is made")]
+    pub fn reusing(epoch: &Epoch, replication: ReplicationFactor, known: &[&Self]) -> Self {
+        let layout = epoch.by_seat().expect("no two members share a seat");
+        let placement = epoch.placement().clone();
+        let seats = place(&layout, &placement, replication, known);
+        let nodes: Vec<NodeId> = epoch.members().iter().map(|member| member.node).collect();
+        let by_seat: BTreeMap<NodeId, usize> = epoch.seats().iter().copied().zip(0..).collect();
+
+        let (mut homes, mut loads) = (Vec::with_capacity(seats.len()), vec![0; nodes.len()]);
+        for seat in &seats {
+            homes.push(nodes[by_seat[seat]]);
+            loads[by_seat[seat]] += 1;
         }
-        let homes = members.iter().map(|&member| nodes[member as usize]).collect();
-        let partitions = epoch.partitions();
-        let epoch = epoch.number();
-        Self { epoch, partitions, replication, list_length, homes, nodes, loads }
+        let list_length = nodes.len().min(replication.get().into());
+        Self { layout, placement, replication, list_length, seats, homes, nodes, loads }
     }
 
     /// The number of the epoch.
     pub fn epoch(&self) -> u64 {
-        self.epoch
+        self.layout.number()
     }
 
     /// The number of partitions.
     pub fn partitions(&self) -> Partitions {
-        self.partitions
+        self.layout.partitions()
     }
 
     /// The requested replication factor; lists are shorter if there are fewer members.
@@ -119,7 +125,7 @@ impl RoutingTable {
     /// # Panics
     /// If the partition does not exist; check external input with [`Partitions::contains`].
     pub fn preference_list(&self, partition: Partition) -> &[NodeId] {
-        assert!(self.partitions.contains(partition), "no partition {partition}");
+        assert!(self.partitions().contains(partition), "no partition {partition}");
         let start = partition.0 as usize * self.list_length;
         &self.homes[start..start + self.list_length]
     }
@@ -134,13 +140,51 @@ impl RoutingTable {
 
     /// The partitions that `node` is a home replica of, ascending; none if it is not a member.
     pub fn partitions_of(&self, node: NodeId) -> impl Iterator<Item = Partition> {
-        self.partitions.all().filter(move |partition| self.is_home(node, *partition))
+        self.partitions().all().filter(move |partition| self.is_home(node, *partition))
     }
 
     /// Number of partitions that each member is a home replica of, ascending by node.
     pub fn loads(&self) -> impl ExactSizeIterator<Item = (NodeId, usize)> {
         self.nodes.iter().copied().zip(self.loads.iter().copied())
     }
+}
+
+/// The preference lists of a layout whose members are named after their seats, concatenated.
+fn place(
+    layout: &Epoch,
+    placement: &Placement,
+    replication: ReplicationFactor,
+    known: &[&RoutingTable],
+) -> Vec<NodeId> {
+    let shares = |layout: &Epoch| Shares::new(layout, replication.get().into());
+    let seats = |layout: &Epoch, lists: Vec<u32>| -> Vec<NodeId> {
+        lists.into_iter().map(|member| layout.members()[member as usize].node).collect()
+    };
+    // Go back through the earlier layouts, to one whose table is known or to the first.
+    let (mut layout, mut changes, mut to_level) = (layout.clone(), placement.changes(), Vec::new());
+    let mut lists = loop {
+        let is_same = |table: &&&RoutingTable| {
+            (table.replication, table.partitions()) == (replication, layout.partitions())
+                && table.layout.members() == layout.members()
+                && table.placement.is_even() == placement.is_even()
+                && table.placement.changes() == changes
+        };
+        if let Some(table) = known.iter().find(is_same) {
+            break table.seats.clone();
+        }
+        to_level.extend(placement.is_even().then(|| layout.clone()));
+        let Some((last, earlier)) = changes.split_last() else {
+            break seats(&layout, walk::place(&layout, &shares(&layout)));
+        };
+        (layout, changes) = (layout.before(last).expect("an epoch's history is valid"), earlier);
+    };
+    for layout in to_level.iter().rev() {
+        let shares = shares(layout);
+        let mut levelled = level::level(layout, &shares, &Holdings::new(layout, &shares, &lists));
+        proposers::order(layout, &mut levelled, &lists);
+        lists = seats(layout, levelled);
+    }
+    lists
 }
 
 #[cfg(test)]

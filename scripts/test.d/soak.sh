@@ -32,7 +32,7 @@ property_round() {
 
 simulation_round() {
   local profile sizes=(5 3 7) seeds="$(($1 * cores))..$((($1 + 1) * cores - 1))"
-  for profile in all disk net clock queues calm ring topics expiry erasures jobs lists; do
+  for profile in all disk net clock queues calm ring topics expiry erasures jobs lists machines; do
     step "sim $profile $seeds" "$target/sim/starling-chaos" sim --profile $profile --seeds "$seeds" --jobs "$cores" \
       --nodes "${sizes[$1 % 3]}"
   done
@@ -79,6 +79,7 @@ tier_soak() {
   rounds $share "$seed" property_round
   rounds $share "$seed" simulation_round
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
+  step "machines $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration 60s --nodes 6 --nemesis machine
   step progress "$target/debug/starling-chaos" progress
   step "five nodes" cargo test --locked --workspace --test system soak::
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s \
@@ -86,6 +87,8 @@ tier_soak() {
   prepare "build the client for TypeScript" build_typescript_client
   rounds $share "$seed" life_round
   PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
+  step "200 nodes" env STARLING_SEED="$seed" cargo test --locked --profile sim -p starling-sim -p starling-storage \
+    --features starling-sim/mutations --test cluster soak::
   step "simulated progress" simulated_progress "$seed"
   slow_linters
   step upgrade scripts/checks/upgrade

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -81,6 +83,11 @@ func (l *load) measure() (report, error) {
 	if err != nil {
 		return report{}, err
 	}
+	self := strconv.Itoa(os.Getpid())
+	ownBefore, err := processorTime(self)
+	if err != nil {
+		return report{}, err
+	}
 	for _, measured := range []*latencies{&l.puts, &l.gets, &l.changes} {
 		measured.reset()
 	}
@@ -88,13 +95,15 @@ func (l *load) measure() (report, error) {
 	l.run(l.seconds)
 	elapsed := time.Since(began)
 	after, err := processorTime(l.pids)
+	ownAfter, ownErr := processorTime(self)
 	return report{
 		ElapsedMs:   elapsed.Milliseconds(),
 		Change:      l.changes.summarize(elapsed),
 		Put:         l.puts.summarize(elapsed),
 		Get:         l.gets.summarize(elapsed),
 		ServerCPUUs: (after - before).Microseconds(),
-	}, errors.Join(err, context.Cause(ctx))
+		OwnCPUUs:    (ownAfter - ownBefore).Microseconds(),
+	}, errors.Join(err, ownErr, context.Cause(ctx))
 }
 
 func (l *load) run(seconds int) {

@@ -18,7 +18,7 @@ type store interface {
 	put(ctx context.Context, key string, value []byte) error
 	// get fails if the key is missing.
 	get(ctx context.Context, key string) ([]byte, error)
-	// appendTo writes on the condition that the key is as the previous call left it. One worker calls it.
+	// appendTo writes on the condition that the key is as the previous call left it. Calls for one key never overlap.
 	appendTo(ctx context.Context, key string, value []byte) error
 	// follow returns once it has subscribed. From then on it passes each new value to arrived, or an error to failed.
 	follow(ctx context.Context, arrived func([]byte), failed func(error)) error

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -14,7 +15,8 @@ import (
 type natsStore struct {
 	bucket   jetstream.KeyValue
 	stream   jetstream.Stream
-	revision uint64
+	// The last revision of each key that appendTo has written.
+	revisions sync.Map
 }
 
 func openNats(ctx context.Context, addresses []string) (store, error) {
@@ -69,13 +71,12 @@ func (s *natsStore) get(ctx context.Context, key string) ([]byte, error) {
 	return entry.Value(), nil
 }
 
-func (s *natsStore) appendTo(ctx context.Context, key string, value []byte) (err error) {
-	if s.revision == 0 {
-		if s.revision, err = s.bucket.Put(ctx, key, nil); err != nil {
-			return err
-		}
-	}
-	s.revision, err = s.bucket.Update(ctx, key, value, s.revision)
+func (s *natsStore) appendTo(ctx context.Context, key string, value []byte) error {
+	last, _ := s.revisions.Load(key)
+	revision, _ := last.(uint64)
+	// Revision 0 asks for a key that has never been written.
+	revision, err := s.bucket.Update(ctx, key, value, revision)
+	s.revisions.Store(key, revision)
 	return err
 }
 

@@ -17,6 +17,7 @@ type report struct {
 	Get         summary `json:"get"`
 	Change      summary `json:"change"`
 	ServerCPUUs int64   `json:"server_cpu_us"`
+	OwnCPUUs    int64   `json:"own_cpu_us"`
 }
 
 type summary struct {

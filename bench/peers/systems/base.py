@@ -28,6 +28,7 @@ class Group(StrEnum):
     JOBS = "jobs"
     CONSUMER = "consumer"
     APPENDS = "appends"
+    CONDITIONAL = "conditional"
     TRANSFERS = "transfers"
     RECORD = "record"
     BYTES = "bytes"
@@ -40,7 +41,9 @@ class System(ABC):
     name: ClassVar[str]
     # What an acknowledged put has reached.
     promise: ClassVar[str]
-    lacks: ClassVar[frozenset[Group]] = frozenset({Group.RECORD, Group.SCANS, Group.JOBS, Group.TRANSFERS})
+    lacks: ClassVar[frozenset[Group]] = frozenset(
+        {Group.RECORD, Group.SCANS, Group.JOBS, Group.CONDITIONAL, Group.TRANSFERS}
+    )
     # Where it does other work than the rest.
     caveats: ClassVar[dict[Group, str]] = {}
     # What it takes to install it.

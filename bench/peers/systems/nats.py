@@ -19,6 +19,7 @@ class Nats(NativePeer):
     lacks = frozenset({Group.RECORD, Group.SCANS, Group.TRANSFERS})
     caveats: ClassVar = {
         Group.GETS: "One replica answers, which may be behind.",
+        Group.CONDITIONAL: "The leader alone decides, and does not sync by default. Starling syncs.",
         Group.JOBS: "A pull consumer. It keeps no order for each key.",
     }
 

@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //!
-//! - One node's data is destroyed at a time. The next node's follows only once all home replicas
-//!   are equal again: the contract covers the loss of W-1 nodes.
+//! - One node's data is destroyed at a time, or that of one machine if its nodes share no log. The
+//!   next follows only once all home replicas are equal again: the contract covers the loss of W-1
+//!   replicas.
 //! - While the ring changes, data is destroyed only if both layouts have three nodes or more, and
 //!   none that was given up.
 //! - A node with a new disk starts at once, or some seconds later.
@@ -104,7 +105,8 @@ impl World {
         {
             return false;
         }
-        let others = || (0..self.nodes.len()).filter(|&other| other != node);
+        let (count, machine) = (self.nodes.len(), self.dispensable_machine(node));
+        let others = || (0..count).filter(|other| *other != node && !machine.contains(other));
         if others().any(|other| self.nodes[other].damaged && !self.nodes[other].is_gone) {
             return false;
         }
@@ -117,6 +119,26 @@ impl World {
             }
         }
         true
+    }
+
+    /// The nodes of a node's machine, if the cluster can lose them all at once; otherwise none.
+    fn dispensable_machine(&self, node: usize) -> Vec<usize> {
+        let founder = |index: usize| self.settings.epoch.members().get(index);
+        // A change of the ring may put the replicas of a log on one machine at any time.
+        let Some(zone) = founder(node)
+            .map(|it| &it.zone)
+            .filter(|zone| !zone.is_empty() && !self.ring_operator.is_planned)
+        else {
+            return Vec::new();
+        };
+        let is_beside = |index: &usize| founder(*index).is_some_and(|it| it.zone == *zone);
+        let machine: Vec<usize> = (0..self.nodes.len()).filter(is_beside).collect();
+        let is_spared = |homes: &Vec<NodeId>| {
+            let lost = homes.iter().filter(|&&it| machine.contains(&self.index_of(it))).count();
+            lost <= 1 || 2 * lost < homes.len()
+        };
+        let mut homes = self.history.keyspaces.values().flat_map(|keyspace| &keyspace.homes);
+        if homes.all(is_spared) { machine } else { Vec::new() }
     }
 
     /// Records when the replicas are equal again after a disk was replaced: from then on, its loss

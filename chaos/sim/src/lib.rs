@@ -66,7 +66,7 @@ use starling_wire::KeyspaceSettings;
 
 use clients::Clients;
 use history::History;
-use plan::{Plan, Profile};
+use plan::{Machines, Plan, Profile};
 use trace::Trace;
 use transactions::ListLoad;
 use workload::{Mix, Workload};
@@ -90,6 +90,7 @@ pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
     /// Number of nodes. In the profiles `ring`, `topics`, `expiry`, `erasures`, `jobs` and `lists`, some seeds begin with fewer.
+    /// In `machines`, it is rounded up to fill them.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
     pub duration_us: u64,
@@ -161,7 +162,11 @@ impl Settings {
         self.profile.changes_ring()
             || matches!(
                 self.profile,
-                Profile::Expiry | Profile::Erasures | Profile::Jobs | Profile::Lists
+                Profile::Expiry
+                    | Profile::Erasures
+                    | Profile::Jobs
+                    | Profile::Lists
+                    | Profile::Machines
             ) && self.seed % 11 < 5
     }
 
@@ -171,8 +176,25 @@ impl Settings {
         self.operations_per_second.saturating_mul(self.nodes) / share
     }
 
+    fn machines(&self) -> Option<Machines> {
+        (self.profile == Profile::Machines).then(|| Machines::of(self.seed, self.nodes))
+    }
+
+    /// The ring at the start.
+    fn first_ring(&self) -> Epoch {
+        let ring = ring(self.founders());
+        let Some(machines) = self.machines() else { return ring };
+        let zoned = |it: &Member| Member { zone: machines.zone_of(it.node), ..it.clone() };
+        let ring = Epoch::new(1, ring.partitions(), ring.members().iter().map(zoned).collect());
+        let ring = ring.expect("members are distinct");
+        if machines.is_rebalanced { ring } else { ring.evenly() }
+    }
+
     /// The number of nodes at the start.
     fn founders(&self) -> u64 {
+        if let Some(machines) = self.machines() {
+            return machines.nodes();
+        }
         match self.seed % 7 {
             _ if !self.changes_ring() => self.nodes,
             0 => 1,
@@ -197,6 +219,9 @@ impl Settings {
             let has_faults = !(self.changes_ring() || self.has_own_load()) || self.seed % 9 != 1;
             let profile = if has_faults { self.profile } else { Profile::Calm };
             let mut plan = Plan::draw(seed, profile, nodes, begin_us, end_us);
+            if let Some(machines) = self.machines() {
+                machines.widen(&mut plan, seed.rotate_left(32), (begin_us, end_us));
+            }
             if self.changes_ring()
                 || self.profile == Profile::All && [5, 8].contains(&(self.seed % 11))
             {
@@ -344,7 +369,7 @@ fn draw_world(
 ) -> World {
     assert!((1..=1_000).contains(&settings.nodes));
     let plan = settings.plan();
-    let epoch = ring(settings.founders());
+    let epoch = settings.first_ring();
     let nodes = epoch.members().len();
     let mut keyspaces = match tuning.keyspace.clone() {
         Some(keyspace) => [keyspaces::built_in(nodes), vec![keyspace]].concat(),

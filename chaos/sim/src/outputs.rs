@@ -80,6 +80,7 @@ impl World {
             Output::Storage { ticket, request } => self.ask_storage(node, busy_us, ticket, request),
             Output::Peer { to, message } => self.send_message(node, busy_us, to, message),
             Output::Gossip { to, bytes } => {
+                self.gossip_packets += 1;
                 let from = self.nodes[node].id;
                 self.send(node, to, busy_us, Input::Gossip { from, bytes });
             }

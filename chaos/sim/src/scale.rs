@@ -1,10 +1,10 @@
-//! [`measure`]: what it costs to add one node to a large simulated ring in three zones.
+//! [`measure`]: what it costs to add one node to a large simulated ring in three zones, and [`chatter`]:
+//! what its nodes send while they are idle.
 //!
 //! The nodes have the limits of real ones, and nothing goes wrong.
 
 use bytes::Bytes;
 use starling_clock::NodeId;
-use starling_core::limits::Limits;
 use starling_ring::{Epoch, Member, Partitions};
 use starling_wire::{Action, KeyspaceSettings, Level, Request, Response, RingEdit, RingPhase};
 
@@ -93,6 +93,26 @@ pub fn measure(seed: u64, size: Size) -> (Script, Cost) {
     (script, cost)
 }
 
+/// What each node of an idle cluster sends in a second, on average.
+#[derive(Clone, Copy, Debug)]
+pub struct Chatter {
+    /// Messages, without gossip.
+    pub messages: u64,
+    /// Packets of gossip.
+    pub gossip: u64,
+}
+
+/// Lets a cluster idle for this many seconds, and counts what it sends.
+pub fn chatter(script: &mut Script, seconds: u64) -> Chatter {
+    let before = (script.messages().0, script.gossip_packets());
+    script.run_ms(1_000 * seconds);
+    let each = |count: u64| count.div_ceil(seconds * script.nodes().count() as u64);
+    Chatter {
+        messages: each(script.messages().0 - before.0),
+        gossip: each(script.gossip_packets() - before.1),
+    }
+}
+
 /// The replicas of each partition of [`DATA`], as a running node sees them.
 pub fn sides(script: &Script, id: u64) -> Vec<Sides> {
     let core = script.core(id);
@@ -101,15 +121,20 @@ pub fn sides(script: &Script, id: u64) -> Vec<Sides> {
     logs.map(|it| Sides { old: it.old.to_vec(), new: it.new.to_vec() }).collect()
 }
 
-fn zone_of(id: u64) -> &'static str {
+/// The zone of a node.
+pub fn zone_of(id: u64) -> &'static str {
     ZONES[usize::try_from(id % 3).expect("it is small")]
 }
 
-fn filled(seed: u64, Size { nodes, partitions, keyspaces, keys }: Size) -> Script {
+/// A cluster with an even placement, whose keyspace [`DATA`] has its keys.
+///
+/// # Panics
+/// If a request fails.
+pub fn filled(seed: u64, Size { nodes, partitions, keyspaces, keys }: Size) -> Script {
     let member = |id| Member { node: NodeId(id), zone: zone_of(id).to_owned(), weight: 1 };
     let ring = Partitions::new(partitions).expect("a power of two");
     let epoch = Epoch::new(1, ring, (1..=nodes).map(member).collect()).expect("they are distinct");
-    let mut script = Script::of_ring(seed, epoch, Limits::default());
+    let mut script = Script::as_shipped(seed, epoch.evenly());
     let others = (2..keyspaces).map(|number| (format!("keyspace-{number}"), 16));
     for (name, partitions) in others.chain([(DATA.to_owned(), partitions)]) {
         let name = name.into();

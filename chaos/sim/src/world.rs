@@ -118,6 +118,8 @@ pub(super) struct World {
     pub(super) messages: u64,
     /// Those of them that are about the ring.
     pub(super) ring_messages: u64,
+    /// Packets of gossip, which are not among the messages.
+    pub(super) gossip_packets: u64,
     /// Node and life that began each push-pull, by its number.
     pub(super) exchanges: BTreeMap<u64, (usize, u64)>,
     /// Keyspaces whose ids are not in the history yet, because no node knows them.
@@ -181,6 +183,7 @@ impl World {
             deferred: Vec::new(),
             messages: 0,
             ring_messages: 0,
+            gossip_packets: 0,
             exchanges: BTreeMap::new(),
             unnoted,
             inbox: None,

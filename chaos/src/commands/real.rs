@@ -27,7 +27,8 @@ pub(crate) struct RunArguments {
     #[command(flatten)]
     load: LoadArguments,
     /// Kinds of faults, separated by commas: kill, pause, partition, latency, firewall, clock,
-    /// disk, stall, wipe, clients, topology; or all.
+    /// disk, stall, wipe, clients, topology; or all of those. Also machine, which needs six
+    /// or nine nodes and does not go with topology.
     #[arg(long, value_delimiter = ',', default_value = "kill,pause,partition,clock,wipe")]
     nemesis: Vec<String>,
     /// Time of a round trip between two nodes, to which faults may add.
@@ -166,7 +167,8 @@ fn kinds(names: &[String]) -> Result<Vec<Kind>, String> {
                 }
                 None => true,
             });
-            kinds.extend(possible);
+            // Machines need a cluster of their own shape.
+            kinds.extend(possible.filter(|kind| **kind != Kind::Machine));
         } else if !name.is_empty() && name != "none" {
             let kind = Kind::from_str(name, false).map_err(|_| {
                 let known: Vec<String> =

@@ -27,7 +27,16 @@ pub(super) async fn record(
         let keyspaces = history.keyspaces.iter().map(|(name, it)| (name.clone(), it.partitioning));
         (keyspaces.collect::<Vec<_>>(), history.partitions)
     };
-    let target = target(status, partitions, seats);
+    let mut layout = None;
+    if status.phase != RingPhase::Stable {
+        let topology = client.topology().await.ok().filter(|it| it.epoch == status.epoch);
+        layout = topology.and_then(|it| starling_client::seated_epoch_of(&it, status));
+        if layout.is_none() {
+            return false;
+        }
+    }
+    let target =
+        layout.and_then(|layout| Some(target(status, partitions, seats)?.following(&layout)));
     for (name, partitioning) in keyspaces {
         let homes = homes(client, &name, partitioning, partitions).await.unwrap_or_default();
         if homes.is_empty() || client.last_topology().epoch != status.epoch {
@@ -50,9 +59,8 @@ pub(super) async fn record(
     true
 }
 
-/// The nodes of the target, if there is one.
+/// The nodes of the target.
 fn target(status: &RingStatus, partitions: u32, seats: &BTreeMap<NodeId, NodeId>) -> Option<Epoch> {
-    (status.phase != RingPhase::Stable).then_some(())?;
     let is_in = |it: &&RingMember| matches!(it.role, RingRole::Storing | RingRole::Joining);
     let member =
         |it: &RingMember| Member { node: it.node, zone: it.zone.clone(), weight: it.weight };

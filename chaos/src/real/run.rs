@@ -34,7 +34,7 @@ use super::firewall::Firewall;
 use super::judge::{self, Seen};
 use super::kafka::Kafka;
 use super::load::Load;
-use super::nemesis::Kind;
+use super::nemesis::{Kind, MACHINES};
 use super::proxy::Proxy;
 use super::recorder::Recorder;
 use super::settings::Settings;
@@ -164,13 +164,19 @@ struct Run {
 
 /// The nodes and the network between them, before any node is started.
 fn prepare_cluster(settings: &Settings, recorder: &Rc<Recorder>) -> Result<Cluster, HarnessError> {
+    let has_machines = settings.kinds.contains(&Kind::Machine);
+    if has_machines && (settings.changes_ring() || usize::from(settings.nodes) % MACHINES != 0) {
+        let problem = "the fault `machine` needs three equal machines: use --nodes 6 or 9, without `topology`";
+        return Err(HarnessError::Machine(problem.to_owned()));
+    }
     // Before the first socket and the first thread.
     let firewall = settings.kinds.contains(&Kind::Firewall).then(Firewall::enter).transpose()?;
     let network = Proxy::start(&free_addresses(settings.places())?, settings.seed)?;
     network.set_round_trip(settings.round_trip);
     let program = settings.program.as_deref();
     let places = &network.places[..settings.nodes.into()];
-    let processes = ProcessCluster::prepare_at(places, NODE_SETTINGS, program)?;
+    let zones = if has_machines { MACHINES } else { 1 };
+    let processes = ProcessCluster::prepare_in_zones(places, zones, NODE_SETTINGS, program)?;
     let mut cluster = Cluster::new(processes, network, recorder.clone(), &settings.kinds)?;
     cluster.firewall = firewall;
     cluster.add_environment(&settings.environment);

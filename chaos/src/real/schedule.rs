@@ -215,7 +215,7 @@ mod tests {
     fn one_seed_gives_one_schedule_with_all_kinds() {
         for seed in 0..20 {
             let draw =
-                |seed| Schedule::draw(seed, Kind::value_variants(), 5, 60_000_000).to_string();
+                |seed| Schedule::draw(seed, Kind::value_variants(), 5, 90_000_000).to_string();
             assert_eq!(draw(seed), draw(seed));
             assert_ne!(draw(seed), draw(seed + 1));
             for kind in Kind::value_variants() {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_clock::NodeId;
+use starling_ring::Placement;
 use starling_wire::{ErrorKind, Request, Response, RingEdit, RingRequest, RingResponse, WireNode};
 
 pub use change::RingChange;
@@ -57,7 +58,14 @@ impl Ring {
     /// # Errors
     /// A [`ClientError`] if the request is refused or times out.
     pub async fn status(&self) -> Result<RingStatus, ClientError> {
-        self.status_after(RingRequest::Status).await
+        let (status, history) =
+            tokio::join!(self.status_after(RingRequest::Status), self.ask(RingRequest::History));
+        let placement = match history {
+            Ok(RingResponse::History(bytes)) => Placement::decode(&bytes.0),
+            // Nodes of release 0.4 do not know the request, and have no other placement.
+            _ => None,
+        };
+        Ok(RingStatus { placement: placement.unwrap_or_default(), ..status? })
     }
 
     /// Waits until the ring has settled in `epoch` or a later epoch. Pass the epoch of a
@@ -125,6 +133,12 @@ impl Ring {
         self.edit(RingEdit::Replication { keyspace: keyspace.into(), replication })
     }
 
+    /// Spreads every keyspace evenly over the nodes. Only a cluster that began with release 0.4 or an
+    /// earlier one needs this, and only once.
+    pub fn rebalance(&self) -> RingChange {
+        self.edit(RingEdit::Rebalance)
+    }
+
     /// Cancels the change in progress, and keeps the layout that currently serves requests.
     pub fn cancel(&self) -> RingChange {
         self.edit(RingEdit::Cancel)
@@ -169,7 +183,7 @@ impl Ring {
     #[doc(hidden)] // for nodes that join
     pub async fn ask(&self, request: RingRequest) -> Result<RingResponse, ClientError> {
         let changes_something = match request {
-            RingRequest::Status | RingRequest::Placement => false,
+            RingRequest::Status | RingRequest::Placement | RingRequest::History => false,
             RingRequest::Change { dry_run, .. } | RingRequest::Recover { dry_run, .. } => !dry_run,
             RingRequest::Join { .. } | RingRequest::Throttle { .. } => true,
         };

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use starling_clock::NodeId;
+use starling_ring::Placement;
 use starling_wire::Liveness;
 
 use super::ReplicationChange;
@@ -35,6 +36,8 @@ pub struct RingStatus {
     pub waits_for: Vec<(NodeId, String)>,
     /// The epoch that the last recovery began, if there was one.
     pub recovered: Option<u64>,
+    /// For [`seated_epoch_of`](crate::seated_epoch_of), which checks it against a digest.
+    pub(crate) placement: Placement,
 }
 
 impl RingStatus {
@@ -149,6 +152,7 @@ impl From<starling_wire::RingStatus> for RingStatus {
             throttle: status.throttle,
             waits_for: waits_for.map(|(node, why)| (node.0, why.0)).collect(),
             recovered: status.recovered,
+            placement: Placement::Hashed,
         }
     }
 }

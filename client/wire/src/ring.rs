@@ -48,6 +48,9 @@ pub enum RingRequest {
     },
     /// Show where each partition is, and its size. Answer: [`RingResponse::Placement`].
     Placement,
+    /// Tell what a client needs beside the members to compute the current layout's tables. Answer:
+    /// [`RingResponse::History`].
+    History,
 }
 
 /// One change of the target.
@@ -94,6 +97,8 @@ pub enum RingEdit {
     },
     /// The target is the current layout again.
     Cancel,
+    /// The placement becomes even, unless it is so already.
+    Rebalance,
 }
 
 /// The response to a [`RingRequest`].
@@ -114,6 +119,8 @@ pub enum RingResponse {
     },
     /// The partitions of each keyspace that the client may read, in the order of their numbers.
     Placement(List<(Text, List<PartitionPlacement>)>),
+    /// The method of placement with its earlier layouts, as `starling-ring` encodes it.
+    History(Blob),
 }
 
 /// Where a partition of a keyspace is.

@@ -158,6 +158,9 @@ impl NodeArgs {
                 Err(error @ (NodeError::SetBack | NodeError::DamagedTable)) => {
                     tracing::error!(%error, "starting again");
                 }
+                Err(NodeError::HashedPlacement) => {
+                    tracing::info!("the cluster has a hashed placement: starting again with that");
+                }
                 ended => return ended,
             }
         }

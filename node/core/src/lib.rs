@@ -60,7 +60,7 @@ pub use topology::cluster::Cluster;
 use topology::disks::Disks;
 use topology::format::NodeFormats;
 pub use topology::moves::{RingProgress, Standstill};
-pub use topology::{cluster, disks, format, membership, process, ring};
+pub use topology::{cluster, disks, format, membership, outage, process, ring};
 
 impl Core {
     /// Creates a core from the state that an earlier run stored: `metas` are all small values of

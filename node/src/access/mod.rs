@@ -65,7 +65,13 @@ fn check_certificate(who: &Principal, request: &RingRequest) -> Result<(), WireE
         (_, RingRequest::Join { node, .. }) if *who != Principal::Peer(node.0) => {
             format!("only the certificate of node {} lets it join", node.0)
         }
-        (_, RingRequest::Join { .. } | RingRequest::Status | RingRequest::Placement)
+        (
+            _,
+            RingRequest::Join { .. }
+            | RingRequest::Status
+            | RingRequest::Placement
+            | RingRequest::History,
+        )
         | (Principal::Node | Principal::Named(_) | Principal::Anonymous, _) => return Ok(()),
         (Principal::Peer(_), _) => {
             "the certificate of a node cannot change the ring: use that of a client".to_owned()

@@ -100,7 +100,10 @@ impl<'a> Need<'a> {
             Request::Erasures(ErasuresRequest::List(_)) => Self::Anywhere(Right::Read),
             Request::Topology { .. }
             | Request::Ring(
-                RingRequest::Status | RingRequest::Placement | RingRequest::Join { .. },
+                RingRequest::Status
+                | RingRequest::Placement
+                | RingRequest::History
+                | RingRequest::Join { .. },
             )
             | Request::Erasures(ErasuresRequest::Status)
             | Request::Load

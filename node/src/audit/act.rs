@@ -257,6 +257,7 @@ fn describe_edit(edit: &RingEdit) -> String {
         RingEdit::Replication { keyspace, replication } => {
             format!("replication {replication} for {}", name(keyspace))
         }
+        RingEdit::Rebalance => "rebalance".to_owned(),
         RingEdit::Cancel => "cancel".to_owned(),
     }
 }

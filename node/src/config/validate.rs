@@ -32,6 +32,7 @@ impl Config {
         if let Some(threads) = self.node.threads {
             range("node.threads", threads as u64, 0, 256)?;
         }
+        range("node.nodes_on_machine", self.node.nodes_on_machine as u64, 1, 256)?;
         range("cluster.name length", self.cluster.name.len() as u64, 1, NAME_SIZE_MAX as u64)?;
         let partitions = self.cluster.partitions;
         let is_in_range = (PARTITIONS_MIN..=PARTITIONS_MAX).contains(&partitions);

@@ -3,6 +3,7 @@
 //! ```text
 //! identity.toml    formats (`format.rs`), node, cluster, partitions, first members (id, zone, weight)
 //! joined           of a node that has joined a running cluster (`joined.rs`); written once
+//! even             of a first member whose cluster began with an even placement (`even.rs`)
 //! transport.key    stateless-reset key (64 bytes), connection-id key (8 bytes); 0600; written once
 //! lock             held while a process uses the directory
 //! address, pid     of the running node, for scripts
@@ -15,13 +16,15 @@
 //!
 //! - A directory never changes its node, cluster or number of partitions. Until the cluster has agreed
 //!   on a ring, nor do the members: the placement of keys depends on them. Their addresses are not kept.
-//! - The identity is on disk before anything else is created in the directory, except for `joined`.
+//! - The identity is on disk before anything else is created in the directory, except for `joined`
+//!   and `even`.
 //!
 //! Why the transport keys are kept: a node that was killed and restarts with them answers its
 //! peers' old packets with a valid stateless reset, so that they reconnect at once instead of after
 //! their idle timeout.
 
 mod error;
+mod even;
 mod file;
 pub mod format;
 mod identity;
@@ -43,6 +46,7 @@ use starling_core::format::{Features, RING};
 use starling_core::ring::Ring;
 
 pub use error::DataDirError;
+pub use even::is_even;
 pub use identity::{Identity, KeptMember};
 pub use joined::{JOINED, Joined};
 pub use lock::lock_in_time;
@@ -124,6 +128,8 @@ impl LockedDir {
             identity
         } else {
             joined::remove(&root)?;
+            let allowed = Features::of(cluster.format_max.unwrap_or(NEWEST));
+            even::set(&root, allowed.has_even_placement())?;
             // The other members may run an older release.
             let node = node.map_or_else(draw_id, Ok)?;
             IdentityFile::create(&root, Identity::new(node, cluster), OLDEST)?
@@ -131,8 +137,14 @@ impl LockedDir {
         let joined = joined::read(&root)?;
         check_owner(&root, identity.identity(), node, cluster, joined.is_some())?;
         // Otherwise storage may have a ring, and the caller checks the members once it knows.
-        let has_no_ring = !Features::of(identity.formats(None).directory).has_ring_changes();
-        let opened = DataDir { root, identity: Arc::new(identity), joined, is_new, _lock: lock };
+        let format = identity.formats(None).directory;
+        let has_no_ring = !Features::of(format).has_ring_changes();
+        let is_even = is_even(&root, format);
+        if !is_even {
+            even::set(&root, false)?;
+        }
+        let identity = Arc::new(identity);
+        let opened = DataDir { root, identity, joined, is_new, is_even, _lock: lock };
         if has_no_ring {
             opened.check_members(cluster, None)?;
         }
@@ -153,11 +165,12 @@ impl LockedDir {
         if NEWEST < format {
             return Err(DataDirError::NewerFormat { path: root, found: format });
         }
+        even::set(&root, false)?;
         joined::write(&root, &value)?;
         let alone = ClusterConfig { name: cluster, partitions, ..ClusterConfig::default() };
         let identity = IdentityFile::create(&root, Identity::new(node, &alone), format.max(RING))?;
         let (identity, joined) = (Arc::new(identity), Some(value));
-        Ok(DataDir { root, identity, joined, is_new: true, _lock: lock })
+        Ok(DataDir { root, identity, joined, is_new: true, is_even: false, _lock: lock })
     }
 }
 
@@ -168,6 +181,7 @@ pub struct DataDir {
     identity: Arc<IdentityFile>,
     joined: Option<Bytes>,
     is_new: bool,
+    is_even: bool,
     /// Released when dropped, or when the process ends in any way.
     _lock: File,
 }
@@ -225,6 +239,19 @@ impl DataDir {
     /// Whether it was just created.
     pub fn is_new(&self) -> bool {
         self.is_new
+    }
+
+    /// Whether the ring that the cluster began with has an even placement.
+    pub fn is_even(&self) -> bool {
+        self.is_even
+    }
+
+    /// Records that the cluster has a hashed placement, for the next start.
+    ///
+    /// # Errors
+    /// [`DataDirError`] if the directory cannot be changed.
+    pub fn adopt_hashed_placement(&self) -> Result<(), DataDirError> {
+        even::set(&self.root, false)
     }
 
     /// The directory for storage.

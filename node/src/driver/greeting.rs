@@ -88,6 +88,8 @@ pub(super) enum PeerError {
     OtherProtocol,
     #[error("this node cannot raise its data directory to the format that the cluster uses")]
     FormatNotKept,
+    #[error("the cluster has a hashed placement, which this node adopts")]
+    HashedPlacement,
 }
 
 impl PeerError {
@@ -99,6 +101,7 @@ impl PeerError {
             | Self::Connection(_)
             | Self::Refused(_)
             | Self::FormatNotKept
+            | Self::HashedPlacement
             | Self::Frame(FrameError::Read(_)) => CloseCode::Done,
             Self::Tls(_) | Self::NotANode | Self::OtherNode(_) | Self::OwnId => {
                 CloseCode::WrongIdentity
@@ -149,11 +152,43 @@ pub(super) async fn dial(
     let dialled = tokio::time::timeout(DIAL_TIMEOUT, connect(driver, expected, address)).await;
     let (connection, peer) = dialled.unwrap_or(Err(PeerError::Timeout))?;
     let greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(driver, &connection, peer)).await;
+    if let Some(digest) = driver.adoptable_digest().filter(|_| has_other_ring(&connection)) {
+        let offered = offer_hashed_placement(driver, peer, address, digest);
+        let answer = tokio::time::timeout(DIAL_TIMEOUT + HELLO_TIMEOUT, offered).await;
+        // Only a second refusal shows that the members differ.
+        answer.unwrap_or(Err(PeerError::Timeout))?;
+    }
     greeted.unwrap_or(Err(PeerError::Timeout)).map_err(|error| {
         let refused = heed(driver, peer, &connection).map(PeerError::Refused);
         error.close(&connection);
         refused.unwrap_or(error)
     })
+}
+
+/// Whether the other end has closed the connection because it has another ring.
+fn has_other_ring(connection: &quinn::Connection) -> bool {
+    let code = CloseCode::OtherRing.number();
+    matches!(connection.close_reason(), Some(quinn::ConnectionError::ApplicationClosed(it)) if it.error_code == code)
+}
+
+/// Greets a peer that has refused this node's even placement once more, with the `digest` of the hashed
+/// one. A refusal does not say which ring the peer has. Returns `Ok` if the peer refuses this one too.
+async fn offer_hashed_placement(
+    driver: &Driver,
+    peer: NodeId,
+    address: &str,
+    digest: u64,
+) -> Result<(), PeerError> {
+    let (connection, _) = connect(driver, Some(peer), address).await?;
+    let (send, receive) = connection.open_bi().await?;
+    let hello = Hello { epoch_digest: digest, ..driver.hello() };
+    let _outbox = send_hello(driver, &connection, send, &hello);
+    let heard = hear_hello(driver, &connection, &mut FrameReader::shared(receive)).await;
+    if has_other_ring(&connection) {
+        return Ok(());
+    }
+    CloseCode::Done.close(&connection);
+    heard.and(Err(PeerError::HashedPlacement))
 }
 
 async fn connect(
@@ -219,11 +254,20 @@ pub(super) async fn accept(
 }
 
 fn say_hello(driver: &Driver, connection: &quinn::Connection, send: quinn::SendStream) -> Outbox {
+    send_hello(driver, connection, send, &driver.hello())
+}
+
+fn send_hello(
+    driver: &Driver,
+    connection: &quinn::Connection,
+    send: quinn::SendStream,
+    hello: &Hello,
+) -> Outbox {
     let outbox = Outbox::spawn(connection.clone(), send, driver.config().peer_queue_bytes);
-    let (hello, formats) = (driver.hello(), driver.core().formats());
+    let formats = driver.core().formats();
     // A lost connection is noticed by its reader.
     let _ = outbox.try_push(FrameKind::Hello, 0, 0, |body| {
-        codec::encode(&hello, body);
+        codec::encode(hello, body);
         if tells_formats(connection) {
             codec::encode(&formats, body);
         }
@@ -262,7 +306,13 @@ async fn hear_hello(
                 return Err(PeerError::UnexpectedKind(frame.kind));
             }
             let (hello, formats) = decode_hello(connection, frame.body)?;
-            driver.hello().check(&hello)?;
+            let own = driver.hello();
+            if own.cluster == hello.cluster && Some(hello.epoch_digest) == driver.adoptable_digest()
+            {
+                driver.end(NodeError::HashedPlacement);
+                return Err(PeerError::HashedPlacement);
+            }
+            own.check(&hello)?;
             return Ok((hello.process(driver.mono()), formats));
         }
         if !reader.read().await? {

@@ -9,8 +9,8 @@
 //!
 //! Invariants:
 //!
-//! - The node stops only while all other members are up, and preferably while they all have their
-//!   complete data.
+//! - The node stops only while the members that it needs are up ([`Outage`]), and preferably while
+//!   those have their complete data.
 //! - If any keyspace has a single replica, the decision is left to the operator, because keys that
 //!   are lost for good would read as if they had never been written.
 //! - This process does not retry a repair that has failed, and retries one that finds nothing only
@@ -20,9 +20,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use starling_clock::DiskId;
+use starling_clock::{DiskId, NodeId};
 use starling_core::Core;
 use starling_core::disks::Stage;
+use starling_core::outage::Outage;
 use starling_storage::OsDisk;
 use starling_storage::offline::{self, RepairOptions};
 
@@ -34,7 +35,7 @@ use crate::error::NodeError;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LISTEN_EVERY: Duration = Duration::from_millis(50);
-/// The number of checks between the turns of two members, so that two damaged nodes do not stop at
+/// The number of checks between two turns, so that two damaged replicas of a log do not stop at
 /// the same time.
 const LOOKS_APART: usize = 3;
 /// After this many checks the node stops waiting for other members to complete their data, because
@@ -54,36 +55,42 @@ pub(crate) async fn is_due(driver: &Driver) {
     let mut good_looks = 0;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let is_its_turn = {
-            let core = driver.core();
-            let is_wanted = driver.config().damage.has_damaged_table_or_log()
-                && EMPTY_REPAIRS.load(Ordering::Relaxed) < EMPTY_REPAIRS_MAX
-                && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
-                && core.cluster().peers().all(|peer| core.is_reachable(peer));
-            looks = if is_wanted { looks + 1 } else { 0 };
-            let is_good = is_wanted && (LOOKS_MAX < looks || are_others_complete(&core));
-            good_looks = if is_good { good_looks + 1 } else { 0 };
-            core.cluster().peers().filter(|peer| *peer < core.node()).count() * LOOKS_APART
-                < good_looks
+        let Some(Outage { needs, turn }) = possible_outage(driver) else {
+            (looks, good_looks) = (0, 0);
+            continue;
         };
-        if is_its_turn && hears_all_peers(driver).await {
+        looks += 1;
+        let is_good = LOOKS_MAX < looks || are_complete(&driver.core(), &needs);
+        good_looks = if is_good { good_looks + 1 } else { 0 };
+        if turn * LOOKS_APART < good_looks && hears_all(driver, &needs).await {
             tracing::warn!("a table or a log is damaged: the node restarts to repair it");
             return;
         }
     }
 }
 
-/// Waits for a new packet from each peer, and returns whether all are really alive. Damage is often
+/// The conditions for an outage, if the node needs a repair and the members that it needs are up.
+fn possible_outage(driver: &Driver) -> Option<Outage> {
+    let core = driver.core();
+    let is_wanted = driver.config().damage.has_damaged_table_or_log()
+        && EMPTY_REPAIRS.load(Ordering::Relaxed) < EMPTY_REPAIRS_MAX
+        && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication);
+    let outage = is_wanted.then(|| Outage::of(core.cluster(), core.keyspaces()))?;
+    outage.needs.iter().all(|&peer| core.is_reachable(peer)).then_some(outage)
+}
+
+/// Waits for a new packet from each of these peers, and returns whether all are really alive. Damage is often
 /// found by consumers that have just failed over from a dead node, which still counts as reachable
 /// then.
-async fn hears_all_peers(driver: &Driver) -> bool {
+async fn hears_all(driver: &Driver, peers: &[NodeId]) -> bool {
     let packets = |it: &quinn::Connection| it.stats().udp_rx.datagrams;
     let before: Vec<_> = driver
         .state
         .borrow()
         .peers
-        .values()
-        .filter_map(Links::connection)
+        .iter()
+        .filter(|(peer, _)| peers.contains(peer))
+        .filter_map(|(_, links)| Links::connection(links))
         .map(|it| (packets(&it), it))
         .collect();
     let heard = async {
@@ -94,11 +101,11 @@ async fn hears_all_peers(driver: &Driver) -> bool {
     };
     let are_heard = tokio::time::timeout(2 * PEER_KEEP_ALIVE, heard).await.is_ok();
     let core = driver.core();
-    are_heard && core.cluster().peers().all(|peer| core.is_reachable(peer))
+    are_heard && peers.iter().all(|&peer| core.is_reachable(peer))
 }
 
-fn are_others_complete(core: &Core) -> bool {
-    core.cluster().peers().all(|peer| core.disks().table().stage(peer) == Some(Stage::Complete))
+fn are_complete(core: &Core, peers: &[NodeId]) -> bool {
+    peers.iter().all(|&peer| core.disks().table().stage(peer) == Some(Stage::Complete))
 }
 
 /// Repairs the storage of a stopped node, skipping the steps that need an operator's consent.

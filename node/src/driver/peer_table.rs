@@ -80,6 +80,12 @@ impl Driver {
         }
     }
 
+    /// The digest of a hashed placement that this node would still adopt, because it has no data.
+    pub(super) fn adoptable_digest(&self) -> Option<u64> {
+        let core = self.core();
+        core.cluster().hashed_digest().filter(|_| !core.disks().is_admitted())
+    }
+
     /// A peer's stream is open. `dialled`: the address, if this node dialled.
     pub(super) fn add_peer(&self, peer: NodeId, dialled: Option<String>, link: Link) {
         let formats = link.formats;

@@ -45,12 +45,15 @@ pub(crate) struct Workers {
 pub(crate) struct Threads(Vec<(mpsc::UnboundedSender<Job>, JoinHandle<()>)>);
 
 impl Workers {
-    /// Starts `count` threads, or by default one for each core that the node has no other use for.
+    /// Starts the configured threads, or one for each of the node's cores that it has no other use for.
     ///
     /// # Errors
     /// The system's error if it cannot create a thread.
-    pub(crate) fn start(count: Option<usize>) -> io::Result<(Self, Threads)> {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    pub(crate) fn start(
+        count: Option<usize>,
+        nodes_on_machine: usize,
+    ) -> io::Result<(Self, Threads)> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from) / nodes_on_machine;
         let count = count.unwrap_or(cores.saturating_sub(CORES_KEPT).min(THREADS_USUAL_MAX));
         let (mut all, mut threads) = (Vec::new(), Threads::default());
         for _ in 0..count {
@@ -175,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_take_turns_on_the_threads_and_end_with_their_futures() {
-        let (workers, _threads) = Workers::start(Some(2)).unwrap();
+        let (workers, _threads) = Workers::start(Some(2), 1).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut threads = BTreeSet::from([format!("{:?}", std::thread::current().id())]);
         for _ in 0..4 {

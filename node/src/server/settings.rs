@@ -88,7 +88,9 @@ pub(super) fn core_config(
 ) -> Result<CoreConfig, NodeError> {
     let identity = data_dir.identity();
     let node = identity.node;
-    let formats = data_dir.identity_file().formats(config.cluster.format_max);
+    // An even placement belongs to the newest format, even before the directory has risen to that.
+    let format_max = config.cluster.format_max.filter(|_| !data_dir.is_even());
+    let formats = data_dir.identity_file().formats(format_max);
     if config.cluster.format_max.is_some_and(|format_max| format_max < formats.directory) {
         let format = formats.directory;
         tracing::warn!(
@@ -109,6 +111,7 @@ pub(super) fn core_config(
             path: config.node.data_dir.join("identity.toml"),
             reason: error.to_string(),
         })?;
+    let epoch = Epoch::new(1, partitions, members)?;
     let gossip = &config.gossip;
     Ok(CoreConfig {
         cluster: identity.cluster.clone(),
@@ -120,7 +123,7 @@ pub(super) fn core_config(
         software: env!("CARGO_PKG_VERSION").to_owned(),
         commit: String::new(),
         formats,
-        epoch: Epoch::new(1, partitions, members)?,
+        epoch: if data_dir.is_even() { epoch.evenly() } else { epoch },
         joined: data_dir.joined().cloned(),
         kafka: kafka.unwrap_or_default(),
         addresses,
@@ -153,6 +156,8 @@ pub(super) fn core_config(
 pub(super) fn storage_config(config: &Config) -> starling_storage::Config {
     let usual = starling_storage::Config::default();
     let settings = &config.storage;
+    let memory_bytes =
+        crate::io::process::given_bytes().unwrap_or(0) / config.node.nodes_on_machine as u64;
     let size = |bytes: u64| usize::try_from(bytes).expect("the configuration was validated");
     starling_storage::Config {
         payload_size_max: config.limits.payload_size_max,
@@ -170,8 +175,7 @@ pub(super) fn storage_config(config: &Config) -> starling_storage::Config {
             .hint_segment_bytes_max
             .min((settings.hint_bytes_max / 4).max(1)),
         tree: starling_storage::TreeConfig {
-            block_cache_bytes: settings
-                .cache_bytes_of(crate::io::process::given_bytes().unwrap_or(0)),
+            block_cache_bytes: settings.cache_bytes_of(memory_bytes),
             ..usual.tree
         },
         ..usual

@@ -21,7 +21,7 @@ const RENEW: &str = "Create a new one with `starling cert node`, and copy it ove
 /// A problem of one node, with advice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The node that it is about.
+    /// The node that it is about, or that has answered if it is about the whole cluster.
     pub node: NodeId,
     /// Whether it makes `starling status` fail.
     pub is_serious: bool,
@@ -77,6 +77,12 @@ impl Seen {
             }
         }
         findings.extend(self.spares().into_iter().flat_map(of_health));
+        findings.extend(self.imbalances.iter().map(|imbalance| Finding {
+            node: self.topology.node.0,
+            is_serious: false,
+            problem: imbalance.problem.clone(),
+            advice: imbalance.advice.to_owned(),
+        }));
         findings
     }
 
@@ -211,7 +217,7 @@ pub fn disk_text(disk: &DiskStatus) -> String {
 }
 
 /// Names the keyspaces, if there are not too many.
-fn names_text(all: &[Text]) -> String {
+pub(super) fn names_text(all: &[Text]) -> String {
     let named: Vec<&str> = all.iter().take(NAMED_MAX).map(|name| &*name.0).collect();
     let others = all.len() - named.len();
     let others = if 0 < others { format!(" and {others} more") } else { String::new() };

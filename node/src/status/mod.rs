@@ -1,6 +1,7 @@
 //! [`Seen`]: the state of the cluster as its nodes report it. The same for `starling status` and
 //! over HTTP.
 
+mod balance;
 mod findings;
 pub mod json;
 mod remarks;
@@ -19,6 +20,7 @@ use tokio::time::timeout;
 
 use crate::access::users_trouble;
 use crate::usage;
+pub use balance::Imbalance;
 pub use findings::{CERTIFICATE_SOON_S, CLOCK_OFF_MS_MAX, DELAY_MS_MAX, Finding, disk_text};
 pub use remarks::Remark;
 
@@ -49,6 +51,8 @@ pub struct Seen {
     pub health: BTreeMap<NodeId, NodeHealth>,
     /// `None` if it has never changed, or nobody answers.
     pub ring: Option<RingStatus>,
+    /// What keeps keyspaces from being spread evenly.
+    pub imbalances: Vec<Imbalance>,
 }
 
 impl Seen {
@@ -63,8 +67,17 @@ impl Seen {
         let (statuses, releases) = answers.into_iter().flatten().unzip();
         let (users, usage) = (BTreeMap::new(), BTreeMap::new());
         let health = BTreeMap::new();
-        let mut seen =
-            Self { topology, members, statuses, releases, users, usage, health, ring: None };
+        let mut seen = Self {
+            topology,
+            members,
+            statuses,
+            releases,
+            users,
+            usage,
+            health,
+            ring: None,
+            imbalances: Vec::new(),
+        };
         // After the status, because it tells whether that was current.
         seen.health = gather_health(client, seen.answering()).await;
         seen
@@ -98,7 +111,7 @@ impl Seen {
         self.health.get(&node).is_some_and(|health| 0 < health.status_overdue_ms)
     }
 
-    /// Adds the users, the ring, the health of spares, and the usage.
+    /// Adds the users, the ring, its imbalances, the health of spares, and the usage.
     pub async fn complete(mut self, client: &Client) -> Self {
         let ask = async |node| {
             Some((node, timeout(NODE_TIMEOUT, client.users_status(node)).await.ok()?.ok()?))
@@ -107,6 +120,9 @@ impl Seen {
         self.users = users.into_iter().flatten().collect();
         self.ring = ring_status(client, &self.topology).await;
         if self.members.len() == self.topology.members.len() {
+            let imbalances = balance::ask(client, &self.topology, self.ring.as_ref());
+            self.imbalances =
+                timeout(NODE_TIMEOUT, imbalances).await.ok().flatten().unwrap_or_default();
             let health = gather_health(client, self.living_spares()).await;
             self.health.extend(health);
         }

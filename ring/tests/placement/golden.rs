@@ -25,16 +25,23 @@ fn render(epoch: &Epoch, table: &RoutingTable) -> String {
     lines.join("\n") + "\n"
 }
 
-fn check(golden: &str, partitions: u32, replication: u8, members: &[(u64, &str, u32)]) {
+fn epoch(partitions: u32, members: &[(u64, &str, u32)]) -> Epoch {
     let member = |&(node, zone, weight): &(u64, &str, u32)| Member {
         node: NodeId(node),
         zone: zone.into(),
         weight,
     };
     let members = members.iter().map(member).collect();
-    let epoch = Epoch::new(1, Partitions::new(partitions).unwrap(), members).unwrap();
-    let table = RoutingTable::new(&epoch, ReplicationFactor::new(replication).unwrap());
-    let actual = render(&epoch, &table);
+    Epoch::new(1, Partitions::new(partitions).unwrap(), members).unwrap()
+}
+
+fn check(golden: &str, partitions: u32, replication: u8, members: &[(u64, &str, u32)]) {
+    check_epoch(golden, &epoch(partitions, members), replication);
+}
+
+fn check_epoch(golden: &str, epoch: &Epoch, replication: u8) {
+    let table = RoutingTable::new(epoch, ReplicationFactor::new(replication).unwrap());
+    let actual = render(epoch, &table);
     assert!(actual == golden, "the placement has changed; it is now:\n{actual}");
 }
 
@@ -79,4 +86,24 @@ fn twelve_nodes_at_the_default_partitions() {
     let members: Vec<(u64, &str, u32)> =
         (1..=12).zip(zones).map(|(node, zone)| (node * 1000, *zone, 1)).collect();
     check(include_str!("../golden/twelve_nodes.txt"), 1024, 3, &members);
+}
+
+#[test]
+fn seven_even_nodes() {
+    let members: Vec<(u64, &str, u32)> = (1..=7).map(|node| (node, "", 1)).collect();
+    check_epoch(include_str!("../golden/seven_even_nodes.txt"), &epoch(128, &members).evenly(), 3);
+}
+
+/// Nodes join, leave, and get another zone and weight.
+#[test]
+fn even_nodes_after_changes() {
+    let mut members = vec![(1, "a", 1), (2, "b", 2), (3, "c", 1), (4, "d", 1), (5, "a", 3)];
+    let mut ring = epoch(128, &members).evenly();
+    members.extend([(6, "b", 1), (7, "c", 1), (8, "d", 2)]);
+    ring = epoch(128, &members).following(&ring);
+    members.remove(1);
+    ring = epoch(128, &members).following(&ring);
+    members[0] = (1, "b", 2);
+    ring = epoch(128, &members).following(&ring);
+    check_epoch(include_str!("../golden/even_nodes_after_changes.txt"), &ring, 3);
 }

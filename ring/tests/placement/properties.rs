@@ -23,7 +23,7 @@ fn place(partitions: u32, replication: u8, members: &[Member]) -> RoutingTable {
 }
 
 /// The most replicas of one partition in a zone: as few as leave room for all.
-fn zone_limit(members: &[Member], replicas: usize) -> usize {
+pub(crate) fn zone_limit(members: &[Member], replicas: usize) -> usize {
     let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
     for member in members {
         *sizes.entry(&member.zone).or_default() += 1;
@@ -35,7 +35,7 @@ fn zone_limit(members: &[Member], replicas: usize) -> usize {
 /// Fair shares in partition replicas: all grow in proportion to weight; a member stops at one
 /// replica of each partition, a zone at its limit. Computed by distributing small steps of the
 /// rest.
-fn fair_shares(partitions: u32, replicas: usize, members: &[Member]) -> Vec<f64> {
+pub(crate) fn fair_shares(partitions: u32, replicas: usize, members: &[Member]) -> Vec<f64> {
     let full = f64::from(partitions);
     let limit = zone_limit(members, replicas) as f64;
     let mut shares = vec![0.0_f64; members.len()];
@@ -74,7 +74,13 @@ fn fair_shares(partitions: u32, replicas: usize, members: &[Member]) -> Vec<f64>
 /// Checks every rule of placement.
 fn check(partitions: u32, replication: u8, members: &[Member]) -> RoutingTable {
     let table = place(partitions, replication, members);
-    let replicas = members.len().min(replication.into());
+    check_table(&table, members);
+    table
+}
+
+pub(crate) fn check_table(table: &RoutingTable, members: &[Member]) {
+    let partitions = table.partitions().count();
+    let replicas = members.len().min(table.replication().get().into());
     let limit = zone_limit(members, replicas);
     let zones: BTreeMap<NodeId, &str> =
         members.iter().map(|member| (member.node, member.zone.as_str())).collect();
@@ -95,7 +101,6 @@ fn check(partitions: u32, replication: u8, members: &[Member]) -> RoutingTable {
         let cap = (1.05 * share - 1e-4).ceil();
         assert!(load as f64 <= cap, "node {node} holds {load}, cap {cap}, fair share {share}");
     }
-    table
 }
 
 /// Mostly small, as every unit means 256 virtual nodes to sort.
@@ -103,7 +108,9 @@ fn weight() -> impl Strategy<Value = u32> {
     prop_oneof![60 => Just(1_u32), 40 => 1..10_u32, 1 => 1..=1000_u32]
 }
 
-fn members(count: impl Into<prop::collection::SizeRange>) -> impl Strategy<Value = Vec<Member>> {
+pub(crate) fn members(
+    count: impl Into<prop::collection::SizeRange>,
+) -> impl Strategy<Value = Vec<Member>> {
     let zones = prop_oneof![Just(1_usize), 2..6_usize];
     let parts =
         prop::collection::btree_map(any::<u64>(), (weight(), any::<prop::sample::Index>()), count);
@@ -185,14 +192,14 @@ proptest! {
 }
 
 /// Members with the node ids `ids`, spread over `zones` zones.
-fn equals(ids: impl IntoIterator<Item = u64>, zones: u64) -> Vec<Member> {
+pub(crate) fn equals(ids: impl IntoIterator<Item = u64>, zones: u64) -> Vec<Member> {
     let member =
         |node| Member { node: NodeId(node), zone: format!("zone-{}", node % zones), weight: 1 };
     ids.into_iter().map(member).collect()
 }
 
 /// Number of replicas that must be sent between two tables.
-fn moved(from: &RoutingTable, to: &RoutingTable) -> usize {
+pub(crate) fn moved(from: &RoutingTable, to: &RoutingTable) -> usize {
     moves(from, to).iter().map(|each| each.gained.len()).sum()
 }
 

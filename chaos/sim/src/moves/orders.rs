@@ -55,6 +55,7 @@ impl World {
             RingChange::Replication { keyspace, replication } => {
                 self.alter_replication(keyspace, replication);
             }
+            RingChange::Rebalance => self.edit(RingEdit::Rebalance),
             RingChange::Cancel => {
                 self.order(Command::Try(Request::Ring(request_of(RingEdit::Cancel))));
             }

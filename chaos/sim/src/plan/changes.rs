@@ -52,6 +52,8 @@ pub enum RingChange {
         /// The number. If the keyspace has it already, it gets 3, or 1 instead of 3.
         replication: u8,
     },
+    /// The placement becomes even.
+    Rebalance,
     /// The change is cancelled.
     Cancel,
     /// The last command that set a target is given again.

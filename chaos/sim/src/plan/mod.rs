@@ -11,6 +11,7 @@
 //! contract covers it.
 
 mod changes;
+mod machines;
 
 use std::fmt;
 
@@ -20,6 +21,7 @@ use starling_clock::NodeId;
 use starling_storage::CrashMode;
 
 pub use changes::{Aim, Moment, RingChange};
+pub(crate) use machines::Machines;
 
 /// How long a fault that destroys data waits until that is allowed, in microseconds.
 const DESTROY_US: u64 = 20_000_000;
@@ -62,6 +64,9 @@ pub enum Profile {
     /// As `all`, with transactions on lists, and a twentieth of the usual load. The ring changes in five
     /// seeds of eleven.
     Lists,
+    /// As `all`, on three or four machines with several nodes each. Most faults strike whole machines.
+    /// The placement is even, or is rebalanced. The ring changes otherwise in five seeds of eleven.
+    Machines,
 }
 
 impl Profile {
@@ -86,6 +91,7 @@ impl fmt::Display for Profile {
             Self::Erasures => "erasures",
             Self::Jobs => "jobs",
             Self::Lists => "lists",
+            Self::Machines => "machines",
         })
     }
 }
@@ -426,6 +432,7 @@ impl Plan {
                         | Profile::Erasures
                         | Profile::Jobs
                         | Profile::Lists
+                        | Profile::Machines
                 ) || profile.changes_ring())
             {
                 // Writes are in flight that this disk has acked and that others receive only after
@@ -463,7 +470,8 @@ impl Draw {
             | Profile::Topics
             | Profile::Erasures
             | Profile::Jobs
-            | Profile::Lists => [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)],
+            | Profile::Lists
+            | Profile::Machines => [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)],
         };
         match family {
             0 => self.net(random),

@@ -120,6 +120,22 @@ impl Script {
         script.formed()
     }
 
+    /// As [`Self::of_ring`], with the limits and the gossip of real nodes. They take longer to form.
+    pub fn as_shipped(seed: u64, epoch: Epoch) -> Self {
+        let mut script = Self::starting(seed, epoch);
+        script.world.settings.limits = Limits::default();
+        script.world.settings.gossip = starling_gossip::GossipConfig::default();
+        let is_ready =
+            |script: &Self, id| script.is_up(id) && script.core(id).disks().is_complete();
+        for _ in 0..60 {
+            if script.nodes().all(|id| is_ready(&script, id)) {
+                break;
+            }
+            script.run_ms(500);
+        }
+        script.formed()
+    }
+
     fn formed(self) -> Self {
         let mut script = self;
         script.run_ms(SETTLE_US / 1000);

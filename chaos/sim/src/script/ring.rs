@@ -106,6 +106,11 @@ impl Script {
         self.world.nodes.iter().map(|node| node.disk.syncs()).sum()
     }
 
+    /// How many packets of gossip nodes have sent.
+    pub fn gossip_packets(&self) -> u64 {
+        self.world.gossip_packets
+    }
+
     /// How many messages nodes have sent to each other, without gossip, and how many of them were
     /// about the ring.
     pub fn messages(&self) -> (u64, u64) {

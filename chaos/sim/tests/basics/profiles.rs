@@ -30,4 +30,5 @@ profiles! {
     erasures: Erasures,
     jobs: Jobs,
     lists: Lists,
+    machines: Machines,
 }

@@ -11,6 +11,7 @@ mod deletes;
 mod groups;
 mod keyspaces;
 mod logs;
+mod machines;
 mod producers;
 mod progress;
 mod queues;

@@ -444,12 +444,14 @@ pub(super) fn has_program(name: &str) -> bool {
 /// The ring of a topology; `None` if it is invalid or its digest is not that of the nodes.
 /// Once the ring has changed, only the nodes know its placement.
 pub(super) fn epoch_of(topology: &Topology) -> Option<Epoch> {
+    if topology.epoch == 1 {
+        return starling_client::epoch_of(topology);
+    }
     let members = topology.members.iter().map(|member| Member {
         node: member.node.0,
         zone: member.zone.0.clone(),
         weight: member.weight,
     });
     let partitions = Partitions::new(topology.partitions).ok()?;
-    let epoch = Epoch::new(topology.epoch, partitions, members.collect()).ok()?;
-    (1 < topology.epoch || epoch.digest() == topology.epoch_digest).then_some(epoch)
+    Epoch::new(topology.epoch, partitions, members.collect()).ok()
 }

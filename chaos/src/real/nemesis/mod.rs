@@ -15,6 +15,7 @@ mod clock;
 mod disk;
 mod firewall;
 mod kill;
+mod machine;
 mod network;
 mod partition;
 mod pause;
@@ -33,6 +34,7 @@ use super::cluster::{Cluster, faketime, has_program};
 use super::disk::Disk;
 use super::firewall::Firewall;
 use crate::processes::HarnessError;
+pub(super) use machine::MACHINES;
 pub(super) use topology::SPARE_PLACES;
 
 /// A kind of fault.
@@ -61,6 +63,8 @@ pub enum Kind {
     Clients,
     /// Add, remove and replace nodes, also dead ones; alter replication; cancel changes.
     Topology,
+    /// Put the nodes on three machines, which crash, freeze or lose their disks as a whole.
+    Machine,
 }
 
 /// Faults that would interfere with each other share a lane.
@@ -93,6 +97,7 @@ impl Kind {
             Self::Wipe => "wipe",
             Self::Clients => "clients",
             Self::Topology => "topology",
+            Self::Machine => "machine",
         }
     }
 
@@ -111,7 +116,9 @@ impl Kind {
 
     pub(super) fn lane(self) -> Lane {
         match self {
-            Self::Kill | Self::Pause | Self::Disk | Self::Stall | Self::Wipe => Lane::Nodes,
+            Self::Kill | Self::Pause | Self::Disk | Self::Stall | Self::Wipe | Self::Machine => {
+                Lane::Nodes
+            }
             Self::Partition | Self::Latency | Self::Firewall => Lane::Network,
             Self::Clock => Lane::Clocks,
             Self::Clients => Lane::Clients,
@@ -133,6 +140,7 @@ impl Kind {
             Self::Wipe => Box::new(wipe::draw(random, nodes)),
             Self::Clients => Box::new(clients::draw(random)),
             Self::Topology => Box::new(topology::draw(random)),
+            Self::Machine => Box::new(machine::draw(random, nodes)),
         }
     }
 }

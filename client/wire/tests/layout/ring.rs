@@ -29,6 +29,8 @@ pub(crate) fn requests() -> Vec<RingRequest> {
         RingRequest::Join { node: node(4), address, zone: "a".into(), weight: 2 },
         RingRequest::Throttle { bytes_per_second: Some(50 << 20) },
         RingRequest::Recover { keep: nodes(), dry_run: true },
+        RingRequest::History,
+        change(RingEdit::Rebalance),
     ];
     edits.map(change).into_iter().chain(others).collect()
 }
@@ -78,5 +80,6 @@ pub(crate) fn responses() -> Vec<RingResponse> {
     let (replicas, target) = (vec![node(2)].into(), vec![node(300)].into());
     let placed = PartitionPlacement { ring_partition: 7, replicas, target, bytes: 70_000 };
     let placement = RingResponse::Placement(vec![("orders".into(), vec![placed].into())].into());
-    statuses.into_iter().chain([RingResponse::Plan(plan), joined, placement]).collect()
+    let history = RingResponse::History(vec![1].into());
+    statuses.into_iter().chain([RingResponse::Plan(plan), joined, placement, history]).collect()
 }

@@ -1,7 +1,9 @@
 //! Carries out a change of the ring: prints its plan, waits for it, and checks what came of it.
 
 use clap::Args;
-use starling_client::{Client, ClientError, NodeId, RingChange, RingRole, RingStatus};
+use starling_client::{
+    Client, ClientError, NodeId, RingChange, RingRole, RingStatus, seated_epoch_of,
+};
 use starling_node::json;
 
 use super::{parse_node, text, wait};
@@ -27,6 +29,7 @@ pub(crate) struct Options {
 #[derive(Debug)]
 pub(crate) enum Goal {
     Any,
+    Even,
     Members { added: Vec<NodeId>, removed: Vec<NodeId> },
     Set { node: NodeId, zone: Option<String>, weight: Option<u32> },
     Replication { keyspace: String, replication: u8 },
@@ -42,6 +45,11 @@ impl Goal {
         let role = |node: &NodeId| status.member(*node).map(|member| member.role);
         Ok(match self {
             Self::Any => None,
+            Self::Even => {
+                let epoch = seated_epoch_of(&client.topology().await?, status);
+                let is_hashed = epoch.is_some_and(|epoch| !epoch.placement().is_even());
+                is_hashed.then(|| "the placement is not even".to_owned())
+            }
             Self::Members { added, removed } => {
                 let empty = added.iter().find(|node| role(node) != Some(RingRole::Storing));
                 let stays = |node: &&NodeId| role(node).is_some_and(|it| it != RingRole::Dead);

@@ -79,6 +79,9 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
+    /// Spread every keyspace evenly over the nodes. Only a cluster that began with release 0.4 or an
+    /// earlier one needs this, and only once. `starling status` says when it would help.
+    Rebalance(Options),
     /// Cancel the change in progress, and keep the data where it is. Nodes that were declared dead
     /// stay dead.
     Cancel(Options),
@@ -183,6 +186,7 @@ pub(super) async fn run(client: &Client, out: Out, args: RingArgs) -> Result<(),
         Command::Set { node, zone, weight, options } => {
             (ring.set(node, zone.as_deref(), weight), Goal::Set { node, zone, weight }, options)
         }
+        Command::Rebalance(options) => (ring.rebalance(), Goal::Even, options),
         Command::Cancel(options) => (ring.cancel(), Goal::Any, options),
     };
     carry_out(client, out, change, &goal, &options).await

@@ -35,6 +35,10 @@ pub(crate) struct SetupArgs {
     /// are placed in different zones.
     #[arg(value_name = "HOST[:PORT][@ZONE]", required = true)]
     hosts: Vec<Host>,
+    /// Run this many nodes on each host, to use more than about four cores. They take consecutive
+    /// ids and ports, and divide the host's cores and memory. A host without a zone becomes one.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    nodes_per_host: u16,
     /// Directory to create for the files. It must not exist yet.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -60,10 +64,12 @@ pub(crate) struct SetupArgs {
 pub(super) fn run(arguments: &SetupArgs, out: Out, now_s: u64) -> Result<(), Failure> {
     // A node would resolve a relative path from wherever it is started.
     let absolute = |dir: &Path| path::absolute(dir).map_err(Failure::file(dir));
+    let hosts =
+        plan::repeated(&arguments.hosts, arguments.nodes_per_host).map_err(Failure::Usage)?;
     let plan = Plan {
         cluster: arguments.cluster.clone(),
         admin: arguments.admin.clone(),
-        nodes: plan::nodes(&arguments.hosts, arguments.kafka_port).map_err(Failure::Usage)?,
+        nodes: plan::nodes(&hosts, arguments.kafka_port).map_err(Failure::Usage)?,
         config_dir: absolute(&arguments.config_dir)?,
         data_dir: absolute(&arguments.data_dir)?,
     };

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use starling_ring::ZONE_SIZE_MAX;
+
 use super::host::Host;
 
 /// The file of a node's settings, in its folder.
@@ -32,6 +34,34 @@ impl Node {
     pub(super) fn kafka_address(&self) -> String {
         self.host.at(self.kafka_port)
     }
+}
+
+/// Each host `count` times, with consecutive ports. Nodes that share a machine must share a zone, or
+/// the machine could hold a majority of a key's replicas.
+///
+/// # Errors
+/// Why the ports or zones do not suffice, for people.
+pub(super) fn repeated(hosts: &[Host], count: u16) -> Result<Vec<Host>, String> {
+    let mut repeated = Vec::new();
+    for host in hosts {
+        let needs_zone = 1 < count && host.zone.is_empty();
+        if needs_zone && ZONE_SIZE_MAX < host.name.len() {
+            return Err(format!(
+                "{} is too long for a zone: add a short one, as in HOST@a",
+                host.name
+            ));
+        }
+        let zone = if needs_zone { &host.name } else { &host.zone };
+        let last = host.port.checked_add(count - 1);
+        let last =
+            last.ok_or_else(|| format!("{count} nodes do not fit from port {} on", host.port))?;
+        repeated.extend((host.port..=last).map(|port| Host {
+            port,
+            zone: zone.clone(),
+            ..host.clone()
+        }));
+    }
+    Ok(repeated)
 }
 
 /// Numbers the hosts, and gives each a port for Kafka's clients that is free on its machine.
@@ -79,10 +109,12 @@ impl Plan {
 
     /// `dir`, or a directory below it if any nodes share a machine.
     fn own_dir(&self, dir: &Path, node: &Node) -> PathBuf {
-        let has_neighbour = |one: &Node| {
-            self.nodes.iter().any(|it| it.id != one.id && it.host.shares_machine_with(&one.host))
-        };
+        let has_neighbour = |one: &Node| 1 < self.nodes_on_machine_of(one);
         if self.nodes.iter().any(has_neighbour) { dir.join(node.folder()) } else { dir.to_owned() }
+    }
+
+    fn nodes_on_machine_of(&self, node: &Node) -> usize {
+        self.nodes.iter().filter(|it| it.host.shares_machine_with(&node.host)).count()
     }
 
     /// All addresses of the machine, because a host may stand for an address that is translated.
@@ -114,6 +146,7 @@ impl Plan {
 id = {id}
 data_dir = {data_dir}
 listen = "{listen}"
+nodes_on_machine = {nodes_on_machine}
 
 [cluster]
 name = {cluster}
@@ -143,6 +176,7 @@ security = "sasl_ssl"
 level = "info"
 "#,
             id = node.id,
+            nodes_on_machine = self.nodes_on_machine_of(node),
             data_dir = quoted_path(self.own_dir(&self.data_dir, node)),
             listen = self.listen_address(node, node.host.port),
             cluster = quoted(&self.cluster),
@@ -163,7 +197,12 @@ mod tests {
     use super::*;
 
     fn configs(hosts: &[&str]) -> Result<Vec<Config>, String> {
+        configs_of(hosts, 1)
+    }
+
+    fn configs_of(hosts: &[&str], nodes_per_host: u16) -> Result<Vec<Config>, String> {
         let hosts: Vec<Host> = hosts.iter().map(|host| host.parse().unwrap()).collect();
+        let hosts = repeated(&hosts, nodes_per_host)?;
         let plan = Plan {
             cluster: "a \"shop\"".to_owned(),
             admin: "ann".to_owned(),
@@ -195,5 +234,20 @@ mod tests {
         assert_eq!(second.tls.dir.unwrap(), Path::new("/etc/starling/node-2/tls"));
         assert!(configs(&["db", "DB:7400"]).unwrap_err().contains("named twice"));
         assert!(configs(&["db", "localhost"]).unwrap_err().contains("loopback"));
+    }
+
+    #[test]
+    fn several_nodes_on_each_host_share_its_zone_and_divide_it() {
+        let configs = configs_of(&["db-1", "db-2:8000@east", "db-3"], 4).unwrap();
+        let members = &configs[0].cluster.members.0;
+        assert_eq!((members[3].address.as_str(), members[3].zone.as_str()), ("db-1:7403", "db-1"));
+        assert_eq!((members[5].address.as_str(), members[5].zone.as_str()), ("db-2:8001", "east"));
+        assert_eq!(configs[11].kafka.advertise.as_ref().unwrap().as_str(), "db-3:9095");
+        for config in &configs {
+            config.validate().unwrap();
+            assert_eq!(config.node.nodes_on_machine, 4);
+        }
+        assert!(configs_of(&["db:65535"], 2).unwrap_err().contains("do not fit"));
+        assert!(configs_of(&["db:7400", "db:7401"], 2).unwrap_err().contains("named twice"));
     }
 }

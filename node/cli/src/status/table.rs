@@ -53,6 +53,7 @@ pub(super) fn render(seen: &Seen) -> String {
     }
     let ring = seen.ring.as_ref().map(crate::ring::summary).unwrap_or_default();
     out.extend(ring.lines().map(|line| wrap(line.trim_start())));
+    out.extend(text::imbalances(seen).map(|line| wrap(&line)));
     out
 }
 

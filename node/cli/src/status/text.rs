@@ -35,7 +35,13 @@ pub(super) fn render(seen: &Seen) -> String {
             text += &format!("node {node} {remark}\n");
         }
     }
+    text.extend(imbalances(seen).map(|line| line + "\n"));
     text
+}
+
+/// A line for each reason why keyspaces are not spread evenly.
+pub(super) fn imbalances(seen: &Seen) -> impl Iterator<Item = String> {
+    seen.imbalances.iter().map(|it| format!("{}. {}", printable(it.problem.as_bytes()), it.advice))
 }
 
 /// What the nodes' health says about a node, as the words after its name.

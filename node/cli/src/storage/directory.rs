@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use starling_node::data_dir::format::{self, NEWEST, OLDEST};
-use starling_node::data_dir::{JOINED, KeptMember, lock_in_time};
+use starling_node::data_dir::{JOINED, KeptMember, is_even, lock_in_time};
 use starling_storage::offline::{self, Layout};
 use starling_storage::{Disk, DiskLock, Error, OsDisk};
 
@@ -29,13 +29,21 @@ pub(super) struct Named {
     /// The node has joined a running cluster, so `members` has only itself.
     #[serde(skip)]
     pub(super) has_joined: bool,
+    /// The ring of `members` has an even placement.
+    #[serde(skip)]
+    pub(super) is_even: bool,
 }
 
 impl Named {
     /// `None` if the file is missing or unreadable.
     pub(super) fn read(data_dir: &Path) -> Option<Self> {
         let text = std::fs::read_to_string(data_dir.join("identity.toml")).ok()?;
-        Some(Self { has_joined: data_dir.join(JOINED).exists(), ..toml::from_str(&text).ok()? })
+        let is_even = format::read(data_dir).is_ok_and(|format| is_even(data_dir, format));
+        Some(Self {
+            has_joined: data_dir.join(JOINED).exists(),
+            is_even,
+            ..toml::from_str(&text).ok()?
+        })
     }
 }
 

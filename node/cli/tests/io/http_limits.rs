@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -156,4 +157,34 @@ async fn silent_connections_make_way_for_health_checks() {
     for stream in &mut silent[5..] {
         check(stream).await;
     }
+}
+
+#[tokio::test]
+async fn ten_thousand_connections_are_served_in_bounded_memory() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    // The node and the other tests need files too.
+    let count = limit.maximum.map_or(10_000, |files| files.saturating_sub(4096).clamp(400, 10_000));
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    assert_eq!(ask(&node, &format!("PUT {DEFAULT}/keys/a"), &[], "value").await.0 / 100, 2);
+    let before_mib = peak_mib(&node);
+    let request = format!("GET {DEFAULT}/keys/a HTTP/1.1\r\nhost: localhost\r\n\r\n");
+    let mut open = Vec::new();
+    while (open.len() as u64) < count {
+        let mut wave = Vec::new();
+        for _ in 0..100.min(count - open.len() as u64) {
+            let mut stream = in_time(TcpStream::connect(node.address)).await.unwrap();
+            stream.write_all(request.as_bytes()).await.unwrap();
+            wave.push(stream);
+        }
+        for mut stream in wave {
+            let mut status = [0; 12];
+            in_time(stream.read_exact(&mut status)).await.unwrap();
+            assert_eq!(&status, b"HTTP/1.1 200", "beside {} connections", open.len());
+            open.push(stream);
+        }
+    }
+    let each_kib = ((peak_mib(&node) - before_mib) << 10) / count;
+    assert!(each_kib <= 48, "{each_kib} KiB for each connection");
 }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::Reader;
-use starling_ring::MEMBERS_MAX;
+use starling_ring::{MEMBERS_MAX, PLACEMENT_SIZE_MAX};
 use starling_storage::KeyspaceId;
 
 use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Lifecycle, Logins};
@@ -52,6 +52,8 @@ const KEYSPACE_SIZE_MAX: usize =
 const _: () = assert!(settings::SIZE_MAX + 31 + 12 * STARTS_MAX <= u16::MAX as usize);
 // Far more nodes than any cluster has can create keyspaces before the value is too large.
 const _: () = assert!(Capacity::NEWEST.fits(MEMBERS_MAX / 8, KEYSPACES_MAX, 0));
+// A ring of hundreds of members has room for the longest histories of its two placements.
+const _: () = assert!(Capacity::NEWEST.fits(500, KEYSPACES_MAX, 4 * PLACEMENT_SIZE_MAX));
 const _: () = assert!(Capacity::NEWEST.bytes + 1024 < starling_storage::META_VALUE_SIZE_MAX);
 
 /// How much the encoding may hold in a data format.

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use starling_clock::{NodeId, Stamp};
+use starling_ring::PLACEMENT_SIZE_MAX;
 use starling_wire::{RingEdit, RingPhase};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -168,9 +169,9 @@ impl Keyspaces {
         }
         // Only joining is refused for this, with room for all keyspaces: a change must be able to end.
         let has_grown = before.members.len() < ring.members.len();
-        if has_grown
-            && !capacity.fits(self.made.len(), capacity.keyspaces, 3 * ring.encode().len() / 2)
-        {
+        let histories = if ring.current.placement().is_even() { 2 * PLACEMENT_SIZE_MAX } else { 0 };
+        let ring_size = 3 * ring.encode().len() / 2 + histories;
+        if has_grown && !capacity.fits(self.made.len(), capacity.keyspaces, ring_size) {
             return Err(Refusal::Ring(
                 "the cluster has as many members as it can carry: remove spares".into(),
             ));

@@ -33,6 +33,8 @@ struct Seated {
 pub(super) struct Draft {
     nodes: BTreeMap<NodeId, Seated>,
     replication: BTreeMap<KeyspaceId, u8>,
+    /// The placement becomes even, unless it is so already.
+    is_rebalanced: bool,
 }
 
 /// Applies an edit to the ring, without beginning an epoch.
@@ -75,6 +77,7 @@ pub(super) fn edit(keyspaces: &Keyspaces, ring: &mut Ring, edit: &RingEdit) -> R
             }
             draft.replicate(ring, keyspace, *replication)?;
         }
+        RingEdit::Rebalance => draft.is_rebalanced = true,
         RingEdit::Cancel => {
             set_target(ring, None);
             return Ok(());
@@ -120,7 +123,8 @@ impl Draft {
     /// The target as it is, or else the current layout.
     pub(super) fn of(ring: &Ring) -> Self {
         let replication = ring.target.as_ref().map_or(&ring.deferred, |it| &it.replication).clone();
-        Self { nodes: seated(ring.target().unwrap_or(&ring.current)), replication }
+        let layout = ring.target().unwrap_or(&ring.current);
+        Self { nodes: seated(layout), replication, is_rebalanced: layout.placement().is_even() }
     }
 
     /// All of `keep`, with no more replicas than that.
@@ -132,7 +136,7 @@ impl Draft {
         }
         let most = u8::try_from(keep.len()).unwrap_or(u8::MAX);
         let lowered = keyspaces.stored().map(|it| (it.id, it.settings.replication.min(most)));
-        Self { nodes, replication: lowered.collect() }
+        Self { nodes, replication: lowered.collect(), is_rebalanced: false }
     }
 
     /// The target; `None` if it is the current layout.
@@ -166,6 +170,8 @@ impl Draft {
         );
         let nodes = nodes.and_then(|nodes| nodes.seated(|node| self.nodes[&node].seat));
         let nodes = nodes.map_err(|error| Refusal::Ring(error.to_string()))?;
+        let becomes_even = self.is_rebalanced && !ring.current.placement().is_even();
+        let nodes = if becomes_even { nodes.evenly() } else { nodes.following(&ring.current) };
         Ok((nodes != ring.current || !replication.is_empty())
             .then_some(Target { nodes, replication }))
     }

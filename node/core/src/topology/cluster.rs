@@ -15,7 +15,7 @@ use std::sync::Arc;
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_mutation::{self as mutation, Mutation};
-use starling_ring::{Epoch, Member, Partition, ReplicationFactor, RoutingTable};
+use starling_ring::{Epoch, Member, Partition, Placement, ReplicationFactor, RoutingTable};
 use starling_storage::LogId;
 use starling_wire::codec::List;
 use starling_wire::{RingPhase, RingTable};
@@ -116,16 +116,24 @@ impl Cluster {
         let epoch = keyspaces.ring().map_or(&self.epoch, Ring::current).clone();
         let ring = keyspaces.shared_ring();
         let mut next = Self::of(self.name.clone(), self.own, epoch, ring, self.addresses.clone());
-        next.follow(keyspaces);
+        next.build_tables(
+            keyspaces,
+            &self.tables().chain(self.target_tables.values()).collect::<Vec<_>>(),
+        );
         next
     }
 
     /// Builds the tables that keyspaces of this epoch need.
     pub fn follow(&mut self, keyspaces: &Keyspaces) {
+        self.build_tables(keyspaces, &[]);
+    }
+
+    /// The tables of an `earlier` epoch save most of the work.
+    fn build_tables(&mut self, keyspaces: &Keyspaces, earlier: &[&RoutingTable]) {
         self.ring = keyspaces.shared_ring();
         let build = |tables: &mut BTreeMap<u8, RoutingTable>, epoch: &Epoch, n: u8| {
             let Ok(factor) = ReplicationFactor::new(n) else { return };
-            tables.entry(n).or_insert_with(|| RoutingTable::new(epoch, factor));
+            tables.entry(n).or_insert_with(|| RoutingTable::reusing(epoch, factor, earlier));
         };
         for keyspace in keyspaces.stored() {
             build(&mut self.tables, &self.epoch, keyspace.settings.replication);
@@ -133,6 +141,15 @@ impl Cluster {
                 build(&mut self.target_tables, target, keyspaces.target_replication(keyspace));
             }
         }
+    }
+
+    /// The digest that this epoch would have with a hashed placement, if it is the configured epoch
+    /// and even. A node with a new disk assumes an even placement, and may find that its peers
+    /// have this one.
+    pub fn hashed_digest(&self) -> Option<u64> {
+        let is_assumed = self.ring.is_none() && self.epoch.placement().is_even();
+        let hashed = is_assumed.then(|| self.epoch.clone().placed(Placement::Hashed))??;
+        Some(hashed.digest())
     }
 
     /// The agreed ring; `None` in epoch 1.

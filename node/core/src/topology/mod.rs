@@ -7,6 +7,7 @@ pub(crate) mod fence;
 pub mod format;
 pub mod membership;
 pub(crate) mod moves;
+pub mod outage;
 pub mod process;
 pub mod ring;
 pub(crate) mod silence;

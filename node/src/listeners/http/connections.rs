@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //!
-//! - There are at most `connections_max` connections, and [`SPARE_CONNECTIONS`] more for metrics
+//! - There are at most as many connections as the [`Bounds`] say, and [`SPARE_CONNECTIONS`] more for metrics
 //!   and health checks. Those carry one request, and last at most [`SPARE_TIMEOUT`].
 //! - A new connection never waits for silent ones: the oldest spare one makes way for it.
 //! - A client that sends no request for [`IDLE_TIMEOUT`], or takes no byte of an answer for
@@ -24,6 +24,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use rustls::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -32,7 +33,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 
-use super::tls::HTTP2;
+use super::bounds::Bounds;
+use super::tls::{HTTP2, without_http2};
 use crate::io::time::Clock;
 use crate::io::workers::Workers;
 use crate::listeners::tcp::{self, Presence};
@@ -103,22 +105,34 @@ struct Open {
     has_asked: Arc<AtomicBool>,
 }
 
-/// Serves until it is dropped. `tls` has the acceptor for each connection, if there is TLS.
+/// What a connection needs for TLS.
+struct TlsOffer {
+    server: Arc<ServerConfig>,
+    /// HTTP/2 is offered only with one of these permits.
+    http2_places: Arc<Semaphore>,
+}
+
+/// Serves until it is dropped. `tls` has the configuration for each connection, if there is TLS.
 pub(super) async fn serve(
     listener: TcpListener,
     routes: Router,
-    connections_max: usize,
+    bounds: Bounds,
     workers: Workers,
-    mut tls: impl FnMut() -> Option<TlsAcceptor>,
+    mut tls: impl FnMut() -> Option<Arc<ServerConfig>>,
 ) {
     let routes = TowerToHyperService::new(routes);
     let mut tasks = JoinSet::new();
+    let http2_places = Arc::new(Semaphore::new(bounds.http2));
     // Oldest first.
     let (mut regular, mut spare) = (Vec::<Open>::new(), Vec::<Open>::new());
     loop {
         let accepted = listener.accept().await;
         while tasks.try_join_next().is_some() {}
-        regular.retain(|open| !open.task.is_finished());
+        // With thousands of connections, this is too slow to do for each new one.
+        let is_mostly_ended = 2 * tasks.len() < regular.len();
+        if is_mostly_ended || bounds.connections <= regular.len() || accepted.is_err() {
+            regular.retain(|open| !open.task.is_finished());
+        }
         spare.retain(|open| !open.task.is_finished());
         let stream = match accepted {
             Ok((stream, _)) => stream,
@@ -131,12 +145,13 @@ pub(super) async fn serve(
                 continue;
             }
         };
-        let is_spare = connections_max <= regular.len();
+        let is_spare = bounds.connections <= regular.len();
         if is_spare && SPARE_CONNECTIONS <= spare.len() && !close_silent(&mut spare).await {
             spare.remove(0).task.abort();
         }
         let has_asked = Arc::new(AtomicBool::new(false));
-        let (tls, routes, asked) = (tls(), routes.clone(), has_asked.clone());
+        let tls = tls().map(|server| TlsOffer { server, http2_places: Arc::clone(&http2_places) });
+        let (routes, asked) = (routes.clone(), has_asked.clone());
         let serve = move |stream| converse(stream, tls, routes, is_spare, asked);
         // Metrics and health checks must not wait for a busy thread.
         let workers = if is_spare { Workers::default() } else { workers.clone() };
@@ -163,7 +178,7 @@ async fn close_silent(open: &mut Vec<Open>) -> bool {
 
 async fn converse(
     stream: TcpStream,
-    tls: Option<TlsAcceptor>,
+    tls: Option<TlsOffer>,
     routes: TowerToHyperService<Router>,
     is_spare: bool,
     has_asked: Arc<AtomicBool>,
@@ -196,12 +211,8 @@ async fn converse(
         let Some(tls) = tls.filter(|_| !lacks_tls) else {
             return serve_http1(stream, requests).await;
         };
-        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
-        if stream.get_ref().1.alpn_protocol() == Some(HTTP2) {
-            serve_http2(stream, requests).await
-        } else {
-            serve_http1(stream, requests).await
-        }
+        // Boxed, so that connections without TLS do not take its memory.
+        Box::pin(serve_tls(stream, tls, requests)).await
     };
     let served: io::Result<()> = tokio::select! {
         biased;
@@ -238,6 +249,22 @@ impl Service<Request> for Requests {
         }
         self.routes.call(request)
     }
+}
+
+async fn serve_tls(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    TlsOffer { server, http2_places }: TlsOffer,
+    requests: Requests,
+) -> io::Result<()> {
+    let place = http2_places.try_acquire().ok();
+    let has_offer = place.is_some() || requests.connection.is_spare;
+    let acceptor = TlsAcceptor::from(if has_offer { server } else { without_http2(server) });
+    let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
+    if stream.get_ref().1.alpn_protocol() == Some(HTTP2) {
+        return serve_http2(stream, requests).await;
+    }
+    drop(place);
+    serve_http1(stream, requests).await
 }
 
 async fn serve_http1(

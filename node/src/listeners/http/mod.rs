@@ -7,6 +7,7 @@
 //! - Metrics and health checks are there from the start of the node to its end, and however many
 //!   clients use data.
 
+mod bounds;
 mod connections;
 mod console;
 mod data;
@@ -29,6 +30,7 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 
 use crate::audit::{self, Listener, Origin};
@@ -36,6 +38,7 @@ use crate::config::{Address, HttpConfig};
 use crate::handle::Handle;
 use crate::io::runtime_thread::RuntimeThread;
 use crate::listeners::{Context, tcp};
+use bounds::Bounds;
 use connections::Connection;
 use data::Data;
 use lag::GroupLags;
@@ -115,17 +118,17 @@ impl HttpListener {
         RuntimeThread::start("http", async move || {
             // It was registered with the runtime of the node.
             let listener = TcpListener::from_std(listener).expect("it was one");
-            let connections_max = config.connections_max;
-            let observer = Observer::start(context.handle.clone(), connections_max);
+            let bounds = Bounds::of(&config, getrlimit(Resource::Nofile).current);
+            let observer = Observer::start(context.handle.clone(), bounds.connections);
             let tls = tls.map(|tls| Mutex::new((tls, context.credentials.clone())));
-            let acceptor = || {
+            let current_tls = || {
                 let mut locked = tls.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
                 let (tls, credentials) = &mut *locked;
-                Some(tls.acceptor(credentials))
+                Some(tls.current(credentials))
             };
             // Without connections too, so that the health reports a renewed certificate.
             let reload = async {
-                while acceptor().is_some() {
+                while current_tls().is_some() {
                     tokio::time::sleep(Duration::from_millis(tls::RELOAD_MS)).await;
                 }
             };
@@ -135,7 +138,7 @@ impl HttpListener {
             let routes = monitoring(observer, lags, data.handle().clone(), metrics_token)
                 .merge(console::routes())
                 .merge(data::routes(data));
-            let serve = connections::serve(listener, routes, connections_max, workers, acceptor);
+            let serve = connections::serve(listener, routes, bounds, workers, current_tls);
             tokio::join!(serve, reload);
         })
     }

@@ -14,7 +14,6 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use starling_client::Credentials;
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
 
 use crate::config::HttpConfig;
 use crate::error::NodeError;
@@ -64,8 +63,8 @@ impl Tls {
         self.files.is_some().then(|| Arc::clone(&self.end))
     }
 
-    /// For a new connection.
-    pub(super) fn acceptor(&mut self, node: &mut watch::Receiver<Credentials>) -> TlsAcceptor {
+    /// The configuration for a new connection.
+    pub(super) fn current(&mut self, node: &mut watch::Receiver<Credentials>) -> Arc<ServerConfig> {
         if node.has_changed().unwrap_or(false) || RELOAD_MS * 1000 <= self.age.mono().0 {
             self.age = Clock::start();
             let node = node.borrow_and_update().clone();
@@ -74,8 +73,14 @@ impl Tls {
                 Err(problem) => tracing::error!(problem, "HTTP keeps its old certificate"),
             }
         }
-        TlsAcceptor::from(Arc::clone(&self.server))
+        Arc::clone(&self.server)
     }
+}
+
+/// The same configuration for a connection that may not use HTTP/2.
+pub(super) fn without_http2(mut server: Arc<ServerConfig>) -> Arc<ServerConfig> {
+    Arc::make_mut(&mut server).alpn_protocols.retain(|protocol| protocol != HTTP2);
+    server
 }
 
 /// If `files` are usable, sets `end` to when their certificate expires.

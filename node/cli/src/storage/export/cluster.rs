@@ -128,7 +128,8 @@ impl Given {
     fn first_epoch(&self) -> Option<Epoch> {
         let named = self.named.as_ref().filter(|named| !named.has_joined)?;
         let members = named.members.iter().map(Member::from).collect();
-        Epoch::new(1, Partitions::new(named.partitions?).ok()?, members).ok()
+        let epoch = Epoch::new(1, Partitions::new(named.partitions?).ok()?, members).ok()?;
+        Some(if named.is_even { epoch.evenly() } else { epoch })
     }
 
     /// Checks that `other` belongs to another node of the same cluster.

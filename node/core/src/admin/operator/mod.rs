@@ -125,7 +125,10 @@ impl Operator {
     ) -> Result<(), Refusal> {
         if !matches!(
             request,
-            RingRequest::Status | RingRequest::Placement | RingRequest::Recover { .. }
+            RingRequest::Status
+                | RingRequest::Placement
+                | RingRequest::History
+                | RingRequest::Recover { .. }
         ) {
             agreement::check_ready(kernel)?;
         }
@@ -240,7 +243,9 @@ impl Inquiry {
         report: impl Fn(&Kernel, StorageAnswer) -> MemberReport,
     ) -> Option<Instant> {
         let own = asker.kernel.node();
-        if self.waiting.is_none() && !matches!(self.request, RingRequest::Join { .. }) {
+        let needs_reports =
+            !matches!(self.request, RingRequest::Join { .. } | RingRequest::History);
+        if self.waiting.is_none() && needs_reports {
             let Kernel { formats, membership, .. } = &*asker.kernel;
             let peers = formats
                 .peers_with(Features::has_ring_changes)
@@ -268,6 +273,10 @@ fn decide(kernel: &Kernel, request: &RingRequest, reports: &Reports) -> Result<O
             Outcome::Answer(RingResponse::Status(status::status(kernel, reports)))
         }
         RingRequest::Placement => Outcome::Answer(status::placement(kernel, reports)),
+        RingRequest::History => {
+            let placement = kernel.cluster.epoch().placement().encode();
+            Outcome::Answer(RingResponse::History(placement.into()))
+        }
         RingRequest::Throttle { bytes_per_second } => {
             let status = starling_wire::RingStatus {
                 throttle: *bytes_per_second,
@@ -289,6 +298,9 @@ fn decide(kernel: &Kernel, request: &RingRequest, reports: &Reports) -> Result<O
             Outcome::Propose(RingChange::Join(node.0, member), None)
         }
         RingRequest::Change { edit, dry_run, force, accept_loss } => {
+            if *edit == RingEdit::Rebalance && !dry_run {
+                kernel.require(Features::has_even_placement)?;
+            }
             let plan = plan::of_edit(kernel, reports, edit, *force)?;
             if *dry_run {
                 return Ok(Outcome::Answer(RingResponse::Plan(plan)));

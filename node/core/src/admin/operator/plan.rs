@@ -95,6 +95,9 @@ pub(super) fn of_edit(
         );
         plan.notes.0.push(note.into());
     }
+    if *edit == RingEdit::Rebalance && kernel.cluster.epoch().placement().is_even() {
+        plan.notes.0.push("the placement is even already".into());
+    }
     let is_stuck =
         |ring: &Ring| ring.target().is_none() && ring.members().keys().any(|it| ring.is_dead(*it));
     if *edit != RingEdit::Cancel && after.ring().is_some_and(is_stuck) {

@@ -128,7 +128,7 @@ impl Producers {
         let question = match turn {
             Turn::Fenced => return Err(Rejected::Fenced),
             _ if turn == Turn::Write || known.is_topic() => None,
-            _ => Some(Question::new(kernel, &known, turn, deadline)),
+            _ => Some(Question::new(kernel, turn, deadline)),
         };
         let batches = if known.is_topic() { events.clone() } else { Vec::new() };
         let count: u64 = events.iter().map(|event| u64::from(event.span())).sum();
@@ -340,9 +340,9 @@ impl Work for Producing {
     }
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
-        let known = kernel.keyspaces.get_id(self.keyspace);
-        let Some((question, keyspace)) = self.question.as_mut().zip(known) else { return false };
-        question.restart(kernel, keyspace);
+        let is_known = kernel.keyspaces.get_id(self.keyspace).is_some();
+        let Some(question) = self.question.as_mut().filter(|_| is_known) else { return false };
+        question.restart(kernel);
         true
     }
 }

@@ -8,7 +8,6 @@ use starling_storage::{KeyspaceId, RequestId};
 
 use super::sequences::{RECENT_MS, Turn};
 use crate::base::types::Instant;
-use crate::keyspaces::Keyspace;
 use crate::peer::ReadQuery;
 use crate::requests::batch::Rejected;
 use crate::runtime::asker::Asker;
@@ -25,25 +24,22 @@ pub(super) struct Question {
     waiting: Option<BTreeSet<NodeId>>,
     /// By member.
     reached: BTreeMap<NodeId, u64>,
-    /// See [`enough`].
-    enough: usize,
     pub(super) deadline: Instant,
 }
 
 impl Question {
-    pub(super) fn new(kernel: &Kernel, keyspace: &Keyspace, turn: Turn, deadline: Instant) -> Self {
+    pub(super) fn new(kernel: &Kernel, turn: Turn, deadline: Instant) -> Self {
         Self {
             turn,
             waiting: None,
             reached: BTreeMap::new(),
-            enough: enough(kernel, keyspace),
             deadline: kernel.now.mono.plus_ms(ASKING_MS).min(deadline),
         }
     }
 
     /// The ring has changed: its members are asked again.
-    pub(super) fn restart(&mut self, kernel: &Kernel, keyspace: &Keyspace) {
-        *self = Self::new(kernel, keyspace, self.turn, self.deadline);
+    pub(super) fn restart(&mut self, kernel: &Kernel) {
+        *self = Self::new(kernel, self.turn, self.deadline);
     }
 
     /// A member has said how far the producer has come; `None`: it cannot.
@@ -64,10 +60,10 @@ impl Question {
         let sequence = if first.sequence == 0 { SEQUENCES } else { first.sequence };
         let next = RequestId { sequence, ..first };
         let waiting = self.waiting.get_or_insert_with(|| ask(asker, keyspace, next));
+        let is_over = waiting.is_empty() || self.deadline <= asker.kernel.now.mono;
         let is_next = self.reached.values().any(|reached| *reached == sequence);
         let reached = self.reached.values().copied().max().unwrap_or_default();
-        let is_certain = self.enough <= self.reached.len();
-        let is_over = waiting.is_empty() || self.deadline <= asker.kernel.now.mono;
+        let is_certain = !is_next && self.covers_all_majorities(asker.kernel, keyspace);
         if !is_next && !is_certain && !is_over {
             return None;
         }
@@ -79,6 +75,24 @@ impl Question {
             0 if self.turn.may_begin() => Ok(()),
             _ if is_certain => Err(Rejected::OutOfOrder),
             _ => Err(Rejected::Early),
+        })
+    }
+
+    /// Whether the members that have answered include one of every majority of home replicas. Many
+    /// members may be missing, as when a whole machine is down, as long as they share no partition.
+    fn covers_all_majorities(&self, kernel: &Kernel, keyspace: KeyspaceId) -> bool {
+        let (cluster, Some(keyspace)) = (&kernel.cluster, kernel.keyspaces.get_id(keyspace)) else {
+            return false;
+        };
+        let is_covered = |homes: &[NodeId]| {
+            let missing = || homes.iter().filter(|node| !self.reached.contains_key(node));
+            // What only the dead knew is lost.
+            missing().count() <= homes.len() / 2 || missing().all(|&node| !cluster.is_member(node))
+        };
+        let partitioning = cluster.partitioning(keyspace);
+        (0..partitioning.count()).all(|number| {
+            let (old, new) = cluster.sides(keyspace, partitioning.ring_partition(number));
+            is_covered(old) && is_covered(new)
         })
     }
 }
@@ -98,16 +112,4 @@ fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet
         asker.ask_read(member, 0, ReadQuery::Reached { keyspace, client, next, since }, true);
     }
     members
-}
-
-/// So many of the nodes that store data include one of every majority of home replicas.
-fn enough(kernel: &Kernel, keyspace: &Keyspace) -> usize {
-    let replicas = keyspace.settings.replication.min(kernel.keyspaces.target_replication(keyspace));
-    let dead =
-        kernel.cluster.epoch().members().iter().filter(|it| !kernel.cluster.is_member(it.node));
-    kernel
-        .cluster
-        .storing()
-        .count()
-        .saturating_sub(usize::from(replicas / 2).saturating_sub(dead.count()))
 }

@@ -180,6 +180,11 @@ impl Features {
         5 <= self.format
     }
 
+    /// A ring can have an even placement.
+    pub const fn has_even_placement(self) -> bool {
+        5 <= self.format
+    }
+
     /// A consumer group records where the logs began when it started.
     pub const fn has_group_starts(self) -> bool {
         5 <= self.format

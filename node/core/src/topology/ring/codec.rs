@@ -15,12 +15,13 @@
 //! | dead, removed, set by hand | lists of nodes, nodes and keyspaces |
 //! | throttle | when it was set (a stamp); optional bytes per second |
 //! | recovered | optional epoch |
+//! | placements | only if a layout is even: for the current one and for any target, the size (4 bytes) and the encoding of its [`Placement`] |
 
 use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 use starling_event::{DecodeError, KeyspaceId, Reader};
-use starling_ring::{Epoch, Partitions};
+use starling_ring::{Epoch, Partitions, Placement};
 
 use super::{Member, Ring, Target};
 use crate::base::fields::Writer;
@@ -47,6 +48,10 @@ impl Ring {
         out.numbers(self.removed.iter().map(|node| node.0));
         out.numbers(self.set_by_hand.iter().map(|keyspace| keyspace.0));
         out.stamp(self.throttle.0).numbers(self.throttle.1).numbers(self.recovered);
+        let placements = || [&self.current].into_iter().chain(self.target()).map(Epoch::placement);
+        if placements().any(Placement::is_even) {
+            placements().for_each(|placement| _ = out.bytes(&placement.encode()));
+        }
         out.0
     }
 
@@ -68,7 +73,7 @@ impl Ring {
             let (node, weight, is_leaving) = (NodeId(from.u64()?), from.u32()?, from.u8()? == 1);
             Ok((node, Member { zone: from.text()?, address: from.text()?, weight, is_leaving }))
         };
-        Ok(Self {
+        let mut ring = Self {
             id,
             origin,
             current,
@@ -84,7 +89,16 @@ impl Ring {
             set_by_hand: from.list(|from| from.u64().map(KeyspaceId))?,
             throttle: (from.stamp()?, from.optional(Reader::u64)?),
             recovered: from.optional(Reader::u64)?,
-        })
+        };
+        if !from.0.is_empty() {
+            let target = ring.target.as_mut().map(|target| &mut target.nodes);
+            for layout in [&mut ring.current].into_iter().chain(target) {
+                let size = from.u32()? as usize;
+                let placement = from.0.split_off(..size).and_then(Placement::decode);
+                *layout = placement.and_then(|it| layout.clone().placed(it)).ok_or(BAD_LAYOUT)?;
+            }
+        }
+        Ok(ring)
     }
 }
 
@@ -150,5 +164,11 @@ mod tests {
             recovered: Some(2),
         };
         page::check(&["Ring prefix"], &Writer::default().u8(4).bytes(&ring.encode()).0);
+
+        let (hashed, mut rebalancing) = (ring.encode(), ring);
+        let target = rebalancing.target.as_mut().unwrap();
+        target.nodes = target.nodes.clone().evenly();
+        assert_eq!(rebalancing.encode(), [&hashed[..], &[0, 0, 0, 0, 1, 0, 0, 0, 1]].concat());
+        assert_eq!(Ring::decode(&rebalancing.encode()), Some(rebalancing));
     }
 }

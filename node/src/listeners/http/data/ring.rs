@@ -62,6 +62,7 @@ enum Change {
     },
     // With braces, so that unknown fields are refused.
     Cancel {},
+    Rebalance {},
     Recover {
         keep: Vec<u64>,
     },
@@ -112,6 +113,7 @@ pub(super) async fn change(
             RingEdit::Replication { keyspace: keyspace.into(), replication }
         }
         Change::Cancel {} => RingEdit::Cancel,
+        Change::Rebalance {} => RingEdit::Rebalance,
         Change::Recover { keep } if dry_run || accept_loss => {
             return ask(&data, RingRequest::Recover { keep: nodes(keep)?, dry_run }).await;
         }
@@ -167,7 +169,7 @@ async fn ask(data: &Data, request: RingRequest) -> Result<Answer, Problem> {
     match self::request(data, request).await? {
         RingResponse::Status(status) => data.json(json::ring::status(&status.into())),
         RingResponse::Plan(plan) => data.json(json::ring::plan(&plan.into(), is_dry_run)),
-        RingResponse::Joined { .. } | RingResponse::Placement(_) => {
+        RingResponse::Joined { .. } | RingResponse::Placement(_) | RingResponse::History(_) => {
             unreachable!("the core answers what it was asked")
         }
     }
