@@ -13,8 +13,8 @@ import (
 
 // natsStore is a bucket of JetStream in files. It is connected to the bucket's leader, which saves each put a hop.
 type natsStore struct {
-	bucket   jetstream.KeyValue
-	stream   jetstream.Stream
+	bucket jetstream.KeyValue
+	stream jetstream.Stream
 	// The last revision of each key that appendTo has written.
 	revisions sync.Map
 }

@@ -154,6 +154,17 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Any error of the system.
     fn truncate(&self, len: u64) -> io::Result<()>;
 
+    /// Reads `length` bytes into a new buffer, or fewer if the file ends before.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    fn read_new_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        let read = self.read_full_at(&mut bytes, offset)?;
+        bytes.truncate(read);
+        Ok(bytes)
+    }
+
     /// Reads until `buf` is full or the file ends; returns the number of bytes read.
     ///
     /// # Errors

@@ -18,7 +18,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rustix::buffer::spare_capacity;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
+use rustix::io::{pread, retry_on_intr};
 
 use super::sync_times::timed;
 use super::{Disk, DiskFile, DiskLock, OpenFile};
@@ -268,6 +270,19 @@ impl DiskFile for OsFile {
                 result => return result,
             }
         }
+    }
+
+    /// Does not fill the buffer with zeros first, which would take half as long as the read.
+    fn read_new_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(length);
+        while bytes.len() < length {
+            let at = offset + bytes.len() as u64;
+            if retry_on_intr(|| pread(self.file(), spare_capacity(&mut bytes), at))? == 0 {
+                break;
+            }
+        }
+        bytes.truncate(length);
+        Ok(bytes)
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {

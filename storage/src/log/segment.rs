@@ -300,6 +300,10 @@ impl Segment {
     /// As [`Self::read_bytes`], replacing the contents of `bytes`.
     pub(super) fn read_into(&self, bytes: &mut Vec<u8>, from: u64, to: u64) -> Result<(), Error> {
         let length = usize::try_from(to - from).expect("a segment fits in memory");
+        if bytes.capacity() < length {
+            *bytes = self.file.read_new_at(length, from).map_err(Error::io("read", &self.path))?;
+            return Ok(());
+        }
         buffer::resize(bytes, length);
         let read = self.file.read_full_at(bytes, from);
         let read = read.map_err(Error::io("read", &self.path))?;

@@ -82,7 +82,7 @@ const ITEMS_MAX: usize = 1 << 17;
 /// The longest text of the protocol, in bytes.
 const TEXT_SIZE_MAX: usize = i16::MAX as usize;
 /// Smaller pieces are copied: that costs less than sending each by itself.
-const SHARED_FROM: usize = 32 << 10;
+const SHARED_FROM: usize = 4 << 10;
 const CUT: Malformed = Malformed("it ends too early");
 
 impl Reader {

@@ -248,9 +248,17 @@ impl SegmentWriter {
                 continue;
             }
             self.fill(logged.next() - 1, &PART);
-            record.clear();
-            encode(logged, &mut record);
-            self.push(&record);
+            let size = logged.change.event.data_size();
+            if FRAME_RECORDS_TARGET < size {
+                // It gets a frame of its own whatever its exact size, so it is encoded in place.
+                self.end_frame();
+                varint::put_prefixed_about(size, &mut self.records, |out| encode(logged, out));
+                self.count_record();
+            } else {
+                record.clear();
+                encode(logged, &mut record);
+                self.push(&record);
+            }
             self.stored.greatest = self.stored.greatest.max(logged.change.event.stamp);
         }
         self.end_frame();
@@ -282,6 +290,10 @@ impl SegmentWriter {
         }
         varint::put(record.len() as u64, &mut self.records);
         self.records.extend_from_slice(record);
+        self.count_record();
+    }
+
+    fn count_record(&mut self) {
         self.count += 1;
         self.stored.offsets.end += 1;
     }

@@ -3,9 +3,7 @@
 //! Resources have no time of their last change, so conditions with dates are ignored, as the RFC
 //! asks.
 
-use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use starling_client::Stamp;
 
@@ -152,25 +150,25 @@ impl Conditions {
     }
 }
 
-/// Applies the conditions of every read to its answer. Handlers of writes apply their own.
-pub(super) async fn of_reads(request: Request, next: Next) -> Response {
-    let conditions = request.method().is_safe().then(|| Conditions::of(request.headers()));
-    let response = next.run(request).await;
-    let Some(conditions) = conditions.filter(|_| response.status().is_success()) else {
-        return response;
-    };
-    let etag = response.headers().get(header::ETAG);
-    let tag = etag.and_then(|etag| etag.to_str().ok()).map(|etag| etag.trim_matches('"'));
-    let current = Current { exists: true, tag };
-    let mut instead = match conditions.check_match(current) {
-        Err(problem) => problem.into_response(),
-        Ok(()) if conditions.is_known(current) => StatusCode::NOT_MODIFIED.into_response(),
-        Ok(()) => return response,
-    };
-    if let Some(etag) = etag {
-        instead.headers_mut().insert(header::ETAG, etag.clone());
+impl Conditions {
+    /// Applies the conditions of a read to its answer. Handlers of writes apply their own.
+    pub(super) fn apply_to_read(&self, response: Response) -> Response {
+        if !response.status().is_success() {
+            return response;
+        }
+        let etag = response.headers().get(header::ETAG);
+        let tag = etag.and_then(|etag| etag.to_str().ok()).map(|etag| etag.trim_matches('"'));
+        let current = Current { exists: true, tag };
+        let mut instead = match self.check_match(current) {
+            Err(problem) => problem.into_response(),
+            Ok(()) if self.is_known(current) => StatusCode::NOT_MODIFIED.into_response(),
+            Ok(()) => return response,
+        };
+        if let Some(etag) = etag {
+            instead.headers_mut().insert(header::ETAG, etag.clone());
+        }
+        instead
     }
-    instead
 }
 
 #[cfg(test)]

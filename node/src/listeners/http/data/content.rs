@@ -2,25 +2,23 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 
 use super::problem::Problem;
 
-/// Serves a request if its body is the whole content.
-pub(super) async fn whole(request: Request, next: Next) -> Response {
+/// Refuses a request whose body is not the whole content.
+pub(super) fn check_whole(request: &Request) -> Result<(), Problem> {
     let headers = request.headers();
     // RFC 9110, section 14.5.
     if request.method() == Method::PUT && headers.contains_key(header::CONTENT_RANGE) {
         let detail = "Content-Range: a part cannot be written; send the whole value";
-        return Problem::malformed(detail).into_response();
+        return Err(Problem::malformed(detail));
     }
     // RFC 9112, section 6.1.
     if !has_only(headers, header::TRANSFER_ENCODING, "chunked") {
         let detail = "Transfer-Encoding: only chunked is understood";
-        return Problem::new(StatusCode::NOT_IMPLEMENTED, "Malformed", detail).into_response();
+        return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "Malformed", detail));
     }
-    next.run(request).await
+    Ok(())
 }
 
 /// Refuses compressed JSON. Values need no such check: they are kept with their encoding.

@@ -11,9 +11,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{Extension, Request, State};
 use axum::http::header;
-use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use starling_client::Bytes;
@@ -72,20 +70,15 @@ pub(super) fn channel() -> (mpsc::Sender<Bytes>, Body) {
     (out, Body::from_stream(pieces.map(Ok::<_, Infallible>)))
 }
 
-/// Delivers every answer that takes up room. Streams of changes deliver their own events.
-pub(super) async fn of_answers(
-    State(data): State<Data>,
-    Extension(connection): Extension<Connection>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let mut response = next.run(request).await;
+/// Delivers an answer in pieces if it takes up room. Streams of changes deliver their own events.
+pub(super) fn of_answer(data: &Data, connection: &Connection, mut response: Response) -> Response {
     let size = response.body().size_hint().exact();
     let Some(size) = size.filter(|size| (SMALL as u64) < *size) else { return response };
     response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
     let (out, body) = channel();
     let mut whole = std::mem::replace(response.body_mut(), body).into_data_stream();
-    let delivery = Delivery { connection, shortage: data.0.room.shortage.clone() };
+    let delivery =
+        Delivery { connection: connection.clone(), shortage: data.0.room.shortage.clone() };
     tokio::spawn(async move {
         while let Some(Ok(bytes)) = whole.next().await {
             if !delivery.send(&out, bytes).await {

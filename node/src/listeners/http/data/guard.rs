@@ -18,10 +18,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::extract::{Extension, Request, State};
+use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 
@@ -46,16 +45,16 @@ const PROTECTION: [(HeaderName, &str); 3] = [
 const TIME: HeaderName = HeaderName::from_static("starling-time");
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
-/// Serves a request if its sender may use data.
-pub(super) async fn guard(
-    State(data): State<Data>,
-    Extension(connection): Extension<Connection>,
+/// Passes a request to `next` if its sender may use data.
+pub(super) async fn guard<F: Future<Output = Response>>(
+    data: &Data,
+    connection: &Connection,
     request: Request,
-    next: Next,
+    next: impl FnOnce(Request) -> F,
 ) -> Response {
     // Other paths have no data, and everyone may be told where things are.
     if !request.uri().path().starts_with("/v1/") {
-        return next.run(request).await;
+        return next(request).await;
     }
     let headers = request.headers();
     let origin = match foreign_origin(data.config(), headers) {
@@ -74,7 +73,7 @@ pub(super) async fn guard(
     } else if let Err(problem) = identity.check(headers) {
         problem.into_response()
     } else {
-        serve(&data, &connection, request, next).await
+        serve(data, connection, request, next).await
     };
     let headers = response.headers_mut();
     for (name, value) in PROTECTION {
@@ -95,7 +94,12 @@ pub(super) async fn guard(
 }
 
 /// Passes a request on with its [`Principal`], if it may use data.
-async fn serve(data: &Data, connection: &Connection, request: Request, next: Next) -> Response {
+async fn serve<F: Future<Output = Response>>(
+    data: &Data,
+    connection: &Connection,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let (config, access) = (data.config(), data.handle().access());
     let admitted = admit(config, connection).and_then(|()| check_host(config, request.headers()));
     if let Err(problem) = admitted {
@@ -103,7 +107,7 @@ async fn serve(data: &Data, connection: &Connection, request: Request, next: Nex
     }
     // A client asks this before it trusts the address with its credentials.
     if request.uri().path() == "/v1/hello" {
-        return next.run(request).await;
+        return next(request).await;
     }
     if let Some(why) = refusal(access).await {
         return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", why).into_response();
@@ -144,12 +148,16 @@ async fn serve(data: &Data, connection: &Connection, request: Request, next: Nex
 
 /// Serves a known client. Routes refuse a client that lacks a right before they make a request of
 /// the node, so the audit trail learns of that here.
-async fn serve_as(who: Principal, request: Request, next: Next) -> Response {
+async fn serve_as<F: Future<Output = Response>>(
+    who: Principal,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     if request.method().is_safe() {
-        return acting_as(who, next.run(request)).await;
+        return acting_as(who, next(request)).await;
     }
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let response = acting_as(who.clone(), next.run(request)).await;
+    let response = acting_as(who.clone(), next(request)).await;
     if response.status() == StatusCode::FORBIDDEN {
         let act = Act::new("request").about(&format!("{method} {}", path_without_key(&uri)));
         audit::record(&who, vec![act], Outcome::FORBIDDEN);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -58,7 +58,7 @@ fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Problem> {
 
 /// Serves a request that may change something within the limits that its client has set.
 pub(super) async fn enforce(
-    State(data): State<Data>,
+    data: &Data,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {

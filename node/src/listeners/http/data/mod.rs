@@ -50,8 +50,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::{Extension, Request, State};
 use axum::http::{Method, StatusCode, Uri, header};
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use serde_json::Value;
@@ -59,12 +60,14 @@ use starling_client::transport::LargeFrameBudget;
 use starling_client::{Bytes, Client, ClientError};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
+use self::conditions::Conditions;
 use self::contention::Queues;
 use self::pace::Turns;
 use self::parameters::Parameters;
 use self::problem::Problem;
 use self::receipts::Receipts;
 use self::room::Room;
+use super::connections::Connection;
 use crate::access::{Need, Principal, Right};
 use crate::config::HttpConfig;
 use crate::handle::Handle;
@@ -269,12 +272,30 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/ring/placement", get(placement::of_ring))
         .method_not_allowed_fallback(wrong_method)
         .fallback(no_route)
-        .layer(from_fn_with_state(data.clone(), limits::enforce))
-        .layer(from_fn(conditions::of_reads))
-        .layer(from_fn_with_state(data.clone(), delivery::of_answers))
-        .layer(from_fn(content::whole))
-        .layer(from_fn_with_state(data.clone(), guard::guard))
+        .layer(from_fn_with_state(data.clone(), around_routes))
         .with_state(data)
+}
+
+/// The steps that every request passes on the way to its route. They are one layer, because each
+/// layer of a router clones and boxes those inside it for every request.
+async fn around_routes(
+    State(data): State<Data>,
+    Extension(connection): Extension<Connection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let admitted = |request: Request| async {
+        if let Err(problem) = content::check_whole(&request) {
+            return problem.into_response();
+        }
+        let conditions = request.method().is_safe().then(|| Conditions::of(request.headers()));
+        let mut response = limits::enforce(&data, request, next).await.into_response();
+        if let Some(conditions) = conditions {
+            response = conditions.apply_to_read(response);
+        }
+        delivery::of_answer(&data, &connection, response)
+    };
+    guard::guard(&data, &connection, request, admitted).await
 }
 
 /// The answer's headers name the cluster and tell its time, as those of every answer do.
