@@ -33,9 +33,7 @@ pub struct PartitionsError(pub u32);
 pub struct Partitions(u32);
 
 impl Default for Partitions {
-    /// 1024: enough for about fifty nodes. With more nodes, each holds so few partitions that its
-    /// cap is coarse, and a join moves two to three times the minimum (measured at 100 nodes, N =
-    /// 3; with 16,384 partitions: 1.14 times).
+    /// 1024: at three replicas, each of 200 nodes still holds about 15 of them.
     fn default() -> Self {
         Self(1024)
     }

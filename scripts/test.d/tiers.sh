@@ -37,7 +37,15 @@ run_tiers() {
   [ ${#real[@]} = 0 ] || priority=(when_idle)
   lane "${priority[@]}" in_turn "${simulated[@]}"
   [[ ${real[*]} != *release* ]] || lane when_idle step api scripts/checks/api
-  lane in_turn "${real[@]}"
+  lane run_real_tiers "${real[@]}"
+  wait
+}
+
+# The tier `system` keeps the cores busy. The other two mostly wait, so they run beside each other.
+run_real_tiers() {
+  local tier
+  [[ $* != *system* ]] || in_turn tier_system
+  for tier; do [ "$tier" = tier_system ] || lane "$tier"; done
   wait
 }
 
