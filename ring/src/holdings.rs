@@ -42,7 +42,9 @@ impl Holdings {
         let lists: Vec<Vec<usize>> = (0..count).map(list_at).collect();
         let mut held = vec![Vec::new(); members.len()];
         for (position, list) in (0..).zip(&lists) {
-            list.iter().for_each(|&member| held[member].push(position));
+            for &member in list {
+                held[member].push(position);
+            }
         }
         let is_in_need = |&(member, held): &(u32, &Vec<u32>)| {
             held.len() < shares.rounded(member, count).0 as usize

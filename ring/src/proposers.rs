@@ -42,7 +42,9 @@ pub(crate) fn order(epoch: &Epoch, lists: &mut [u32], before: &[NodeId]) {
             let incumbent = before[partition.0 as usize * length_before];
             let loyalty = |member| i64::from(node(member) == incumbent) * LOYALTY * first_place;
             let candidates = &mut matching.candidates[index];
-            candidates.iter().for_each(|&member| credits[member as usize] += 1);
+            for &member in &*candidates {
+                credits[member as usize] += 1;
+            }
             candidates.sort_by_key(|&member| Reverse(credits[member as usize] + loyalty(member)));
 
             matching.firsts.iter().flatten().for_each(|&it| credits[it as usize] += first_place);

@@ -559,8 +559,9 @@ impl Request {
             | Self::KeyspaceDefinitions
             | Self::Queue { .. }
             | Self::Transaction { .. }
-            | Self::Ring(RingRequest::History)
-            | Self::Ring(RingRequest::Change { edit: crate::RingEdit::Rebalance, .. })
+            | Self::Ring(
+                RingRequest::History | RingRequest::Change { edit: crate::RingEdit::Rebalance, .. },
+            )
             | Self::KeyspaceStep { step: KeyspaceStep::Set(_), .. }
             | Self::Group {
                 request: GroupRequest::Introduce { .. } | GroupRequest::Start { .. },

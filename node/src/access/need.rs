@@ -84,27 +84,12 @@ impl<'a> Need<'a> {
             }
             Request::Group { group, .. } => Self::InGroup(Right::Read, group),
             Request::Queue { keyspace, queue, request } => Self::of_queue(keyspace, queue, request),
-            Request::Ring(RingRequest::Change {
-                edit: RingEdit::Replication { keyspace, .. },
-                force: false,
-                ..
-            }) => Self::In(Right::Admin, keyspace),
-            Request::Ring(
-                RingRequest::Change { .. }
-                | RingRequest::Throttle { .. }
-                | RingRequest::Recover { .. },
-            )
-            | Request::Erasures(ErasuresRequest::Hurry)
+            Request::Ring(request) => Self::of_ring(request),
+            Request::Erasures(ErasuresRequest::Hurry)
             | Request::RequireLogins(_)
             | Request::BackupTaken { .. } => Self::Everywhere(Right::Admin),
             Request::Erasures(ErasuresRequest::List(_)) => Self::Anywhere(Right::Read),
             Request::Topology { .. }
-            | Request::Ring(
-                RingRequest::Status
-                | RingRequest::Placement
-                | RingRequest::History
-                | RingRequest::Join { .. },
-            )
             | Request::Erasures(ErasuresRequest::Status)
             | Request::Load
             | Request::Users
@@ -117,6 +102,23 @@ impl<'a> Need<'a> {
             | Request::KeyspaceLayouts
             | Request::KeyspaceDefinitions
             | Request::KeyspaceList => Self::Nothing,
+        }
+    }
+
+    fn of_ring(request: &'a RingRequest) -> Self {
+        match request {
+            RingRequest::Change {
+                edit: RingEdit::Replication { keyspace, .. },
+                force: false,
+                ..
+            } => Self::In(Right::Admin, keyspace),
+            RingRequest::Change { .. }
+            | RingRequest::Throttle { .. }
+            | RingRequest::Recover { .. } => Self::Everywhere(Right::Admin),
+            RingRequest::Status
+            | RingRequest::Placement
+            | RingRequest::History
+            | RingRequest::Join { .. } => Self::Nothing,
         }
     }
 

@@ -83,7 +83,9 @@ fn count(
     for number in 0..size {
         let list =
             table.preference_list(Partition(first + number * (table.partitions().count() / size)));
-        list.iter().for_each(|node| *loads.entry(*node).or_default() += 1);
+        for node in list {
+            *loads.entry(*node).or_default() += 1;
+        }
         *firsts.entry(list[0]).or_default() += 1;
     }
     (loads, firsts)

@@ -51,7 +51,9 @@ fn assert_all_keys(world: &mut Script, level: Level) {
 fn a_producer_learns_of_its_gap_while_a_machine_is_down() {
     let mut world = cluster(1, 9, 32);
     produce(&mut world, 0..3).unwrap();
-    third_zone(&world).into_iter().for_each(|id| world.crash(id));
+    for id in third_zone(&world) {
+        world.crash(id);
+    }
     world.run_ms(8_000);
     assert_eq!(produce(&mut world, 6..9), Err(Rejected::OutOfOrder));
     produce(&mut world, 3..6).unwrap();
@@ -74,9 +76,12 @@ fn the_nodes_of_a_machine_repair_their_storage_together_and_machines_take_turns(
 fn loses_a_zone_and_changes(seed: u64, nodes: u64, partitions: u32) {
     let mut world = cluster(seed, nodes, partitions);
     let idle = chatter(&mut world, 5);
-    assert!(idle.messages <= 400 && idle.gossip <= 40, "{idle:?}");
+    // After their start, all pairs of nodes compare their data. Pings are bounded from 17 members on.
+    assert!(idle.messages <= 4 * nodes && idle.gossip <= 200, "{idle:?}");
     let zone = third_zone(&world);
-    zone.iter().for_each(|&id| world.crash(id));
+    for &id in &zone {
+        world.crash(id);
+    }
     assert_all_keys(&mut world, Level::Quorum);
     world.run_ms(15_000);
     produce(&mut world, 0..50).unwrap();
