@@ -33,6 +33,7 @@ pub(crate) mod inspect;
 mod interleave;
 mod internal_key;
 mod job;
+mod key_order;
 mod manifest;
 mod marks;
 mod memtable;
@@ -280,7 +281,7 @@ impl Tree {
     pub(crate) fn insert_all(&mut self, events: &[Event]) {
         let mut addresses = Addresses::default();
         // In groups, which wait for memory once and not once for each event.
-        for group in events.chunks(32) {
+        for group in key_order::roughly(events).chunks(32) {
             addresses.clear();
             for event in group {
                 let number = addresses.push(event.partition, event.id());

@@ -118,6 +118,9 @@ pub(crate) struct Comparisons {
     /// The peers with which it has compared all older data since.
     compared: BTreeSet<NodeId>,
     copied: VecDeque<Copied>,
+    /// The peer of the session during which the missing comparisons were last requested. Until the
+    /// session ends or the machine gets news, the next steps need not go through all members again.
+    requested_during: Option<NodeId>,
 }
 
 impl Comparisons {
@@ -132,7 +135,8 @@ impl Comparisons {
         };
         let mut flights = Flights::new(ids);
         let flight = flights.launch(AntiEntropy::new(now, config, kernel.node()));
-        Self { flights, flight, gap_at: now, compared: BTreeSet::new(), copied: VecDeque::new() }
+        let (compared, copied) = (BTreeSet::new(), VecDeque::new());
+        Self { flights, flight, gap_at: now, compared, copied, requested_during: None }
     }
 
     /// Whether this node has compared its data with all peers that store any.
@@ -207,6 +211,7 @@ impl Comparisons {
     }
 
     fn machine(&mut self) -> &mut AntiEntropy {
+        self.requested_during = None;
         self.flights.tell(self.flight).expect("its flight never ends")
     }
 
@@ -226,6 +231,7 @@ impl Comparisons {
                 }
                 AntiEntropyOutput::Ended { peer, complete, began, copying, pushed, pulled } => {
                     asker.questions.forget_all();
+                    self.requested_during = None;
                     let kernel = &mut *asker.kernel;
                     kernel.counters.anti_entropy_events += pushed;
                     kernel.counters.anti_entropy_pulled += pulled;
@@ -239,7 +245,11 @@ impl Comparisons {
                 }
             }
         }
-        self.request_missing(asker.kernel, machine);
+        let peer = machine.session.as_ref().map(|session| session.peer);
+        if peer.is_none() || peer != self.requested_during {
+            self.request_missing(asker.kernel, machine);
+            self.requested_during = peer;
+        }
         Next::Wait(machine.poll_timeout())
     }
 
