@@ -76,7 +76,7 @@ fn the_nodes_of_a_machine_repair_their_storage_together_and_machines_take_turns(
 fn loses_a_zone_and_changes(seed: u64, nodes: u64, partitions: u32) {
     let mut world = cluster(seed, nodes, partitions);
     let idle = chatter(&mut world, 5);
-    // After their start, all pairs of nodes compare their data. Pings are bounded from 17 members on.
+    // After their start, nodes compare the data that they share. Pings are bounded from 17 members on.
     assert!(idle.messages <= 4 * nodes && idle.gossip <= 200, "{idle:?}");
     let zone = third_zone(&world);
     for &id in &zone {

@@ -18,6 +18,25 @@ use crate::clock::instant::Times;
 use crate::local::replica::{Place, is_retained, place_of, place_to_wire, successor};
 use crate::peer::ReadQuery;
 
+/// How many rounds of digests one step may skip. With many keyspaces, it takes a while to tell that two
+/// nodes share nothing in a partition.
+const SKIPPED_ROUNDS_MAX: u32 = 8;
+
+impl Session {
+    /// Skips the rounds of digests that have no partition of both nodes, which in a large cluster are
+    /// nearly all. Returns whether it has reached a round that has one.
+    fn find_shared(&mut self, own: NodeId, placement: &impl Placement) -> bool {
+        for _ in 0..SKIPPED_ROUNDS_MAX {
+            let end = placement.partitions().min(self.next + DIGEST_PARTITIONS_MAX);
+            if (self.next..end).any(|partition| placement.is_shared(partition, own, self.peer)) {
+                return true;
+            }
+            self.next = end;
+        }
+        false
+    }
+}
+
 impl AntiEntropy {
     fn session(&mut self) -> &mut Session {
         self.session.as_mut().expect("a session is under way")
@@ -69,8 +88,14 @@ impl AntiEntropy {
             } else if let Some((partition, own, peer)) = session.differing.pop_front() {
                 session.walk = Some(Walk::new(partition, (own, peer)));
             } else if session.next < placement.partitions() {
-                session.deadline = now.mono.plus_ms(self.config.timeout_ms);
-                self.ask_digests(placement.partitions());
+                if session.copying || session.find_shared(self.own, placement) {
+                    session.deadline = now.mono.plus_ms(self.config.timeout_ms);
+                    self.ask_digests(placement.partitions());
+                } else if session.next < placement.partitions() {
+                    session.step = Step::Pause;
+                    session.deadline = now.mono.plus_ms(self.config.pause_ms);
+                    return;
+                }
             } else {
                 self.end(true);
             }

@@ -62,7 +62,7 @@ struct Ended {
 fn run(
     machine: &mut AntiEntropy,
     models: &mut [Model; 2],
-    ring: &Ring,
+    ring: &impl Placement,
     now_ms: &mut u64,
     fail_at: Option<u64>,
 ) -> Ended {
@@ -143,6 +143,34 @@ fn each_side_gets_what_it_lacks_and_equal_partitions_cost_nothing() {
         61_000 + CONFIG.pause_ms,
         "once an interval, then a pause after the digests"
     );
+}
+
+/// A large ring, in which the two nodes share only the given partitions.
+struct Sparse(&'static [u32]);
+
+impl Placement for Sparse {
+    fn partitions(&self) -> u32 {
+        1_024
+    }
+
+    fn is_shared(&self, partition: u32, _: NodeId, _: NodeId) -> bool {
+        self.0.contains(&partition)
+    }
+
+    fn sharing(&self, keyspace: KeyspaceId, partition: u32, own: NodeId, peer: NodeId) -> Sharing {
+        RING.sharing(keyspace, partition, own, peer)
+    }
+}
+
+#[test]
+fn nodes_ask_only_about_the_ranges_of_partitions_that_they_share() {
+    let mut models = [Model::new(10), Model::new(10)];
+    models[0].apply(&put(1, 20));
+    let (mut machine, mut now_ms) = (started(), 0);
+    let mut session = |shared| run(&mut machine, &mut models, &Sparse(shared), &mut now_ms, None);
+    assert_eq!(session(&[]), Ended { complete: true, pushed: 0, pulled: 0, asks: 0 });
+    assert_eq!(session(&[500, 1_023]), Ended { complete: true, pushed: 0, pulled: 0, asks: 4 });
+    assert_eq!(session(&[1, 1_023]).pushed, 1);
 }
 
 #[test]
