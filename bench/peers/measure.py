@@ -231,7 +231,9 @@ def step(title: str) -> Iterator[None]:
 def measure(kind: type[System], settings: Settings) -> dict[Group, Result]:
     """A result for each chosen group that the system has."""
     results = {group: Result() for group in settings.groups if group not in kind.lacks}
-    needed = {*results, Group.BYTES} if {Group.GETS, Group.SCANS, Group.JOBS, Group.CONSUMER} & {*results} else {*results}
+    needed = set(results)
+    if needed & {Group.GETS, Group.SCANS, Group.JOBS, Group.CONSUMER}:
+        needed.add(Group.BYTES)  # Its step writes the keys that these groups read.
     for steps in CLUSTERS:
         if groups := [group for group in steps if group in needed]:
             with step(f"{kind.name}, from start to stop"), running(kind) as system:

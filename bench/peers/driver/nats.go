@@ -76,8 +76,15 @@ func (s *natsStore) appendTo(ctx context.Context, key string, value []byte) erro
 	revision, _ := last.(uint64)
 	// Revision 0 asks for a key that has never been written.
 	revision, err := s.bucket.Update(ctx, key, value, revision)
+	if err != nil {
+		// The write may have taken effect all the same, so the next one needs the stored revision.
+		if entry, readErr := s.bucket.Get(ctx, key); readErr == nil {
+			s.revisions.Store(key, entry.Revision())
+		}
+		return err
+	}
 	s.revisions.Store(key, revision)
-	return err
+	return nil
 }
 
 func (s *natsStore) follow(ctx context.Context, arrived func([]byte), failed func(error)) error {
