@@ -408,3 +408,10 @@ failures() {
   for kind in wal changes hints tables manifest state identity; do code "storage dump $kind" "$STARLING_BIN" storage dump $kind --data-dir "$data"; done
   code "no data directory" "$STARLING_BIN" storage verify --data-dir nowhere
 }
+
+# Releases up to 1b5acac8 have recorded a key's replicas by the hashed placement, which a cluster of their format must still have.
+hashed_placement() {
+  "$CLUSTER" clean >/dev/null
+  STARLING_NODE_ARGS="--set cluster.format_max=4" "$CLUSTER" up >/dev/null
+  cli "ring of a key" ring order/7; says 'map([.partition, .home_replicas])'
+}
