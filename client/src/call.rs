@@ -462,6 +462,8 @@ impl Driver<'_> {
                 }
                 event = &mut hedge => event,
                 () = sleep_until(client.origin.absolute(wake_at)) => {
+                    // A node that was no alternative when the round began may be one now.
+                    self.route.routing = client.routing();
                     let sent = sent.load(Ordering::Relaxed);
                     Event::Timeout { sent, progress: connection.work() }
                 }

@@ -35,7 +35,7 @@ pub struct ClientConfig {
     /// their timeout. Default: 4,096.
     pub in_flight_max: usize,
     /// How often to refresh the list of members. The client also refreshes it when it notices a
-    /// change. Default: 10 s.
+    /// change, and more often while a member is suspected. Default: 10 s.
     pub topology_refresh: Duration,
     /// Memory for large responses, in bytes. Default: 256 MiB. Must hold the largest message, about
     /// 64 MiB.

@@ -408,24 +408,26 @@ fn deliver(shared: &Shared, frame: Frame<'_>) -> Result<(), String> {
     if frame.kind != FrameKind::Response {
         return Err(format!("unexpected frame of kind {:?}", frame.kind));
     }
-    // Skip decoding if nobody waits for the response.
-    let Some(asker) = shared.pending().take(frame.id) else {
-        shared.hear(true);
-        return Ok(());
-    };
+    // A response that nobody waits for any more still tells whether the node works.
     let response = codec::decode(frame.body).map_err(|error| error.to_string())?;
     shared.hear(takes_work(&response));
-    // The caller may have gone just now.
-    let _ = asker.send(response);
+    let asker = shared.pending().take(frame.id);
+    if let Some(asker) = asker {
+        // The caller may have gone just now.
+        let _ = asker.send(response);
+    }
     Ok(())
 }
 
 /// Whether a response shows that its node works. A node that is cut off from the cluster still
-/// describes the cluster and refuses requests, but cannot finish the requests that it has accepted.
+/// describes the cluster, refuses new requests, and fails those that it has accepted.
 fn takes_work(response: &Response) -> bool {
+    use ErrorCode::{Failed, NotReady, ReadTimeout, Timeout, Unavailable};
     match response {
         Response::Topology(_) => false,
-        Response::Error(error) => error.code != ErrorCode::NotReady,
+        Response::Error(error) => {
+            !matches!(error.code, NotReady | Unavailable | Failed | Timeout | ReadTimeout)
+        }
         _ => true,
     }
 }

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use starling_clock::NodeId;
 use starling_wire::{
-    ErrorCode, KeyspaceOption, Layout, List, NodeStatus, Request, Response, Topology,
+    ErrorCode, KeyspaceOption, Layout, List, Liveness, NodeStatus, Request, Response, Topology,
 };
 use tokio::sync::Notify;
 
@@ -24,6 +24,9 @@ use crate::time::{self, Deadline};
 const REFRESH_TIMES: u32 = 10;
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The time between refreshes while a member is suspected. A suspicion ends within seconds, and a
+/// client that still believed in it would have no node to turn to when another one fails.
+const REFRESH_WHILE_SUSPECTED: Duration = Duration::from_millis(250);
 /// Pause between two rounds over the configured addresses.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// How long an address has to itself before the next one is tried too.
@@ -211,9 +214,20 @@ pub(crate) fn keep_fresh(client: &Arc<Inner>) {
     tokio::spawn(refresh_while_open(Arc::downgrade(client), client.stale.clone()));
 }
 
+fn refresh_interval(client: &Inner) -> Duration {
+    let routing = client.routing();
+    let mut members = routing.topology().members.iter();
+    let usual = client.config.topology_refresh;
+    if members.any(|member| member.liveness == Liveness::Suspect) {
+        usual.min(REFRESH_WHILE_SUSPECTED)
+    } else {
+        usual
+    }
+}
+
 async fn refresh_while_open(client: Weak<Inner>, stale: Arc<Notify>) {
     loop {
-        let Some(every) = client.upgrade().map(|inner| inner.config.topology_refresh) else {
+        let Some(every) = client.upgrade().map(|inner| refresh_interval(&inner)) else {
             return;
         };
         tokio::select! {

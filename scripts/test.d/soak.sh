@@ -81,7 +81,7 @@ tier_soak() {
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
   step "machines $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration 60s --nodes 6 --nemesis machine
   step progress "$target/debug/starling-chaos" progress
-  step "five nodes" cargo test --locked --workspace --test system soak::
+  step "five nodes and ring changes" cargo test --locked --workspace --test system soak::
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s \
     --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues,transactions
   prepare "build the client for TypeScript" build_typescript_client

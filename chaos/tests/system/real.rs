@@ -18,6 +18,11 @@ mod soak {
     fn every_guarantee_is_kept_on_five_nodes() {
         super::every_guarantee_is_kept(1, 5);
     }
+
+    #[test]
+    fn every_guarantee_is_kept_while_nodes_come_and_go() {
+        super::every_guarantee_is_kept_during_ring_changes();
+    }
 }
 
 #[test]
@@ -36,8 +41,7 @@ fn a_group_whose_members_crash_processes_every_event() {
     assert!(100 < tally.judged("consumers", "acked events"), "{tally}");
 }
 
-#[test]
-fn every_guarantee_is_kept_while_nodes_come_and_go() {
+fn every_guarantee_is_kept_during_ring_changes() {
     let workloads = [
         WorkloadKind::Register,
         WorkloadKind::Streams,

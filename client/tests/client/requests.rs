@@ -211,6 +211,47 @@ async fn a_silent_node_is_left_for_another() {
     soon(read).await.unwrap().unwrap();
 }
 
+#[tokio::test]
+async fn a_waiting_request_turns_to_a_node_that_is_no_longer_suspected() {
+    let mut cluster = Cluster::start(2, 2);
+    cluster.suspect(&[2]);
+    let mut config = cluster.config();
+    config.topology_refresh = Duration::from_hours(1);
+    let client = soon(Client::connect(config)).await.unwrap();
+    let read = tokio::spawn(client.keyspace("k").get("key").send());
+    let silent = cluster.asked().await;
+    assert_eq!(silent.node, 1);
+    cluster.suspect(&[]);
+    let second = cluster.asked().await;
+    assert_eq!(second.node, 2);
+    second.answer(&value(1, b"payload"));
+    soon(read).await.unwrap().unwrap();
+}
+
+/// A node that is cut off from its peers keeps failing the requests that it had accepted.
+#[tokio::test]
+async fn failures_of_abandoned_requests_do_not_keep_another_request_at_their_node() {
+    let mut cluster = Cluster::start(2, 2);
+    let keyspace = cluster.connect().await.keyspace("k");
+    let home = cluster.home_of(b"key", 2)[0];
+    let abandoned = tokio::spawn(keyspace.get("other").coordinator(home).send());
+    let stuck = cluster.asked().await;
+    abandoned.abort();
+    let failing = tokio::spawn(async move {
+        loop {
+            stuck.answer(&Response::Error(WireError::new(ErrorCode::ReadTimeout, "no quorum")));
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    });
+    let write = tokio::spawn(keyspace.put("key", "payload").send());
+    let (first, second) = (cluster.asked().await, cluster.asked().await);
+    assert_eq!(first.node, home.0);
+    assert_ne!(second.node, home.0);
+    second.answer(&written(1_000_100));
+    soon(write).await.unwrap().unwrap();
+    failing.abort();
+}
+
 /// Long before a node counts as silent.
 #[tokio::test]
 async fn another_node_is_asked_as_well_and_its_answer_counts() {

@@ -121,6 +121,7 @@ pub(crate) struct Subscribed<T = ChangesRequest> {
 #[derive(Default)]
 struct View {
     members: Vec<(u64, SocketAddr)>,
+    suspects: Vec<u64>,
     keyspaces: Vec<KeyspaceInfo>,
     /// The nodes know all keyspaces.
     is_complete: bool,
@@ -159,7 +160,11 @@ impl View {
             address: address.to_string().into(),
             zone: "".into(),
             weight: 1,
-            liveness: Liveness::Alive,
+            liveness: if self.suspects.contains(&node) {
+                Liveness::Suspect
+            } else {
+                Liveness::Alive
+            },
         };
         Topology {
             cluster: "test".into(),
@@ -198,7 +203,7 @@ impl Cluster {
         let settings =
             KeyspaceSettings { name, replication, partitions: 16, ..KeyspaceSettings::default() };
         let keyspaces = vec![KeyspaceInfo { id: 7, settings, ring_partition: 3 }];
-        let view = View { members: Vec::new(), keyspaces, is_complete: true };
+        let view = View { keyspaces, is_complete: true, ..View::default() };
         let mut cluster = Self {
             authority: Authority::new(),
             view: Arc::new(Mutex::new(view)),
@@ -289,6 +294,11 @@ impl Cluster {
         let mut view = self.view.lock().unwrap();
         std::mem::swap(&mut view.keyspaces, forgotten);
         view.is_complete = !view.is_complete;
+    }
+
+    /// From now on, all nodes report exactly these members as suspected.
+    pub(crate) fn suspect(&self, nodes: &[u64]) {
+        self.view.lock().unwrap().suspects = nodes.to_vec();
     }
 
     /// Drops the keyspace.

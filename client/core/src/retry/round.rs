@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - A node is given up only if nothing moves, and only while another one is healthy.
+//! - A node is given up only while another one is healthy, and only if nothing moves or the hedge
+//!   has ended with an unknown outcome.
 //! - The hedge of a write is stamped after the limit of the first attempt.
 //! - A conflict counts only if no attempt that may be judged later is open.
 
@@ -147,7 +148,10 @@ impl Round {
             return self.end(Outcome::TimeUp { sent });
         }
         let has_moved = std::mem::replace(&mut self.progress, progress) != progress;
-        let other = if has_moved { None } else { alternative() };
+        // The node of such a hedge has lost touch with the proposer. If the proposer is cut off, it
+        // still answers some requests, but never this one.
+        let is_doubted = matches!(self.hedge, Hedge::Unknown { .. });
+        let other = if has_moved && !is_doubted { None } else { alternative() };
         let Some(other) = other else { return self.wait(context, policy) };
         self.is_silent = true;
         if self.hedge != Hedge::Unsent || policy.silence() <= self.hedge_delay {

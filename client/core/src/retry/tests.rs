@@ -288,6 +288,15 @@ fn a_silent_node_is_given_up_sooner_once_the_hedge_has_failed() {
     assert_eq!(rig.at(500, Event::Timeout { sent: true, progress: (1, 0) }), "wait until 750");
 }
 
+/// A proposer that is cut off still answers some requests, but never this one.
+#[test]
+fn a_node_is_given_up_despite_other_answers_if_the_outcome_of_the_hedge_is_unknown() {
+    let mut rig = Rig::hedged(Some(Condition::Absent), 5_000);
+    assert_eq!(rig.at(400, error(Role::Hedge, ErrorCode::Failed)), "wait until 500");
+    let moved = Event::Timeout { sent: true, progress: (1, 0) };
+    assert_eq!(rig.at(500, moved), "pause; avoid 1; refresh");
+}
+
 #[test]
 fn a_hedge_that_is_newer_than_the_first_limit_ends_the_write() {
     let mut rig = Rig::hedged(None, 5_000);

@@ -389,6 +389,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::searches::of_cases(256))]
         /// Hashes with equal upper bits make deep directories; those that agree in all used bits
         /// fill segments.
         #[test]

@@ -286,9 +286,9 @@ fn a_flipped_bit_is_reported() {
     let disk = SimDisk::new(1);
     let rows: Rows = thousand().into_iter().take(60).collect();
     let size = write(&disk, &rows, &tiny(200));
-    for offset in 0..size {
+    for (offset, bit) in (0..size).step_by(crate::searches::stride()).zip((0..8).cycle()) {
         let disk = disk.fork();
-        disk.flip_bit("t/0000000000000007.table", offset, u32::try_from(offset % 8).unwrap());
+        disk.flip_bit("t/0000000000000007.table", offset, bit);
         let result = open(&disk, size, 0).and_then(|table| {
             let mut found = Vec::new();
             for (key, _) in &rows {

@@ -110,8 +110,10 @@ fn a_crash_at_any_call_loses_nothing() {
     for hands in HANDS {
         let retentions = Retentions::default();
         let calls = calls_of_a_run(&retentions, hands);
-        for mode in MODES {
-            for call in 0..calls {
+        for (first, mode) in (0..).zip(MODES) {
+            // A shortened search tries other calls in each mode.
+            let stride = crate::searches::stride();
+            for call in (0..calls).skip(first % stride).step_by(stride) {
                 let disk = Arc::new(SimDisk::new(call));
                 disk.inject(call, Fault::Crash);
                 let flushed = run_to_fault(&disk, &retentions, hands);
@@ -135,7 +137,7 @@ fn a_crash_in_recovery_loses_nothing() {
         let retentions = Retentions::default();
         let calls = calls_of_a_run(&retentions, hands);
         for mode in MODES {
-            for call in (0..calls).step_by(7) {
+            for call in (0..calls).step_by(7 * crate::searches::stride()) {
                 for second in 0..12 {
                     let disk = Arc::new(SimDisk::new(call));
                     disk.inject(call, Fault::Crash);

@@ -186,7 +186,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
+    #![proptest_config(crate::searches::of_cases(150))]
     #[test]
     fn merges_keep_what_retention_keeps(
         retention in history_retention(),
