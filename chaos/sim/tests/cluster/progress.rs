@@ -7,11 +7,11 @@ use starling_sim::trials::TRIALS;
 use starling_sim::{Script, check};
 use starling_wire::codec::{Blob, Text};
 use starling_wire::{
-    ErrorCode, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Level, LogFrom, LogItem,
-    LogRequest, Request, Response, RingEdit, RingPhase,
+    Condition, ErrorCode, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Level, LogFrom,
+    LogItem, LogRequest, Request, Response, RingEdit, RingPhase,
 };
 
-use crate::support::{code, put, written};
+use crate::support::{code, put, write_if, written};
 
 /// Runs a trial with these seeds. They cover each of its faults, and each distance between the nodes.
 /// The tier `soak` runs all combinations.
@@ -40,6 +40,28 @@ fn ordered_writes_are_settled_although_only_a_slow_replica_accepts_their_offers(
 #[test]
 fn proposers_on_both_sides_of_a_cut_link_take_turns() {
     passes("silent_node", [74]);
+}
+
+/// How long a conditional write of one key takes at a node until it is judged, in milliseconds.
+fn judging_ms(world: &mut Script, id: u64) -> u64 {
+    let began_us = world.now_us();
+    while let Response::Error(_) = world.ask(id, write_if(b"key", b"value", Condition::Absent)) {}
+    (world.now_us() - began_us) / 1_000
+}
+
+/// The unheard node learns of the other's cuts, but its requests for them get no answer.
+#[test]
+fn a_replica_does_not_wait_to_catch_up_from_one_that_cannot_hear_it() {
+    for (unheard, deaf) in [(1, 2), (2, 3), (3, 1)] {
+        let mut world = Script::new(unheard, 3);
+        // The connection stays open, as a real one does for several seconds.
+        world.stall(move |from, to, _| (from, to) == (unheard, deaf));
+        world.run_ms(1_000);
+        for id in [deaf, unheard].repeat(4) {
+            let took_ms = judging_ms(&mut world, id);
+            assert!(took_ms < 1_000, "{took_ms} ms at node {id}, while {deaf} misses {unheard}");
+        }
+    }
 }
 
 #[test]

@@ -50,6 +50,9 @@ impl Core {
         for (&node, ailment) in &ailing {
             if node != own && before.get(&node) < Some(ailment) {
                 self.tell_flights_of_ailing(node);
+                if *ailment == Ailment::Silent {
+                    self.cuts.handle_silent(&self.kernel, node);
+                }
             }
         }
         let kernel = &mut self.kernel;

@@ -184,7 +184,7 @@ impl LogLink {
             if answers.contains(&None) {
                 message.hint(asker.kernel, handoff);
             } else if from != asker.kernel.node() {
-                asker.kernel.round_trip.note(now.0 - message.sent_at.0);
+                asker.kernel.round_trip.note(message.sent_at, now);
             }
             for ((requester, request), answer) in message.requests.drain(..).zip(answers) {
                 self.answers.push_back(Answered { requester, from, request, answer });

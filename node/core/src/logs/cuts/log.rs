@@ -11,7 +11,7 @@
 //!
 //! There is no I/O and no clock.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
@@ -30,6 +30,7 @@ use crate::base::limits::LOG_STEP_TIMEOUT_MS;
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
 use crate::logs::log_link::{Ask, Requester};
+use crate::runtime::ailment::Ailment;
 
 /// How long an attempt waits for the remaining reports when a majority would do, in milliseconds.
 const GRACE_MS: u64 = 20;
@@ -60,6 +61,7 @@ pub(super) struct Context<'a> {
     pub(super) patience: Patience,
     /// The limit on logs that catch up at the same time has not been reached.
     pub(super) may_catch_up: bool,
+    pub(super) ailing: &'a BTreeMap<NodeId, Ailment>,
     /// Set if the log may need another cut.
     pub(super) has_news: bool,
     /// Set if an attempt has left something that the next survey must find.
@@ -257,14 +259,17 @@ impl LogState {
         self.drain_attempt(cx);
     }
 
-    /// Starts copying the log from `source`, beginning at offset `next`.
+    /// Starts copying the log from `source`, beginning at offset `next`. A silent source is passed
+    /// over: behind a link that is cut in one direction, it tells of its cuts but never sends them.
+    /// The log is then free to learn them from another replica.
     pub(super) fn catch_up(&mut self, cx: &mut Context<'_>, source: NodeId, next: u64) {
         let goes_on = match &self.activity {
             Activity::Proposing(attempt) => attempt.is_decided(),
             Activity::CatchingUp(_) => true,
             Activity::Idle | Activity::Rejoining(_) => false,
         };
-        if cx.may_catch_up && !goes_on {
+        let is_silent = cx.ailing.get(&source) == Some(&Ailment::Silent);
+        if cx.may_catch_up && !goes_on && !is_silent {
             let (catch_up, first) = CatchUp::new(cx.own, cx.log, source, next, cx.deadline());
             cx.has_news |= matches!(self.activity, Activity::Proposing(_));
             self.activity = Activity::CatchingUp(Box::new(catch_up));
@@ -397,6 +402,14 @@ impl LogState {
             }
             Activity::CatchingUp(it) if it.source() == node => self.activity = Activity::Idle,
             Activity::Idle | Activity::CatchingUp(_) | Activity::Rejoining(_) => {}
+        }
+    }
+
+    /// `node` has fallen silent.
+    pub(super) fn handle_silent(&mut self, cx: &mut Context<'_>, node: NodeId) {
+        if matches!(&self.activity, Activity::CatchingUp(it) if it.source() == node) {
+            self.activity = Activity::Idle;
+            cx.has_news = true;
         }
     }
 
@@ -553,6 +566,7 @@ mod tests {
                 now,
                 patience: Patience::new(0),
                 may_catch_up: true,
+                ailing: &BTreeMap::new(),
                 has_news: false,
                 is_urgent: false,
                 leads: &mut Leads::default(),

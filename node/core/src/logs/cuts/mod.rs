@@ -247,6 +247,13 @@ impl Cuts {
         }
     }
 
+    /// `node` has fallen silent.
+    pub(crate) fn handle_silent(&mut self, kernel: &Kernel, node: NodeId) {
+        for log in self.logs_where(|_, state| matches!(state.activity, Activity::CatchingUp(_))) {
+            self.update(kernel, log, |state, cx| state.handle_silent(cx, node));
+        }
+    }
+
     /// A replica has answered a request of this module.
     pub(crate) fn handle_answer(
         &mut self,
@@ -455,6 +462,7 @@ impl Cuts {
             now: kernel.now.mono,
             patience: Patience::new(kernel.round_trip.ms()),
             may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
+            ailing: &kernel.ailing,
             has_news: false,
             is_urgent: false,
             leads: &mut self.leads,
