@@ -39,9 +39,9 @@ simulation_round() {
 }
 
 # Any 15 seeds in a row go through each fault at each distance.
-simulated_progress() {
+simulated_progress() { # seed, trial
   STARLING_TRIAL_SEEDS=$1..$(($1 + 14)) cargo test --locked --profile sim -p starling-sim -p starling-storage \
-    --features starling-sim/mutations --test seeds -- trial::silent_node trial::stalled_disk
+    --features starling-sim/mutations --test seeds -- "trial::$2"
 }
 
 # Only a large change log shares its files with the tables.
@@ -89,7 +89,8 @@ tier_soak() {
   PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
   step "200 nodes" env STARLING_SEED="$seed" cargo test --locked --profile sim -p starling-sim -p starling-storage \
     --features starling-sim/mutations --test cluster soak::
-  step "simulated progress" simulated_progress "$seed"
+  step "simulated progress past a silent node" simulated_progress "$seed" silent_node
+  step "simulated progress past a stalled disk" simulated_progress "$seed" stalled_disk
   slow_linters
   step upgrade scripts/checks/upgrade
   step "released clients" scripts/checks/releases clients-full
