@@ -24,8 +24,8 @@ use crate::time::{self, Deadline};
 const REFRESH_TIMES: u32 = 10;
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The time between refreshes while a member is suspected. A suspicion ends within seconds, and a
-/// client that still believed in it would have no node to turn to when another one fails.
+/// The time between refreshes while a member is suspected. A suspicion ends within seconds. With an
+/// outdated list, the client would avoid a healthy member even when another one fails.
 const REFRESH_WHILE_SUSPECTED: Duration = Duration::from_millis(250);
 /// Pause between two rounds over the configured addresses.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);

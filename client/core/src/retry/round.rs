@@ -148,8 +148,8 @@ impl Round {
             return self.end(Outcome::TimeUp { sent });
         }
         let has_moved = std::mem::replace(&mut self.progress, progress) != progress;
-        // The node of such a hedge has lost touch with the proposer. If the proposer is cut off, it
-        // still answers some requests, but never this one.
+        // A hedge with an unknown outcome suggests that the first node is cut off from its peers.
+        // Such a node still answers some requests, but never this one, so its progress is ignored.
         let is_doubted = matches!(self.hedge, Hedge::Unknown { .. });
         let other = if has_moved && !is_doubted { None } else { alternative() };
         let Some(other) = other else { return self.wait(context, policy) };

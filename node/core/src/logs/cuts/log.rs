@@ -405,7 +405,7 @@ impl LogState {
         }
     }
 
-    /// `node` has fallen silent.
+    /// Stops catching up from `node`, which has fallen silent.
     pub(super) fn handle_silent(&mut self, cx: &mut Context<'_>, node: NodeId) {
         if matches!(&self.activity, Activity::CatchingUp(it) if it.source() == node) {
             self.activity = Activity::Idle;

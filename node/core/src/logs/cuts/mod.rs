@@ -247,7 +247,7 @@ impl Cuts {
         }
     }
 
-    /// `node` has fallen silent.
+    /// Stops all catching up from `node`, which has fallen silent.
     pub(crate) fn handle_silent(&mut self, kernel: &Kernel, node: NodeId) {
         for log in self.logs_where(|_, state| matches!(state.activity, Activity::CatchingUp(_))) {
             self.update(kernel, log, |state, cx| state.handle_silent(cx, node));
