@@ -9,13 +9,15 @@ pub(crate) mod cluster;
 pub(crate) mod founders;
 
 use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use starling_client::{Credentials, TlsFiles};
+use tokio::net::TcpSocket;
 
 pub(crate) use child::Process;
 
@@ -115,15 +117,23 @@ pub(crate) async fn until(mut condition: impl AsyncFnMut() -> bool) {
     .await;
 }
 
-/// Ports that are free at the moment, in both UDP and TCP.
+/// Ports that are free at the moment in UDP, and reserved in TCP until this test program ends.
+///
+/// A node runs without HTTP if its TCP port is taken, for example by another test's outgoing connection. Linux
+/// does not pick the port of a bound socket for others. As long as that socket does not listen, a server that
+/// sets `SO_REUSEADDR` can still bind the port.
 pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
-    let sockets = [(); N].map(|()| {
+    static RESERVATIONS: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+    [(); N].map(|()| {
         loop {
-            let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-            if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()) {
-                return (udp, tcp);
+            let reservation = TcpSocket::new_v4().unwrap();
+            reservation.set_reuseaddr(true).unwrap();
+            reservation.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+            let address = reservation.local_addr().unwrap();
+            if UdpSocket::bind(address).is_ok() {
+                RESERVATIONS.lock().unwrap().push(reservation);
+                return address.port();
             }
         }
-    });
-    sockets.map(|(udp, _)| udp.local_addr().unwrap().port())
+    })
 }

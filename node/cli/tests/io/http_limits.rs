@@ -174,7 +174,10 @@ async fn ten_thousand_connections_are_served_in_bounded_memory() {
     while (open.len() as u64) < count {
         let mut wave = Vec::new();
         for _ in 0..100.min(count - open.len() as u64) {
-            let mut stream = in_time(TcpStream::connect(node.address)).await.unwrap();
+            // On 127.0.0.1, these would take a third of the ports that the nodes of other tests draw.
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 3], 0).into()).unwrap();
+            let mut stream = in_time(socket.connect(node.address)).await.unwrap();
             stream.write_all(request.as_bytes()).await.unwrap();
             wave.push(stream);
         }
