@@ -3,7 +3,7 @@
 # time, and finish the round that they have begun. Builds, the upgrade, the kept seeds, the slow linters and the third-party programs
 # come on top. So do the minutes of `progress`, and the chaos of the clients for Python and TypeScript, which takes another fifth,
 # and at least 20 s.
-# shellcheck disable=SC2154 # `root`, `target`, `tools`, `logs` and `cores` are of the other files
+# shellcheck disable=SC2154 # `root`, `target`, `tools`, `failed_steps` and `cores` are of the other files
 
 soak_seconds=3600
 
@@ -15,15 +15,12 @@ set_soak_duration() {
 
 # rounds SECONDS SEED COMMAND: passes it one seed after another. Ends at a failure, whose log the next round would replace.
 rounds() {
-  local end=$((SECONDS + $1)) seed=$2 before
-  before=$(failures)
+  local end=$((SECONDS + $1)) seed=$2 before=$failed_steps
   while :; do
     "$3" $((seed++))
-    [[ $SECONDS -lt $end && $(failures) = "$before" ]] || break
+    [[ $SECONDS -lt $end && $failed_steps = "$before" ]] || break
   done
 }
-
-failures() { awk '{ sum += $2 } END { print sum + 0 }' "$logs/counts"; }
 
 property_round() {
   progress seed "PROPTEST_RNG_SEED=$1"
@@ -68,32 +65,49 @@ slow_linters() {
   step "recorder of the API" scripts/releases/test-rust-api
 }
 
+# Real processes, which mostly wait.
+soak_real_nodes() { # seed, share
+  local seed=$1 share=$2
+  step "five nodes and ring changes" cargo test --locked --workspace --test system soak::
+  step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration "${share}s" --nemesis all
+  step "machines $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration 60s --nodes 6 --nemesis machine
+  step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s \
+    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues,transactions
+  prepare "build the client for TypeScript" build_typescript_client
+  rounds "$share" "$seed" life_round
+  step upgrade scripts/checks/upgrade
+  step "released clients" scripts/checks/releases clients-full
+  step "slow clients" scripts/clients --slow
+}
+
+# Work of a fixed size that has no deadlines, so it can run beside the real nodes.
+soak_computations() { # seed
+  local seed=$1
+  PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
+  step "200 nodes" env STARLING_SEED="$seed" cargo test --locked --profile sim -p starling-sim -p starling-storage \
+    --features starling-sim/mutations --test cluster soak::
+  step "simulated progress past a silent node" simulated_progress "$seed" silent_node
+  step "simulated progress past a stalled disk" simulated_progress "$seed" stalled_disk
+  prepare "build the optimized simulator" cargo build --locked --profile sim --package starling-chaos
+  slow_linters
+}
+
+build_fuzzers() { env -C fuzz cargo +nightly fuzz build --features node --sanitizer "${SANITIZER:-address}"; }
+
 tier_soak() {
   local seed=${STARLING_SEED:-$EPOCHSECONDS} share=$(((soak_seconds + 4) / 5)) fuzzers=(fuzz/fuzz_targets/*.rs)
   progress seed "STARLING_SEED=$seed"
   # Cargo builds starling-chaos for the tests of its package.
   build_tests --workspace --test tripwire
   build_tests --workspace --tests
-  prepare "build the optimized simulator" cargo build --locked --profile sim --package starling-chaos
   need_starling
+  # This step times requests, so nothing runs beside it.
+  step progress "$target/debug/starling-chaos" progress
+  lane when_idle soak_computations "$seed"
+  lane when_idle prepare "build the fuzzers" build_fuzzers
+  lane soak_real_nodes "$seed" $share
+  wait
   rounds $share "$seed" property_round
   rounds $share "$seed" simulation_round
-  step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
-  step "machines $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration 60s --nodes 6 --nemesis machine
-  step progress "$target/debug/starling-chaos" progress
-  step "five nodes and ring changes" cargo test --locked --workspace --test system soak::
-  step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s \
-    --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues,transactions
-  prepare "build the client for TypeScript" build_typescript_client
-  rounds $share "$seed" life_round
-  PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
-  step "200 nodes" env STARLING_SEED="$seed" cargo test --locked --profile sim -p starling-sim -p starling-storage \
-    --features starling-sim/mutations --test cluster soak::
-  step "simulated progress past a silent node" simulated_progress "$seed" silent_node
-  step "simulated progress past a stalled disk" simulated_progress "$seed" stalled_disk
-  slow_linters
-  step upgrade scripts/checks/upgrade
-  step "released clients" scripts/checks/releases clients-full
-  step "slow clients" scripts/clients --slow
   step fuzzing scripts/fuzz $((share / ${#fuzzers[@]} + 1))
 }

@@ -6,6 +6,7 @@ begin_steps() {
   mkdir -p "$target/test-logs"
   logs=$(mktemp -d "$target/test-logs/$(date +%Y%m%d-%H%M%S).XXX")
   : >"$logs/counts"
+  failed_steps=0 # each lane counts its own
   # A line for each step: CPU seconds and name. Several runs can share the file, as those of .ci/run do.
   costs=${STARLING_TEST_COSTS:-$logs/costs}
   : >>"$costs"
@@ -75,6 +76,7 @@ step() {
     report=$(progress ok "$1: $good in $((SECONDS - started)) s, $(cost_of "$1")"
       grep -aE '^ *skipped: |: pin seed ' "$log" | indent || true)
   else
+    failed_steps=$((failed_steps + 1))
     report=$(progress FAILED "$1, after $(cost_of "$1"): see $log"; excerpt "$log" | indent)
   fi
   printf '%s\n' "$report"
