@@ -254,6 +254,11 @@ impl Core {
         self.kernel.membership.is_stalled(node)
     }
 
+    /// Whether a member says that it does not hear some member that is alive.
+    pub fn has_cut_link(&self, node: NodeId) -> bool {
+        self.kernel.membership.has_cut_link(node)
+    }
+
     /// Whether this node's disk has stalled, and the other members can do without this node.
     pub fn has_given_up_duties(&self) -> bool {
         self.kernel.has_given_up_duties

@@ -260,7 +260,7 @@ impl Script {
     }
 
     /// The answer to a request, if it has arrived.
-    pub(crate) fn answer(&self, pending: Pending) -> Option<&Response> {
+    pub fn answer(&self, pending: Pending) -> Option<&Response> {
         self.inbox().answers.get(&pending.0)
     }
 

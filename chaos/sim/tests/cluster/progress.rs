@@ -11,7 +11,7 @@ use starling_wire::{
     LogItem, LogRequest, Request, Response, RingEdit, RingPhase,
 };
 
-use crate::support::{code, put, write_if, written};
+use crate::support::{code, put, write, write_if, written};
 
 /// Runs a trial with these seeds. They cover each of its faults, and each distance between the nodes.
 /// The tier `soak` runs all combinations.
@@ -61,6 +61,56 @@ fn a_replica_does_not_wait_to_catch_up_from_one_that_cannot_hear_it() {
             let took_ms = judging_ms(&mut world, id);
             assert!(took_ms < 1_000, "{took_ms} ms at node {id}, while {deaf} misses {unheard}");
         }
+    }
+}
+
+/// Two clients keep making conditional writes of one key at these nodes for 4 s, beside plain puts
+/// at all nodes. Returns the longest that one of the two has waited, in milliseconds.
+fn longest_wait_of_rivals_ms(world: &mut Script, nodes: [u64; 2]) -> u64 {
+    let send = |world: &mut Script, id| {
+        world.send(id, world.header(10_000), write_if(b"key", b"value", Condition::Absent))
+    };
+    let mut calls = nodes.map(|id| (id, send(world, id), world.now_us()));
+    let mut longest_us = 0;
+    for step in 0..2_000 {
+        if step % 10 == 0 {
+            let plain = write("default", b"key", Some(b"plain"), Level::Quorum);
+            world.send(step / 10 % 3 + 1, world.header(10_000), plain);
+        }
+        world.run_ms(2);
+        for (id, pending, began_us) in &mut calls {
+            longest_us = longest_us.max(world.now_us() - *began_us);
+            let Some(answer) = world.answer(*pending) else { continue };
+            if !matches!(answer, Response::Error(_)) {
+                *began_us = world.now_us();
+            }
+            *pending = send(world, *id);
+        }
+    }
+    longest_us / 1_000
+}
+
+/// With syncs of some milliseconds, a cut takes longer than the turn that a rival leaves for it.
+#[test]
+fn the_ends_of_a_cut_link_leave_their_writes_to_the_replica_between_them() {
+    for (seed, round_trip_ms, ends) in [(0, 0, [1, 2]), (2, 10, [3, 1]), (3, 40, [1, 2])] {
+        let mut world = Script::new(seed, 3);
+        world.set_round_trip_ms(round_trip_ms);
+        for id in 1..=3 {
+            world.begin(FaultKind::SlowDisk { node: NodeId(id), factor: 100 });
+        }
+        let cut = world.stall(move |from, to, _| ends.contains(&from) && ends.contains(&to));
+        world.run_ms(1_000);
+        let took_ms = longest_wait_of_rivals_ms(&mut world, ends);
+        assert!(took_ms < 3_000, "{took_ms} ms, with {round_trip_ms} ms between the nodes");
+
+        let known_ends = |world: &Script, at| {
+            world.nodes().filter(|&id| world.core(at).has_cut_link(NodeId(id))).count()
+        };
+        assert_eq!([1, 2, 3].map(|at| known_ends(&world, at)), [2; 3]);
+        world.deliver(cut);
+        world.run_ms(2_000);
+        assert_eq!([1, 2, 3].map(|at| known_ends(&world, at)), [0; 3]);
     }
 }
 

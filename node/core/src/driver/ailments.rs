@@ -43,7 +43,9 @@ impl Core {
         let ailing: BTreeMap<_, _> = kernel.cluster.members().filter_map(diagnose).collect();
         let own = kernel.node();
         let before = std::mem::replace(&mut kernel.ailing, ailing.clone());
-        if before != ailing {
+        let ends = kernel.cluster.members().filter(|&node| kernel.membership.has_cut_link(node));
+        let ends_before = std::mem::replace(&mut kernel.cut_link_ends, ends.collect());
+        if before != ailing || ends_before != kernel.cut_link_ends {
             self.cuts.handle_new_order(now);
         }
         self.notice_cut_off();

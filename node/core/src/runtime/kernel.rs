@@ -110,12 +110,14 @@ pub(crate) struct Kernel {
     pub(crate) is_closed: bool,
     /// See [`Self::is_ailing`].
     pub(crate) ailing: BTreeMap<NodeId, Ailment>,
+    /// See [`Self::proposer_rank`].
+    pub(crate) cut_link_ends: Vec<NodeId>,
     /// This node's disk has stalled, and a majority of the members is fit.
     pub(crate) has_given_up_duties: bool,
     /// A majority of the members is silent or unreachable. Either they have failed, or they go on
     /// without this node.
     pub(crate) is_cut_off: bool,
-    /// When `ailing`, `has_given_up_duties` and `is_cut_off` are next updated.
+    /// When `ailing`, `cut_link_ends`, `has_given_up_duties` and `is_cut_off` are next updated.
     pub(crate) check_ailments_at: Instant,
     pub(crate) counters: Counters,
     pub(crate) outputs: VecDeque<Output>,
@@ -179,6 +181,7 @@ impl Kernel {
             round_trip: RoundTrip::default(),
             is_closed: false,
             ailing: BTreeMap::new(),
+            cut_link_ends: Vec::new(),
             has_given_up_duties: false,
             is_cut_off: false,
             check_ailments_at: now.mono,
@@ -468,6 +471,12 @@ impl Kernel {
     /// Why a member is ailing, if it is.
     pub(crate) fn ailment(&self, node: NodeId) -> Option<Ailment> {
         self.ailing.get(&node).copied()
+    }
+
+    /// Sorts the proposers of a log. The two ends of a cut link would outbid each other without seeing
+    /// each other's cuts, so both come after a replica that hears everybody.
+    pub(crate) fn proposer_rank(&self, node: NodeId) -> (Option<Ailment>, bool) {
+        (self.ailment(node), self.cut_link_ends.contains(&node))
     }
 
     /// Whether a member is reachable, and has not fallen silent.

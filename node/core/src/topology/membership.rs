@@ -26,8 +26,9 @@ use crate::topology::silence::Silence;
 const DIAL_LOST_AFTER_MS: u64 = 10_000;
 /// A connection that ends sooner counts as a failed dial, in milliseconds.
 const SHORT_MS: u64 = 500;
-/// The loads that a node gossips while it serves no clients, or its disk is slow or stalled. Otherwise
-/// it gossips 0, as the releases before 0.5 always do. DO NOT CHANGE: they are sent.
+/// The loads that a node gossips while it has a cut link, serves no clients, or its disk is slow or stalled.
+/// Otherwise it gossips 0, as the releases before 0.5 always do. DO NOT CHANGE: they are sent.
+const CUT_LINK_LOAD: u32 = u32::MAX - 3;
 const CLOSED_LOAD: u32 = u32::MAX - 2;
 const SLOW_LOAD: u32 = u32::MAX - 1;
 const STALLED_LOAD: u32 = u32::MAX;
@@ -62,6 +63,8 @@ pub struct Membership {
     pub gossip: Gossip,
     connected: BTreeSet<NodeId>,
     silence: Silence,
+    /// A member that this node does not hear, but whose ballot has reached it through a third node.
+    unheard_rival: Option<NodeId>,
     /// The dials of all other members.
     dials: BTreeMap<NodeId, Dial>,
     /// The earliest dial of a member without a connection. Cached, because every input asks for it
@@ -113,6 +116,7 @@ impl Membership {
             gossip,
             connected,
             silence: Silence::default(),
+            unheard_rival: None,
             dials: BTreeMap::new(),
             dial_at: None,
             comparable_at: now,
@@ -167,6 +171,34 @@ impl Membership {
         self.gossip.member(node).is_some_and(|it| it.state.load == CLOSED_LOAD)
     }
 
+    /// Whether a member, which may be this node, says that it does not hear some member that is alive.
+    pub fn has_cut_link(&self, node: NodeId) -> bool {
+        self.gossip.member(node).is_some_and(|it| it.state.load == CUT_LINK_LOAD)
+    }
+
+    /// A replica has refused this node because it has joined a higher ballot of `rival`.
+    pub(crate) fn handle_outbid(&mut self, rival: NodeId) {
+        if self.is_alive_but_unheard(rival) {
+            self.unheard_rival = Some(rival);
+        }
+    }
+
+    fn is_alive_but_unheard(&self, node: NodeId) -> bool {
+        node != self.own
+            && (!self.connected.contains(&node) || self.is_silent(node))
+            && self.gossip.status(node).is_some_and(Status::is_up)
+    }
+
+    /// Whether this node is at one end of a cut link. Silence alone does not show that, because gossip
+    /// takes a dead member for alive for some seconds. The first end learns of the cut from a ballot of
+    /// the other end, which then learns of it from the gossip of the first.
+    fn finds_cut_link(&mut self) -> bool {
+        self.unheard_rival = self.unheard_rival.filter(|&rival| self.is_alive_but_unheard(rival));
+        let is_other_end =
+            |&node: &NodeId| self.has_cut_link(node) && self.is_alive_but_unheard(node);
+        self.unheard_rival.is_some() || self.dials.keys().any(is_other_end)
+    }
+
     /// A peer has answered a ping or a request.
     pub fn handle_answer(&mut self, node: NodeId) {
         self.silence.handle_answer(node);
@@ -175,10 +207,12 @@ impl Membership {
     /// Pings the peers that have been quiet, and publishes how well this node can serve.
     pub(crate) fn tick(&mut self, now: Instant, pace: DiskPace, is_closed: bool) {
         self.silence.tick(|node| self.gossip.ping(node));
+        let has_cut_link = self.finds_cut_link();
         let load = match pace {
             DiskPace::Stalled => STALLED_LOAD,
             _ if is_closed => CLOSED_LOAD,
             DiskPace::Slow => SLOW_LOAD,
+            DiskPace::Prompt if has_cut_link => CUT_LINK_LOAD,
             DiskPace::Prompt => 0,
         };
         if let Some(own) = self.gossip.member(self.own).filter(|own| own.state.load != load) {

@@ -50,6 +50,8 @@ pub(crate) enum CutsOutput {
     Gap,
     /// This disk, which replaces a lost one, may vote on the log.
     MayVote(LogId),
+    /// A replica has refused this node because it has joined a ballot of that one.
+    Outbid(NodeId),
 }
 
 /// The environment of one call to a [`LogState`], and the destination of its outputs.
@@ -62,6 +64,8 @@ pub(super) struct Context<'a> {
     /// The limit on logs that catch up at the same time has not been reached.
     pub(super) may_catch_up: bool,
     pub(super) ailing: &'a BTreeMap<NodeId, Ailment>,
+    /// This node is at one end of a cut link.
+    pub(super) has_cut_link: bool,
     /// Set if the log may need another cut.
     pub(super) has_news: bool,
     /// Set if an attempt has left something that the next survey must find.
@@ -75,6 +79,10 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     pub(super) fn ask(&mut self, requester: Requester, ask: Ask) {
         self.outputs.push_back(CutsOutput::Ask(requester, ask));
+    }
+
+    fn is_silent(&self, node: NodeId) -> bool {
+        self.ailing.get(&node) == Some(&Ailment::Silent)
     }
 
     fn deadline(&self) -> Instant {
@@ -268,8 +276,7 @@ impl LogState {
             Activity::CatchingUp(_) => true,
             Activity::Idle | Activity::Rejoining(_) => false,
         };
-        let is_silent = cx.ailing.get(&source) == Some(&Ailment::Silent);
-        if cx.may_catch_up && !goes_on && !is_silent {
+        if cx.may_catch_up && !goes_on && !cx.is_silent(source) {
             let (catch_up, first) = CatchUp::new(cx.own, cx.log, source, next, cx.deadline());
             cx.has_news |= matches!(self.activity, Activity::Proposing(_));
             self.activity = Activity::CatchingUp(Box::new(catch_up));
@@ -505,8 +512,13 @@ impl LogState {
             End::Refused(ballot) => {
                 backoff.note_refused(ballot);
                 if ballot.node != cx.own {
+                    cx.outputs.push_back(CutsOutput::Outbid(ballot.node));
                     backoff.note_promised(ballot);
                     backoff.note_outbid(cx.now, cx.patience, cuts);
+                    // Behind a cut link, taking turns is slow. The writes go to another proposer.
+                    if cx.has_cut_link || cx.is_silent(ballot.node) {
+                        self.queue.give_up(cx.dequeued);
+                    }
                 }
                 backoff.fail(cx.now);
             }
@@ -567,6 +579,7 @@ mod tests {
                 patience: Patience::new(0),
                 may_catch_up: true,
                 ailing: &BTreeMap::new(),
+                has_cut_link: false,
                 has_news: false,
                 is_urgent: false,
                 leads: &mut Leads::default(),

@@ -463,6 +463,7 @@ impl Cuts {
             patience: Patience::new(kernel.round_trip.ms()),
             may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
             ailing: &kernel.ailing,
+            has_cut_link: kernel.cut_link_ends.contains(&kernel.node()),
             has_news: false,
             is_urgent: false,
             leads: &mut self.leads,
@@ -517,12 +518,12 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
 }
 
 /// How many available home replicas come before this node in the order of proposers. That is the
-/// order of the replicas, except that the ailing ones come last.
+/// order of the replicas, within each [rank](Kernel::proposer_rank).
 fn proposers_before(kernel: &Kernel, homes: &Homes) -> u64 {
     let own = kernel.node();
-    let own_rank = (kernel.ailment(own), homes.iter().position(|node| node == own));
+    let own_rank = (kernel.proposer_rank(own), homes.iter().position(|node| node == own));
     let is_before = |&(at, node): &(usize, NodeId)| {
-        kernel.is_available(node) && (kernel.ailment(node), Some(at)) < own_rank
+        kernel.is_available(node) && (kernel.proposer_rank(node), Some(at)) < own_rank
     };
     homes.iter().enumerate().filter(is_before).count() as u64
 }

@@ -235,7 +235,8 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
     let mut proposers: Vec<NodeId> = homes.iter().flat_map(Homes::iter).collect();
     proposers.retain(|&node| kernel.membership.is_reachable(node));
-    proposers.sort_by_key(|&node| (!kernel.disks.table().is_complete(node), kernel.ailment(node)));
+    proposers
+        .sort_by_key(|&node| (!kernel.disks.table().is_complete(node), kernel.proposer_rank(node)));
     // An ailing replica is not worth a try if the others can decide: they may just be busy.
     if homes.clone().is_some_and(|homes| Quorum::majority(homes).is_met(|it| kernel.is_fit(it))) {
         proposers.retain(|&node| !kernel.is_ailing(node));
