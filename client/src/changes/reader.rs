@@ -24,6 +24,8 @@ const KINDS: (FrameKind, FrameKind) = (FrameKind::LogRequest, FrameKind::LogItem
 const ITEMS_MAX: usize = 2;
 /// The wait for the first answer doubles up to this many times.
 const DOUBLINGS_MAX: u32 = 5;
+/// How often a stream looks for signs of its node's life within the silence timeout.
+const CHECKS_PER_SILENCE: u32 = 8;
 
 /// Smaller items do not count towards the budget.
 const SMALL: usize = 64 << 10;
@@ -173,18 +175,21 @@ fn give_up(inner: &Inner, node: NodeId) -> ExchangeError {
 }
 
 /// Returns once a node shows no sign of life. On an idle log nothing else would tell before the
-/// connection times out.
+/// connection times out, so the node gets a request once it has been quiet for half of `silence`.
 async fn until_silent(inner: &Inner, node: NodeId, silence: Duration) {
     // Without a connection, the stream ends by itself.
     let Some(connection) = inner.nodes.connected(node) else { return pending().await };
     let request = RequestId::default();
     let header = Header { request, attempt: 0, timeout_ms: 1, epoch: 0, observed: 0, until: 0 };
+    let mut quiet_checks = 0;
     loop {
         let before = connection.progress();
-        sleep(silence * 3 / 4).await;
-        if connection.progress() == before {
+        sleep(silence / CHECKS_PER_SILENCE).await;
+        quiet_checks = if connection.progress() == before { quiet_checks + 1 } else { 0 };
+        if quiet_checks == CHECKS_PER_SILENCE / 2 {
+            quiet_checks = 0;
             let (request, sent) = (Request::Topology { tables: false }, AtomicBool::new(false));
-            let asked = timeout(silence * 3 / 2, connection.ask(&header, &request, &sent)).await;
+            let asked = timeout(silence, connection.ask(&header, &request, &sent)).await;
             if asked.is_err() && connection.progress() == before {
                 return;
             }
