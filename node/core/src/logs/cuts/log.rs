@@ -509,19 +509,7 @@ impl LogState {
         match end {
             End::Idle if backoff.has_events => *backoff = Backoff::held_back(cuts),
             End::Decided | End::Idle => self.backoff = None,
-            End::Refused(ballot) => {
-                backoff.note_refused(ballot);
-                if ballot.node != cx.own {
-                    cx.outputs.push_back(CutsOutput::Outbid(ballot.node));
-                    backoff.note_promised(ballot);
-                    backoff.note_outbid(cx.now, cx.patience, cuts);
-                    // Behind a cut link, taking turns is slow. The writes go to another proposer.
-                    if cx.has_cut_link || cx.is_silent(ballot.node) {
-                        self.queue.give_up(cx.dequeued);
-                    }
-                }
-                backoff.fail(cx.now);
-            }
+            End::Refused(ballot) => self.handle_refusal(cx, ballot, cuts),
             End::Failed => {
                 if let Some(ballot) = undelivered {
                     // This ballot has named the undeliverable cut, and may never name another.
@@ -539,6 +527,22 @@ impl LogState {
                 self.catch_up(cx, source, next);
             }
         }
+    }
+
+    /// An attempt after `cuts` cuts has ended because a replica has joined the higher `ballot`.
+    fn handle_refusal(&mut self, cx: &mut Context<'_>, ballot: Ballot, cuts: u64) {
+        let backoff = self.backoff.get_or_insert_default();
+        backoff.note_refused(ballot);
+        if ballot.node != cx.own {
+            cx.outputs.push_back(CutsOutput::Outbid(ballot.node));
+            backoff.note_promised(ballot);
+            backoff.note_outbid(cx.now, cx.patience, cuts);
+            // Behind a cut link, taking turns is slow. The writes go to another proposer.
+            if cx.has_cut_link || cx.is_silent(ballot.node) {
+                self.queue.give_up(cx.dequeued);
+            }
+        }
+        backoff.fail(cx.now);
     }
 
     pub(super) fn invariants(&self) {
