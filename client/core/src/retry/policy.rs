@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_wire::{Request, Response};
+use starling_wire::{EraseRequest, Request, Response};
 
 use super::types::{Context, Nodes, Options, Scope};
 use crate::standing::Standing;
@@ -24,6 +24,10 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const DOUBLINGS_MAX: u32 = 5;
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
 const PACE: u32 = 4 << 20;
+/// How long a busy node may take to find and delete one key of an erasure.
+const ERASED_KEY_TIME: Duration = Duration::from_millis(4);
+/// The same for all of its keys. The default timeout then still leaves time for another node.
+const ERASED_KEYS_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long connecting may take while another node is connected, whose answers take `usual_time`.
 pub fn connect_timeout(usual_time: Duration) -> Duration {
@@ -39,8 +43,8 @@ pub fn timeout_ms(remaining: Duration) -> u32 {
 #[derive(Debug)]
 pub(super) struct RetryPolicy {
     pub(super) options: Options,
-    /// How long it takes to send the request over a slow network.
-    upload_time: Duration,
+    /// The time that the request gets for its size: for a slow network, or for the keys of an erasure.
+    extra_time: Duration,
     /// It is a put or a delete without a condition.
     pub(super) is_plain_write: bool,
     /// It reads a page of a scan, a history or a query.
@@ -54,9 +58,17 @@ pub(super) struct RetryPolicy {
 impl RetryPolicy {
     pub(super) fn new(request: &Request, options: Options) -> Self {
         let size = u32::try_from(request.payload_size()).unwrap_or(u32::MAX);
+        let erased_keys = match request {
+            Request::Erase {
+                request: EraseRequest::Keys(keys) | EraseRequest::CountedKeys(keys),
+                ..
+            } => u32::try_from(keys.0.len()).unwrap_or(u32::MAX),
+            _ => 0,
+        };
+        let erasing_time = ERASED_KEYS_TIME_MAX.min(ERASED_KEY_TIME * erased_keys);
         Self {
             options,
-            upload_time: Duration::from_secs(1) * size / PACE,
+            extra_time: Duration::from_secs(1) * size / PACE + erasing_time,
             is_plain_write: matches!(request, Request::Write { condition: None, .. }),
             is_quick: options.scope == Scope::Key
                 && !matches!(request, Request::Transaction { .. }),
@@ -85,7 +97,7 @@ impl RetryPolicy {
     pub(super) fn silence(&self) -> Duration {
         // A page may simply need longer, and would then fail at every node in turn.
         let doublings = if self.is_page { self.unanswered.min(DOUBLINGS_MAX) } else { 0 };
-        self.options.silence_timeout.saturating_mul(1 << doublings) + self.upload_time
+        self.options.silence_timeout.saturating_mul(1 << doublings) + self.extra_time
     }
 
     /// The same once the hedge has failed. The hedge of an ordered write fails if the silent node is
@@ -110,7 +122,7 @@ impl RetryPolicy {
             return self.silence();
         }
         let least = if self.options.is_write { WRITE_HEDGE_DELAY_MIN } else { HEDGE_DELAY_MIN };
-        let delay = (usual_time * USUAL_TIMES).max(least) + self.upload_time;
+        let delay = (usual_time * USUAL_TIMES).max(least) + self.extra_time;
         if refused == 0 {
             return delay;
         }

@@ -500,3 +500,17 @@ fn a_conditional_write_is_retried_after_one_slow_refusal_if_as_much_time_is_left
         assert!(step.starts_with(next), "{step}");
     }
 }
+
+/// With a fixed time, busy nodes finished no attempt of a large erasure, and each one added to their load.
+#[test]
+fn an_erasure_gets_time_for_each_of_its_keys() {
+    for (keys, wanted_ms) in [(1, 1_004), (500, 3_000), (1_024, 3_000)] {
+        let keys = (0..keys).map(|key: u32| key.to_be_bytes().to_vec().into()).collect();
+        let request = starling_wire::EraseRequest::CountedKeys(keys);
+        let erasure = Request::Erase { keyspace: "default".into(), request };
+        let mut rig = Rig::new(&erasure, |it| (it.scope, it.is_write) = (Scope::Any, true));
+        let until = wanted_ms + 1;
+        let sent = format!("send attempt 0, stamped 0 to {until}; wake at {wanted_ms}");
+        assert_eq!(rig.round(), format!("connect 1, {sent}"));
+    }
+}
