@@ -166,6 +166,9 @@ def test_random_queries_equal_those_of_sqlite(cluster, create, data):
             while not is_over.is_set():
                 for values in [others, rows]:
                     table.batch([Put(key, values[key]) for key in others])
+                    # A query waits for its index. Without that, the indexes would fall ever further behind.
+                    for name in indexes:
+                        table.query_page(name, page_size=1)
                 rounds.append(1)
 
         writer = background(rewrite)
