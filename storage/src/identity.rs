@@ -27,7 +27,7 @@ pub(crate) enum Owner {
     Copied,
 }
 
-/// Encodes the file's contents: node, disk, [`DiskFile::birth`] (8 bytes each), cluster.
+/// Encodes the file's contents: node, disk, `DiskFile::birth` (8 bytes each), cluster.
 pub(crate) fn encode(identity: &Identity, birth: u64) -> Vec<u8> {
     assert!(identity.cluster.len() <= CLUSTER_NAME_SIZE_MAX);
     let mut contents = identity.node.0.to_le_bytes().to_vec();

@@ -25,6 +25,7 @@ pub(crate) enum Command {
         /// The field of the JSON values to index: a path such as city or address.city, or a JSON
         /// pointer. '$.tags[*]' and '$.items[*].sku' index the first 100 elements of an array. Repeat
         /// it for an index of up to four fields.
+        #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are text of --help")]
         #[arg(long, required = true)]
         field: Vec<String>,
         /// Do not wait until the index is built.

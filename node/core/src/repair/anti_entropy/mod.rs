@@ -14,7 +14,7 @@
 //!   keyspaces with other replicas, tombstones dropped on one side) are not walked again and again.
 //! - A partition is walked only if it differs in settled events of a keyspace that both are home
 //!   of. The walk passes over each large keyspace that has no such difference, or exactly the
-//!   [`Difference`] in which the last walk found nothing to copy. So new writes alone cause no walk.
+//!   `Difference` in which the last walk found nothing to copy. So new writes alone cause no walk.
 //! - Of each pair, the node with the lower id starts the sessions; after its own start, a node
 //!   starts one with every peer.
 //! - A new disk that is an older copy, or has lost something, may have keys that were deleted
