@@ -26,7 +26,7 @@ const DOUBLINGS_MAX: u32 = 5;
 const PACE: u32 = 4 << 20;
 /// How long a busy node may take to find and delete one key of an erasure.
 const ERASED_KEY_TIME: Duration = Duration::from_millis(4);
-/// The same for all of its keys. The default timeout then still leaves time for another node.
+/// The limit for all keys together, so that the default timeout leaves time for another node.
 const ERASED_KEYS_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long connecting may take while another node is connected, whose answers take `usual_time`.

@@ -190,8 +190,8 @@ impl Membership {
     }
 
     /// Whether this node is at one end of a cut link. Silence alone does not show that, because gossip
-    /// takes a dead member for alive for some seconds. The first end learns of the cut from a ballot of
-    /// the other end, which then learns of it from the gossip of the first.
+    /// takes a dead member for alive for some seconds. One end finds the cut link when the other end
+    /// outbids it. The other end finds it in the gossip that third nodes pass on.
     fn finds_cut_link(&mut self) -> bool {
         self.unheard_rival = self.unheard_rival.filter(|&rival| self.is_alive_but_unheard(rival));
         let is_other_end =

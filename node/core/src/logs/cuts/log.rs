@@ -50,7 +50,7 @@ pub(crate) enum CutsOutput {
     Gap,
     /// This disk, which replaces a lost one, may vote on the log.
     MayVote(LogId),
-    /// A replica has refused this node because it has joined a ballot of that one.
+    /// A replica has refused an attempt because it has joined a higher ballot of the named node.
     Outbid(NodeId),
 }
 
