@@ -74,6 +74,14 @@ class Cluster:
             [ROOT / "scripts/cluster", *map(str, words)], env=self.environment, text=True, **options
         )
 
+    def restart(self):
+        """Starts the nodes that are down. If that fails, all later scenarios fail too, so the error has the cause."""
+        try:
+            self.run("up", stderr=subprocess.PIPE)
+        except subprocess.CalledProcessError as error:
+            raise AssertionError(" | ".join(error.stderr.splitlines())) from error
+        self.settle()
+
     def settle(self):
         self.run(
             "starling", "status", "--wait-alive", self.size, "--wait-complete", "--wait-format", 5, "--timeout", "1m"
@@ -92,8 +100,7 @@ class Cluster:
         try:
             yield
         finally:
-            self.run("up")
-            self.settle()
+            self.restart()
 
     @contextmanager
     def frozen(self, node):
