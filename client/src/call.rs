@@ -465,7 +465,7 @@ impl Driver<'_> {
                     // A node that was no alternative when the round began may be one now.
                     self.route.routing = client.routing();
                     let sent = sent.load(Ordering::Relaxed);
-                    Event::Timeout { sent, progress: connection.work() }
+                    Event::Timeout { sent, progress: connection.work(), quiet: connection.quiet() }
                 }
             };
             wake_at = match self.handle(event) {

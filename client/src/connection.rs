@@ -18,7 +18,9 @@ use std::time::Duration;
 use quinn::{Connection, RecvStream, VarInt};
 use starling_clock::NodeId;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
+use crate::time;
 use crate::transport::{
     FRAME_SIZE_MAX, Frame, FrameKind, FrameReader, LargeFrameBudget, LargeFrameHead, LocalNode,
     Outbox, PushError, negotiated_protocol, write_frame,
@@ -73,6 +75,8 @@ struct Shared {
     heard: AtomicU64,
     /// The same without the answers that a node gives even if it is cut off from the cluster.
     worked: AtomicU64,
+    /// When `worked` last grew.
+    worked_at: Mutex<Option<Instant>>,
     /// The mean time of the latest answers, in microseconds.
     usual_us: AtomicU64,
     /// Why the connection ended, if not closed by this side: closing it hides the reason.
@@ -83,8 +87,13 @@ impl Shared {
     fn hear(&self, is_work: bool) {
         self.heard.fetch_add(1, Ordering::Relaxed);
         if is_work {
+            *self.worked_at() = Some(time::now());
             self.worked.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    fn worked_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.worked_at.lock().expect("nothing panics while it holds this lock")
     }
 
     fn pending(&self) -> MutexGuard<'_, Pending> {
@@ -195,6 +204,16 @@ impl NodeConnection {
     /// Like [`Self::progress`], but changes only while the node gets work done.
     pub(crate) fn work(&self) -> (u64, u64) {
         self.with_upload(self.shared.worked.load(Ordering::Relaxed))
+    }
+
+    /// For how long [`Self::work`] has certainly not changed.
+    pub(crate) fn quiet(&self) -> Duration {
+        if matches!(&self.link, Link::Quic { outbox, .. } if outbox.is_uploading()) {
+            return Duration::ZERO;
+        }
+        self.shared
+            .worked_at()
+            .map_or(Duration::ZERO, |at| time::now().saturating_duration_since(at))
     }
 
     fn with_upload(&self, heard: u64) -> (u64, u64) {

@@ -61,11 +61,21 @@ async fn death_of(client: &Inner, target: Target<'_>) -> ClientError {
     }
 }
 
+/// Whether the coordinator that a request was sent to answers nothing else either. A request that may
+/// go to any node leaves a silent one by itself.
+async fn is_silent(client: &Inner, target: Target<'_>) -> bool {
+    let Target::Node(_) = target else { return false };
+    let probe = Request::Topology { tables: false };
+    let mut call = client.call(&probe, target).timeout(Some(client.config.silence_timeout / 2));
+    call.run().await.is_err()
+}
+
 /// Returns a new coordinator, once another node names one other than the node that is being asked.
 /// A coordinator that is cut off from its peers still looks alive to its clients, but answers nothing.
 async fn successor_of(
     client: &Inner,
     group: &Text,
+    (target, is_prompt): (Target<'_>, bool),
     current_node: &AtomicU64,
     pause: Duration,
 ) -> NodeId {
@@ -73,6 +83,10 @@ async fn successor_of(
     let mut turn = 0;
     loop {
         tokio::time::sleep(pause).await;
+        // A join waits for the other members, so its delay alone is no reason to doubt the node.
+        if !is_prompt && !is_silent(client, target).await {
+            continue;
+        }
         let asked = NodeId(current_node.load(Ordering::Relaxed));
         let others: Vec<NodeId> = client.routing().members().filter(|&it| it != asked).collect();
         let Some(&other) = others.iter().cycle().nth(turn) else { continue };
@@ -144,16 +158,18 @@ pub(super) async fn ask_with(
     let mut open_limit = 0;
     loop {
         let sent_limit = AtomicU64::new(open_limit);
-        let current_node = AtomicU64::new(0);
+        let current_node = AtomicU64::new(if let Target::Node(node) = target { node.0 } else { 0 });
         let call = client.call(&request, target).reporting(&current_node);
         let mut call = adjust(call.timeout(Some(patience.remaining())));
         if is_change {
             call = call.changes_something().named(None, open_limit != 0).following(&sent_limit);
         }
+        let successor =
+            successor_of(client, group, (target, is_prompt), &current_node, successor_pause);
         let answer = tokio::select! {
             answer = call.run() => answer,
             error = death_of(client, target) => Err(error),
-            node = Box::pin(successor_of(client, group, &current_node, successor_pause)), if is_prompt => {
+            node = Box::pin(successor) => {
                 open_limit = sent_limit.load(Ordering::Relaxed);
                 target = Target::Node(node);
                 // If two nodes each claim the group, one of them must get the time to answer.

@@ -61,6 +61,8 @@ struct Peer {
     avoided_until_us: u64,
     /// Its answers so far.
     heard: u64,
+    /// When the last one came.
+    heard_at_us: u64,
 }
 
 #[derive(Debug)]
@@ -86,8 +88,13 @@ enum Waiting {
 }
 
 impl Peer {
-    const NEW: Self =
-        Self { is_member: true, standing: Standing::Good, avoided_until_us: 0, heard: 0 };
+    const NEW: Self = Self {
+        is_member: true,
+        standing: Standing::Good,
+        avoided_until_us: 0,
+        heard: 0,
+        heard_at_us: 0,
+    };
 }
 
 impl Library {
@@ -223,10 +230,11 @@ impl World {
     pub(super) fn wake_call(&mut self, slot: usize) {
         let client = &mut self.clients.sessions[slot];
         let Call { node, waiting, .. } = *client.call();
-        let progress = (client.library().peers[node].heard, 0);
+        let Peer { heard, heard_at_us, .. } = client.library().peers[node];
+        let quiet = Duration::from_micros(self.now_us - heard_at_us);
         let event = match waiting {
             Waiting::Pause => Told::Resume,
-            Waiting::Answer => Told::Timeout { sent: true, progress },
+            Waiting::Answer => Told::Timeout { sent: true, progress: (heard, 0), quiet },
             Waiting::Loss => Told::Lost { role: Role::First, sent: true },
         };
         self.tell_call(slot, event);
@@ -255,7 +263,10 @@ impl World {
     ) -> bool {
         let Some(library) = &mut self.clients.sessions[slot].library else { return false };
         let coordinator = index(self.history.operations[operation].coordinator);
-        library.peers.get_mut(coordinator).into_iter().for_each(|peer| peer.heard += 1);
+        if let Some(peer) = library.peers.get_mut(coordinator) {
+            peer.heard += 1;
+            peer.heard_at_us = self.now_us;
+        }
         let role = match &library.call {
             Some(call) if call.waiting == Waiting::Pause => return false,
             Some(call) if call.first == Some(operation) => Role::First,

@@ -261,9 +261,9 @@ impl Retry {
         let next = match event {
             Event::Answered(role, response) => round.handle_answer(context, policy, role, response),
             Event::Lost { role, sent } => round.handle_lost(context, policy, role, sent),
-            Event::Timeout { sent, progress } => {
+            Event::Timeout { sent, progress, quiet } => {
                 let alternative = || self.alternative(context.nodes, node);
-                round.handle_timeout(context, policy, sent, progress, alternative)
+                round.handle_timeout(context, policy, sent, (progress, quiet), alternative)
             }
             Event::Aborted(problem) => {
                 if round.open_hedge().is_some() {

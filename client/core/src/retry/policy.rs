@@ -50,7 +50,7 @@ pub(super) struct RetryPolicy {
     /// It reads a page of a scan, a history or a query.
     is_page: bool,
     /// A healthy node answers within a few round trips. A transaction may wait for others.
-    is_quick: bool,
+    pub(super) is_quick: bool,
     /// The number of rounds that have ended without an answer.
     pub(super) unanswered: u32,
 }

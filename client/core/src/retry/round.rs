@@ -138,7 +138,7 @@ impl Round {
         context: Context<'_>,
         policy: &RetryPolicy,
         sent: bool,
-        progress: Progress,
+        (progress, quiet): (Progress, Duration),
         alternative: impl FnOnce() -> Option<NodeId>,
     ) -> Next {
         if let Some(first) = self.held.take() {
@@ -151,7 +151,14 @@ impl Round {
         // A hedge with an unknown outcome suggests that the first node is cut off from its peers.
         // Such a node still answers some requests, but never this one, so its progress is ignored.
         let is_doubted = matches!(self.hedge, Hedge::Unknown { .. });
-        let other = if has_moved && !is_doubted { None } else { alternative() };
+        let is_working = has_moved && !is_doubted;
+        if is_working && self.hedge == Hedge::Unsent && !policy.is_quick {
+            // The node may have failed just after its last answer. Counting from now would double
+            // this long delay.
+            let left = self.hedge_delay.saturating_sub(quiet);
+            return Next::Continue(Action::Wait(policy.after(context.now, left)));
+        }
+        let other = if is_working { None } else { alternative() };
         let Some(other) = other else { return self.wait(context, policy) };
         self.is_silent = true;
         if self.hedge != Hedge::Unsent || policy.silence() <= self.hedge_delay {

@@ -91,7 +91,12 @@ fn error(role: Role, code: ErrorCode) -> Event {
     Event::Answered(role, Response::Error(WireError::new(code, format!("{code:?}"))))
 }
 
-const SILENT: Event = Event::Timeout { sent: true, progress: (0, 0) };
+/// The node has answered another request since the round began, this long ago.
+fn moved(quiet_ms: u64) -> Event {
+    Event::Timeout { sent: true, progress: (1, 0), quiet: Duration::from_millis(quiet_ms) }
+}
+
+const SILENT: Event = Event::Timeout { sent: true, progress: (0, 0), quiet: Duration::ZERO };
 const CONNECTED: Event = Event::Connected { usual_time: Duration::ZERO, progress: (0, 0) };
 
 fn since_start(packed: u64) -> u64 {
@@ -266,14 +271,23 @@ fn a_slow_page_is_hedged_and_gets_more_time_in_each_round() {
 fn a_node_is_given_up_only_if_nothing_moves_and_another_is_there() {
     let mut rig = Rig::new(&put(None), |_| ());
     rig.round();
-    let moved = || Event::Timeout { sent: true, progress: (1, 0) };
-    assert_eq!(rig.at(80, moved()), "wait until 160");
+    assert_eq!(rig.at(80, moved(0)), "wait until 160");
     rig.cluster.nodes = 1;
-    assert_eq!(rig.at(160, moved()), "wait until 240");
+    assert_eq!(rig.at(160, moved(0)), "wait until 240");
     rig.cluster.nodes = 3;
-    assert_eq!(rig.at(240, moved()), "hedge at 2: attempt 1, stamped 81 to 321; avoid 1");
-    assert_eq!(rig.at(1_240, moved()), "pause; avoid 1; refresh");
+    assert_eq!(rig.at(240, moved(0)), "hedge at 2: attempt 1, stamped 81 to 321; avoid 1");
+    assert_eq!(rig.at(1_240, moved(0)), "pause; avoid 1; refresh");
     assert!(rig.round().starts_with("connect 2, send attempt 2, stamped 321 to"));
+}
+
+#[test]
+fn the_silence_of_a_node_counts_from_its_last_answer() {
+    let request =
+        Request::Group { group: "g".into(), request: starling_wire::GroupRequest::Offsets };
+    let mut rig = Rig::new(&request, |it| it.scope = Scope::Any);
+    rig.round();
+    assert_eq!(rig.at(1_000, moved(990)), "wait until 1010");
+    assert_eq!(rig.at(1_010, moved(1_000)), "pause; avoid 1; refresh");
 }
 
 /// After a proposer is killed, the hedge fails as soon as its node has noticed the silence.
@@ -285,7 +299,7 @@ fn a_silent_node_is_given_up_sooner_once_the_hedge_has_failed() {
 
     let mut rig = Rig::hedged(None, 5_000);
     assert_eq!(rig.at(81, error(Role::Hedge, ErrorCode::Overloaded)), "wait until 500");
-    assert_eq!(rig.at(500, Event::Timeout { sent: true, progress: (1, 0) }), "wait until 750");
+    assert_eq!(rig.at(500, moved(0)), "wait until 750");
 }
 
 /// A proposer that is cut off still answers some requests, but never this one.
@@ -293,8 +307,7 @@ fn a_silent_node_is_given_up_sooner_once_the_hedge_has_failed() {
 fn a_node_is_given_up_despite_other_answers_if_the_outcome_of_the_hedge_is_unknown() {
     let mut rig = Rig::hedged(Some(Condition::Absent), 5_000);
     assert_eq!(rig.at(400, error(Role::Hedge, ErrorCode::Failed)), "wait until 500");
-    let moved = Event::Timeout { sent: true, progress: (1, 0) };
-    assert_eq!(rig.at(500, moved), "pause; avoid 1; refresh");
+    assert_eq!(rig.at(500, moved(0)), "pause; avoid 1; refresh");
 }
 
 #[test]

@@ -129,6 +129,8 @@ pub enum Event {
         sent: bool,
         /// That node's progress so far.
         progress: Progress,
+        /// For how long that progress has certainly not changed.
+        quiet: Duration,
     },
     /// The driver cannot go on, for this reason. The first attempt of this round has not reached a
     /// node.
