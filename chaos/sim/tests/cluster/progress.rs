@@ -42,6 +42,12 @@ fn proposers_on_both_sides_of_a_cut_link_take_turns() {
     passes("silent_node", [74]);
 }
 
+/// In these runs the deaf node begins a ballot just before the others notice its silence.
+#[test]
+fn a_deaf_node_gets_no_turn_to_propose_and_is_not_taken_for_a_cut_link() {
+    passes("silent_node", [4643, 5048, 5783, 5858]);
+}
+
 /// How long a conditional write of one key takes at a node until it is judged, in milliseconds.
 fn judging_ms(world: &mut Script, id: u64) -> u64 {
     let began_us = world.now_us();

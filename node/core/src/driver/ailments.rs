@@ -43,8 +43,8 @@ impl Core {
         let ailing: BTreeMap<_, _> = kernel.cluster.members().filter_map(diagnose).collect();
         let own = kernel.node();
         let before = std::mem::replace(&mut kernel.ailing, ailing.clone());
-        let ends = kernel.cluster.members().filter(|&node| kernel.membership.has_cut_link(node));
-        let ends_before = std::mem::replace(&mut kernel.cut_link_ends, ends.collect());
+        let ends = kernel.membership.cut_link_ends(kernel.cluster.members());
+        let ends_before = std::mem::replace(&mut kernel.cut_link_ends, ends);
         if before != ailing || ends_before != kernel.cut_link_ends {
             self.cuts.handle_new_order(now);
         }

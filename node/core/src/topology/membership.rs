@@ -176,6 +176,17 @@ impl Membership {
         self.gossip.member(node).is_some_and(|it| it.state.load == CUT_LINK_LOAD)
     }
 
+    /// The members that have a cut link. While a member that this node does not hear makes no such
+    /// claim, there are none: that member may be deaf, which looks like a cut link to all others.
+    pub(crate) fn cut_link_ends(&self, members: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+        let (ends, others): (Vec<_>, Vec<_>) = members.partition(|&node| self.has_cut_link(node));
+        if others.into_iter().any(|node| self.is_alive_but_unheard(node)) {
+            Vec::new()
+        } else {
+            ends
+        }
+    }
+
     /// A replica has refused this node because it has joined a higher ballot of `rival`.
     pub(crate) fn handle_outbid(&mut self, rival: NodeId) {
         if self.is_alive_but_unheard(rival) {

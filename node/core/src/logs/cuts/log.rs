@@ -212,8 +212,9 @@ impl LogState {
             );
         // The replicas before this one would pass its ordered writes again and again.
         let others_ms = if writes.is_empty() { turn * cx.patience.takeover_ms } else { 0 };
-        if yields
-            || backoff.is_rivals_turn(now, cx.patience, position.cuts)
+        let waits_for_rival = yields || backoff.is_rivals_turn(now, cx.patience, position.cuts);
+        // A deaf rival can begin ballots, but never finishes one.
+        if (waits_for_rival && !cx.is_silent(report.promised.max(backoff.refused).node))
             || backoff.is_early(now, others_ms)
             || !quorum.is_met(|it| it == own || others.contains(&it))
         {
@@ -538,7 +539,7 @@ impl LogState {
             backoff.note_promised(ballot);
             backoff.note_outbid(cx.now, cx.patience, cuts);
             // Behind a cut link, taking turns is slow. The writes go to another proposer.
-            if cx.has_cut_link || cx.is_silent(ballot.node) {
+            if cx.has_cut_link {
                 self.queue.give_up(cx.dequeued);
             }
         }

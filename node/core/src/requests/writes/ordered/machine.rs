@@ -37,8 +37,8 @@ const RETRY_MS: u64 = 50;
 /// Pause before a write that waits for a lock tries again, in milliseconds. Usually the release of
 /// the lock wakes the write sooner.
 const RECHECK_MS: u64 = 50;
-/// How long the first node to which a write is forwarded may stamp it, in milliseconds. Each
-/// further node gets twice as long.
+/// How long the first node to which a write is forwarded may stamp it, in milliseconds. The time
+/// doubles only after a node has not answered in time, because the next try has to wait for its end.
 const STAMP_WINDOW_MS: u64 = 500;
 /// How far a try may push the next proposer's clock ahead, in milliseconds.
 const PUSH_MS_MAX: u64 = 50;
@@ -187,6 +187,9 @@ impl Coordinator {
         } else if is_under_way && self.proposer_deadline <= now {
             self.failed.push(self.proposer);
             self.timeouts += 1;
+            if matches!(self.stage, Stage::Forwarded(..)) {
+                self.stamp_window_ms = (2 * self.stamp_window_ms).min(u32::MAX.into());
+            }
             self.move_on(now);
         }
     }
@@ -463,7 +466,6 @@ impl Coordinator {
             Stage::New(_) | Stage::Parked(_) => HybridTime::ZERO,
         };
         self.seen = self.seen.max(last);
-        self.stamp_window_ms = (2 * self.stamp_window_ms).min(u32::MAX.into());
         self.note_open();
         // Wait until the previous try's limit is near. No cut could take the next try sooner
         // anyway, and stamping it sooner would push a clock so far ahead that other writes are
