@@ -48,6 +48,11 @@ fn a_deaf_node_gets_no_turn_to_propose_and_is_not_taken_for_a_cut_link() {
     passes("silent_node", [4643, 5048, 5783, 5858]);
 }
 
+#[test]
+fn a_node_that_hears_again_dials_all_others_once_one_is_connected() {
+    passes("silent_node", [1011, 1027]);
+}
+
 /// How long a conditional write of one key takes at a node until it is judged, in milliseconds.
 fn judging_ms(world: &mut Script, id: u64) -> u64 {
     let began_us = world.now_us();

@@ -270,6 +270,14 @@ impl Membership {
             return;
         }
         self.silence.handle_connected(node);
+        if self.connected.is_empty() {
+            // This node's network is back. Its first peer gives it duties at once, for which it needs
+            // the others, so the dials that have backed off must not wait.
+            for dial in self.dials.values_mut().filter(|it| it.dialled.is_none() && 0 < it.failures)
+            {
+                dial.at = dial.at.min(now);
+            }
+        }
         if self.connected.insert(node) {
             self.gossip.handle_peer_found(gossip_now(now), node);
             if let Some(dial) = self.dials.get_mut(&node) {
