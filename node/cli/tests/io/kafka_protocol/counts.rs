@@ -21,11 +21,12 @@ async fn allocated(rig: &Rig, mut work: impl AsyncFnMut()) -> [f64; 2] {
     };
     let (mut idle, mut busy) = ([f64::MAX; 2], [f64::MAX; 2]);
     for _ in 0..TRIES {
-        let (first, second) = (totals().await, totals().await);
+        let first = totals().await;
         work().await;
-        let third = totals().await;
-        idle = [0, 1].map(|it| idle[it].min(second[it] - first[it]));
-        busy = [0, 1].map(|it| busy[it].min(third[it] - second[it]));
+        // Reading the metrics allocates too, and more once the work has added series to them.
+        let (second, third) = (totals().await, totals().await);
+        busy = [0, 1].map(|it| busy[it].min(second[it] - first[it]));
+        idle = [0, 1].map(|it| idle[it].min(third[it] - second[it]));
     }
     [0, 1].map(|it| busy[it] - idle[it])
 }
