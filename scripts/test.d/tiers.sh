@@ -84,7 +84,7 @@ tier_lint() {
   step "shell syntax" old_scripts_parse
   step scripts scripts/checks/lint
   step dependencies scripts/check-dependencies
-  # Only `soak` builds the fuzzers, and would be the first to notice.
+  # Only `soak` builds the fuzzers, so CI would otherwise miss a stale lock file.
   step "lock file of the fuzzers" cargo update --manifest-path fuzz/Cargo.toml --workspace --locked
   step "APIs of the clients" scripts/checks/releases client-apis
   step "test runner" scripts/test.d/self-test

@@ -176,8 +176,8 @@ impl Membership {
         self.gossip.member(node).is_some_and(|it| it.state.load == CUT_LINK_LOAD)
     }
 
-    /// The members that have a cut link. While a member that this node does not hear makes no such
-    /// claim, there are none: that member may be deaf, which looks like a cut link to all others.
+    /// The members that report a cut link. The list is empty while a member that this node does not
+    /// hear reports no cut link: that member may be deaf, which all others mistake for a cut link.
     pub(crate) fn cut_link_ends(&self, members: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
         let (ends, others): (Vec<_>, Vec<_>) = members.partition(|&node| self.has_cut_link(node));
         if others.into_iter().any(|node| self.is_alive_but_unheard(node)) {
@@ -271,8 +271,8 @@ impl Membership {
         }
         self.silence.handle_connected(node);
         if self.connected.is_empty() {
-            // This node's network is back. Its first peer gives it duties at once, for which it needs
-            // the others, so the dials that have backed off must not wait.
+            // The network is back. The first peer sends this node work at once, and that work needs
+            // the other members, so the dials that have backed off must not wait.
             for dial in self.dials.values_mut().filter(|it| it.dialled.is_none() && 0 < it.failures)
             {
                 dial.at = dial.at.min(now);

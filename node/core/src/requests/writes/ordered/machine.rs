@@ -37,8 +37,8 @@ const RETRY_MS: u64 = 50;
 /// Pause before a write that waits for a lock tries again, in milliseconds. Usually the release of
 /// the lock wakes the write sooner.
 const RECHECK_MS: u64 = 50;
-/// How long the first node to which a write is forwarded may stamp it, in milliseconds. The time
-/// doubles only after a node has not answered in time, because the next try has to wait for its end.
+/// How long the first node to which a write is forwarded may stamp it, in milliseconds. A longer
+/// window delays the next try, so the window doubles only after a forwarded try has timed out.
 const STAMP_WINDOW_MS: u64 = 500;
 /// How far a try may push the next proposer's clock ahead, in milliseconds.
 const PUSH_MS_MAX: u64 = 50;
