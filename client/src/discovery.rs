@@ -27,6 +27,8 @@ const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time between refreshes while a member is suspected. A suspicion ends within seconds. With an
 /// outdated list, the client would avoid a healthy member even when another one fails.
 const REFRESH_WHILE_SUSPECTED: Duration = Duration::from_millis(250);
+/// How many members are asked whether they are really lost.
+const SECOND_OPINIONS_MAX: usize = 3;
 /// Pause between two rounds over the configured addresses.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// How long an address has to itself before the next one is tried too.
@@ -84,6 +86,39 @@ impl Inner {
     /// Refreshes the members, the keyspaces and the placement from any node.
     pub(crate) async fn refresh(&self) -> Result<(), ClientError> {
         self.refresh_from(Target::Any).await.map(|_| ())
+    }
+
+    /// If the routing comes from a node that misses the majority, replaces it with that of a node
+    /// that does not. A node that is cut off takes all others for lost. A client that believed it
+    /// would ask no other node again, not even for the members.
+    async fn seek_majority(&self) {
+        let routing = self.routing();
+        // A client inside a node is cut off together with that node.
+        if self.is_local() || sees_majority(routing.topology()) {
+            return;
+        }
+        let members = routing.topology().members.iter();
+        let is_lost = |liveness| !matches!(liveness, Liveness::Alive | Liveness::Left);
+        let lost: Vec<_> = members.filter(|it| is_lost(it.liveness)).map(|it| it.node.0).collect();
+        let first = self.next_turn() % lost.len().max(1);
+        let asked = lost.iter().cycle().skip(first).take(lost.len().min(SECOND_OPINIONS_MAX));
+        let mut opinions: FuturesUnordered<_> = asked
+            .map(|&node| async move {
+                let topology = self.topology_from(Target::Node(node), false).await.ok()?;
+                sees_majority(&topology).then_some(node)
+            })
+            .collect();
+        let adopting = async {
+            while let Some(opinion) = opinions.next().await {
+                if let Some(node) = opinion
+                    && self.refresh_from(Target::Node(node)).await.is_ok()
+                {
+                    return;
+                }
+            }
+        };
+        // If no member answers, the majority has really failed, and the routing is right.
+        _ = tokio::time::timeout(self.config.silence_timeout, adopting).await;
     }
 
     /// Refreshes until this keyspace is known, or known not to exist.
@@ -188,6 +223,12 @@ impl Inner {
     }
 }
 
+/// Whether the node that sent `topology` takes a majority of the members for alive.
+fn sees_majority(topology: &Topology) -> bool {
+    let alive = topology.members.iter().filter(|it| it.liveness == Liveness::Alive).count();
+    topology.members.len() < 2 * alive
+}
+
 /// Whether `topology` has tables, but none for one of these keyspaces.
 fn lacks_a_table(topology: &Topology, keyspaces: &[Listed]) -> bool {
     let has = |replication| topology.tables.iter().any(|table| table.replication == replication);
@@ -226,6 +267,9 @@ fn refresh_interval(client: &Inner) -> Duration {
 }
 
 async fn refresh_while_open(client: Weak<Inner>, stale: Arc<Notify>) {
+    if let Some(inner) = client.upgrade() {
+        inner.seek_majority().await;
+    }
     loop {
         let Some(every) = client.upgrade().map(|inner| refresh_interval(&inner)) else {
             return;
@@ -245,8 +289,9 @@ async fn refresh_while_open(client: Weak<Inner>, stale: Arc<Notify>) {
                 tracing::warn!(%error, "cannot reach the cluster");
             }
         }
-        drop(inner);
         let pause = began.elapsed() * REFRESH_TIMES;
+        inner.seek_majority().await;
+        drop(inner);
         tokio::time::sleep(pause.clamp(REFRESH_PAUSE_MIN, REFRESH_PAUSE_MAX)).await;
     }
 }

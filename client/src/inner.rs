@@ -87,6 +87,11 @@ impl Inner {
         })
     }
 
+    /// Whether this client runs in a node.
+    pub(crate) fn is_local(&self) -> bool {
+        self.local.is_some()
+    }
+
     pub(crate) fn routing(&self) -> Arc<Routing> {
         self.routing.read().expect("nothing panics while it holds this lock").clone()
     }

@@ -228,6 +228,31 @@ async fn a_waiting_request_turns_to_a_node_that_is_no_longer_suspected() {
     soon(read).await.unwrap().unwrap();
 }
 
+#[tokio::test]
+async fn a_node_that_takes_the_majority_for_dead_does_not_keep_its_clients() {
+    for is_refusing in [true, false] {
+        let mut cluster = Cluster::start(3, 3);
+        cluster.cut_off(1);
+        let mut config = cluster.config();
+        config.topology_refresh = Duration::from_hours(1);
+        let client = soon(Client::connect(config)).await.unwrap();
+        let read = tokio::spawn(client.keyspace("k").get("key").send());
+        let refusal = Response::Error(WireError::new(ErrorCode::Unavailable, "no majority"));
+        soon(async {
+            loop {
+                let asked = cluster.asked().await;
+                if asked.node != 1 {
+                    break asked.answer(&value(1, b"payload"));
+                } else if is_refusing {
+                    asked.answer(&refusal);
+                }
+            }
+        })
+        .await;
+        soon(read).await.unwrap().unwrap();
+    }
+}
+
 /// A node that is cut off from its peers keeps failing the requests that it had accepted.
 #[tokio::test]
 async fn failures_of_abandoned_requests_do_not_keep_another_request_at_their_node() {

@@ -122,6 +122,8 @@ pub(crate) struct Subscribed<T = ChangesRequest> {
 struct View {
     members: Vec<(u64, SocketAddr)>,
     suspects: Vec<u64>,
+    /// This node takes all others for dead.
+    cut_off: Option<u64>,
     keyspaces: Vec<KeyspaceInfo>,
     /// The nodes know all keyspaces.
     is_complete: bool,
@@ -155,12 +157,14 @@ impl View {
 
     fn topology(&self, node: u64, with_tables: bool) -> Topology {
         let epoch = self.epoch();
-        let member = |&(node, address): &(u64, SocketAddr)| MemberInfo {
-            node: NodeId(node).into(),
+        let member = |&(member, address): &(u64, SocketAddr)| MemberInfo {
+            node: NodeId(member).into(),
             address: address.to_string().into(),
             zone: "".into(),
             weight: 1,
-            liveness: if self.suspects.contains(&node) {
+            liveness: if self.cut_off == Some(node) && member != node {
+                Liveness::Dead
+            } else if self.suspects.contains(&member) && self.cut_off != Some(node) {
                 Liveness::Suspect
             } else {
                 Liveness::Alive
@@ -299,6 +303,12 @@ impl Cluster {
     /// From now on, all nodes report exactly these members as suspected.
     pub(crate) fn suspect(&self, nodes: &[u64]) {
         self.view.lock().unwrap().suspects = nodes.to_vec();
+    }
+
+    /// From now on, this node takes all others for dead, and they suspect it.
+    pub(crate) fn cut_off(&self, node: u64) {
+        self.suspect(&[node]);
+        self.view.lock().unwrap().cut_off = Some(node);
     }
 
     /// Drops the keyspace.
