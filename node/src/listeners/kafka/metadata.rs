@@ -5,15 +5,17 @@
 //! - The leader of a partition is its first home replica that is reachable and complete; one whose
 //!   disk was replaced comes last, as its log may begin later. Every home has the same log, so
 //!   clients that disagree about the leader still agree about offsets.
+//! - A node that is cut off from the majority never hides the other nodes. Clients forget the brokers
+//!   that an answer leaves out, and could then ask no other node again.
 //! - Spares are brokers without partitions, so clients know them before they get some. A node that
 //!   has handed over its data is none, so clients turn away from it before it exits.
 
 use std::collections::BTreeSet;
 
 use starling_clock::NodeId;
-use starling_core::Keyspace;
 use starling_core::keyspaces::is_internal;
 use starling_core::keyspaces::settings::check_name;
+use starling_core::{Instant, Keyspace};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Kafka;
@@ -66,14 +68,41 @@ fn serves(member: &Member) -> bool {
     member.state.is_complete && member.state.is_reachable && member.kafka.is_some()
 }
 
-/// A topic that shows this keyspace.
-fn topic(kafka: &Kafka, snapshot: &Snapshot, name: &str, keyspace: &Keyspace) -> TopicMetadata {
+/// The home that this node names as leader if it is cut off from a partition's majority; `None` if
+/// the usual leader stays. The node cannot tell whether the others go on without it, or whether it
+/// alone can still serve readers. So its answers alternate at random, and a client that asks again
+/// after each failure ends up at a node that works.
+fn leader_elsewhere(snapshot: &Snapshot, homes: &[NodeId], draw: u64) -> Option<NodeId> {
+    let is_other_broker = |node: &NodeId| {
+        *node != snapshot.node && snapshot.member(*node).and_then(last_seen).is_some()
+    };
+    let others: Vec<NodeId> = homes.iter().copied().filter(is_other_broker).collect();
+    let place = usize::try_from(draw / 2 % others.len().max(1) as u64).ok()?;
+    others.get(place).copied().filter(|_| draw.is_multiple_of(2))
+}
+
+/// A topic that shows this keyspace. All partitions of one answer share the random number `draw`, so
+/// that a client finds working leaders for all of them at once.
+fn topic(
+    kafka: &Kafka,
+    snapshot: &Snapshot,
+    name: &str,
+    keyspace: &Keyspace,
+    draw: u64,
+) -> TopicMetadata {
     let partition = |partition: u32| {
         let homes = snapshot.homes(keyspace, partition);
-        let (mut serving, others): (Vec<_>, Vec<_>) =
+        let (mut serving, mut others): (Vec<_>, Vec<_>) =
             homes.iter().copied().partition(|&node| snapshot.member(node).is_some_and(serves));
         let rank = |member: &Member| (member.state.ailment, member.state.is_replaced);
         serving.sort_by_key(|&node| snapshot.member(node).map(rank));
+        if snapshot.is_cut_off_from(keyspace, partition)
+            && let Some(leader) = leader_elsewhere(snapshot, homes, draw)
+        {
+            serving.retain(|node| *node != leader);
+            others.retain(|node| *node != leader);
+            serving.insert(0, leader);
+        }
         let ids = |nodes: &[NodeId]| nodes.iter().copied().map(broker_of).collect::<Vec<_>>();
         let in_sync = ids(&serving);
         PartitionMetadata {
@@ -101,6 +130,7 @@ pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> M
     let snapshot = &*kafka.handle.snapshot();
     let may = |right, name: &str| kafka.check(right, name).is_ok();
     let is_shown = |name: &str| may(Right::Read, name) || may(Right::Write, name);
+    let draw = xxh3_64(&kafka.handle.mono().since_ms(Instant::default()).to_le_bytes());
     let topics = match request.topics {
         Some(names) if 0 < version || !names.is_empty() => {
             let find = |name: String| {
@@ -108,7 +138,7 @@ pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> M
                 let exists = |it: &Keyspace| table == name || it.settings.kind.has_key_index();
                 match snapshot.keyspaces.get(table) {
                     Some(it) if is_shown(table) && exists(it) => {
-                        Ok(topic(kafka, snapshot, &name, it))
+                        Ok(topic(kafka, snapshot, &name, it, draw))
                     }
                     Some(_) if is_shown(table) => Err(Code::UnknownTopicOrPartition),
                     None if is_shown(&name) => Err(match check_name(&name) {
@@ -137,13 +167,14 @@ pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> M
         _ => {
             let shown = snapshot.keyspaces.iter().filter(|it| is_shown(&it.settings.name));
             shown
-                .map(|keyspace| topic(kafka, snapshot, &keyspace.settings.name, keyspace))
+                .map(|keyspace| topic(kafka, snapshot, &keyspace.settings.name, keyspace, draw))
                 .collect()
         }
     };
+    let listed = if snapshot.is_cut_off { last_seen } else { broker };
     MetadataResponse {
         throttle_ms: 0,
-        brokers: snapshot.members.iter().filter_map(broker).collect(),
+        brokers: snapshot.members.iter().filter_map(listed).collect(),
         cluster: Some(snapshot.cluster.clone()),
         controller: controller(snapshot),
         topics,

@@ -3,6 +3,7 @@
 
 mod broker;
 mod counts;
+mod cut_off;
 mod erasing;
 mod expiry;
 mod fetches;

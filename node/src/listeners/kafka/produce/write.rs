@@ -173,7 +173,14 @@ impl Target<'_> {
             may_have_written |= error.kind() == ErrorKind::Unknown;
             let code = code_of(&error);
             let may_pass = matches!(code, Code::RequestTimedOut | Code::NotEnoughReplicas);
-            if !may_pass || handle.time_until(producer_wait.deadline) <= pause {
+            // Another node may have a majority, but only a numbered batch can safely go there twice.
+            let can_go_elsewhere =
+                producer_wait.waiter.is_some() && (source.is_some() || !may_have_written);
+            let is_cut_off = || handle.snapshot().is_cut_off_from(&self.keyspace, self.partition);
+            let is_sent_away = may_pass && can_go_elsewhere && is_cut_off();
+            // Unlike the other codes, this one makes clients look for a new leader.
+            let code = if is_sent_away { Code::NotLeaderOrFollower } else { code };
+            if !may_pass || is_sent_away || handle.time_until(producer_wait.deadline) <= pause {
                 return Err(if may_have_written { Code::RequestTimedOut } else { code });
             }
             tokio::time::sleep(pause).await;
