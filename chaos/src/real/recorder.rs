@@ -11,6 +11,7 @@
 //! - Sessions choose the request ids, so that unanswered requests can be identified too.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use starling_sim::report::FaultSpan;
 use starling_storage::{Action, RequestId};
 use starling_wire::Expectation;
 
+use super::rings;
 use super::time::{Clock, micros};
 
 /// Requests that outlast their timeout by more than this are late.
@@ -40,6 +42,8 @@ pub(super) struct Recorder {
     pub(super) late: RefCell<Vec<(usize, Duration)>>,
     /// Start and end of each stall of this program, in microseconds.
     stalls: RefCell<Vec<(u64, u64)>>,
+    /// When a session's client was first known to have each epoch of the ring, in microseconds.
+    epochs_us: RefCell<BTreeMap<u64, u64>>,
     narrate: fn(&str),
 }
 
@@ -48,8 +52,8 @@ impl Recorder {
     pub(super) fn new(clock: Clock, narrate: fn(&str)) -> Self {
         let history = History { wall_ms: clock.wall_ms, ..History::default() };
         let (faults, late) = (RefCell::default(), RefCell::default());
-        let stalls = RefCell::default();
-        Self { clock, history: RefCell::new(history), faults, late, stalls, narrate }
+        let (stalls, epochs_us) = (RefCell::default(), RefCell::default());
+        Self { clock, history: RefCell::new(history), faults, late, stalls, epochs_us, narrate }
     }
 
     /// Measures stalls of this program until aborted, since no node is to blame for them.
@@ -91,6 +95,7 @@ impl Recorder {
     pub(super) fn take(&self) -> History {
         let mut history = self.history.take();
         history.incidents.sort_by_key(|incident| incident.at_us);
+        rings::backdate(&mut history.rings, &self.epochs_us.borrow());
         history.ended_us = self.clock.now_us();
         history
     }
@@ -168,6 +173,8 @@ impl Session {
         let mut history = self.recorder.history.borrow_mut();
         let operation = &mut history.operations[index];
         let now_us = self.recorder.clock.now_us();
+        let epoch = self.client.last_topology().epoch;
+        self.recorder.epochs_us.borrow_mut().entry(epoch).or_insert(now_us);
         if operation.from_us + micros(timeout + LATE) < now_us {
             self.recorder.late.borrow_mut().push((index, timeout));
         }

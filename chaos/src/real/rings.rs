@@ -59,6 +59,19 @@ pub(super) async fn record(
     true
 }
 
+/// Moves the beginning of each epoch back to when other clients knew it, or the switch before it.
+/// Faults can hold up the recording client for seconds, while the others already use new quorums.
+/// `known_us` has the first time at which one of them had an epoch.
+pub(super) fn backdate(rings: &mut BTreeMap<u64, RingFacts>, known_us: &BTreeMap<u64, u64>) {
+    let mut next_switch = u64::MAX;
+    for (&epoch, ring) in rings {
+        let later = known_us.range(epoch.min(next_switch)..).map(|(_, at_us)| *at_us);
+        ring.from_us = later.fold(ring.from_us, u64::min);
+        // A switch follows a joint epoch.
+        next_switch = epoch + if ring.phase == starling_wire::RingPhase::Joint { 1 } else { 2 };
+    }
+}
+
 /// The nodes of the target.
 fn target(status: &RingStatus, partitions: u32, seats: &BTreeMap<NodeId, NodeId>) -> Option<Epoch> {
     let is_in = |it: &&RingMember| matches!(it.role, RingRole::Storing | RingRole::Joining);
@@ -125,4 +138,21 @@ pub(super) fn describe(status: &RingStatus) -> String {
         role => format!("{} ({role})", member.node),
     });
     format!("epoch {}, {}: {}", status.epoch, status.phase, members.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::RingPhase::{Copying, Joint, Stable};
+
+    use super::*;
+
+    #[test]
+    fn an_epoch_begins_when_a_client_has_known_the_switch_before_it() {
+        let ring = |from_us, phase| RingFacts { from_us, phase, ..RingFacts::default() };
+        for (phase, begins_us) in [(Copying, 80), (Joint, 77)] {
+            let mut rings = BTreeMap::from([(20, ring(75, phase)), (23, ring(88, Stable))]);
+            backdate(&mut rings, &BTreeMap::from([(20, 76), (21, 77), (22, 80), (23, 90)]));
+            assert_eq!([rings[&20].from_us, rings[&23].from_us], [75, begins_us]);
+        }
+    }
 }
