@@ -20,7 +20,7 @@ pub(super) const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
 const PAGE_HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// The same for connecting to a node.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// How many times refusals double the hedge delay, and silences the time for a page.
+/// How many times refusals double the hedge delay, and silences the time for long work.
 const DOUBLINGS_MAX: u32 = 5;
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
 const PACE: u32 = 4 << 20;
@@ -49,6 +49,8 @@ pub(super) struct RetryPolicy {
     pub(super) is_plain_write: bool,
     /// It reads a page of a scan, a history or a query.
     is_page: bool,
+    /// It waits for indexes or describes them, which needs the ends of all their logs.
+    reads_indexes: bool,
     /// A healthy node answers within a few round trips. A transaction may wait for others.
     pub(super) is_quick: bool,
     /// The number of rounds that have ended without an answer.
@@ -76,6 +78,7 @@ impl RetryPolicy {
                 request,
                 Request::Scan { .. } | Request::Range { .. } | Request::History { .. }
             ) || matches!(request, Request::Index { request, .. } if request.is_query()),
+            reads_indexes: matches!(request, Request::Index { request, .. } if !request.is_change()),
             unanswered: 0,
         }
     }
@@ -95,8 +98,14 @@ impl RetryPolicy {
 
     /// How long a node may be silent before it is given up.
     pub(super) fn silence(&self) -> Duration {
-        // A page may simply need longer, and would then fail at every node in turn.
-        let doublings = if self.is_page { self.unanswered.min(DOUBLINGS_MAX) } else { 0 };
+        // The work may simply need longer, and would then fail at every node in turn. Most work
+        // is short, so its first repetition does not suspect that yet.
+        let doublings = match (self.is_quick, self.is_page || self.reads_indexes) {
+            (_, true) => self.unanswered,
+            (false, false) => self.unanswered.saturating_sub(1),
+            (true, false) => 0,
+        };
+        let doublings = doublings.min(DOUBLINGS_MAX);
         self.options.silence_timeout.saturating_mul(1 << doublings) + self.extra_time
     }
 

@@ -268,6 +268,33 @@ fn a_slow_page_is_hedged_and_gets_more_time_in_each_round() {
 }
 
 #[test]
+fn work_that_outlasts_the_silence_timeout_at_every_node_gets_more_time() {
+    use starling_wire::{EraseRequest, Freshness, IndexRequest};
+    let index = |request| Request::Index { keyspace: "default".into(), request };
+    let erase = Request::Erase { keyspace: "default".into(), request: EraseRequest::Obsolete };
+    for (request, expected_ms) in [
+        (index(IndexRequest::Forget(Freshness::Now)), [1_000, 2_000, 4_000]),
+        (index(IndexRequest::List), [1_000, 2_000, 4_000]),
+        (erase, [1_000, 1_000, 2_000]),
+    ] {
+        let mut rig = Rig::new(&request, |options| {
+            options.scope = Scope::Any;
+            options.deadline = at(60_000);
+        });
+        let mut began_ms = 0;
+        for allowed_ms in expected_ms {
+            rig.round();
+            let Action::Send { wake_at, .. } = rig.action else { panic!("{:?}", rig.action) };
+            // The pauses between the rounds take a few milliseconds.
+            let due_ms = began_ms + allowed_ms;
+            assert!((at(due_ms)..at(due_ms + 10)).contains(&wake_at), "{request:?}: {wake_at:?}");
+            began_ms = due_ms + 10;
+            assert!(rig.at(began_ms, SILENT).starts_with("pause"));
+        }
+    }
+}
+
+#[test]
 fn a_node_is_given_up_only_if_nothing_moves_and_another_is_there() {
     let mut rig = Rig::new(&put(None), |_| ());
     rig.round();
