@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use starling_clock::NodeId;
 use starling_core::keyspaces::is_internal;
 use starling_core::keyspaces::settings::check_name;
-use starling_core::{Instant, Keyspace};
+use starling_core::{Ailment, Instant, Keyspace};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Kafka;
@@ -68,6 +68,20 @@ fn serves(member: &Member) -> bool {
     member.state.is_complete && member.state.is_reachable && member.kafka.is_some()
 }
 
+/// Orders the homes that serve a partition, which are given in the ring's order.
+///
+/// If the usual leader is silent, this node prefers itself to a third one. That third node may still
+/// hear the usual leader, and some clients insist that a leader names itself.
+fn put_leader_first(snapshot: &Snapshot, serving: &mut [NodeId]) {
+    let state = |node: &NodeId| snapshot.member(*node).map(|member| member.state);
+    let usual = serving.iter().filter_map(state).min_by_key(|state| state.is_replaced);
+    let stands_in = usual.is_some_and(|state| state.ailment == Some(Ailment::Silent));
+    serving.sort_by_key(|node| {
+        let is_passed_over = stands_in && *node != snapshot.node;
+        state(node).map(|state| (state.ailment, state.is_replaced, is_passed_over))
+    });
+}
+
 /// The home that this node names as leader if it is cut off from a partition's majority; `None` if
 /// the usual leader stays. The node cannot tell whether the others go on without it, or whether it
 /// alone can still serve readers. So its answers alternate at random, and a client that asks again
@@ -94,8 +108,7 @@ fn topic(
         let homes = snapshot.homes(keyspace, partition);
         let (mut serving, mut others): (Vec<_>, Vec<_>) =
             homes.iter().copied().partition(|&node| snapshot.member(node).is_some_and(serves));
-        let rank = |member: &Member| (member.state.ailment, member.state.is_replaced);
-        serving.sort_by_key(|&node| snapshot.member(node).map(rank));
+        put_leader_first(snapshot, &mut serving);
         if snapshot.is_cut_off_from(keyspace, partition)
             && let Some(leader) = leader_elsewhere(snapshot, homes, draw)
         {
