@@ -68,13 +68,14 @@ slow_linters() {
 # Real processes, which mostly wait.
 soak_real_nodes() { # seed, share
   local seed=$1 share=$2
-  step "five nodes and ring changes" cargo test --locked --workspace --test system soak::
+  step "long runs of real nodes" cargo test --locked --workspace --test system soak::
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration "${share}s" --nemesis all
   step "machines $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration 60s --nodes 6 --nemesis machine
   step "chaos of clients $seed" chaos/workers/run --seed "$seed" --duration $((share < 20 ? 20 : share))s \
     --workload puts,conditional,appends,updates,erasures,keyspaces,groups,queues,transactions
   prepare "build the client for TypeScript" build_typescript_client
   rounds "$share" "$seed" life_round
+  step "moved data" scripts/checks/releases data-moved
   step upgrade scripts/checks/upgrade
   step "released clients" scripts/checks/releases clients-full
   step "slow clients" scripts/clients --slow
@@ -101,8 +102,9 @@ tier_soak() {
   build_tests --workspace --test tripwire
   build_tests --workspace --tests
   need_starling
-  # This step times requests, so nothing runs beside it.
-  step progress "$target/debug/starling-chaos" progress
+  # This step times requests, so nothing runs beside it. G26 assumes spare processor time, which unoptimized nodes do not leave.
+  prepare "build the optimized node" cargo build --locked --profile quick --bin starling
+  step progress "$target/debug/starling-chaos" progress --program "$target/quick/starling"
   lane when_idle soak_computations "$seed"
   lane when_idle prepare "build the fuzzers" build_fuzzers
   lane soak_real_nodes "$seed" $share

@@ -69,17 +69,11 @@ clippy() {
     "${command[@]}" --test={cluster,commands,faults,seeds,system,tripwire} -- -D warnings
 }
 
-lint_rust() {
-  step clippy clippy
-  # Only the library that users read about. `soak` checks the documentation of the other crates.
-  step rustdoc env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --lib --package starling-client
-}
-
 old_scripts_parse() { printf 'scripts/%s\n' cluster bench check-dependencies fuzz | xargs -n 1 bash -n; }
 
 tier_lint() {
   cargo fetch --locked --quiet
-  lane lint_rust
+  lane step clippy clippy
   step format cargo fmt --all --check
   step "shell syntax" old_scripts_parse
   step scripts scripts/checks/lint
@@ -110,7 +104,7 @@ tier_system() {
 
 tier_release() {
   build_starling
-  lane step "stored data" scripts/checks/releases checksums data
+  lane step "stored data" scripts/checks/releases checksums data-in-place
   step programs scripts/checks/releases programs
   step "released clients" scripts/checks/releases clients
   step packages scripts/checks/packages

@@ -12,8 +12,22 @@ use starling_chaos::real::workload::WorkloadKind;
 use starling_chaos::real::{Settings, Verdict, run};
 use starling_sim::check::judge;
 
+const FAULTS: [Kind; 5] = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock, Kind::Wipe];
+const WORKLOADS: [WorkloadKind; 5] = [
+    WorkloadKind::Register,
+    WorkloadKind::Append,
+    WorkloadKind::Delete,
+    WorkloadKind::Kafka,
+    WorkloadKind::Transfers,
+];
+
 /// The tier `system` leaves these to the tier `soak`.
 mod soak {
+    #[test]
+    fn every_guarantee_is_kept_on_three_nodes() {
+        super::every_guarantee_is_kept(73_100, 3);
+    }
+
     #[test]
     fn every_guarantee_is_kept_on_five_nodes() {
         super::every_guarantee_is_kept(1, 5);
@@ -26,8 +40,9 @@ mod soak {
 }
 
 #[test]
-fn every_guarantee_is_kept_on_three_nodes() {
-    every_guarantee_is_kept(73_100, 3);
+fn every_guarantee_is_kept_in_a_short_run() {
+    let verdict = keeps_every_guarantee(&settings(73_100, 3, &WORKLOADS, &FAULTS));
+    assert!(500 < verdict.history.operations.len(), "{}", verdict.summary());
 }
 
 #[test]
@@ -49,25 +64,21 @@ fn every_guarantee_is_kept_during_ring_changes() {
         WorkloadKind::Log,
         WorkloadKind::Transfers,
     ];
-    let verdict = keeps_every_guarantee(&settings(1, 3, &workloads, &[Kind::Kill, Kind::Topology]));
+    // On a slow machine, a cancellation can catch each change of the first minute before it ends.
+    let verdict = keeps_every_guarantee(&Settings {
+        duration: Duration::from_secs(150),
+        ..settings(1, 3, &workloads, &[Kind::Kill, Kind::Topology])
+    });
     let layouts: BTreeSet<_> = verdict.history.rings.values().map(|ring| &ring.layout).collect();
     assert!(1 < layouts.len(), "{layouts:?}");
     assert!(3 < verdict.history.nodes.len(), "{}", verdict.summary());
 }
 
 fn every_guarantee_is_kept(seed: u64, nodes: u16) {
-    let kinds = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock, Kind::Wipe];
-    let workloads = [
-        WorkloadKind::Register,
-        WorkloadKind::Append,
-        WorkloadKind::Delete,
-        WorkloadKind::Kafka,
-        WorkloadKind::Transfers,
-    ];
     // Transfers succeed only while a majority is connected, and the faults leave little such time.
     let duration = Duration::from_secs(150);
     let verdict =
-        keeps_every_guarantee(&Settings { duration, ..settings(seed, nodes, &workloads, &kinds) });
+        keeps_every_guarantee(&Settings { duration, ..settings(seed, nodes, &WORKLOADS, &FAULTS) });
     assert!(1_000 < verdict.history.operations.len(), "{}", verdict.summary());
     let tally = judge(&verdict.history).tally;
     assert!(1_000 < tally.judged("topics", "offsets"), "{tally}");
