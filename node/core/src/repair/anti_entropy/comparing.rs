@@ -6,7 +6,7 @@
 //! - A session's questions are forgotten when it ends.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::ops::Range;
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
@@ -47,10 +47,12 @@ impl Placement for Shared<'_> {
         self.cluster.epoch().partitions().count()
     }
 
-    fn is_shared(&self, partition: u32, own: NodeId, peer: NodeId) -> bool {
-        let is_there =
-            |it: &&Arc<Keyspace>| self.cluster.partitioning(it).partition_at(partition).is_some();
-        self.keyspaces.stored().filter(is_there).any(|it| self.are_homes(it, partition, own, peer))
+    fn shares_any(&self, partitions: Range<u32>, own: NodeId, peer: NodeId) -> bool {
+        self.keyspaces.stored().any(|keyspace| {
+            let partitioning = self.cluster.partitioning(keyspace);
+            let mut used = partitions.clone().filter(|it| partitioning.partition_at(*it).is_some());
+            used.any(|partition| self.are_homes(keyspace, partition, own, peer))
+        })
     }
 
     fn sharing(&self, keyspace: KeyspaceId, partition: u32, own: NodeId, peer: NodeId) -> Sharing {

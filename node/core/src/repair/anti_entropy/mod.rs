@@ -33,6 +33,7 @@ mod session;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
@@ -75,8 +76,8 @@ pub struct AntiEntropyConfig {
 pub trait Placement {
     /// The number of partitions in the ring.
     fn partitions(&self) -> u32;
-    /// Whether both nodes are home of the partition in some keyspace.
-    fn is_shared(&self, partition: u32, own: NodeId, peer: NodeId) -> bool;
+    /// Whether both nodes are home of one of these partitions in some keyspace.
+    fn shares_any(&self, partitions: Range<u32>, own: NodeId, peer: NodeId) -> bool;
     /// How two nodes share the keyspace's events in the partition.
     fn sharing(&self, keyspace: KeyspaceId, partition: u32, own: NodeId, peer: NodeId) -> Sharing;
     /// Tombstone floors below this do not hold for the keyspace, which an import has filled since.

@@ -28,7 +28,7 @@ impl Session {
     fn find_shared(&mut self, own: NodeId, placement: &impl Placement) -> bool {
         for _ in 0..SKIPPED_ROUNDS_MAX {
             let end = placement.partitions().min(self.next + DIGEST_PARTITIONS_MAX);
-            if (self.next..end).any(|partition| placement.is_shared(partition, own, self.peer)) {
+            if placement.shares_any(self.next..end, own, self.peer) {
                 return true;
             }
             self.next = end;
@@ -126,15 +126,18 @@ impl AntiEntropy {
                 digests.get(&partition).copied().unwrap_or_default()
             };
             let (own, peer) = (digest(&own), digest(&peer));
+            if own == peer {
+                continue;
+            }
             let settled = self.settled.get(&(session.peer, partition)) == Some(&(own, peer));
             // A copying disk must not miss anything: it checks event by event whether both are
             // homes.
             let is_due = if session.copying {
                 self.wanted.contains(&partition)
             } else {
-                !settled && placement.is_shared(partition, own_node, session.peer)
+                !settled && placement.shares_any(partition..partition + 1, own_node, session.peer)
             };
-            if own != peer && is_due {
+            if is_due {
                 session.differing.push_back((partition, own, peer));
             }
         }

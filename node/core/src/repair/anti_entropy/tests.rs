@@ -27,9 +27,9 @@ impl Placement for Ring {
         PARTITIONS
     }
 
-    fn is_shared(&self, partition: u32, own: NodeId, peer: NodeId) -> bool {
+    fn shares_any(&self, mut partitions: Range<u32>, own: NodeId, peer: NodeId) -> bool {
         assert_eq!((own, peer), (OWN, PEER));
-        partition != 3
+        partitions.any(|partition| partition != 3)
     }
 
     fn sharing(&self, keyspace: KeyspaceId, _: u32, own: NodeId, peer: NodeId) -> Sharing {
@@ -153,8 +153,8 @@ impl Placement for Sparse {
         1_024
     }
 
-    fn is_shared(&self, partition: u32, _: NodeId, _: NodeId) -> bool {
-        self.0.contains(&partition)
+    fn shares_any(&self, mut partitions: Range<u32>, _: NodeId, _: NodeId) -> bool {
+        partitions.any(|partition| self.0.contains(&partition))
     }
 
     fn sharing(&self, keyspace: KeyspaceId, partition: u32, own: NodeId, peer: NodeId) -> Sharing {
