@@ -49,8 +49,9 @@ pub(super) struct RetryPolicy {
     pub(super) is_plain_write: bool,
     /// It reads a page of a scan, a history or a query.
     is_page: bool,
-    /// It waits for indexes or describes them, which needs the ends of all their logs.
-    reads_indexes: bool,
+    /// It reads the ends of the logs of indexes, or stores a page of a restore or an import. A
+    /// repetition adds as much work again for the same nodes.
+    is_long: bool,
     /// A healthy node answers within a few round trips. A transaction may wait for others.
     pub(super) is_quick: bool,
     /// The number of rounds that have ended without an answer.
@@ -78,7 +79,8 @@ impl RetryPolicy {
                 request,
                 Request::Scan { .. } | Request::Range { .. } | Request::History { .. }
             ) || matches!(request, Request::Index { request, .. } if request.is_query()),
-            reads_indexes: matches!(request, Request::Index { request, .. } if !request.is_change()),
+            is_long: matches!(request, Request::Backup { .. } | Request::Import { .. })
+                || matches!(request, Request::Index { request, .. } if !request.is_change()),
             unanswered: 0,
         }
     }
@@ -100,7 +102,7 @@ impl RetryPolicy {
     pub(super) fn silence(&self) -> Duration {
         // The work may simply need longer, and would then fail at every node in turn. Most work
         // is short, so its first repetition does not suspect that yet.
-        let doublings = match (self.is_quick, self.is_page || self.reads_indexes) {
+        let doublings = match (self.is_quick, self.is_page || self.is_long) {
             (_, true) => self.unanswered,
             (false, false) => self.unanswered.saturating_sub(1),
             (true, false) => 0,

@@ -269,10 +269,13 @@ fn a_slow_page_is_hedged_and_gets_more_time_in_each_round() {
 
 #[test]
 fn work_that_outlasts_the_silence_timeout_at_every_node_gets_more_time() {
-    use starling_wire::{EraseRequest, Freshness, IndexRequest};
+    use starling_wire::{BackupRequest, EraseRequest, Freshness, IndexRequest};
     let index = |request| Request::Index { keyspace: "default".into(), request };
     let erase = Request::Erase { keyspace: "default".into(), request: EraseRequest::Obsolete };
+    let request = BackupRequest::End { replaces: None };
+    let restore = Request::Backup { keyspace: "default".into(), id: 1, request };
     for (request, expected_ms) in [
+        (restore, [1_000, 2_000, 4_000]),
         (index(IndexRequest::Forget(Freshness::Now)), [1_000, 2_000, 4_000]),
         (index(IndexRequest::List), [1_000, 2_000, 4_000]),
         (erase, [1_000, 1_000, 2_000]),
