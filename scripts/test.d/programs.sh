@@ -19,12 +19,12 @@ build_tests() {
 }
 
 # run_tests THREADS GREP-ARGUMENT..: runs the programs that grep selects, in turn. Fails if there is none.
-# Tests whose names contain $skipping are left out.
+# Tests whose names contain $skipping are left out. Each program may take $time_limit.
 run_tests() {
   local name folder path selected
   selected=$(grep -E "${@:2}" <<<"$programs")
   while IFS=$'\t' read -r name folder path; do
-    step "$name" env -C "$folder" timeout --verbose 60m "$path" --show-output --test-threads "$1" \
+    step "$name" env -C "$folder" timeout --verbose "${time_limit:-60m}" "$path" --show-output --test-threads "$1" \
       ${skipping:+--skip "$skipping"}
   done <<<"$selected"
 }

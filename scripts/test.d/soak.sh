@@ -84,7 +84,8 @@ soak_real_nodes() { # seed, share
 # Work of a fixed size that has no deadlines, so it can run beside the real nodes.
 soak_computations() { # seed
   local seed=$1
-  PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
+  # The real nodes can leave this lane almost no processor time until they are done.
+  time_limit=$((soak_seconds + 7200))s PROPTEST_RNG_SEED=$seed simulate --test faults --test seeds
   step "200 nodes" env STARLING_SEED="$seed" cargo test --locked --profile sim -p starling-sim -p starling-storage \
     --features starling-sim/mutations --test cluster soak::
   step "simulated progress past a silent node" simulated_progress "$seed" silent_node
