@@ -101,11 +101,12 @@ impl RetryPolicy {
     /// How long a node may be silent before it is given up.
     pub(super) fn silence(&self) -> Duration {
         // The work may simply need longer, and would then fail at every node in turn. Most work
-        // is short, so its first repetition does not suspect that yet.
+        // is short, so its first repetitions do not suspect that yet. Even quick requests slow down
+        // in the end, or their repetitions would keep overloaded nodes from ever catching up.
         let doublings = match (self.is_quick, self.is_page || self.is_long) {
             (_, true) => self.unanswered,
             (false, false) => self.unanswered.saturating_sub(1),
-            (true, false) => 0,
+            (true, false) => self.unanswered.saturating_sub(2),
         };
         let doublings = doublings.min(DOUBLINGS_MAX);
         self.options.silence_timeout.saturating_mul(1 << doublings) + self.extra_time

@@ -298,6 +298,21 @@ fn work_that_outlasts_the_silence_timeout_at_every_node_gets_more_time() {
 }
 
 #[test]
+fn a_put_that_no_node_answers_is_repeated_ever_more_rarely() {
+    let mut rig = Rig::new(&put(None), |options| options.deadline = at(60_000));
+    let mut now_ms = 0;
+    for allowed_ms in [1_000, 1_000, 1_000, 2_000, 4_000] {
+        rig.round();
+        now_ms += 500;
+        rig.at(now_ms, SILENT);
+        let Action::Hedge { wake_at, .. } = rig.action else { panic!("{:?}", rig.action) };
+        now_ms += allowed_ms;
+        assert_eq!(wake_at, at(now_ms));
+        assert!(rig.at(now_ms, SILENT).starts_with("pause"));
+    }
+}
+
+#[test]
 fn a_node_is_given_up_only_if_nothing_moves_and_another_is_there() {
     let mut rig = Rig::new(&put(None), |_| ());
     rig.round();
