@@ -20,7 +20,7 @@ pub(super) const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
 const PAGE_HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// The same for connecting to a node.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// How many times refusals double the hedge delay, and silences the time for long work.
+/// How many times refusals double the hedge delay, and unanswered rounds the silence timeout.
 const DOUBLINGS_MAX: u32 = 5;
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
 const PACE: u32 = 4 << 20;
@@ -100,9 +100,9 @@ impl RetryPolicy {
 
     /// How long a node may be silent before it is given up.
     pub(super) fn silence(&self) -> Duration {
-        // The work may simply need longer, and would then fail at every node in turn. Most work
-        // is short, so its first repetitions do not suspect that yet. Even quick requests slow down
-        // in the end, or their repetitions would keep overloaded nodes from ever catching up.
+        // With a fixed timeout, slow work would fail at every node in turn, and retries would keep
+        // overloaded nodes from catching up. Requests that are usually short back off later, so
+        // that they still leave a failed node quickly.
         let doublings = match (self.is_quick, self.is_page || self.is_long) {
             (_, true) => self.unanswered,
             (false, false) => self.unanswered.saturating_sub(1),
