@@ -129,8 +129,8 @@ impl Keyspaces {
             return Ok(());
         }
         ring.dead.extend(lost);
-        ring.deferred.clear();
-        ring.target = Draft::of_survivors(self, &ring, keep).finish(self, &ring)?;
+        let survivors = Draft::of_survivors(self, &ring, keep).finish(self, &ring)?;
+        target::set_target(&mut ring, survivors);
         ring.begin_epoch(RECOVERY_EPOCHS);
         (ring.target_since, ring.recovered) = (ring.epoch(), Some(ring.epoch()));
         self.set_ring(ring, stamp);

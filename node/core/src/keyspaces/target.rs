@@ -108,7 +108,9 @@ pub(super) fn edit(keyspaces: &Keyspaces, ring: &mut Ring, edit: &RingEdit) -> R
     Ok(())
 }
 
-fn set_target(ring: &mut Ring, target: Option<Target>) {
+/// Replaces the change under way. Members that stay are no longer marked as leaving, and get the
+/// zone and weight that they have in the resulting layout.
+pub(super) fn set_target(ring: &mut Ring, target: Option<Target>) {
     ring.deferred.clear();
     if ring.target != target {
         (ring.target, ring.target_since) = (target, ring.epoch() + 1);

@@ -210,3 +210,29 @@ fn a_recovery_fits_the_replication_to_the_nodes_that_are_left() {
     assert_eq!(nodes(value.ring().current()), [1, 6]);
     assert_eq!(["default", "orders"].map(|it| value.replication(it)), [2, 2]);
 }
+
+#[test]
+fn a_recovery_ends_the_removal_of_a_node_that_it_keeps() {
+    for has_handed_over in [false, true] {
+        let mut value = Value::new(5, &[]);
+        value.edit(remove(&[2], false)).unwrap();
+        if has_handed_over {
+            value.switch();
+        }
+        value.0.recover(&[NodeId(1), NodeId(2)], Stamp::ZERO).unwrap();
+        assert!(!value.ring().members()[&NodeId(2)].is_leaving);
+        value.switch();
+        assert_eq!(nodes(value.ring().current()), [1, 2]);
+    }
+}
+
+#[test]
+fn a_recovery_that_loses_only_a_spare_cancels_the_change_under_way() {
+    let mut value = Value::new(4, &[5]);
+    let before = value.ring().members().clone();
+    value.edit(remove(&[2], false)).unwrap();
+    value.edit(RingEdit::Set { node: NodeId(3).into(), zone: None, weight: Some(2) }).unwrap();
+    value.0.recover(&[1, 2, 3, 4].map(NodeId), Stamp::ZERO).unwrap();
+    assert_eq!(value.ring().phase(), RingPhase::Stable);
+    assert!(value.ring().members().iter().eq(before.iter().take(4)));
+}
