@@ -21,10 +21,14 @@ use starling_event::cut::CUT_EVENTS_MAX;
 use starling_mutation::{self as mutation, Mutation};
 
 use super::{CutBuilder, LATE_EVENTS_MAX, VERSIONS_STEP};
-use crate::{Change, Cut, Error, Event, Marks, PartitionCursor};
+use crate::{Change, Cut, Error, Event, Marks, PartitionCursor, RequestId};
 
 /// Bytes of changes read at once.
 const BYTES_MAX: usize = 4 << 20;
+
+/// By request and key, an attempt that stands before others in the log. It spares the later events
+/// of a cut the search that reads all attempts.
+type EarlyAttempts = BTreeMap<(RequestId, Vec<u8>), Stamp>;
 
 impl CutBuilder<'_> {
     /// A cut of these pending events and those of conditional writes, up to and including `up_to`.
@@ -58,10 +62,12 @@ impl CutBuilder<'_> {
         // Once for each key: it may have a long backlog.
         let mut newest = BTreeMap::new();
         let mut waiting = BTreeSet::new();
+        let mut early_attempts = EarlyAttempts::new();
         let mut mark = |builder: &mut Self, event: &Event, other: Option<Stamp>| {
             let place = stamps.binary_search(&event.stamp).expect("it is one of them");
             let (_, marks) = &mut events[place];
-            if builder.is_again(event, other, &stamps)? && !mutation::is(Mutation::NeverAgain) {
+            let is_again = builder.is_again(event, other, &stamps, &mut early_attempts)?;
+            if is_again && !mutation::is(Mutation::NeverAgain) {
                 *marks = marks.with(Marks::AGAIN);
             }
             let mut is_stale = false;
@@ -195,20 +201,34 @@ impl CutBuilder<'_> {
         }
     }
 
-    /// Whether another event of the request stands before this one in the log. `other` is the one
-    /// that was here when this one came: there may be more than a search looks at.
+    /// Whether another event of the request stands before this one in the log, with this cut. `other`
+    /// is the greatest attempt that was here when this one arrived.
     fn is_again(
         &mut self,
         event: &Event,
         other: Option<Stamp>,
         cut: &[Stamp],
+        early_attempts: &mut EarlyAttempts,
     ) -> Result<bool, Error> {
-        let mut others = self.replica.attempts(event)?;
-        others.extend(other);
-        let pending = self.replica.are_pending(event.log(), &others);
-        Ok(others.iter().zip(pending).any(|(other, is_pending)| match cut.binary_search(other) {
-            Ok(_) => *other < event.stamp,
-            Err(_) => !is_pending,
-        }))
+        let write = (event.request, event.key.to_vec());
+        let known: Vec<Stamp> =
+            early_attempts.get(&write).copied().into_iter().chain(other).collect();
+        let mut before = self.first_before(event, &known, cut);
+        if before.is_none() {
+            let all = self.replica.all_attempts(event)?;
+            before = self.first_before(event, &all, cut);
+        }
+        early_attempts.extend(before.map(|stamp| (write, stamp)));
+        Ok(before.is_some())
+    }
+
+    /// The first of `others` that stands before `event` in the log, with this cut.
+    fn first_before(&mut self, event: &Event, others: &[Stamp], cut: &[Stamp]) -> Option<Stamp> {
+        let pending = self.replica.are_pending(event.log(), others);
+        others.iter().zip(pending).find_map(|(other, is_pending)| {
+            let is_in_cut = cut.binary_search(other).is_ok();
+            let is_before = if is_in_cut { *other < event.stamp } else { !is_pending };
+            is_before.then_some(*other)
+        })
     }
 }

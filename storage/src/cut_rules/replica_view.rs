@@ -64,8 +64,12 @@ pub(crate) trait ReplicaView {
     /// Whether the request of a pending event has made another one. This costs no read.
     fn has_other_attempt(&self, log: LogId, stamp: Stamp) -> bool;
 
-    /// The events with the request and key of this one that the replica remembers.
+    /// The events with the request and key of this one that the replica remembers. If there are
+    /// many, only the latest to arrive and the one with the greatest stamp are certain to be found.
     fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error>;
+
+    /// As [`Self::attempts`], but with a read for each attempt, however many there are.
+    fn all_attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error>;
 
     /// The hash by which the replica remembers that a request has written to a key.
     fn key_hash(&self, log: LogId, key: &[u8]) -> u64;

@@ -130,6 +130,10 @@ impl ReplicaView for Fake {
         Ok(self.events.iter().filter(is_attempt).map(|it| it.stamp).collect())
     }
 
+    fn all_attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
+        self.attempts(event)
+    }
+
     fn key_hash(&self, _: LogId, key: &[u8]) -> u64 {
         xxhash_rust::xxh3::xxh3_64(key)
     }

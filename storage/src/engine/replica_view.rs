@@ -107,6 +107,10 @@ impl ReplicaView for Storage {
         self.attempts_of(event)
     }
 
+    fn all_attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
+        self.all_attempts_of(event)
+    }
+
     fn key_hash(&self, log: LogId, key: &[u8]) -> u64 {
         key_hash(log, key)
     }

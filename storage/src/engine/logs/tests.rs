@@ -398,6 +398,27 @@ fn all_events_of_a_request_but_the_first_are_marked() {
     assert_eq!(marked, stamps.len() - 1);
 }
 
+/// A replica whose disk was full gets the last attempt directly, and then copies the earlier ones.
+#[test]
+fn many_attempts_are_marked_in_whichever_order_they_arrive() {
+    for is_first_logged in [false, true] {
+        let mut storage = open(&SimDisk::new(1));
+        let mut stamps: Vec<u64> = (10..50).collect();
+        for ms in [49].into_iter().chain(10..49) {
+            let request = RequestId { client: 5, sequence: 1 };
+            apply(&mut storage, Mode::Copy, &Event { request, repeated: true, ..event("k", ms) });
+        }
+        storage.close(stamp(100));
+        let mut events = Vec::new();
+        if is_first_logged {
+            events = cut(&mut storage, 10, &[stamps.remove(0)]).events;
+        }
+        events.extend(cut(&mut storage, 60, &stamps).events);
+        events.retain(|(_, marks)| !marks.has(Marks::AGAIN));
+        assert_eq!(events, [(stamp(10), Marks::NONE)]);
+    }
+}
+
 /// A replica restarts between a repetition and the first attempt, which a frozen coordinator sends.
 #[test]
 fn a_first_attempt_that_comes_after_a_restart_is_marked() {

@@ -127,7 +127,7 @@ impl Storage {
     fn find_batch(&self, like: &Event, wanted: Wanted) -> Result<Option<EarlierBatch>, Error> {
         let log = like.log();
         let first = self.first_change(log);
-        let search = Search { wanted, near: Some(like.stamp), first, depth: Depth::All };
+        let search = Search::new(wanted, Some(like.stamp), first, Depth::All);
         let traces = self.repetitions.find(&self.changes, search)?;
         let batches = traces.iter().filter_map(|it| {
             Some(EarlierBatch { stamp: it.stamp, request: it.request, span: it.span_in(log)? })

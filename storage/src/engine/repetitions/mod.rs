@@ -50,7 +50,7 @@ pub(crate) use trace::TRACE_LAYOUT;
 pub(super) use trace::key_hash;
 use trace::{Trace, Wanted};
 
-/// Maximum number of changes to read in one lookup, latest first.
+/// Maximum number of changes to read in a lookup that needs only the latest attempts.
 const CHANGES_READ_MAX: usize = 16;
 
 /// A question to [`Repetitions::find`].
@@ -62,6 +62,15 @@ struct Search {
     /// Earlier changes do not count: their log was dropped since.
     first: u64,
     depth: Depth,
+    /// How many changes are read at most, latest first.
+    reads_max: usize,
+}
+
+impl Search {
+    /// A search for the latest attempts.
+    fn new(wanted: Wanted, near: Option<Stamp>, first: u64, depth: Depth) -> Self {
+        Self { wanted, near, first, depth, reads_max: CHANGES_READ_MAX }
+    }
 }
 
 /// See the module documentation.
@@ -149,7 +158,7 @@ impl Repetitions {
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     fn find(&self, changes: &ChangeLog, search: Search) -> Result<Vec<Trace>, Error> {
-        let Search { wanted, near, first, depth } = search;
+        let Search { wanted, near, first, depth, reads_max } = search;
         let mut traces = self.find_dropped(wanted, depth)?;
         let mut candidates = changes.candidates_of(wanted.hash(), near, self.files.saved_to())?;
         if !candidates.is_empty() {
@@ -161,7 +170,7 @@ impl Repetitions {
             let (unpublished, published) = candidates.split_at(unpublished);
             traces.extend(unpublished.iter().filter_map(|it| self.last_writes.get(*it)));
             let mut addresses = Addresses::default();
-            for &sequence in published.iter().take(CHANGES_READ_MAX) {
+            for &sequence in published.iter().take(reads_max) {
                 if let Some(change) = reader.get(sequence)? {
                     let trace = Trace::of(&change, &mut addresses);
                     traces.push(trace);

@@ -2,9 +2,9 @@
 
 use starling_clock::Stamp;
 
-use super::Search;
 use super::files::Depth;
 use super::trace::{Target, Trace, Wanted};
+use super::{CHANGES_READ_MAX, Search};
 use crate::batch::SEQUENCES;
 use crate::engine::Storage;
 use crate::{Error, Event, EventId, KeyspaceId, LogId, RequestId};
@@ -34,7 +34,7 @@ impl Storage {
         request: RequestId,
     ) -> Result<Option<Earlier>, Error> {
         let log = LogId { keyspace, partition };
-        let traces = self.traces(log, request, None, Depth::All)?;
+        let traces = self.traces(log, request, None, Depth::All, CHANGES_READ_MAX)?;
         let Some(stamp) = stamps_of(&traces, log, key).pop() else { return Ok(None) };
         let in_tree = self.tree.view().get(partition, keyspace, key, stamp)?;
         let mut event = in_tree.filter(|event| event.stamp == stamp);
@@ -48,14 +48,27 @@ impl Storage {
         Ok(Some(event.map_or(Earlier::Dropped(stamp), Earlier::Kept)))
     }
 
-    /// The stamps of the events with the request and the key of `event`, in order.
+    /// The stamps of the events with the request and the key of `event`, in order. If there are
+    /// many, only the latest to arrive and the one with the greatest stamp are certain to be found.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     pub(in crate::engine) fn attempts_of(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
-        let traces =
-            self.traces(event.log(), event.request, Some(event.stamp), depth_for(event))?;
-        Ok(stamps_of(&traces, event.log(), &event.key))
+        self.read_attempts(event, CHANGES_READ_MAX)
+    }
+
+    /// As [`Self::attempts_of`], but reads every attempt that the change log has.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read.
+    pub(in crate::engine) fn all_attempts_of(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
+        self.read_attempts(event, usize::MAX)
+    }
+
+    fn read_attempts(&self, event: &Event, reads_max: usize) -> Result<Vec<Stamp>, Error> {
+        let (log, near) = (event.log(), Some(event.stamp));
+        let traces = self.traces(log, event.request, near, depth_for(event), reads_max)?;
+        Ok(stamps_of(&traces, log, &event.key))
     }
 
     /// The first of `events` to whose key `request` has written, and the stamp of what it wrote.
@@ -70,7 +83,8 @@ impl Storage {
     ) -> Result<Option<(usize, Stamp)>, Error> {
         let Some(&(_, like)) = events.first() else { return Ok(None) };
         let log = like.log();
-        let traces = self.traces(log, request, Some(like.stamp), depth_for(like))?;
+        let traces =
+            self.traces(log, request, Some(like.stamp), depth_for(like), CHANGES_READ_MAX)?;
         if traces.is_empty() {
             return Ok(None);
         }
@@ -87,6 +101,7 @@ impl Storage {
         request: RequestId,
         near: Option<Stamp>,
         depth: Depth,
+        reads_max: usize,
     ) -> Result<Vec<Trace>, Error> {
         if !request.is_named() {
             return Ok(Vec::new());
@@ -95,7 +110,7 @@ impl Storage {
         // The clocks may have jumped since the first attempt, so the stamp of a retry says nothing
         // about where that attempt is.
         let near = near.filter(|_| depth != Depth::All);
-        let search = Search { wanted: Wanted::Request(request), near, first, depth };
+        let search = Search { wanted: Wanted::Request(request), near, first, depth, reads_max };
         let mut traces = self.repetitions.find(&self.changes, search)?;
         traces.retain(|trace| trace.keyspace == log.keyspace);
         Ok(traces)
@@ -124,7 +139,7 @@ impl Storage {
             .chain(beyond_wrap.map(|distance| SEQUENCES + next.sequence - distance));
         for sequence in probed {
             let wanted = Wanted::Request(RequestId { sequence, ..next });
-            let search = Search { wanted, near: None, first: 0, depth: Depth::All };
+            let search = Search::new(wanted, None, 0, Depth::All);
             let traces = self.repetitions.find(&self.changes, search)?;
             let made = traces.iter().filter(|it| it.keyspace == keyspace).map(|it| it.stamp).max();
             match made {
