@@ -60,7 +60,8 @@ impl Storage {
     fn has_trace(&self, event: &Event) -> Result<bool, Error> {
         let first = self.first_change(event.log());
         let target = Target::key(event.log(), &event.key);
-        let traces = self.repetitions.find_dropped(Wanted::Request(event.request), Depth::All)?;
+        let wanted = Wanted::Request(event.request);
+        let traces = self.repetitions.find_dropped(wanted, Depth::All, usize::MAX)?;
         Ok(traces
             .iter()
             .any(|it| (it.stamp, it.target) == (event.stamp, target) && first <= it.change))

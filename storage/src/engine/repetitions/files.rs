@@ -23,7 +23,7 @@ pub(super) const DIR: &str = "requests";
 pub(super) const FILTER_BITS: usize = 10;
 /// Enough for 50 million traces.
 const FILTER_BYTES_MAX: u64 = 64 << 20;
-/// A search ends with reading this many traces, and as many before them.
+/// A search narrows a file down to this many traces, and reads earlier ones in pages of this size.
 const PAGE_TRACES: u64 = 64;
 /// The time for which traces are kept has this many periods. No file spans two of them, so a trace
 /// stays at most one period too long.
@@ -210,11 +210,17 @@ impl TraceFiles {
         self.filter_bytes() - freed + (count * FILTER_BITS as u64).div_ceil(8) <= FILTER_BYTES_MAX
     }
 
-    /// The traces of the wanted requests. Of many in one file, only the last are returned.
+    /// The traces of the wanted requests. If a file has more than `enough` of them, its earliest
+    /// may be missing.
     ///
     /// # Errors
     /// A failed read.
-    pub(super) fn find(&self, wanted: Wanted, depth: Depth) -> Result<Vec<Trace>, Error> {
+    pub(super) fn find(
+        &self,
+        wanted: Wanted,
+        depth: Depth,
+        enough: usize,
+    ) -> Result<Vec<Trace>, Error> {
         let mut traces = Vec::new();
         if self.files.is_empty() {
             return Ok(traces);
@@ -228,7 +234,7 @@ impl TraceFiles {
                 let path = origin.path();
                 let file = self.disk.open_read(&path).map_err(Error::io("open", &path))?;
                 for requests in ranges(wanted) {
-                    let found = search(&*file, *count, &requests);
+                    let found = search(&*file, *count, &requests, enough);
                     traces.extend(found.map_err(Error::io("read", &path))?);
                 }
             }
@@ -254,11 +260,12 @@ pub(super) fn read(file: &dyn DiskFile, places: Range<u64>) -> io::Result<Vec<Tr
     Ok(bytes[..size].as_chunks::<TRACE_SIZE>().0.iter().filter_map(Trace::decode).collect())
 }
 
-/// The last traces of these requests in a file of `count` traces.
+/// The last traces of these requests in a file of `count` traces: all of them, or at least `enough`.
 fn search(
     file: &dyn DiskFile,
     count: u64,
     requests: &RangeInclusive<RequestId>,
+    enough: usize,
 ) -> io::Result<Vec<Trace>> {
     let first_in = |places: Range<u64>| -> io::Result<Option<(u64, Trace)>> {
         for at in places {
@@ -278,9 +285,18 @@ fn search(
             _ => high = middle,
         }
     }
-    let mut traces = read(file, low.saturating_sub(PAGE_TRACES)..high)?;
-    traces.retain(|trace| requests.contains(&trace.request));
-    Ok(traces)
+    let mut traces = Vec::new();
+    let mut places = low.saturating_sub(PAGE_TRACES)..high;
+    loop {
+        let page = read(file, places.clone())?;
+        let has_reached_start = places.start == 0
+            || page.first().is_some_and(|trace| trace.request < *requests.start());
+        traces.extend(page.into_iter().filter(|trace| requests.contains(&trace.request)));
+        if has_reached_start || enough <= traces.len() {
+            return Ok(traces);
+        }
+        places = places.start.saturating_sub(PAGE_TRACES)..places.start;
+    }
 }
 
 #[cfg(test)]
@@ -324,7 +340,7 @@ mod tests {
             let files = stored(&disk, all().collect());
             disk.flip_bit(&ORIGIN.path(), damaged * 64 + damaged % 64, 1);
             let is_found = |it: &Trace| {
-                files.find(Wanted::Request(it.request), Depth::All).unwrap().contains(it)
+                files.find(Wanted::Request(it.request), Depth::All, 16).unwrap().contains(it)
             };
             assert_eq!(all().filter(is_found).count(), 139);
         }
@@ -335,7 +351,7 @@ mod tests {
         let numbered = |change: u64| batch(2, (SEQUENCES - 500 + change) % SEQUENCES, change);
         let neighbours = [batch(1, 9, 1001), batch(3, 0, 1002)];
         let files = stored(&SimDisk::new(1), (0..1000).map(numbered).chain(neighbours).collect());
-        let found = files.find(Wanted::Producer(2), Depth::All).unwrap();
+        let found = files.find(Wanted::Producer(2), Depth::All, 16).unwrap();
         assert_eq!(found.iter().map(|it| it.change).max(), Some(999));
         assert!(found.len() < 300, "it does not read them all");
     }

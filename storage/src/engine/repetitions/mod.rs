@@ -62,7 +62,8 @@ struct Search {
     /// Earlier changes do not count: their log was dropped since.
     first: u64,
     depth: Depth,
-    /// How many changes are read at most, latest first.
+    /// How many changes are read at most, latest first. The search of a file of traces also stops
+    /// once it has found this many.
     reads_max: usize,
 }
 
@@ -159,7 +160,7 @@ impl Repetitions {
     /// [`Error::Corrupt`] or a failed read.
     fn find(&self, changes: &ChangeLog, search: Search) -> Result<Vec<Trace>, Error> {
         let Search { wanted, near, first, depth, reads_max } = search;
-        let mut traces = self.find_dropped(wanted, depth)?;
+        let mut traces = self.find_dropped(wanted, depth, reads_max)?;
         let mut candidates = changes.candidates_of(wanted.hash(), near, self.files.saved_to())?;
         if !candidates.is_empty() {
             let reader = changes.reader();
@@ -185,8 +186,13 @@ impl Repetitions {
     }
 
     /// The part of [`Self::find`] that does not depend on the change log.
-    fn find_dropped(&self, wanted: Wanted, depth: Depth) -> Result<Vec<Trace>, Error> {
-        let mut traces = self.files.find(wanted, depth)?;
+    fn find_dropped(
+        &self,
+        wanted: Wanted,
+        depth: Depth,
+        enough: usize,
+    ) -> Result<Vec<Trace>, Error> {
+        let mut traces = self.files.find(wanted, depth, enough)?;
         traces.extend(self.last_writes.dropped(&wanted.requests()));
         Ok(traces)
     }

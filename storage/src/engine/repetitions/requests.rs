@@ -57,7 +57,7 @@ impl Storage {
         self.read_attempts(event, CHANGES_READ_MAX)
     }
 
-    /// As [`Self::attempts_of`], but reads every attempt that the change log has.
+    /// As [`Self::attempts_of`], but reads every attempt that this replica remembers.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.

@@ -86,6 +86,28 @@ fn a_long_change_log_is_searched_to_its_beginning() {
     assert!((1..81).all(|ms| earlier(&storage, ms) == Some(Earlier::Kept(event("k", ms)))));
 }
 
+/// The last attempt arrives first, and the earlier ones are copied afterwards.
+#[test]
+fn many_attempts_are_marked_after_their_traces_have_moved_to_a_file() {
+    let mut storage = open_with(&SimDisk::new(1), Config::default());
+    let stamps: Vec<u64> = (10..300).collect();
+    for ms in [299].into_iter().chain(10..299) {
+        let request = RequestId { client: 5, sequence: 1 };
+        apply(&mut storage, Mode::Copy, &Event { request, repeated: true, ..event("k", ms) });
+    }
+    let attempts_end = storage.changes.next();
+    for ms in 1000..1080 {
+        put(&mut storage, "other", ms);
+        storage.changes.begin_segment(ms).unwrap();
+        work_all(&mut storage, ms);
+    }
+    assert!(attempts_end <= storage.changes.searched_from());
+    storage.close(stamp(400));
+    let mut events = cut(&mut storage, 400, &stamps).events;
+    events.retain(|(_, marks)| !marks.has(Marks::AGAIN));
+    assert_eq!(events, [(stamp(10), Marks::NONE)]);
+}
+
 #[test]
 fn a_hurried_erasure_keeps_the_requests_of_all_keys() {
     let disk = SimDisk::new(1);
