@@ -7,6 +7,8 @@
 //! - The [`DropRules`] are fixed when the stream begins.
 //! - The output has no event of a dropped keyspace, and no erased value.
 //! - Every dropped tombstone was below the floor reported for its partition.
+//! - An erased put is kept as a put would be, although it is stored as a tombstone. While it is the
+//!   newest event of its key, it is the only sign that consumers still lack the erasure's delete.
 //! - A key that keeps an event has a *horizon*, a mark of its newest dropped version, if this
 //!   stream or an earlier one dropped any version. That also holds if the kept events are all
 //!   outside this stream.
@@ -25,7 +27,7 @@ use super::{internal_key, marks};
 use crate::error::Error;
 use crate::expiry::logged_at;
 use crate::{HistoryRetention, Retentions};
-use starling_event::Action;
+use starling_event::{Action, Attributes};
 
 /// A snapshot of the retention settings and the time, which together decide what may be dropped.
 #[derive(Clone)]
@@ -114,9 +116,10 @@ impl Sieve {
         let redacted =
             (stamp < self.erased_before).then(|| redact(internal, stored)).transpose()?;
         let stored = redacted.as_ref().map_or(stored, Stored::borrow);
+        let is_erased_put = redacted.as_ref().is_some_and(was_put);
         let candidate = Candidate {
             stamp,
-            is_delete: stored.kind.action() == Action::Delete,
+            is_delete: stored.kind.action() == Action::Delete && !is_erased_put,
             request: stored.request,
             retention: self.retention,
         };
@@ -226,6 +229,13 @@ fn redact(internal: &[u8], stored: StoredRef<'_>) -> Result<Stored, Error> {
     event.redact();
     event.borrow().put_body(&mut body);
     Ok(Stored { kind: event.borrow().kind(), request: stored.request, body: body.into() })
+}
+
+/// Whether a redacted event was a put.
+#[cold]
+fn was_put(redacted: &Stored) -> bool {
+    let (attributes, _) = redacted.clone().split();
+    Attributes::decode(&attributes).is_ok_and(|it| it.is_erased_put())
 }
 
 /// The error for a malformed internal key. The checksum was valid, so only a bug in the writer can

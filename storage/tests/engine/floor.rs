@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use crate::support::*;
 use starling_clock::{DiskId, Stamp};
 use starling_storage::{
-    Action, Config, CrashMode, Event, Fault, FloorRequest, HistoryRetention, LogAnswer, LogRequest,
-    Mode, Outcome, Progress, Provenance, Scan, ScanBudget, SimDisk, Storage, Sync, TombstoneFloor,
-    Write, offline,
+    Action, Config, CrashMode, Erasure, Event, Fault, FloorRequest, HistoryRetention, LogAnswer,
+    LogRequest, Mode, Outcome, Progress, Provenance, Scan, ScanBudget, Scope, SimDisk, Storage,
+    Sync, TombstoneFloor, Write, offline,
 };
 
 fn delete(key: &[u8], ms: u64) -> Event {
@@ -192,6 +192,39 @@ fn raise(storage: &mut Storage, ms: u64) {
     let floor = TombstoneFloor { partition: 1, settled: stamp(ms), collected: stamp(ms) };
     storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
     work_all(storage, 1);
+}
+
+/// A keyspace that was dropped during an erasure lacks the erasure's deletes. An undrop finds the
+/// keys that need one by a scan.
+#[test]
+fn an_erased_put_stays_until_a_delete_follows_it() {
+    let mut storage = without_history(&SimDisk::new(1));
+    let events = [event(b"told", 1, b"v"), event(b"untold", 2, b"v"), delete(b"told", 3)];
+    commit_all(&mut storage, events.into_iter());
+    let erase = |key: &[u8]| Erasure {
+        keyspace: KEYSPACE,
+        name: 0,
+        partition: None,
+        scope: Scope::Key(Scope::hash(key)),
+        before: stamp(5),
+    };
+    storage.erase(&[erase(b"told"), erase(b"untold")], false);
+    let merge_below = |storage: &mut Storage, floor_ms| {
+        storage.rotate().unwrap();
+        raise(storage, floor_ms);
+        storage.request_full_merge();
+        work_all(storage, 1);
+    };
+    let newest = |storage: &Storage, key: &[u8]| {
+        storage.view().get(1, KEYSPACE, key, Stamp::MAX).unwrap().map(|it| (it.stamp, it.payload))
+    };
+    merge_below(&mut storage, 10);
+    assert_eq!(newest(&storage, b"told"), None);
+    assert_eq!(newest(&storage, b"untold"), Some((stamp(2), "".into())));
+
+    commit(&mut storage, apply(&delete(b"untold", 11)));
+    merge_below(&mut storage, 20);
+    assert_eq!(newest(&storage, b"untold"), None);
 }
 
 #[test]
