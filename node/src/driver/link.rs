@@ -4,8 +4,10 @@
 //!
 //! - Two nodes may have two connections, one dialled by each. Both are read; messages use the one
 //!   dialled by the lower id, so that both ends choose the same. A newer connection in the same
-//!   direction replaces the older one, which its other end has forgotten; one to another process of
-//!   the peer replaces both. `greeting.rs` decides who may connect.
+//!   direction, or to another process of the peer, replaces both: the peer has forgotten them.
+//!   `greeting.rs` decides who may connect.
+//! - If one connection breaks, the other is closed too, so that both nodes learn of lost messages.
+//!   The peer may have sent questions on the other connection, and would wait for the lost answers.
 //! - Large messages wait in a separate queue, and are sent only if they are still wanted when their
 //!   turn comes: a slow peer costs bounded memory, and does not delay small messages.
 
@@ -110,17 +112,16 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Adds a link, replacing an older one of the same direction and those to another process.
+    /// Whether a new link shows that the peer has forgotten these links.
+    pub(super) fn are_replaced_by(&self, is_dialled_by_lower: bool, link: &Link) -> bool {
+        let same_direction = if is_dialled_by_lower { &self.lower } else { &self.higher };
+        same_direction.is_some() || self.all().any(|old| old.process.run != link.process.run)
+    }
+
+    /// Adds a link in a direction that has none.
     pub(super) fn add(&mut self, is_dialled_by_lower: bool, link: Link) {
-        let (place, other) = if is_dialled_by_lower {
-            (&mut self.lower, &mut self.higher)
-        } else {
-            (&mut self.higher, &mut self.lower)
-        };
-        let other = other.take_if(|other| other.process.run != link.process.run);
-        for old in place.replace(link).into_iter().chain(other) {
-            CloseCode::Replaced.close(&old.connection);
-        }
+        let place = if is_dialled_by_lower { &mut self.lower } else { &mut self.higher };
+        *place = Some(link);
     }
 
     /// Removes the link of this connection, if it is still here. Returns whether messages used it.
@@ -130,6 +131,11 @@ impl Links {
         self.lower.take_if(|link| is_lost(link));
         self.higher.take_if(|link| is_lost(link));
         was_in_use
+    }
+
+    /// Whether one of the links uses this connection.
+    pub(super) fn contains(&self, connection: &quinn::Connection) -> bool {
+        self.all().any(|link| link.connection.stable_id() == connection.stable_id())
     }
 
     /// All connections, the one for messages first.

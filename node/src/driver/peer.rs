@@ -100,6 +100,8 @@ async fn serve(driver: Driver, greeted: Greeted, dialled: Option<String>) {
     };
     // Before closing the connection here, which would overwrite the peer's reason.
     heed(&driver, peer, &connection);
+    let is_ended_by_peer = ended.is_ok()
+        || matches!(connection.close_reason(), Some(quinn::ConnectionError::ApplicationClosed(_)));
     let sent_bytes = connection.stats().udp_tx.bytes;
     match ended {
         Ok(()) => {
@@ -116,7 +118,11 @@ async fn serve(driver: Driver, greeted: Greeted, dialled: Option<String>) {
             code.close(&connection);
         }
     }
-    driver.remove_peer(peer, &connection);
+    if is_ended_by_peer {
+        driver.remove_peer(peer, &connection);
+    } else {
+        driver.lose_peer(peer, &connection);
+    }
     let unsent = std::iter::from_fn(|| large.pop());
     driver.feed_all(unsent.map(|message| Input::Unsent { to: peer, message }));
 }

@@ -12,6 +12,7 @@ use super::greeting::PeerError;
 use super::link::{Link, Links};
 use super::{Driver, peer};
 use crate::error::NodeError;
+use crate::io::CloseCode;
 use starling_core::peer::HelloError;
 
 impl Driver {
@@ -90,11 +91,16 @@ impl Driver {
     pub(super) fn add_peer(&self, peer: NodeId, dialled: Option<String>, link: Link) {
         let formats = link.formats;
         let is_dialled_by_lower = dialled.is_some() == (self.config.node < peer);
+        let is_replaced = |links: &Links| links.are_replaced_by(is_dialled_by_lower, &link);
+        if self.state.borrow().peers.get(&peer).is_some_and(is_replaced) {
+            self.disconnect(peer, CloseCode::Replaced);
+        }
         self.state.borrow_mut().peers.entry(peer).or_default().add(is_dialled_by_lower, link);
         self.feed(Input::PeerConnected { peer, address: dialled, formats });
     }
 
-    /// A connection to a peer is lost.
+    /// A peer has ended a connection. The other connection stays open, since a stopping peer may have sent
+    /// its last messages there.
     pub(super) fn remove_peer(&self, peer: NodeId, connection: &quinn::Connection) {
         let (next, was_in_use) = {
             let mut state = self.state.borrow_mut();
@@ -114,6 +120,22 @@ impl Driver {
             }
             Some(_) => {}
         }
+    }
+
+    /// A connection to a peer has broken. That ends the other one too: see [`Links`].
+    pub(super) fn lose_peer(&self, peer: NodeId, connection: &quinn::Connection) {
+        if self.state.borrow().peers.get(&peer).is_some_and(|links| links.contains(connection)) {
+            self.disconnect(peer, CloseCode::Done);
+        }
+    }
+
+    /// Closes all connections to a peer, and tells the core that the messages in transit are lost.
+    fn disconnect(&self, peer: NodeId, code: CloseCode) {
+        let links = self.state.borrow_mut().peers.remove(&peer);
+        for link in links.iter().flat_map(Links::all) {
+            code.close(&link.connection);
+        }
+        self.feed(Input::PeerDisconnected { peer });
     }
 
     /// Closes the connections to peers that do not allow the format that this node is about to use.

@@ -125,7 +125,7 @@ async fn a_client_is_no_peer_and_a_peer_is_of_this_cluster() {
 }
 
 /// The credentials of node 6 in this node's cluster.
-fn peer_of(node: &Node) -> Credentials {
+pub(crate) fn peer_of(node: &Node) -> Credentials {
     let authority = Authority::open(&node.tls()).unwrap();
     let issued = authority.issue_node(NodeId(6), &[], 1_767_225_600).unwrap();
     let peer = Credentials::from_pem(

@@ -36,6 +36,7 @@ mod life;
 mod logging;
 mod logins;
 mod partition_keys;
+mod peer_links;
 mod placement;
 mod queues;
 mod releases;
