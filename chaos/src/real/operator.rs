@@ -154,6 +154,7 @@ impl Operator {
         }
         if known < status.epoch {
             self.recorder.say(&rings::describe(&status));
+            self.recorder.note_epoch(status.epoch);
         }
         let is_new = !self.recorder.history.borrow().rings.contains_key(&status.epoch);
         let seats = self.seats.borrow().clone();

@@ -42,7 +42,7 @@ pub(super) struct Recorder {
     pub(super) late: RefCell<Vec<(usize, Duration)>>,
     /// Start and end of each stall of this program, in microseconds.
     stalls: RefCell<Vec<(u64, u64)>>,
-    /// When a session's client was first known to have each epoch of the ring, in microseconds.
+    /// When a client was first known to have each epoch of the ring, in microseconds.
     epochs_us: RefCell<BTreeMap<u64, u64>>,
     narrate: fn(&str),
 }
@@ -54,6 +54,11 @@ impl Recorder {
         let (faults, late) = (RefCell::default(), RefCell::default());
         let (stalls, epochs_us) = (RefCell::default(), RefCell::default());
         Self { clock, history: RefCell::new(history), faults, late, stalls, epochs_us, narrate }
+    }
+
+    /// Notes that a client knows this epoch of the ring.
+    pub(super) fn note_epoch(&self, epoch: u64) {
+        self.epochs_us.borrow_mut().entry(epoch).or_insert_with(|| self.clock.now_us());
     }
 
     /// Measures stalls of this program until aborted, since no node is to blame for them.
@@ -96,6 +101,7 @@ impl Recorder {
         let mut history = self.history.take();
         history.incidents.sort_by_key(|incident| incident.at_us);
         rings::backdate(&mut history.rings, &self.epochs_us.borrow());
+        rings::place_operations(&mut history, &self.epochs_us.borrow());
         history.ended_us = self.clock.now_us();
         history
     }
@@ -173,8 +179,7 @@ impl Session {
         let mut history = self.recorder.history.borrow_mut();
         let operation = &mut history.operations[index];
         let now_us = self.recorder.clock.now_us();
-        let epoch = self.client.last_topology().epoch;
-        self.recorder.epochs_us.borrow_mut().entry(epoch).or_insert(now_us);
+        self.recorder.note_epoch(self.client.last_topology().epoch);
         if operation.from_us + micros(timeout + LATE) < now_us {
             self.recorder.late.borrow_mut().push((index, timeout));
         }

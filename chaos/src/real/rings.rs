@@ -9,7 +9,7 @@ use starling_client::{Client, ClientError, RingMember, RingPhase, RingRole, Ring
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_ring::{Epoch, Member, Partition, Partitions, ReplicationFactor, RoutingTable};
-use starling_sim::history::{IncidentKind, RingFacts, Sides};
+use starling_sim::history::{History, IncidentKind, RingFacts, Sides};
 
 use super::recorder::Recorder;
 
@@ -69,6 +69,28 @@ pub(super) fn backdate(rings: &mut BTreeMap<u64, RingFacts>, known_us: &BTreeMap
         ring.from_us = later.fold(ring.from_us, u64::min);
         // A switch follows a joint epoch.
         next_switch = epoch + if ring.phase == starling_wire::RingPhase::Joint { 1 } else { 2 };
+    }
+}
+
+/// Assigns an earlier epoch to the operations that may have been answered before their keyspace got
+/// more replicas. An epoch is dated as early as it may have begun, and has begun for sure only once a
+/// client has known it. `known_us` is as for [`backdate`].
+pub(super) fn place_operations(history: &mut History, known_us: &BTreeMap<u64, u64>) {
+    let History { operations, rings, answered_in, .. } = history;
+    for (index, operation) in operations.iter().enumerate() {
+        let Some(to_us) = operation.to_us else { continue };
+        let known = known_us.iter().rfind(|(_, at_us)| **at_us <= operation.from_us);
+        let known = known.map_or(0, |(epoch, _)| *epoch);
+        let first = rings.range(..=known).next_back().map_or(0, |(epoch, _)| *epoch);
+        let possible = rings.range(first..).rev().filter(|(_, ring)| ring.from_us <= to_us);
+        let mut counts = possible.filter_map(|(epoch, ring)| {
+            Some((*epoch, ring.sides.get(&operation.keyspace)?.first()?.old.len()))
+        });
+        let Some((_, latest_count)) = counts.next() else { continue };
+        let fewer = counts.filter(|(_, count)| *count < latest_count);
+        if let Some((epoch, _)) = fewer.min_by_key(|(_, count)| *count) {
+            answered_in.insert(index, epoch);
+        }
     }
 }
 
@@ -142,6 +164,8 @@ pub(super) fn describe(status: &RingStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use starling_sim::history::{Ask, Operation, Reply};
+    use starling_storage::RequestId;
     use starling_wire::RingPhase::{Copying, Joint, Stable};
 
     use super::*;
@@ -154,5 +178,38 @@ mod tests {
             backdate(&mut rings, &BTreeMap::from([(20, 76), (21, 77), (22, 80), (23, 90)]));
             assert_eq!([rings[&20].from_us, rings[&23].from_us], [75, begins_us]);
         }
+    }
+
+    /// The joint epoch 31 fell back to copying, so the switch to five replicas was 34, not 32.
+    #[test]
+    fn an_operation_needs_more_replicas_only_once_a_client_has_known_the_switch() {
+        let ring = |from_us, phase, replicas| {
+            let nodes: Vec<NodeId> = (1..=replicas).map(NodeId).collect();
+            let sides = [("log".to_owned(), vec![Sides { old: nodes.clone(), new: nodes }])].into();
+            RingFacts { from_us, phase, sides, ..RingFacts::default() }
+        };
+        let operation = |(from_us, to_us)| Operation {
+            client: 1,
+            request: RequestId { client: 1, sequence: from_us },
+            attempt: 0,
+            coordinator: NodeId(1),
+            observed: 0,
+            until: 0,
+            keyspace: "log".to_owned(),
+            ask: Ask::Get { key: "k".into(), at: None, level: None },
+            from_us,
+            to_us: Some(to_us),
+            reply: Reply::None,
+        };
+        let mut history = History {
+            rings: [(31, ring(100, Joint, 3)), (34, ring(130, Stable, 5))].into(),
+            operations: [(105, 106), (116, 117), (119, 121), (121, 122)].map(operation).into(),
+            ..History::default()
+        };
+        let known_us = BTreeMap::from([(31, 100), (32, 115), (34, 120)]);
+        backdate(&mut history.rings, &known_us);
+        place_operations(&mut history, &known_us);
+        assert_eq!(history.rings[&34].from_us, 115);
+        assert_eq!(history.answered_in, BTreeMap::from([(1, 31), (2, 31)]));
     }
 }
