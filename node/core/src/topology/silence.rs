@@ -8,6 +8,8 @@
 //!
 //! - Only answers count. Other messages of a peer do not show that it hears this node.
 //! - Time is counted in ticks of this node, so a pause of this node makes no peer silent.
+//! - If no peer answers, the fault is probably this node's own. Such an *isolation* makes the node more
+//!   patient with its peers only if it recurs. Otherwise the node would be late to notice their faults.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +22,8 @@ const PING_AFTER_TICKS: u32 = 2;
 const PATIENCE_TICKS: (u32, u32) = (3, 18);
 /// Patience that has grown shrinks by one tick in this many ticks.
 const SHRINK_TICKS: u32 = 10;
+/// An isolation has recurred if the last one began at most this many ticks before.
+const RECURRENCE_TICKS: u32 = 150;
 /// With more peers than this, each is pinged less often, so that the rate of pings stays bounded.
 const PEERS_AT_FULL_RATE: usize = 16;
 
@@ -28,6 +32,8 @@ const PEERS_AT_FULL_RATE: usize = 16;
 pub(super) struct Silence {
     peers: BTreeMap<NodeId, Peer>,
     ticks: u32,
+    /// The tick at which the last isolation began.
+    isolated_at: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -35,11 +41,14 @@ struct Peer {
     /// The ticks since its last answer.
     quiet_ticks: u32,
     patience_ticks: u32,
+    /// Its next answer is late because this node was isolated.
+    is_excused: bool,
 }
 
 impl Silence {
     pub(super) fn handle_connected(&mut self, node: NodeId) {
-        self.peers.insert(node, Peer { quiet_ticks: 0, patience_ticks: PATIENCE_TICKS.0 });
+        let peer = Peer { quiet_ticks: 0, patience_ticks: PATIENCE_TICKS.0, is_excused: false };
+        self.peers.insert(node, peer);
     }
 
     pub(super) fn handle_disconnected(&mut self, node: NodeId) {
@@ -52,8 +61,9 @@ impl Silence {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         // A peer that is far away or busy must not count as silent between any two answers.
         let waited_ticks = std::mem::take(&mut peer.quiet_ticks).saturating_sub(ping_after);
+        let is_excused = std::mem::take(&mut peer.is_excused);
         // A longer silence was an outage, which says nothing about the time that answers take.
-        if waited_ticks < PATIENCE_TICKS.1 {
+        if waited_ticks < PATIENCE_TICKS.1 && !is_excused {
             peer.patience_ticks = peer.patience_ticks.max((waited_ticks + 2).min(PATIENCE_TICKS.1));
         }
     }
@@ -70,6 +80,19 @@ impl Silence {
             if ping_after <= peer.quiet_ticks {
                 ping(node);
             }
+        }
+        // A single peer that does not answer is as likely to be at fault as this node.
+        let least_quiet = self.peers.values().map(|peer| peer.quiet_ticks).min();
+        if 1 < self.peers.len() && least_quiet == Some(ping_after + PATIENCE_TICKS.0) {
+            self.begin_isolation();
+        }
+    }
+
+    fn begin_isolation(&mut self) {
+        let last = self.isolated_at.replace(self.ticks);
+        let has_recurred = last.is_some_and(|at| self.ticks.wrapping_sub(at) <= RECURRENCE_TICKS);
+        for peer in self.peers.values_mut() {
+            peer.is_excused = !has_recurred;
         }
     }
 
@@ -128,6 +151,36 @@ mod tests {
             (0..30).for_each(|_| silence.tick(|_| ()));
             silence.handle_answer(PEER);
         }
+    }
+
+    /// The ticks until a peer is silent, after outages of a second in which no peer answered.
+    fn ticks_until_silent(outages: u32) -> usize {
+        let peers = [PEER, NodeId(3)];
+        let mut silence = Silence::default();
+        for peer in peers {
+            silence.handle_connected(peer);
+        }
+        for _ in 0..outages {
+            (0..10).for_each(|_| silence.tick(|_| ()));
+            for peer in peers {
+                silence.handle_answer(peer);
+            }
+        }
+        let is_silent = |_: &usize| {
+            silence.tick(|_| ());
+            silence.is_silent(PEER)
+        };
+        (1..100).find(is_silent).unwrap()
+    }
+
+    #[test]
+    fn a_node_that_was_isolated_once_notices_the_next_fault_as_quickly_as_before() {
+        assert_eq!([0, 1].map(ticks_until_silent), [5, 5]);
+    }
+
+    #[test]
+    fn a_node_whose_peers_are_all_slow_again_becomes_patient() {
+        assert!(10 < ticks_until_silent(2));
     }
 
     #[test]
