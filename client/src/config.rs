@@ -26,7 +26,8 @@ pub struct ClientConfig {
     pub request_timeout: Duration,
     /// How long a node may stay silent while a request waits for its answer, before the client
     /// gives up on that node. An erasure gets 4 ms more for each key, up to 2 s. The time doubles
-    /// while attempts stay unanswered: at the latest from the fourth attempt on. Default: 1 s.
+    /// while attempts stay unanswered: at the latest from the fourth attempt on. A write to nodes that
+    /// have been slow may wait longer, until it can safely be repeated. Default: 1 s.
     ///
     /// Independently of this, a request for a key is also sent to another home replica after 40 ms,
     /// or after 8 times the node's usual time for a key. A page of a scan or a query is also requested

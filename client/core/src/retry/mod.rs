@@ -34,7 +34,7 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, WireError};
 
 use crate::standing::Standing;
-use policy::{RetryPolicy, WRITE_HEDGE_DELAY_MIN};
+use policy::{RetryPolicy, WRITE_HEDGE_DELAY_MIN, wait_for_limit};
 pub use policy::{connect_timeout, timeout_ms};
 use round::{Next, Outcome, Round};
 pub use types::{
@@ -44,8 +44,6 @@ pub use types::{
 /// The pause before the second round. It doubles after each round, up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// How far ahead of the cluster time the limits of earlier attempts may push the stamp of a retry.
-const AHEAD_MAX: Duration = Duration::from_millis(100);
 
 /// After this many refusals for an outdated ring epoch, the request stops naming an epoch. Any node
 /// can then coordinate it. Waiting for a fresh topology might take longer than the request has
@@ -163,7 +161,7 @@ impl Retry {
                 self.abort(reason.to_owned())
             };
         }
-        let ahead = self.time_ahead(context);
+        let ahead = wait_for_limit(context, self.until);
         if self.rounds == 0 && !ahead.is_zero() {
             if self.policy.remaining(context.now) <= ahead {
                 return self.abort("an earlier attempt may still take effect".to_owned());
@@ -179,12 +177,6 @@ impl Retry {
             None if self.unknown == 0 => Action::Done(Err(Failure::NoMembers)),
             None => self.abort("the cluster has no members".to_owned()),
         }
-    }
-
-    /// How long the next attempt must wait. It is stamped after the limits of the open attempts, and
-    /// nodes refuse stamps that are too far ahead of their time.
-    fn time_ahead(&self, context: Context<'_>) -> Duration {
-        context.session.time_until(context.now, self.until).saturating_sub(AHEAD_MAX)
     }
 
     /// The number of earlier attempts that the coordinator is told about.
@@ -441,7 +433,7 @@ impl Retry {
         if self.policy.caller_forbids(context, self.until).is_some() {
             return self.give_up();
         }
-        let ahead = self.time_ahead(context);
+        let ahead = wait_for_limit(context, self.until);
         let pause = jittered(self.pause, self.policy.options.id, self.rounds).max(ahead);
         // Leave time for twice the slowest answer so far. The first retry of an ordered write needs
         // less: its refusal may have come only after waiting for a cut, and the retry needs no more

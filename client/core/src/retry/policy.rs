@@ -22,6 +22,11 @@ const PAGE_HEDGE_DELAY: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// How many times refusals double the hedge delay, and unanswered rounds the silence timeout.
 const DOUBLINGS_MAX: u32 = 5;
+/// Only the request's own slow rounds make the window of a write to a key longer than this: if its
+/// node fails, the write has to wait out the window. Quick refusals double the shortest one up to here.
+const WINDOW_GUESS_MAX: Duration = WRITE_HEDGE_DELAY_MIN.saturating_mul(1 << DOUBLINGS_MAX);
+/// How far ahead of the cluster time the limits of earlier attempts may push the stamp of a retry.
+const AHEAD_MAX: Duration = Duration::from_millis(100);
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
 const PACE: u32 = 4 << 20;
 /// How long a busy node may take to find and delete one key of an erasure.
@@ -37,6 +42,12 @@ pub fn connect_timeout(usual_time: Duration) -> Duration {
 /// The time left, for a header. Rounded up, so that it is not sent as 0 too early.
 pub fn timeout_ms(remaining: Duration) -> u32 {
     u32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
+}
+
+/// How long an attempt must wait that follows an open one with the limit `until`. It is stamped
+/// after that limit, and nodes refuse stamps that are too far ahead of their time.
+pub(super) fn wait_for_limit(context: Context<'_>, until: u64) -> Duration {
+    context.session.time_until(context.now, until).saturating_sub(AHEAD_MAX)
 }
 
 /// See the module documentation.
@@ -150,12 +161,13 @@ impl RetryPolicy {
             // limit is about.
             return hedge_delay * 2_u32.pow(late.min(DOUBLINGS_MAX));
         }
+        let longest = self.silence().max(2 * slowest);
         if self.options.caller.is_none() {
-            return hedge_delay;
+            return hedge_delay.min(longest.max(WINDOW_GUESS_MAX));
         }
         // A caller without limits is safe only from attempts that end before it gives up. So a
         // slow moment of earlier requests must not lengthen this one's attempts.
-        hedge_delay.min(self.silence().max(2 * slowest))
+        hedge_delay.min(longest)
     }
 
     /// The limit for an attempt that is ordered after `observed`, and may take `window`; 0 if there

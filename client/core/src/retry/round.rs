@@ -5,6 +5,7 @@
 //!
 //! - A node is given up only while another one is healthy, and only if nothing moves or the hedge
 //!   has ended with an unknown outcome.
+//! - A write waits for a silent node for as long as its limit would hold up the next attempt.
 //! - The hedge of a write is stamped after the limit of the first attempt.
 //! - A conflict counts only if no attempt that may be judged later is open.
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 use starling_clock::NodeId;
 use starling_wire::{ErrorKind, Header, Response};
 
-use super::policy::RetryPolicy;
+use super::policy::{RetryPolicy, wait_for_limit};
 use super::types::{Action, Context, Progress, Role};
 use crate::time::Instant;
 
@@ -162,7 +163,12 @@ impl Round {
         let Some(other) = other else { return self.wait(context, policy) };
         self.is_silent = true;
         if self.hedge != Hedge::Unsent || policy.silence() <= self.hedge_delay {
-            return self.end(unanswered(sent));
+            let held_up = wait_for_limit(context, self.header.until);
+            return if sent && !held_up.is_zero() {
+                Next::Continue(Action::Wait(policy.after(context.now, held_up)))
+            } else {
+                self.end(unanswered(sent))
+            };
         }
         if policy.caller_forbids(context, self.header.until).is_some() {
             return self.wait(context, policy);

@@ -2,6 +2,7 @@
 //! from the start, and so are the hybrid times in headers.
 
 mod callers;
+mod distant_limits;
 
 use std::cell::Cell;
 
