@@ -10,6 +10,8 @@
 //! - Time is counted in ticks of this node, so a pause of this node makes no peer silent.
 //! - If no peer answers, the fault is probably this node's own. Such an *isolation* makes the node more
 //!   patient with its peers only if it recurs. Otherwise the node would be late to notice their faults.
+//! - An isolation that has not recurred makes all peers silent, even one with which the node is patient.
+//!   Otherwise the node would be late to send its clients elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +43,7 @@ struct Peer {
     /// The ticks since its last answer.
     quiet_ticks: u32,
     patience_ticks: u32,
-    /// Its next answer is late because this node was isolated.
+    /// This node has become isolated since the peer's last answer, which explains a late next answer.
     is_excused: bool,
 }
 
@@ -98,7 +100,7 @@ impl Silence {
 
     pub(super) fn is_silent(&self, node: NodeId) -> bool {
         let is_overdue = |peer: &Peer| self.ping_after() + peer.patience_ticks <= peer.quiet_ticks;
-        self.peers.get(&node).is_some_and(is_overdue)
+        self.peers.get(&node).is_some_and(|peer| peer.is_excused || is_overdue(peer))
     }
 
     fn ping_after(&self) -> u32 {
@@ -176,6 +178,24 @@ mod tests {
     #[test]
     fn a_node_that_was_isolated_once_notices_the_next_fault_as_quickly_as_before() {
         assert_eq!([0, 1].map(ticks_until_silent), [5, 5]);
+    }
+
+    #[test]
+    fn an_earlier_outage_of_one_peer_does_not_delay_the_notice_of_an_isolation() {
+        let other = NodeId(3);
+        let mut silence = Silence::default();
+        silence.handle_connected(PEER);
+        silence.handle_connected(other);
+        for _ in 0..15 {
+            silence.tick(|_| ());
+            silence.handle_answer(other);
+        }
+        silence.handle_answer(PEER);
+
+        (0..4).for_each(|_| silence.tick(|_| ()));
+        assert!(!silence.is_silent(PEER));
+        silence.tick(|_| ());
+        assert!(silence.is_silent(PEER) && silence.is_silent(other));
     }
 
     #[test]
