@@ -54,7 +54,7 @@ fn a_long_window_is_at_most_twice_the_slowest_round() {
     let windows = [(); 7].map(|()| {
         rig.round();
         let window = window_ms(&rig);
-        rig.now = rig.now + Duration::from_millis(window.try_into().unwrap());
+        rig.now += Duration::from_millis(window.try_into().unwrap());
         rig.tell(error(Role::First, ErrorCode::Overloaded));
         window
     });
