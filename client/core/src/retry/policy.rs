@@ -22,9 +22,6 @@ const PAGE_HEDGE_DELAY: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// How many times refusals double the hedge delay, and unanswered rounds the silence timeout.
 const DOUBLINGS_MAX: u32 = 5;
-/// Only the request's own slow rounds make the window of a write to a key longer than this: if its
-/// node fails, the write has to wait out the window. Quick refusals double the shortest one up to here.
-const WINDOW_GUESS_MAX: Duration = WRITE_HEDGE_DELAY_MIN.saturating_mul(1 << DOUBLINGS_MAX);
 /// How far ahead of the cluster time the limits of earlier attempts may push the stamp of a retry.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
@@ -161,13 +158,12 @@ impl RetryPolicy {
             // limit is about.
             return hedge_delay * 2_u32.pow(late.min(DOUBLINGS_MAX));
         }
-        let longest = self.silence().max(2 * slowest);
         if self.options.caller.is_none() {
-            return hedge_delay.min(longest.max(WINDOW_GUESS_MAX));
+            return hedge_delay;
         }
         // A caller without limits is safe only from attempts that end before it gives up. So a
         // slow moment of earlier requests must not lengthen this one's attempts.
-        hedge_delay.min(longest)
+        hedge_delay.min(self.silence().max(2 * slowest))
     }
 
     /// The limit for an attempt that is ordered after `observed`, and may take `window`; 0 if there

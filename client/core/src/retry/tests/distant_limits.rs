@@ -2,19 +2,9 @@
 
 use super::*;
 
-fn patient_put() -> Rig {
-    Rig::new(&put(None), |options| options.deadline = at(60_000))
-}
-
-/// The time from now to the limit of the attempt that was just sent, in milliseconds.
-fn window_ms(rig: &Rig) -> u128 {
-    let Action::Send { header, .. } = rig.action else { panic!("{:?}", rig.action) };
-    u128::from(since_start(header.until)) - rig.now.0.as_millis()
-}
-
 /// A put whose first attempt was refused after four seconds, and whose second is on its way.
 fn after_slow_refusal() -> Rig {
-    let mut rig = patient_put();
+    let mut rig = Rig::new(&put(None), |options| options.deadline = at(60_000));
     rig.round();
     rig.at(4_000, error(Role::First, ErrorCode::Overloaded));
     assert_eq!(rig.round(), "connect 2, send attempt 0, stamped 0 to 12002; wake at 5001");
@@ -45,28 +35,4 @@ fn a_write_whose_limit_is_its_deadline_does_not_fail_early() {
     assert!(rig.round().contains("stamped 0 to 900"));
     assert_eq!(rig.at(4_101, SILENT), "wait until 8899; avoid 2");
     assert_eq!(rig.at(4_200, written(Role::First, 3_200)), "answer from First");
-}
-
-/// Each attempt waits for a lock until its limit, and is then refused.
-#[test]
-fn a_long_window_is_at_most_twice_the_slowest_round() {
-    let mut rig = patient_put();
-    let windows = [(); 7].map(|()| {
-        rig.round();
-        let window = window_ms(&rig);
-        rig.now += Duration::from_millis(window.try_into().unwrap());
-        rig.tell(error(Role::First, ErrorCode::Overloaded));
-        window
-    });
-    assert_eq!(windows, [81, 163, 653, 2_561, 5_123, 10_247, 20_495]);
-}
-
-/// If the node then fails, the write can be repeated only after the window.
-#[test]
-fn slow_answers_to_other_requests_do_not_use_up_the_timeout() {
-    let mut rig = patient_put();
-    rig.resume();
-    rig.tell(Event::Connected { usual_time: Duration::from_secs(8), progress: (0, 0) });
-    assert_eq!(window_ms(&rig), 2_561);
-    assert_eq!(rig.tell(Event::Lost { role: Role::First, sent: true }), "pause; refresh");
 }
