@@ -1,14 +1,17 @@
-//! Transactions on the command line and over HTTP, and restores that meet them.
+//! Transactions on the command line and over HTTP, and restores and exports that meet them.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rustix::process::Signal;
+use serde_json::Value;
 use starling_client::{Client, Start, StepResult};
 use starling_node::io::time::utc;
 use starling_wire::KeyspaceStep;
 
-use crate::harness::DEADLINE;
 use crate::harness::cluster::{Cluster, fails};
+use crate::harness::{DEADLINE, exit_code, signal};
 use crate::http_data::{ask, refused};
 use crate::http_semantics::{client, start};
 
@@ -143,4 +146,66 @@ async fn a_restore_to_any_moment_has_whole_transactions_with_or_without_their_st
         );
         assert_eq!(restore_pairs(&cluster, "bare", at_ms).await, restored);
     }
+}
+
+/// The only segment of node 1's write-ahead log.
+fn wal_segment(cluster: &Cluster) -> PathBuf {
+    let entries = std::fs::read_dir(cluster.data_dir(1).join("storage/wal")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let mut segments: Vec<_> = paths.filter(|path| !path.ends_with("spare")).collect();
+    assert_eq!(segments.len(), 1, "{segments:?}");
+    segments.remove(0)
+}
+
+/// The key, value and revision of each event in the exports of `shop` and `sales`.
+fn exported_events(cluster: &Cluster, dir: &str) -> Vec<String> {
+    let read =
+        |name| std::fs::read_to_string(cluster.dir.path().join(format!("{dir}/{name}.jsonl")));
+    let text = read("shop").unwrap() + &read("sales").unwrap();
+    let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let describe = |line: Value| {
+        Some(format!("{} {} {}", line["key"].as_str()?, line["value"].as_str()?, line["revision"]))
+    };
+    lines.filter_map(describe).collect()
+}
+
+#[tokio::test]
+async fn an_export_of_a_crashed_node_has_a_transaction_whole_once_it_is_decided() {
+    const MARK: &[u8] = b"sold-";
+    let mut cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create shop --conditional-only");
+    cluster.succeeds("keyspace create sales --conditional-only");
+    cluster.succeeds("put -k shop lamp offered --if-absent");
+    let client = cluster.client().await;
+    let sale = client.transaction().step(client.keyspace("shop").put("lamp", "sold-out"));
+    let sale = sale.step(client.keyspace("sales").append("7").events(["sold-1", "sold-2"]));
+    sale.timeout(DEADLINE).await.unwrap();
+    let node = cluster.nodes.get_mut(&1).unwrap();
+    signal(&node.child, Signal::KILL);
+    exit_code(&mut node.child).await;
+
+    // Cutting the write-ahead log at a value of the transaction gives the disk of an earlier crash.
+    let segment = wal_segment(&cluster);
+    let bytes = std::fs::read(&segment).unwrap();
+    let marks = bytes.windows(MARK.len()).enumerate().filter(|(_, it)| *it == MARK);
+    let ends: Vec<usize> = marks.map(|(offset, _)| offset).chain([bytes.len()]).collect();
+    let whole = ["lamp offered 0", "lamp sold-out 1", "7 sold-1 0", "7 sold-2 1"];
+    let mut decided = Vec::new();
+    for &end in &ends {
+        std::fs::write(&segment, &bytes[..end]).unwrap();
+        let statuses = cluster.run("storage dump wal --data-dir 1 --prefix transaction/").stdout;
+        let is_decided = String::from_utf8(statuses).unwrap().contains(r#""key":"transaction/"#);
+        let output = cluster.run(&format!("storage export --data-dir 1 -o cut-{end}"));
+        assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+        let expected = if is_decided { &whole[..] } else { &whole[..1] };
+        assert_eq!(exported_events(&cluster, &format!("cut-{end}")), expected, "{end} of {ends:?}");
+        decided.extend(is_decided.then_some(end));
+    }
+    assert!(1 < decided.len() && decided.len() < ends.len(), "{decided:?} of {ends:?}");
+
+    let new = Cluster::start(&[]);
+    let dir = cluster.dir.path().join(format!("cut-{}", decided[0]));
+    new.succeeds(&format!("import --keep-stamps {}", dir.join("shop.jsonl").display()));
+    assert_eq!(new.succeeds("get -k shop lamp --raw"), "sold-out");
+    new.succeeds("append -k shop lamp offered --if-revision 1");
 }

@@ -128,7 +128,7 @@ impl Replica {
     }
 
     /// The stamp up to which this replica may have dropped tombstones of a log.
-    pub(super) fn floor(&self, log: LogId) -> Stamp {
+    pub fn floor(&self, log: LogId) -> Stamp {
         let floor = self.floors.get(&log.partition).filter(|_| !self.partial.contains(&log));
         floor.copied().unwrap_or(Stamp::ZERO)
     }

@@ -74,6 +74,11 @@ impl Catalog {
         self.keyspaces.get(&id)
     }
 
+    /// Whether this is the keyspace that has the statuses of transactions. It is read, but not exported.
+    pub(super) fn has_statuses(&self, id: KeyspaceId) -> bool {
+        self.groups == Some(id)
+    }
+
     /// The least tombstone floor that holds for a keyspace.
     pub(super) fn floor_start(&self, id: KeyspaceId) -> Stamp {
         self.floor_starts.get(&id).copied().unwrap_or(Stamp::ZERO)

@@ -6,12 +6,14 @@
 //! - No byte of a data directory changes, and no existing export is replaced.
 //! - The exit code is 0 only if every write that was acknowledged at its keyspace's write level is
 //!   in the export.
+//! - A transaction that has committed is exported whole, even if the nodes had not finished it.
 
 mod catalog;
 mod cluster;
 mod coverage;
 mod files;
 mod format1;
+mod transactions;
 mod writer;
 
 use std::path::PathBuf;
@@ -58,16 +60,20 @@ pub(super) fn run(args: &ExportArgs, out: Out) -> Result<(), Failure> {
     let mut writer = Writer::begin(&cluster, &catalog, files, &bar)?;
     let merged = export::merge(&mut replicas, &scratch, &mut writer);
     bar.finish_and_clear();
-    merged.map_err(|failure| match failure {
+    let of_merge = |failure| match failure {
         // Other errors of the data directories count as damage, so this is a temporary file.
         Failure::Unreadable(error) if !matches!(error, Error::NewerFormat { .. }) => {
             Failure::CannotLook { path: args.output.clone(), source: std::io::Error::other(error) }
         }
         failure => failure,
-    })?;
+    };
+    merged.map_err(of_merge)?;
+    // The merge for transactions would list the same damage again.
+    tell_damage(&cluster, &replicas, out);
+    let unwritten = writer.decisions().unwritten(&writer, &mut replicas, &scratch);
+    writer.append_unwritten(unwritten.map_err(of_merge)?)?;
     let (written, nodes) = writer.finish()?;
 
-    tell_damage(&cluster, &replicas, out);
     let coverage = Coverage::new(&cluster, &replicas, &catalog, &nodes);
     for warning in coverage.warnings().into_iter().chain(catalog.warnings(&written)) {
         out.complain(&warning);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use indicatif::ProgressBar;
 use starling_client::{KeyspaceDefinition, Version};
 use starling_clock::{NodeId, Stamp};
+use starling_event::sibling;
 use starling_ring::MEMBERS_MAX;
 use starling_storage::batch::KEYLESS_MARKER;
 use starling_storage::offline::export::Sink;
@@ -14,6 +15,7 @@ use starling_storage::{Annotation, Attributes, Event, KeyspaceId, LogId, Role};
 use super::catalog::Catalog;
 use super::cluster::Cluster;
 use super::files::Files;
+use super::transactions::{Decisions, Unwritten};
 use crate::Failure;
 use crate::export_format::{self, FORMAT, Head, Settings};
 
@@ -26,6 +28,8 @@ pub(super) struct Written {
     pub(super) name: String,
     pub(super) path: PathBuf,
     pub(super) rows: u64,
+    /// How many of the rows are in an earlier export of the same file.
+    earlier_rows: u64,
     /// Whether an event had malformed attributes, and was written without them.
     pub(super) lost_attributes: bool,
     /// Whether it is a topic with records that only its logs have.
@@ -41,6 +45,9 @@ pub(super) struct Writer<'a> {
     written: BTreeMap<KeyspaceId, Written>,
     /// The nodes that have stamped the events.
     nodes: BTreeSet<NodeId>,
+    /// The greatest stamp of all events so far.
+    newest: Stamp,
+    decisions: Decisions,
     rows: u64,
     line: Vec<u8>,
 }
@@ -53,12 +60,41 @@ impl<'a> Writer<'a> {
         files: Files,
         bar: &'a ProgressBar,
     ) -> Result<Self, Failure> {
-        let (written, nodes, line) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        let mut writer = Self { cluster, catalog, bar, files, written, nodes, rows: 0, line };
+        let mut writer = Self {
+            cluster,
+            catalog,
+            bar,
+            files,
+            written: BTreeMap::new(),
+            nodes: BTreeSet::new(),
+            newest: Stamp::ZERO,
+            decisions: Decisions::default(),
+            rows: 0,
+            line: Vec::new(),
+        };
         for (id, settings) in catalog.iter() {
             writer.begin_keyspace(id, Some(settings))?;
         }
         Ok(writer)
+    }
+
+    /// The unfinished transactions that the merge has found.
+    pub(super) fn decisions(&self) -> &Decisions {
+        &self.decisions
+    }
+
+    /// Adds the events of unfinished transactions, with stamps after all others. They form a second
+    /// export in their keyspace's file, because the events of a key are adjacent within an export.
+    pub(super) fn append_unwritten(&mut self, unwritten: Vec<Unwritten>) -> Result<(), Failure> {
+        let mut previous = None;
+        for Unwritten { event, revision } in unwritten {
+            if previous.replace(event.keyspace) != Some(event.keyspace) {
+                self.begin_second_export(event.keyspace)?;
+            }
+            self.newest = sibling(self.newest, 1);
+            self.write(Event { stamp: self.newest, ..event }, Some(revision))?;
+        }
+        Ok(())
     }
 
     /// Completes the files. Returns them by name, and the nodes that have stamped their events.
@@ -66,7 +102,7 @@ impl<'a> Writer<'a> {
         let mut written: Vec<Written> = self.written.into_values().collect();
         written.sort_by(|one, other| one.name.cmp(&other.name));
         for file in &written {
-            self.files.append(file.id, &export_format::last_line(file.rows))?;
+            self.files.append(file.id, &export_format::last_line(file.rows - file.earlier_rows))?;
         }
         self.files.publish()?;
         Ok((written, self.nodes))
@@ -80,42 +116,30 @@ impl<'a> Writer<'a> {
         let name = settings
             .map_or_else(|| format!("unnamed-{:016x}", id.0), |it| it.settings().name.0.clone());
         let path = self.files.add(id, &name)?;
-        let head = Head {
-            format: FORMAT,
-            keyspace: name.clone(),
-            history: true,
-            prefix: String::new(),
-            settings: settings.map(Settings::from),
-        };
+        let head = head_line(&name, settings);
         let lacks_records = settings.is_some_and(|it| !it.has_key_index());
-        self.written
-            .insert(id, Written { id, name, path, rows: 0, lost_attributes: false, lacks_records });
-        self.files.append(id, &head.to_line())
-    }
-}
-
-impl Sink for Writer<'_> {
-    type Error = Failure;
-
-    fn wants(&self, keyspace: KeyspaceId) -> bool {
-        self.catalog.wants(keyspace)
-    }
-
-    fn is_home(&self, replica: usize, log: LogId) -> bool {
-        let settings = self.catalog.get(log.keyspace).map(KeyspaceDefinition::settings);
-        let homes = settings.and_then(|it| self.cluster.homes(it.replication, log.partition));
-        homes.zip(self.cluster.given[replica].node).is_some_and(|(homes, it)| homes.contains(&it))
+        let file = Written {
+            id,
+            name,
+            path,
+            rows: 0,
+            earlier_rows: 0,
+            lost_attributes: false,
+            lacks_records,
+        };
+        self.written.insert(id, file);
+        self.files.append(id, &head)
     }
 
-    fn floor_start(&self, keyspace: KeyspaceId) -> Stamp {
-        self.catalog.floor_start(keyspace)
+    fn begin_second_export(&mut self, id: KeyspaceId) -> Result<(), Failure> {
+        let Some(file) = self.written.get_mut(&id) else { return Ok(()) };
+        file.earlier_rows = file.rows;
+        self.files.append(id, &export_format::last_line(file.rows))?;
+        self.files.append(id, &head_line(&file.name, self.catalog.get(id)))
     }
 
-    fn event(&mut self, event: Event) -> Result<(), Failure> {
+    fn write(&mut self, event: Event, revision: Option<u64>) -> Result<(), Failure> {
         let Event { keyspace, key, stamp, request, action, attributes, payload, .. } = event;
-        if !Role::of(&key, &attributes).is_shown() {
-            return Ok(());
-        }
         if !self.written.contains_key(&keyspace) {
             self.begin_keyspace(keyspace, None)?;
         }
@@ -124,7 +148,7 @@ impl Sink for Writer<'_> {
             written.lacks_records = true;
             return Ok(());
         }
-        let Annotation { deadline_ms, revision, .. } = Annotation::of(&attributes);
+        let deadline_ms = Annotation::of(&attributes).deadline_ms;
         let attributes = Attributes::decode(&attributes);
         written.lost_attributes |= attributes.is_err();
         written.rows += 1;
@@ -141,6 +165,46 @@ impl Sink for Writer<'_> {
             self.bar.set_message(format!("{} rows", self.rows));
         }
         self.files.append(keyspace, &self.line)
+    }
+}
+
+fn head_line(name: &str, settings: Option<&KeyspaceDefinition>) -> Vec<u8> {
+    let head = Head {
+        format: FORMAT,
+        keyspace: name.to_owned(),
+        history: true,
+        prefix: String::new(),
+        settings: settings.map(Settings::from),
+    };
+    head.to_line()
+}
+
+impl Sink for Writer<'_> {
+    type Error = Failure;
+
+    fn wants(&self, keyspace: KeyspaceId) -> bool {
+        self.catalog.wants(keyspace) || self.catalog.has_statuses(keyspace)
+    }
+
+    fn is_home(&self, replica: usize, log: LogId) -> bool {
+        let settings = self.catalog.get(log.keyspace).map(KeyspaceDefinition::settings);
+        let homes = settings.and_then(|it| self.cluster.homes(it.replication, log.partition));
+        homes.zip(self.cluster.given[replica].node).is_some_and(|(homes, it)| homes.contains(&it))
+    }
+
+    fn floor_start(&self, keyspace: KeyspaceId) -> Stamp {
+        self.catalog.floor_start(keyspace)
+    }
+
+    fn event(&mut self, event: Event) -> Result<(), Failure> {
+        self.newest = self.newest.max(event.stamp);
+        if self.catalog.has_statuses(event.keyspace) {
+            self.decisions.observe(&event);
+        } else if event.role().is_shown() {
+            let revision = Annotation::of(&event.attributes).revision;
+            self.write(event, revision)?;
+        }
+        Ok(())
     }
 
     fn progress(&mut self, bytes: u64) {
