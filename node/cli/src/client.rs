@@ -196,10 +196,10 @@ pub(crate) enum ClientCommand {
     Republish(republish::RepublishArgs),
     /// Show the state of the cluster.
     ///
-    /// For health checks: the exit code is 0 if all nodes are healthy, 15 if a node is down,
-    /// refuses writes, has a damaged disk or has an outdated list of users, and 11 if no node can
-    /// be reached. With one of the --wait options, the exit code is 0 once the condition holds, and
-    /// 11 if --timeout passes first.
+    /// For health checks: the exit code is 0 if all nodes are healthy, 15 if a node is down or
+    /// needs attention, and 11 if no node can be reached. A damaged, full or stalled disk needs
+    /// attention, as do a cut link and a log that stands still. With one of the --wait options,
+    /// the exit code is 0 once the condition holds, and 11 if --timeout passes first.
     Status(status::StatusArgs),
     /// Show the keys and partitions with the most requests.
     ///

@@ -67,7 +67,7 @@ pub(crate) struct CreateArgs {
     replication: Option<u8>,
     /// The number of partitions: a power of two, which cannot change later; for a topic, any
     /// number. Each partition is read by one member of a consumer group. Choose 64 or 256 for a
-    /// large keyspace on 12 nodes or more.
+    /// large keyspace on more than about 24 nodes.
     #[arg(short, long, default_value_t = 16)]
     partitions: u32,
     /// Choose a key's partition by the part before this character, its partition key: with '#',

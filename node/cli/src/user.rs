@@ -53,7 +53,8 @@ pub(crate) enum Command {
         keyspaces: String,
         /// Comma-separated rights: read, write, admin. Admins may also erase keys, manage indexes,
         /// and create, alter and drop the keyspace. For a consumer group, read allows using the
-        /// group, and admin also allows deleting it.
+        /// group and working on the queues with its name, and admin also allows deleting the group
+        /// and managing those queues.
         #[arg(value_delimiter = ',', required = true, value_parser = |text: &str| text.trim().to_lowercase().parse::<Right>())]
         rights: Vec<Right>,
     },
