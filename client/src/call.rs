@@ -19,7 +19,7 @@ use starling_client_core::retry::{
     self, Action, Caller, Cause, Context, Event, Failure, Options, Retry, Role, Scope,
 };
 use starling_clock::NodeId;
-use starling_wire::{ErrorCode, Header, Request, RequestId, Response, Variation};
+use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, Variation};
 use tokio::sync::{AcquireError, SemaphorePermit};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep_until, timeout, timeout_at};
@@ -43,6 +43,15 @@ pub(crate) enum Target<'a> {
     Node(NodeId),
 }
 
+/// Whether another round may follow one that has failed.
+#[derive(Clone, Copy, Debug)]
+enum Retries {
+    UntilTimeout,
+    /// See [`Call::until_sent_away`].
+    UntilSentAway,
+    Never,
+}
+
 /// The permits that a call holds while it runs: its turn among the requests for a hot key, if the
 /// key is hot, and its slot among all requests of the client.
 type Permits<'a> = (Option<Turn<'a>>, Result<SemaphorePermit<'a>, AcquireError>);
@@ -64,8 +73,7 @@ pub(crate) struct Call<'a> {
     current_node: Option<&'a AtomicU64>,
     /// See [`Self::in_turn`].
     turn: Option<usize>,
-    /// Whether another round may follow one that has failed.
-    may_retry: bool,
+    retries: Retries,
     attempts: u32,
     asked: NodeId,
     variation: Variation,
@@ -85,7 +93,7 @@ impl Inner {
             open_limit: None,
             current_node: None,
             turn: None,
-            may_retry: true,
+            retries: Retries::UntilTimeout,
             attempts: 0,
             asked: NodeId::default(),
             variation: Variation::default(),
@@ -141,7 +149,14 @@ impl<'a> Call<'a> {
 
     /// Ends the call when its first round fails, for a caller that retries by itself.
     pub(crate) fn only_once(mut self) -> Self {
-        self.may_retry = false;
+        self.retries = Retries::Never;
+        self
+    }
+
+    /// Ends the call when a node says that it cannot serve the request, but another node may. This is
+    /// for a call to one node, whose caller can find another.
+    pub(crate) fn until_sent_away(mut self) -> Self {
+        self.retries = Retries::UntilSentAway;
         self
     }
 
@@ -195,7 +210,7 @@ impl<'a> Call<'a> {
                     }
                     driver.round(node).await
                 }
-                Action::Pause(_) if !self.may_retry => {
+                Action::Pause(_) if !self.may_retry(&driver) => {
                     let problem = driver.retry.problem().to_owned();
                     driver.handle(Event::Aborted(problem))
                 }
@@ -225,6 +240,14 @@ impl<'a> Call<'a> {
         self.asked = asked;
         self.attempts = retry.rounds();
         result.map(|(_, response)| response).map_err(|failure| self.error(failure, aborted))
+    }
+
+    fn may_retry(&self, driver: &Driver<'_>) -> bool {
+        match self.retries {
+            Retries::UntilTimeout => true,
+            Retries::UntilSentAway => !driver.is_sent_away,
+            Retries::Never => false,
+        }
     }
 
     /// Waits for the request's turn if its key is hot, and then for a slot among all requests of
@@ -297,6 +320,7 @@ impl<'a> Call<'a> {
             open_limit: self.open_limit,
             aborted: None,
             is_overloaded: false,
+            is_sent_away: false,
             is_answered: false,
             variation: Variation::default(),
         }
@@ -356,6 +380,8 @@ struct Driver<'a> {
     aborted: Option<ClientError>,
     /// A node has refused the request because it was overloaded.
     is_overloaded: bool,
+    /// A node has said that it cannot serve the request, but another node may.
+    is_sent_away: bool,
     /// A node has answered the request with something other than an error.
     is_answered: bool,
     /// Kept apart from the answer, so that [`Retry`] sees a repetition as any other success.
@@ -377,6 +403,10 @@ impl Driver<'_> {
         match &event {
             Event::Answered(_, Response::Error(error)) => {
                 self.is_overloaded |= error.code == ErrorCode::Overloaded;
+                // After these two errors the same node may accept the next round, because the client
+                // refreshes its view of the ring and of the time.
+                let is_curable = matches!(error.code, ErrorCode::WrongEpoch | ErrorCode::ClockSkew);
+                self.is_sent_away |= error.kind() == ErrorKind::TryElsewhere && !is_curable;
             }
             Event::Answered(..) => self.is_answered = true,
             _ => {}

@@ -164,6 +164,10 @@ pub(super) async fn ask_with(
         if is_change {
             call = call.changes_something().named(None, open_limit != 0).following(&sent_limit);
         }
+        if let Target::Node(_) = target {
+            // A coordinator that is cut off refuses the request, but still answers the probes.
+            call = call.until_sent_away();
+        }
         let successor =
             successor_of(client, group, (target, is_prompt), &current_node, successor_pause);
         let answer = tokio::select! {

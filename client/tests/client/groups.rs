@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use starling_client::{Client, NodeId};
-use starling_wire::{GroupRefusal, GroupRequest, GroupResponse, Request, Response};
+use starling_client::{Client, ErrorCode, NodeId};
+use starling_wire::{GroupRefusal, GroupRequest, GroupResponse, Request, Response, WireError};
 
 use crate::support::{Cluster, soon};
 
@@ -71,4 +71,25 @@ async fn a_member_stays_with_a_coordinator_that_answers_other_requests() {
     assert_eq!(waiting.node, coordinator);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(cluster.nobody_asked());
+}
+
+#[tokio::test]
+async fn a_member_looks_for_another_coordinator_once_the_named_one_sends_it_away() {
+    for code in [ErrorCode::NotReady, ErrorCode::DiskFull, ErrorCode::StoragePoisoned] {
+        let mut cluster = Cluster::start(3, 3);
+        let (_, coordinator) = leave_at_another_node(&mut cluster, false).await;
+        let mut asked = cluster.asked().await;
+        assert_eq!(asked.node, coordinator);
+        let leave = asked.request.clone();
+
+        // The search may begin at the same node.
+        for _ in 0..2 {
+            if asked.node == coordinator {
+                asked.answer(&Response::Error(WireError::new(code, "try another node")));
+                asked = cluster.asked().await;
+            }
+        }
+        assert_ne!(asked.node, coordinator, "after {code:?}");
+        assert_eq!((&asked.request, asked.header.attempt), (&leave, 0));
+    }
 }
