@@ -6,6 +6,8 @@
 //!   assigned changes only there. Who is too late for it is removed.
 //! - Coordinators of nearby terms give their generations different numbers. One that is cut off goes on
 //!   making generations, and their members must not pass for those of its successor's.
+//! - A generation is stored as it was assigned, never as a later rebalance has changed it. The next
+//!   coordinator takes it for stable, and would leave partitions without a reader.
 //! - Every request is answered once. Those to join and to sync wait for the other members, at most
 //!   as long as the slowest one allows.
 //! - A static member, which has an instance, stays until its session ends, even if it misses a
@@ -111,8 +113,8 @@ pub(super) struct Members {
     leader: String,
     phase: Phase,
     answers: VecDeque<(Client, GroupResponse)>,
-    /// A generation was assigned its partitions, or the last member has gone.
-    has_changed: bool,
+    /// The last stable generation, until [`Self::poll_generation`] takes it.
+    unstored: Option<Generation>,
 }
 
 impl Members {
@@ -142,17 +144,21 @@ impl Members {
 
     /// The generation to remember instead of the last one. It may have no members.
     pub(super) fn poll_generation(&mut self) -> Option<Generation> {
-        std::mem::take(&mut self.has_changed).then(|| {
-            let member = |(id, member): (&String, &Member)| {
-                (Text(id.clone()), member.last.clone(), member.assignment.clone())
-            };
-            Generation {
-                number: self.generation,
-                protocol: self.protocol.clone(),
-                leader: Text(self.leader.clone()),
-                members: self.by_id.iter().map(member).collect(),
-            }
-        })
+        self.unstored.take()
+    }
+
+    /// Ends the rebalance, if there is one, and keeps the generation as it is now for storing.
+    fn settle(&mut self) {
+        let member = |(id, member): (&String, &Member)| {
+            (Text(id.clone()), member.last.clone(), member.assignment.clone())
+        };
+        self.phase = Phase::Stable;
+        self.unstored = Some(Generation {
+            number: self.generation,
+            protocol: self.protocol.clone(),
+            leader: Text(self.leader.clone()),
+            members: self.by_id.iter().map(member).collect(),
+        });
     }
 
     /// Goes on where another coordinator has stopped.
@@ -165,7 +171,11 @@ impl Members {
         // Only members store their kind. Nearly all groups are of consumers.
         let first = self.by_id.values().next();
         self.kind = first.map_or_else(|| CONSUMER.into(), |member| member.last.kind.clone());
-        self.has_changed = true;
+        self.settle();
+        // Release 0.4 may have stored the members in the middle of a rebalance.
+        if !self.is_empty() && !self.by_id.contains_key(&self.leader) {
+            self.begin(now, false);
+        }
     }
 
     /// A client wants to be a member.
@@ -237,7 +247,7 @@ impl Members {
         if !is_same || self.phase != Phase::Stable || self.choose_protocol() != self.protocol {
             return self.admit(now, client, join, id);
         }
-        self.has_changed = true;
+        self.settle();
         let mut joined = self.joined(&id);
         if let GroupResponse::Joined { leader: told, .. } = &mut joined {
             *told = leader;
@@ -313,7 +323,7 @@ impl Members {
                 member.assignment = assignment;
             }
         }
-        (self.phase, self.has_changed) = (Phase::Stable, true);
+        self.settle();
         for member in self.by_id.values_mut() {
             if let Some(client) = member.syncing.take() {
                 member.expires = now.plus_ms(member.last.session_ms);
@@ -444,8 +454,7 @@ impl Members {
         self.by_id.retain(|_, member| member.joining.is_some() || member.last.instance.is_some());
         if self.by_id.is_empty() {
             self.generation = self.next_generation();
-            (self.phase, self.has_changed) = (Phase::Stable, true);
-            return;
+            return self.settle();
         }
         let until = now.plus_ms(self.rebalance_ms());
         let present = self.by_id.iter().filter(|(_, member)| member.joining.is_some());

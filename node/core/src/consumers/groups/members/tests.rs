@@ -324,6 +324,65 @@ fn the_next_coordinator_goes_on_with_the_same_generation() {
 }
 
 #[test]
+fn a_member_that_joins_between_two_changes_of_the_coordinator_gets_partitions() {
+    let (mut first, one, two) = Rig::of_two();
+    for member in [one, two] {
+        first.members.leave(first.now, &member, None).unwrap();
+    }
+    let mut second = Rig { members: Members::of_term(2), ..Rig::default() };
+    second.members.resume(second.now, first.members.poll_generation().unwrap());
+    // A coordinator stores the members only after it has served the first request.
+    let request = second.join("");
+    let stored = second.members.poll_generation().unwrap();
+    second.pass_ms(FIRST_WAIT_MS);
+    let (member, ..) = second.joined(request);
+
+    let mut third = Rig { members: Members::of_term(3), ..Rig::default() };
+    third.members.resume(third.now, stored);
+    let again = third.join(&member);
+    assert_eq!(third.refused(again), Some(GroupRefusal::UnknownMember));
+    let anew = third.join("");
+    third.pass_ms(FIRST_WAIT_MS);
+    let (member, _, leader) = third.joined(anew);
+    assert_eq!(member, leader, "it assigns the partitions");
+}
+
+#[test]
+fn a_rebalance_that_has_only_begun_is_not_stored() {
+    type Change = fn(&mut Rig, &str);
+    let changes: [(&str, Change); 4] = [
+        ("a member comes", |rig, _| _ = rig.join("")),
+        ("a member joins again", |rig, member| _ = rig.join_as(member, &["range", "other"], None)),
+        ("a member leaves", |rig, member| rig.members.leave(rig.now, member, None).unwrap()),
+        ("a member falls silent", |rig, member| {
+            rig.pass_ms(SESSION_MS / 2);
+            rig.members.heartbeat(rig.now, (member, 1)).unwrap();
+            rig.pass_ms(SESSION_MS / 2);
+        }),
+    ];
+    for (what, change) in changes {
+        let (mut rig, _, two) = Rig::of_two();
+        let assigned = rig.members.poll_generation().unwrap();
+        let mut next = Rig { asked: rig.asked, ..Rig::default() };
+        next.members.resume(next.now, assigned.clone());
+        change(&mut next, &two);
+        assert_eq!(next.members.poll_generation(), Some(assigned), "{what}");
+    }
+}
+
+#[test]
+fn a_stored_generation_without_its_leader_is_assigned_anew() {
+    let (mut rig, one, two) = Rig::of_two();
+    let mut stored = rig.members.poll_generation().unwrap();
+    stored.members.0.retain(|(id, ..)| id.0 != one);
+    let mut next = Rig::default();
+    next.members.resume(next.now, stored);
+    assert_eq!(next.members.heartbeat(next.now, (&two, 1)), Err(GroupRefusal::Rebalancing));
+    let again = next.join(&two);
+    assert_eq!(next.joined(again), (two.clone(), 2, two));
+}
+
+#[test]
 fn whoever_commits_before_it_knows_its_id_is_not_unknown() {
     let (mut rig, one, _) = Rig::of_two();
     let mut commit = |member: Option<(&str, u32)>| {
