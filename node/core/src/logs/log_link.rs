@@ -320,8 +320,7 @@ pub(crate) fn ask_storage(
 }
 
 /// Whether a replica that has accepted this cut applies its events by itself once the cut is
-/// decided. That halves the network cost of batches, and gives every replica a log's batches in
-/// order.
+/// decided. That halves the network cost of batches.
 pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
     cut.conditional.iter().any(|event| !event.role().gets_hints())
 }

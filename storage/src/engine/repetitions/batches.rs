@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //!
-//! - A producer's last sequence number follows from the traces of its batches. A replica applies
-//!   those in order, because hints never carry batches. The cache only saves the search.
+//! - A producer's last sequence number follows from the traces of its batches. The cache only saves
+//!   the search, and a producer enters it only with a number that its next batch has confirmed.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,11 @@ use starling_event::{Event, LogId};
 use super::Search;
 use super::files::Depth;
 use super::trace::Wanted;
-use crate::batch;
+use crate::batch::{self, SEQUENCES};
 use crate::cut_rules::{EarlierBatch, LastRecord};
 use crate::engine::Storage;
 use crate::tree::TreeView;
-use crate::{Error, Outcome};
+use crate::{Error, Outcome, RequestId};
 
 /// Maximum number of producers whose last batch is cached.
 const PRODUCERS_MAX: usize = if cfg!(test) { 2 } else { 16 << 10 };
@@ -96,7 +96,8 @@ impl Storage {
     }
 
     /// The last record that the batch's producer has in the log. This replica must have all earlier
-    /// cuts.
+    /// cuts. If the batch is not the producer's next one, the result may be an earlier record, which
+    /// shows that just as well.
     pub(in crate::engine) fn last_batch(
         &mut self,
         batch: &Event,
@@ -105,14 +106,25 @@ impl Storage {
         if let Some(last) = self.repetitions.batches.last.get(&id) {
             return Ok(Some(*last));
         }
-        let found = self.find_batch(batch, Wanted::Producer(batch.request.client))?;
-        let last = found.map(|it| (it.stamp, it.request.sequence));
-        let cached = &mut self.repetitions.batches.last;
-        if PRODUCERS_MAX <= cached.len() {
-            cached.pop_first();
+        // The search by producer reads only the batches that were applied last. A replica that is
+        // behind may apply a newly decided batch before all those that it has missed, so the two
+        // batches that decide about this one are looked up by their requests.
+        let client = batch.request.client;
+        let sequence = (batch::first_sequence(batch) + SEQUENCES - 1) % SEQUENCES;
+        let newest = self.find_batch(batch, Wanted::Producer(client))?;
+        let previous = self.find_batch(batch, Wanted::Request(RequestId { client, sequence }))?;
+        let Some(found) = newest.max(previous).max(self.earlier_batch(batch)?) else {
+            return Ok(None);
+        };
+        let last = (found.stamp, found.request.sequence);
+        if found.request.sequence == sequence {
+            let cached = &mut self.repetitions.batches.last;
+            if PRODUCERS_MAX <= cached.len() {
+                cached.pop_first();
+            }
+            cached.insert(id, last);
         }
-        cached.extend(last.map(|last| (id, last)));
-        Ok(last)
+        Ok(Some(last))
     }
 
     /// The newest batch in the log with the request of this one.

@@ -181,6 +181,41 @@ fn a_producers_sequence_outlives_a_restart() {
     assert_eq!(storage.logs.position(LOG).next, 6);
 }
 
+/// A replica that has applied a producer's batches 38 and 39, and then caught up with the 38 before them.
+fn replica_with_batches_out_of_order() -> Storage {
+    let numbered = |number: u8| batch(10 + u64::from(number), number.into(), &keys(1, 0));
+    let (mut leader, disk) = (open(&SimDisk::new(1)), SimDisk::new(2));
+    for number in 0..40 {
+        assert_eq!(produce(&mut leader, numbered(number)), ConditionOutcome::Taken);
+    }
+    let mut follower = open(&disk);
+    for number in 38..40 {
+        apply(&mut follower, Mode::Copy, &numbered(number));
+    }
+    follow(&mut follower, &mut leader, usize::MAX);
+    assert_eq!(follower.logs.position(LOG), leader.logs.position(LOG));
+    follower.sync().unwrap();
+    drop(follower);
+    open(&disk)
+}
+
+#[test]
+fn the_next_batch_is_taken_if_the_last_one_was_applied_before_many_earlier_ones() {
+    let mut storage = replica_with_batches_out_of_order();
+    assert_eq!(produce(&mut storage, batch(60, 41, &keys(1, 0))), ConditionOutcome::Conflict(None));
+    assert_eq!(produce(&mut storage, batch(61, 40, &keys(1, 0))), ConditionOutcome::Taken);
+}
+
+#[test]
+fn a_retry_is_recognized_if_its_batch_was_applied_before_many_earlier_ones() {
+    let mut storage = replica_with_batches_out_of_order();
+    for (ms, number) in [(60, 37), (61, 38), (62, 39)] {
+        let outcome = produce(&mut storage, batch(ms, number, &keys(1, 0)));
+        assert!(matches!(outcome, ConditionOutcome::Repeated { .. }), "{number}: {outcome:?}");
+    }
+    assert_eq!(storage.logs.position(LOG).next, 40);
+}
+
 #[test]
 fn a_record_that_comes_before_its_batch_is_there_once_and_waits_for_no_cut() {
     let (disk, batch) = (SimDisk::new(1), batch(10, 0, &keys(3, 1)));
