@@ -63,7 +63,8 @@ pub(super) struct Session {
     relay: Rc<Relay>,
     pub(super) random: ChaCha8Rng,
     aimed: Option<Aimed>,
-    has_failed: bool,
+    /// A call has ended as no call may, or has not ended at all.
+    pub(super) has_failed: bool,
 }
 
 impl Session {

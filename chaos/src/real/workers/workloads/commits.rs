@@ -43,7 +43,8 @@ async fn produce(session: &mut Session) -> Option<u64> {
 
 /// Receives events up to the offset `wanted`; returns the offset of the last one.
 async fn receive(session: &mut Session, wanted: Option<u64>) -> Option<u64> {
-    let wanted = wanted?;
+    // A call that has hung still takes the next event, which would then seem to have been skipped.
+    let wanted = wanted.filter(|_| !session.has_failed)?;
     loop {
         let arguments = json!({ "keyspace": session.name, "group": session.name });
         let Answer::Done(result) = session.call("receive", arguments).await else { return None };
