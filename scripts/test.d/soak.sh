@@ -105,6 +105,7 @@ tier_soak() {
   need_starling
   # This step times requests, so nothing runs beside it. G26 assumes spare processor time, which unoptimized nodes do not leave.
   prepare "build the optimized node" cargo build --locked --profile quick --bin starling
+  sync # Writing back the builds' files meanwhile could stall the disks of all nodes.
   step progress "$target/debug/starling-chaos" progress --program "$target/quick/starling"
   lane when_idle soak_computations "$seed"
   lane when_idle prepare "build the fuzzers" build_fuzzers
