@@ -100,6 +100,7 @@ impl Recorder {
     pub(super) fn take(&self) -> History {
         let mut history = self.history.take();
         history.incidents.sort_by_key(|incident| incident.at_us);
+        rings::infer_switches(&mut history.rings);
         rings::backdate(&mut history.rings, &self.epochs_us.borrow());
         rings::place_operations(&mut history, &self.epochs_us.borrow());
         history.ended_us = self.clock.now_us();

@@ -13,6 +13,9 @@ use starling_sim::history::{History, IncidentKind, RingFacts, Sides};
 
 use super::recorder::Recorder;
 
+/// A change takes at least this many epochs: one of copying, a joint one, and the switch.
+const EPOCHS_OF_CHANGE: u64 = 3;
+
 /// Records the epoch of `status`, or corrects its record. Returns whether the nodes told its
 /// replicas. `seats` has the seat of each node that replaces another.
 pub(super) async fn record(
@@ -59,6 +62,35 @@ pub(super) async fn record(
     true
 }
 
+/// Adds the switches to fewer replicas that have passed unrecorded, because a keyspace had more
+/// replicas again at the next look. Without them, the quorums of that time would seem too small.
+pub(super) fn infer_switches(rings: &mut BTreeMap<u64, RingFacts>) {
+    let mut switches = Vec::new();
+    for ((&epoch, ring), (&next_epoch, next)) in rings.iter().zip(rings.iter().skip(1)) {
+        let has_dipped = ring.sides.iter().any(|(keyspace, sides)| {
+            let later = next.sides.get(keyspace).and_then(|it| it.first());
+            sides.first().zip(later).is_some_and(|(sides, later)| {
+                sides.new.len() < sides.old.len().min(later.old.len())
+            })
+        });
+        let switch = earliest_switch(epoch, ring);
+        if has_dipped && switch + EPOCHS_OF_CHANGE <= next_epoch {
+            let mut switched = ring.clone();
+            switched.from_us = next.from_us;
+            switched.phase = starling_wire::RingPhase::Stable;
+            switched.layout.clone_from(&ring.target);
+            switched.sides.values_mut().flatten().for_each(|it| it.old.clone_from(&it.new));
+            switches.push((switch, switched));
+        }
+    }
+    rings.extend(switches);
+}
+
+/// The first epoch after this one that can be a switch, which follows a joint epoch.
+fn earliest_switch(epoch: u64, ring: &RingFacts) -> u64 {
+    epoch + if ring.phase == starling_wire::RingPhase::Joint { 1 } else { 2 }
+}
+
 /// Moves the beginning of each epoch back to when other clients knew it, or the switch before it.
 /// Faults can hold up the recording client for seconds, while the others already use new quorums.
 /// `known_us` has the first time at which one of them had an epoch.
@@ -67,8 +99,7 @@ pub(super) fn backdate(rings: &mut BTreeMap<u64, RingFacts>, known_us: &BTreeMap
     for (&epoch, ring) in rings {
         let later = known_us.range(epoch.min(next_switch)..).map(|(_, at_us)| *at_us);
         ring.from_us = later.fold(ring.from_us, u64::min);
-        // A switch follows a joint epoch.
-        next_switch = epoch + if ring.phase == starling_wire::RingPhase::Joint { 1 } else { 2 };
+        next_switch = earliest_switch(epoch, ring);
     }
 }
 
@@ -178,6 +209,27 @@ mod tests {
             backdate(&mut rings, &BTreeMap::from([(20, 76), (21, 77), (22, 80), (23, 90)]));
             assert_eq!([rings[&20].from_us, rings[&23].from_us], [75, begins_us]);
         }
+    }
+
+    #[test]
+    fn a_switch_to_fewer_replicas_is_inferred_only_if_it_fits_between_two_looks() {
+        let ring = |phase, (old, new)| {
+            let nodes = |count| (1..=count).map(NodeId).collect();
+            let sides = vec![Sides { old: nodes(old), new: nodes(new) }];
+            RingFacts { phase, sides: [("log".to_owned(), sides)].into(), ..RingFacts::default() }
+        };
+        let replicas_by_epoch = |next_epoch, replicas| {
+            let next = ring(Stable, (replicas, replicas));
+            let mut rings = BTreeMap::from([(47, ring(Copying, (4, 3))), (next_epoch, next)]);
+            infer_switches(&mut rings);
+            rings
+                .iter()
+                .map(|(epoch, it)| (*epoch, it.sides["log"][0].old.len()))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(replicas_by_epoch(52, 5), [(47, 4), (49, 3), (52, 5)]);
+        assert_eq!(replicas_by_epoch(51, 5), [(47, 4), (51, 5)], "the target was replaced");
+        assert_eq!(replicas_by_epoch(52, 3), [(47, 4), (52, 3)], "the switch is recorded");
     }
 
     /// The joint epoch 31 fell back to copying, so the switch to five replicas was 34, not 32.
