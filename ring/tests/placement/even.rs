@@ -115,6 +115,19 @@ proptest! {
         let stored = hashed(1 << bits, ring.epoch.members()).placed(placement).unwrap();
         prop_assert_eq!(RoutingTable::new(&stored, ring.table.replication()), ring.table);
     }
+
+    #[test]
+    fn a_heavier_member_takes_little_more_than_its_gain(
+        count in 4..12_u64,
+        base in 0..u64::MAX / 2,
+        replication in prop_oneof![Just(1_u8), Just(3)],
+    ) {
+        let mut members = equals(base..base + count, 1);
+        let mut ring = Ring::new(1024, replication, &members);
+        members[0].weight = 2;
+        let ratio = ring.change(&members);
+        prop_assert!(ratio <= 1.3, "{ratio} times the minimum moved");
+    }
 }
 
 #[test]

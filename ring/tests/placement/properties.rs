@@ -247,6 +247,10 @@ proptest! {
     }
 
     /// Changing one weight moves about the difference of the shares.
+    ///
+    /// About one set of ids in 10,000 hashes so unevenly that it exceeds this bound, so a new seed
+    /// can fail: `count = 11, base = 1232449274400493670` moves 135 replicas where 83 have to. The
+    /// hashed placement is a format and cannot be improved. `even.rs` tests its successor.
     #[test]
     fn a_heavier_member_takes_little_more_than_its_gain(
         count in 4..12_u64,
