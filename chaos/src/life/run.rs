@@ -106,6 +106,7 @@ impl Life<'_> {
     async fn take_beside(&mut self, step: Step, bank: &mut Bank) -> Outcome {
         // These steps replace the cluster, and with it the tellers' client.
         if matches!(step, Step::Restore | Step::Lose) {
+            bank.change_cluster();
             return self.take(step).await;
         }
         let (client, is_over) = (self.access.client.clone(), Cell::new(false));

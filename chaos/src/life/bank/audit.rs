@@ -136,8 +136,11 @@ impl Bank {
     }
 
     /// The time of the first event of a recent transfer. Its other events may come later.
+    ///
+    /// The transfer is one of the present cluster, whose backups begin when its keyspaces were restored.
     pub(in crate::life) fn draw_moment(&mut self) -> Option<u64> {
-        self.done.values().rev().take(RECENT).copied().filter(|ms| 0 < *ms).choose(&mut self.random)
+        let recent = self.done.range(self.inherited + 1..).rev().take(RECENT);
+        recent.map(|(_, ms)| *ms).filter(|ms| 0 < *ms).choose(&mut self.random)
     }
 
     /// Restores the bank under other names, to a time or from the newest backup, and checks its books.
@@ -167,5 +170,26 @@ impl Bank {
             insist("a purge", async || Ok(client.purge_keyspace(name).await?)).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn transfer(bank: &mut Bank, at_ms: u64) {
+        bank.serial += 1;
+        bank.done.insert(bank.serial, at_ms);
+    }
+
+    #[test]
+    fn a_drill_asks_for_no_moment_before_the_cluster_was_restored() {
+        let mut bank = Bank::new(1);
+        transfer(&mut bank, 100);
+        assert_eq!(bank.draw_moment(), Some(100));
+        bank.change_cluster();
+        assert_eq!(bank.draw_moment(), None);
+        transfer(&mut bank, 200);
+        assert!((0..20).all(|_| bank.draw_moment() == Some(200)));
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct Bank {
     serial: u64,
     /// By number, the transfers that have happened, with the time of their first event in milliseconds.
     done: BTreeMap<u64, u64>,
+    /// The transfers up to this number were made in clusters that have been replaced since.
+    inherited: u64,
     /// The transfers whose receipts were handed out as jobs.
     jobs: BTreeSet<u64>,
 }
@@ -63,8 +65,17 @@ impl Bank {
             Ok(queue(client).create(&[]).await.map(drop)?)
         })
         .await?;
+        Ok(Self::new(seed))
+    }
+
+    fn new(seed: u64) -> Self {
         let random = ChaCha8Rng::seed_from_u64(seed);
-        Ok(Self { random, serial: 0, done: BTreeMap::new(), jobs: BTreeSet::new() })
+        Self { random, serial: 0, done: BTreeMap::new(), inherited: 0, jobs: BTreeSet::new() }
+    }
+
+    /// Records that the bank is restored into a new cluster.
+    pub(super) fn change_cluster(&mut self) {
+        self.inherited = self.serial;
     }
 
     /// What one replica may keep for the bank.
