@@ -231,3 +231,44 @@ fn a_ring_change_without_progress_names_its_partition_and_the_reason() {
     world.settle();
     assert_eq!(world.core(new).ring_standstill(), None);
 }
+
+/// How long a conditional write takes at the third node, in milliseconds, if `lagging` has missed
+/// the last cuts, and `frozen` freezes `after_ms` after the write was sent.
+fn wait_beside_lagging_replica_ms(lagging: u64, frozen: u64, after_ms: u64) -> u64 {
+    let sound = 6 - lagging - frozen;
+    let mut world = Script::new(after_ms, 3);
+    world.set_round_trip_ms(10);
+    let (first, ..) = written(world.ask(sound, write_if(b"key", b"first", Condition::Absent)));
+    world.run_ms(100);
+    world.stall(move |_, to, message| {
+        to == lagging && matches!(message, Some(PeerMessage::Logs { .. }))
+    });
+    let missed = write_if(b"key", b"missed", Condition::Version(first.into()));
+    let (version, ..) = written(world.ask(sound, missed));
+    world.run_ms(150);
+    world.lose_stalled();
+
+    let began_us = world.now_us();
+    let conditional = write_if(b"key", b"value", Condition::Version(version.into()));
+    let pending = world.send(sound, world.header(10_000), conditional);
+    world.run_ms(after_ms);
+    world.begin(FaultKind::Pause(NodeId(frozen)));
+    written(world.wait(pending));
+    (world.now_us() - began_us) / 1_000
+}
+
+/// The frozen node is the proposer or its only voter, and stops at each step of a cut in turn.
+#[test]
+fn a_cut_goes_on_with_a_lagging_replica_when_another_replica_freezes() {
+    let mut late = Vec::new();
+    for (lagging, frozen) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        for after_ms in (0..100).step_by(7) {
+            let took_ms = wait_beside_lagging_replica_ms(lagging, frozen, after_ms);
+            // Half a second to notice the silence, and 30 round trips.
+            if after_ms + 800 < took_ms {
+                late.push(format!("{took_ms} ms: {lagging} lags, {frozen} froze at {after_ms} ms"));
+            }
+        }
+    }
+    assert!(late.is_empty(), "{}", late.join("\n"));
+}

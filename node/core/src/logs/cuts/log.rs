@@ -413,11 +413,18 @@ impl LogState {
         }
     }
 
-    /// Stops catching up from `node`, which has fallen silent.
+    /// Ends an activity that relies on `node`, which has fallen silent.
     pub(super) fn handle_silent(&mut self, cx: &mut Context<'_>, node: NodeId) {
-        if matches!(&self.activity, Activity::CatchingUp(it) if it.source() == node) {
-            self.activity = Activity::Idle;
-            cx.has_news = true;
+        match &mut self.activity {
+            Activity::Proposing(attempt) => {
+                attempt.handle_fallen_silent(node);
+                self.drain_attempt(cx);
+            }
+            Activity::CatchingUp(it) if it.source() == node => {
+                self.activity = Activity::Idle;
+                cx.has_news = true;
+            }
+            Activity::Idle | Activity::CatchingUp(_) | Activity::Rejoining(_) => {}
         }
     }
 

@@ -247,9 +247,9 @@ impl Cuts {
         }
     }
 
-    /// Stops all catching up from `node`, which has fallen silent.
+    /// Ends the activities that rely on `node`, which has fallen silent.
     pub(crate) fn handle_silent(&mut self, kernel: &Kernel, node: NodeId) {
-        for log in self.logs_where(|_, state| matches!(state.activity, Activity::CatchingUp(_))) {
+        for log in self.logs_where(|_, state| !state.is_idle()) {
             self.update(kernel, log, |state, cx| state.handle_silent(cx, node));
         }
     }

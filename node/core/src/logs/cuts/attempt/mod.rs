@@ -12,7 +12,8 @@
 //! 3. The attempt builds a cut from the reports, or adopts the accepted cut, and asks the replicas
 //!    to accept it (`vote.rs`).
 //!
-//! A node that has made the previous cut may skip the first phase: see `offer.rs`.
+//! A node that has made the previous cut may skip the first phase: see `offer.rs`. How an attempt
+//! gets past a replica that stops answering is in `unanswered.rs`.
 //!
 //! Invariants:
 //!
@@ -39,6 +40,7 @@
 mod newest;
 mod offer;
 mod prepare;
+mod unanswered;
 mod vote;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -152,6 +154,8 @@ struct Progress {
     /// If the report does not count: the replica's pending events after the last cut, in stamp
     /// order.
     witnessed: Vec<Stamp>,
+    /// If the replica was behind: when it may be asked for another report.
+    ask_again_at: Option<Instant>,
     /// The replica's next offset, if it has copied the start of this cut from a replica that knew
     /// the cut to be decided.
     copied_to: Option<u64>,
@@ -388,7 +392,9 @@ impl Attempt {
     /// When to call [`Self::handle_timeout`] next.
     pub fn poll_timeout(&self) -> Instant {
         let has_enough = self.phase == Phase::Preparing && self.has_quorum_of_reports();
-        if has_enough || self.is_declined() { self.grace.min(self.deadline) } else { self.deadline }
+        let next =
+            if has_enough || self.is_declined() { Some(self.grace) } else { self.asks_again_at() };
+        next.map_or(self.deadline, |at| at.min(self.deadline))
     }
 
     /// Time has passed. Early calls change nothing.
@@ -398,6 +404,7 @@ impl Attempt {
         } else if self.phase == Phase::Preparing && self.grace <= now {
             self.choose();
         }
+        self.ask_lagging_again(now);
     }
 
     /// Handles a replica's answer to `request`. `None` means that the replica refused or could not

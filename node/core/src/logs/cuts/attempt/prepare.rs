@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Ballot, ConditionOutcome, Cut, Event, LogAnswer, LogReport, LogRequest};
+use starling_storage::{
+    Ballot, ConditionOutcome, Cut, Event, LogAnswer, LogPosition, LogReport, LogRequest,
+};
 
 use super::{Attempt, End, Phase, Progress};
 use crate::base::limits::LOG_BYTES_MAX;
@@ -34,6 +36,7 @@ impl Attempt {
             self.progress(from).copied_to = Some(report.position.next);
         }
         if cuts + 1 < self.number {
+            self.note_lagging(now, from);
             return self.handle_witness(now, from, report.pending);
         }
         self.progress(from).report = Some(report);
@@ -65,16 +68,21 @@ impl Attempt {
 
     /// This node takes part in the ballot: asks the others.
     pub(super) fn prepare_others(&mut self, report: LogReport) {
-        let decided = (report.position.cuts, report.position.ballot);
         self.progress(self.own).report = Some(report);
         self.phase = Phase::Preparing;
-        let (log, ballot) = (self.log, self.ballot);
         for to in self.nodes(|it| it.is_asked) {
-            self.ask(to, LogRequest::Prepare { log, ballot, decided });
+            self.ask_report(to);
         }
         if self.have_all_answered() {
             self.choose();
         }
+    }
+
+    /// Asks another replica to join the ballot. The request tells it where this node's log ends.
+    pub(super) fn ask_report(&mut self, to: NodeId) {
+        let LogPosition { cuts, ballot: decided_in, .. } = self.position();
+        let (log, ballot) = (self.log, self.ballot);
+        self.ask(to, LogRequest::Prepare { log, ballot, decided: (cuts, decided_in) });
     }
 
     pub(super) fn has_quorum_of_reports(&self) -> bool {
@@ -161,7 +169,12 @@ impl Attempt {
 
     /// Where the last cut in this node's log ends.
     pub(super) fn before(&self) -> Stamp {
-        self.replicas[&self.own].report.as_ref().expect("it reports first").position.up_to
+        self.position().up_to
+    }
+
+    /// The end of this node's log, as it has reported it.
+    fn position(&self) -> LogPosition {
+        self.replicas[&self.own].report.as_ref().expect("it reports first").position
     }
 
     /// The end and the events of the cut that the reports add up to.

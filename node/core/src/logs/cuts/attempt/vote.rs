@@ -118,7 +118,7 @@ impl Attempt {
 
     /// A replica does not accept the cut, or does not add it to its log. Ends the attempt if the
     /// others are too few.
-    fn note_lost(&mut self, node: NodeId) {
+    pub(super) fn note_lost(&mut self, node: NodeId) {
         self.progress(node).has_failed = true;
         let needs_quorum = self.phase == Phase::Voting || !self.cut.conditional.is_empty();
         let is_lost = |node| self.is(node, |it| it.has_failed && !it.has_cut);
