@@ -444,21 +444,31 @@ impl Driver<'_> {
     }
 
     /// Connects to `node`. That can take long if the node has stopped, so the attempt is cut short
-    /// if another node could take the request and the client already has an open connection.
-    async fn connect(&self, node: NodeId) -> Result<Arc<NodeConnection>, ClientError> {
-        let nodes = &self.route.client.nodes;
+    /// once another node could take the request, if the client already has an open connection.
+    async fn connect(&mut self, node: NodeId) -> Result<Arc<NodeConnection>, ClientError> {
+        let client = self.route.client;
+        let nodes = &client.nodes;
         if let Some(connection) = nodes.connected(node) {
             return Ok(connection);
         }
-        let connecting = nodes.connect(node, self.deadline);
-        let connected = |_| self.route.routing.members().find_map(|other| nodes.connected(other));
-        let other = self.retry.alternative(&self.route, node).and_then(connected);
-        let Some(other) = other else { return connecting.await };
-        timeout(retry::connect_timeout(other.usual_time()), connecting).await.unwrap_or_else(|_| {
-            nodes.cool(node);
-            let problem = "connecting takes longer than asking another node".to_owned();
-            Err(ClientError::Unreachable { node, problem })
-        })
+        let mut connecting = pin!(nodes.connect(node, self.deadline));
+        loop {
+            let open = self.route.routing.members().filter_map(|other| nodes.connected(other));
+            // The time of a connection that is seldom used may still reflect a slow moment long ago.
+            let Some(usual_time) = open.map(|it| it.usual_time()).min() else {
+                return connecting.await;
+            };
+            if let Ok(result) = timeout(retry::connect_timeout(usual_time), &mut connecting).await {
+                return result;
+            }
+            // A node that was no alternative when the round began may be one now.
+            self.route.routing = client.routing();
+            if self.retry.alternative(&self.route, node).is_some() {
+                nodes.cool(node);
+                let problem = "connecting takes longer than asking another node".to_owned();
+                return Err(ClientError::Unreachable { node, problem });
+            }
+        }
     }
 
     /// Sends the request on `connection`, and a hedge if [`Retry`] asks for one. Returns the action

@@ -127,6 +127,41 @@ async fn a_slow_dial_goes_on_while_another_node_is_asked() {
     assert_eq!(dials.load(Ordering::Relaxed), 1);
 }
 
+/// When a proposer dies, its writes stall at all sound nodes, so those briefly look worse than the dead one.
+#[tokio::test]
+async fn a_hanging_dial_is_left_for_a_node_that_has_become_healthy_meanwhile() {
+    let mut cluster = Cluster::start(2, 2);
+    let dead = cluster.address(2);
+    let (dialled, mut dials) = tokio::sync::mpsc::channel(1);
+    let mut config = cluster.config();
+    config.connect_timeout = 2 * LONG;
+    config.request_timeout = 2 * LONG;
+    config.resolver = Resolver::new(move |address| {
+        let dialled = dialled.clone();
+        async move {
+            let address = address.parse().unwrap();
+            if address == dead {
+                dialled.send(()).await.unwrap();
+                std::future::pending::<()>().await;
+            }
+            Ok(vec![address])
+        }
+    });
+    let client = soon(Client::connect(config)).await.unwrap();
+    let mut keys = (0..=u8::MAX).map(|key| vec![key]);
+    let key = keys.find(|key| cluster.home_of(key, 2)[0] == NodeId(1)).unwrap();
+    let _stalled = tokio::spawn(client.keyspace("k").put(key, "payload").send());
+    let _unanswered = cluster.asked().await;
+    // The hedge of that write dials node 2, and the client avoids node 1 for a moment.
+    soon(dials.recv()).await.unwrap();
+
+    let write = tokio::spawn(client.keyspace("k").put("key", "payload").send());
+    let asked = cluster.asked().await;
+    assert_eq!((asked.node, asked.key()), (1, &b"key"[..]));
+    asked.answer(&written(1));
+    soon(write).await.unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn any_of_the_addresses_will_do() {
     let cluster = Cluster::start(2, 2);
