@@ -5,17 +5,17 @@ use bincode::{BorrowDecode, Encode};
 use crate::codec::{List, Text, WireNode};
 
 /// The newest version of the protocols, for clients and between nodes.
-pub const PROTOCOL_VERSION: u16 = 4;
+pub const PROTOCOL_VERSION: u16 = 5;
 /// The ALPN name of version 1 of the protocol between clients and nodes.
 pub const ALPN_CLIENT: &[u8] = b"starling/1";
 /// The ALPN name of version 1 of the protocol between nodes.
 pub const ALPN_PEER: &[u8] = b"starling-peer/1";
 /// The ALPN names between clients and nodes, newest first: TLS picks the first that both offer.
 pub const CLIENT_PROTOCOLS: [&[u8]; PROTOCOL_VERSION as usize] =
-    [b"starling/4", b"starling/3", b"starling/2", ALPN_CLIENT];
+    [b"starling/5", b"starling/4", b"starling/3", b"starling/2", ALPN_CLIENT];
 /// The same between nodes.
 pub const PEER_PROTOCOLS: [&[u8]; PROTOCOL_VERSION as usize] =
-    [b"starling-peer/4", b"starling-peer/3", b"starling-peer/2", ALPN_PEER];
+    [b"starling-peer/5", b"starling-peer/4", b"starling-peer/3", b"starling-peer/2", ALPN_PEER];
 
 /// The version of the protocol with this ALPN name, if it is among `protocols`.
 pub fn protocol_version(protocols: &[&[u8]], name: &[u8]) -> Option<u16> {

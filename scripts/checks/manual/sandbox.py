@@ -108,7 +108,7 @@ class Sandbox:
         self.http = address_in(log, "HTTP is served")
         self.kafka = address_in(log, "Kafka's clients are served")
         self.environment["STARLING_CONNECT"] = address_in(log, "listening on")
-        self.run("starling status --wait-complete --wait-format 5 --timeout 60s")
+        self.run("starling status --wait-complete --wait-format 6 --timeout 60s")
 
     def stop_node(self) -> None:
         if self.node:

@@ -12,7 +12,7 @@ fn the_program_and_its_nodes_tell_their_release() {
     let node = SingleNode::start();
     let version = node.run(&["--version"]).succeeds();
     assert!(version.starts_with(concat!("starling ", env!("CARGO_PKG_VERSION"), " (commit ")));
-    let status = node.run(&["status", "--wait-format", "5"]).succeeds();
+    let status = node.run(&["status", "--wait-format", "6"]).succeeds();
     assert!(status.contains(&version.trim().replace("starling ", "release ")), "{status}");
     let waited = node.run(&["status", "--wait-format", "99", "--timeout", "300ms"]);
     waited.fails(11, &["an older release runs on node 1"]);

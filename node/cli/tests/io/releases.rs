@@ -65,14 +65,14 @@ async fn older_nodes_are_accepted_until_the_format_has_risen() {
         }
     })
     .await;
-    assert!(identity().starts_with("format = 5\ncluster_format = 5\n"), "{}", identity());
+    assert!(identity().starts_with("format = 6\ncluster_format = 6\n"), "{}", identity());
     assert_eq!(node.terminate(), Some(0));
 
     // The setting does not bring the old format back.
     let node = Node::start(dir.path(), &["--id", "5", "--set", "cluster.format_max=2"]);
     assert!(reason_after(&node, ALPN_PEER, &hello).await.contains("node 6 allows only 2"));
     let reason = reason_after(&node, PEER_PROTOCOLS[0], &(hello, held)).await;
-    assert!(reason.contains("uses data format 5"), "{reason}");
+    assert!(reason.contains("uses data format 6"), "{reason}");
 }
 
 #[tokio::test]

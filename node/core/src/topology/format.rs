@@ -31,7 +31,7 @@ pub use features::{Feature, Features};
 /// The oldest format that this release opens in place.
 pub const OLDEST: u32 = 2;
 /// The newest format that this release knows.
-pub const NEWEST: u32 = 5;
+pub const NEWEST: u32 = 6;
 /// The format that introduced ring changes, and so the oldest in which a node can join a cluster.
 pub const RING: u32 = 3;
 /// How often a node that could use a higher format tells its own, in milliseconds.

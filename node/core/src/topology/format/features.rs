@@ -195,6 +195,11 @@ impl Features {
     pub const fn has_dated_query_cursors(self) -> bool {
         5 <= self.format
     }
+
+    /// The keys that a transaction writes remember its request, and a lock names its holder.
+    pub const fn has_lock_holders(self) -> bool {
+        6 <= self.format
+    }
 }
 
 #[cfg(test)]
