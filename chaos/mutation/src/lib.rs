@@ -357,7 +357,7 @@ mutations! {
         "an overdue lock is released although its transaction can still commit";
     FinishWithoutCondition: "transactions", "transactions",
         "a finish or a release ends whichever lock the key has";
-    RefusalUnrecorded: "transactions", "transactions",
+    RefusalUnrecorded: "transactions", "refused_beside_open_attempt",
         "a transaction is refused without a look at its status";
     AnswerBeforeFinish: "transactions", "transactions",
         "a transaction is answered before its events are written";
@@ -369,6 +369,22 @@ mutations! {
         "a snapshot reads each log only once";
     ReadIgnoresLocks: "transactions", "forgotten_statuses",
         "a snapshot does not wait for locks";
+    RefusalSticks: "transactions", "refused_then_stocked",
+        "a later call under the id of a refused transaction gets the old refusal";
+    LockWithoutLookup: "transactions", "repeated_without_status",
+        "a log takes locks without looking for an event of the request";
+    ConditionBeforeLookup: "transactions", "repeated_without_status",
+        "a log refuses a step before it looks for an event of the request";
+    AnswerAtFirstFind: "transactions", "repeated_while_finishing",
+        "a repetition is answered as soon as one log has its event";
+    StatusOutlivesKeyspace: "transactions", "keyspaces_made_anew",
+        "the status of a transaction also answers for a later keyspace of the same name";
+    NeverGiveWay: "progress", "rivals_at_all_nodes",
+        "a transaction that waits for a lock keeps those that an older transaction wants";
+    PastByOwnStamp: "transactions", "transactions",
+        "a read of a past time goes by the stamps of events, not by that of their decision";
+    PastIgnoresLocks: "transactions", "transactions",
+        "a read of a past time does not wait for locks";
 }
 
 /// Whether mutations are compiled in.

@@ -165,6 +165,7 @@ fn message_mark(message: &PeerMessage) -> u64 {
         PeerMessage::Time { time_ms, .. } | PeerMessage::Times { time_ms, .. } => *time_ms,
         PeerMessage::Formats(formats) => formats.cluster.into(),
         PeerMessage::Ring(_) => 1 << 57,
+        PeerMessage::Locks(_) => 1 << 56,
     }
 }
 

@@ -1,6 +1,8 @@
 //! [`IfDiffers`]: what happens when a write repeats the id of a different one.
 
-use starling_wire::{ErrorCode, REQUEST_ID_REUSED, RequestId, TRANSACTION_ID_REUSED};
+use starling_wire::{
+    ErrorCode, REQUEST_ID_REUSED, RequestId, TRANSACTION_ID_PARTLY_USED, TRANSACTION_ID_REUSED,
+};
 
 use super::refuse;
 use crate::error::ClientError;
@@ -45,6 +47,7 @@ impl ClientError {
     /// [`IfDiffers`] and [`Append::repeating`](crate::Append::repeating).
     pub fn is_id_reused(&self) -> bool {
         let Self::Refused(error) = self else { return false };
-        [DIFFERS, REQUEST_ID_REUSED, TRANSACTION_ID_REUSED].contains(&error.message.as_str())
+        [DIFFERS, REQUEST_ID_REUSED, TRANSACTION_ID_PARTLY_USED, TRANSACTION_ID_REUSED]
+            .contains(&error.message.as_str())
     }
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_clock::NodeId;
+use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
-use starling_wire::{Cursor, ErrorCode, Level, Request, Response, WireError};
+use starling_wire::{Cursor, ErrorCode, Level, PastScan, Request, Response, ScanOrder, WireError};
 
 use super::{Handle, Options, PAGE_SIZE_DEFAULT, check_page_size, shared_options};
 use crate::error::ClientError;
@@ -20,6 +20,7 @@ pub struct Scan {
     /// Set if the scan is ordered by key rather than by partition.
     range: Option<KeyRange>,
     cursor: Option<Cursor>,
+    at: Option<Stamp>,
     with_deletes: bool,
     page_size: u32,
     options: Options,
@@ -54,6 +55,7 @@ impl Scan {
             prefix: prefix.into(),
             range: None,
             cursor: None,
+            at: None,
             with_deletes: false,
             page_size: PAGE_SIZE_DEFAULT,
             options: Options::default(),
@@ -66,6 +68,15 @@ impl Scan {
     /// MiB, or after about 250 ms.
     pub fn page_size(mut self, rows: u32) -> Self {
         self.page_size = rows;
+        self
+    }
+
+    /// Reads the values that the keys had at this stamp. All pages show the same moment, and at QUORUM
+    /// no part of a transaction. This option needs data format 6, and does not work in a topic.
+    ///
+    /// A page fails with [`ClientError::NotKept`] if a key's history does not go back that far.
+    pub fn at(mut self, stamp: Stamp) -> Self {
+        self.at = Some(stamp);
         self
     }
 
@@ -130,13 +141,26 @@ impl Scan {
         let limit = self.page_size;
         let deletes = self.with_deletes;
         let level = self.options.level;
-        let Some(range) = self.range.clone() else {
-            let cursor = self.cursor.clone();
-            return Request::Scan { keyspace, prefix, cursor, limit, deletes, level };
+        let order = match self.range.clone() {
+            None => ScanOrder::ByPartition(self.cursor.clone()),
+            Some(range) => {
+                let KeyRange { from, before, is_descending: descending } =
+                    range.beyond(self.cursor.as_ref().and_then(|cursor| cursor.after.as_ref()));
+                ScanOrder::ByKey { from, before, descending }
+            }
         };
-        let KeyRange { from, before, is_descending: descending } =
-            range.beyond(self.cursor.as_ref().and_then(|cursor| cursor.after.as_ref()));
-        Request::Range { keyspace, prefix, from, before, descending, limit, deletes, level }
+        match (self.at, order) {
+            (Some(at), order) => {
+                let scan = PastScan { at: at.into(), prefix, order, limit, deletes, level };
+                Request::ScanAt { keyspace, scan }
+            }
+            (None, ScanOrder::ByPartition(cursor)) => {
+                Request::Scan { keyspace, prefix, cursor, limit, deletes, level }
+            }
+            (None, ScanOrder::ByKey { from, before, descending }) => {
+                Request::Range { keyspace, prefix, from, before, descending, limit, deletes, level }
+            }
+        }
     }
 
     /// Whether `cursor` is past the scan's current position.
@@ -188,6 +212,7 @@ impl ScanPages {
         let mut call = scan.keyspace.call(&request, key, scan.options);
         let (rows, cursor) = match call.run().await? {
             Response::Page { rows, cursor } => (rows.0, cursor),
+            Response::NotKept { oldest } => return Err(ClientError::NotKept { oldest: oldest.0 }),
             other => return Err(call.unexpected_response(&other)),
         };
         if cursor.as_ref().is_some_and(|cursor| !scan.advances_to(cursor)) {

@@ -42,6 +42,7 @@ pub struct Transaction {
     name: Option<RequestId>,
     /// An earlier request used this id.
     repeated: bool,
+    label: Option<RequestId>,
     options: Options,
 }
 
@@ -182,7 +183,14 @@ impl From<TransactionError> for ClientError {
 
 impl Transaction {
     pub(crate) fn new(client: Arc<Inner>) -> Self {
-        Self { client, steps: Vec::new(), name: None, repeated: false, options: Options::default() }
+        Self {
+            client,
+            steps: Vec::new(),
+            name: None,
+            repeated: false,
+            label: None,
+            options: Options::default(),
+        }
     }
 
     /// Adds a [`Step`].
@@ -197,7 +205,8 @@ impl Transaction {
     }
 
     /// Repeats a transaction that failed with [`ClientError::Unknown`]. The steps must be the same, in any
-    /// order. If an earlier attempt took effect, the repeat returns its result.
+    /// order. If an earlier attempt took effect, the repeat returns its result. If it was refused, the
+    /// steps are evaluated anew.
     pub fn repeating(mut self, request: RequestId) -> Self {
         self.name = Some(request);
         self.repeated = true;
@@ -208,6 +217,13 @@ impl Transaction {
     pub fn named(mut self, request: RequestId) -> Self {
         self.name = Some(request);
         self.repeated = false;
+        self
+    }
+
+    /// Lets the events show this id instead of the request's. Needs protocol 5.
+    #[doc(hidden)] // for the HTTP listener, where one name may stand for transactions on different keys
+    pub fn labeled(mut self, label: RequestId) -> Self {
+        self.label = Some(label);
         self
     }
 
@@ -223,7 +239,10 @@ impl Transaction {
         let keyspace = Handle::new(self.client, steps[0].keyspace.0.clone());
         let key = steps[0].key.clone();
         let writes = steps.iter().any(|step| 0 < step.events());
-        let request = Request::Transaction { steps: steps.clone().into() };
+        let request = match self.label {
+            Some(label) => Request::LabeledTransaction { steps: steps.clone().into(), label },
+            None => Request::Transaction { steps: steps.clone().into() },
+        };
         let mut call =
             keyspace.call(&request, Some(&key), self.options).named(self.name, self.repeated);
         if writes {
@@ -233,7 +252,8 @@ impl Transaction {
             Response::Transacted { steps: outcomes } if outcomes.len() == steps.len() => {
                 let now_ms = keyspace.client.time_ms();
                 let steps = outcomes.0.into_iter().map(|it| StepResult::new(it, now_ms)).collect();
-                Ok(Transacted { steps, request: call.id(), attempts: call.attempts() })
+                let request = self.label.unwrap_or(call.id());
+                Ok(Transacted { steps, request, attempts: call.attempts() })
             }
             Response::TransactionRefused { step, reason } if usize::from(step) < steps.len() => {
                 let step = usize::from(step);

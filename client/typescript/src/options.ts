@@ -111,6 +111,8 @@ export interface ScanOptions extends PageOptions {
   gte?: Key;
   /** Only keys that are less than this one. */
   lt?: Key;
+  /** Reads the values that the keys had at this point, or "now". All pages then show the same moment. */
+  at?: When;
   level?: Level;
 }
 

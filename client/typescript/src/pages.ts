@@ -27,8 +27,8 @@ export function history(key: Key, { after, since, until, fromRevision, descendin
   return { path: "history", query, options, shared: { key: toJson(key) } };
 }
 
-export function scan(prefix: Key, { gte, lt, descending, level, ...options }: ScanOptions = {}): Listing {
-  return { path: "keys", query: { prefix: checkedKey(prefix), from: gte, before: lt, descending, level }, options };
+export function scan(prefix: Key, { gte, lt, at, descending, level, ...options }: ScanOptions = {}): Listing {
+  return { path: "keys", query: { prefix: checkedKey(prefix), from: gte, before: lt, at, descending, level }, options };
 }
 
 const isBounds = (wanted: unknown): wanted is QueryOptions =>

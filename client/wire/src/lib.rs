@@ -30,6 +30,7 @@ mod life;
 mod load;
 mod log;
 mod option;
+mod past;
 mod process;
 mod queue;
 mod release;
@@ -67,6 +68,7 @@ pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 pub use option::KeyspaceOption;
+pub use past::{PastScan, ScanOrder};
 pub use process::NodeProcess;
 pub use queue::{
     DeadJob, JOB_ERROR_SIZE_MAX, JobReceipt, LeasedJob, ParseReceiptError, QUEUE_BATCH_MAX,
@@ -100,7 +102,7 @@ pub use topology::{
 };
 pub use transaction::{
     StepCondition, StepOperation, StepOutcome, StepRefusal, TRANSACTION_BYTES_MAX,
-    TRANSACTION_ID_REUSED, TRANSACTION_STEPS_MAX, TransactionStep,
+    TRANSACTION_ID_PARTLY_USED, TRANSACTION_ID_REUSED, TRANSACTION_STEPS_MAX, TransactionStep,
 };
 pub use update::{UpdateRequest, UpdateStep};
 pub use usage::{KeyspaceUsage, NodeUsage};

@@ -522,6 +522,21 @@ pub enum Request {
         /// 1 to [`crate::TRANSACTION_STEPS_MAX`].
         steps: List<crate::TransactionStep>,
     },
+    /// A [`Self::Transaction`] whose events name another id than that of the request.
+    LabeledTransaction {
+        /// 1 to [`crate::TRANSACTION_STEPS_MAX`].
+        steps: List<crate::TransactionStep>,
+        /// The id for the header `starling.transaction`.
+        label: RequestId,
+    },
+    /// A page of the values that keys had at a past time. Answered with [`Response::Page`] or
+    /// [`Response::NotKept`].
+    ScanAt {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// Which keys the page has.
+        scan: crate::PastScan,
+    },
 }
 
 impl Request {
@@ -533,7 +548,9 @@ impl Request {
                 keys.iter().map(KeyEvents::size).sum()
             }
             Self::Update { update, .. } => update.size(),
-            Self::Transaction { steps } => steps.iter().map(crate::TransactionStep::size).sum(),
+            Self::Transaction { steps } | Self::LabeledTransaction { steps, .. } => {
+                steps.iter().map(crate::TransactionStep::size).sum()
+            }
             Self::Import { request: ImportRequest::Events { events, .. }, .. } => {
                 events.iter().map(Row::size).sum()
             }
@@ -551,6 +568,7 @@ impl Request {
             {
                 2
             }
+            Self::LabeledTransaction { .. } | Self::ScanAt { .. } => 5,
             Self::AppendWithAliases { .. }
             | Self::Health
             | Self::KeyspaceFacts { .. }

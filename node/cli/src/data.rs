@@ -167,6 +167,10 @@ pub struct ScanArgs {
     /// Print keys without values.
     #[arg(long)]
     keys: bool,
+    /// Read the values that the keys had at this point: a stamp, a time (2026-12-17T15:19:47Z), an
+    /// age (5m), or `now`. All rows then show the same moment.
+    #[arg(long, value_name = "WHEN")]
+    at: Option<When>,
 }
 
 /// Runs `put`.
@@ -310,6 +314,9 @@ pub(super) async fn scan(client: &Client, out: Out, args: ScanArgs) -> Result<()
     }
     if args.descending {
         scan = scan.descending();
+    }
+    if let Some(at) = args.at {
+        scan = scan.at(at.last());
     }
     let mut pages = scan.pages();
     while let Some(rows) = pages.next_with_info().await? {

@@ -46,6 +46,9 @@ pub struct Head {
     /// The export has only keys with this prefix.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub prefix: String,
+    /// The export has the values that the keys had at this stamp.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
     /// The settings of the keyspace. Exports of earlier releases have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,

@@ -193,7 +193,8 @@ impl Access {
             // Its answer has the value.
             self.check_need(who, Need::In(Right::Read, keyspace))?;
         }
-        if let Request::Transaction { steps } = request {
+        if let Request::Transaction { steps } | Request::LabeledTransaction { steps, .. } = request
+        {
             steps.iter().flat_map(Need::of_step).try_for_each(|need| self.check_need(who, need))?;
         }
         if let Request::Ring(request) = request {

@@ -50,13 +50,14 @@ impl<'a> Need<'a> {
             | Request::AppendWithAliases { keyspace, .. }
             | Request::Update { keyspace, .. } => Self::In(Right::Write, keyspace),
             // The first step stands for the transaction. One without steps is refused anyway.
-            Request::Transaction { steps } => {
+            Request::Transaction { steps } | Request::LabeledTransaction { steps, .. } => {
                 steps.first().and_then(|step| Self::of_step(step).next()).unwrap_or(Self::Nothing)
             }
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }
             | Request::Range { keyspace, .. }
             | Request::Scan { keyspace, .. }
+            | Request::ScanAt { keyspace, .. }
             | Request::KeyspaceFacts { keyspace }
             | Request::Index {
                 keyspace,

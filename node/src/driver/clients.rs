@@ -211,12 +211,13 @@ fn kind_of(request: &Request) -> Option<Kind> {
         | Request::Append { .. }
         | Request::AppendWithAliases { .. }
         | Request::Update { .. } => Some(Kind::Write),
-        Request::Transaction { steps } => {
+        Request::Transaction { steps } | Request::LabeledTransaction { steps, .. } => {
             Some(if steps.iter().any(|step| 0 < step.events()) { Kind::Write } else { Kind::Read })
         }
         Request::Get { .. }
         | Request::History { .. }
         | Request::Scan { .. }
+        | Request::ScanAt { .. }
         | Request::Range { .. } => Some(Kind::Read),
         _ => None,
     }
@@ -232,7 +233,9 @@ fn touch_of<'a>(core: &Core, request: &'a Request) -> Option<Touch<'a>> {
         Request::Append { keyspace, keys } | Request::AppendWithAliases { keyspace, keys, .. } => {
             (keyspace, &keys.first()?.key)
         }
-        Request::Transaction { steps } => steps.first().map(|step| (&step.keyspace, &step.key))?,
+        Request::Transaction { steps } | Request::LabeledTransaction { steps, .. } => {
+            steps.first().map(|step| (&step.keyspace, &step.key))?
+        }
         _ => return None,
     };
     touch(core, kind_of(request)?, core.keyspaces().get(keyspace)?, key)

@@ -61,12 +61,15 @@ impl Asked {
                 return Self { kind: "append", level: "quorum" };
             }
             Request::Update { .. } => return Self { kind: "update", level: "quorum" },
-            Request::Transaction { .. } => return Self { kind: "transaction", level: "quorum" },
+            Request::Transaction { .. } | Request::LabeledTransaction { .. } => {
+                return Self { kind: "transaction", level: "quorum" };
+            }
             Request::Get { keyspace, level, .. } => ("get", keyspace, level),
             Request::History { keyspace, level, .. } => ("history", keyspace, level),
             Request::Scan { keyspace, level, .. } | Request::Range { keyspace, level, .. } => {
                 ("scan", keyspace, level)
             }
+            Request::ScanAt { keyspace, scan } => ("scan", keyspace, &scan.level),
             Request::Index { request, .. } if request.is_query() => {
                 return Self { kind: "query", level: "quorum" };
             }

@@ -22,6 +22,7 @@ mod lock;
 mod partitioning;
 mod reader;
 mod role;
+mod transaction;
 mod update;
 pub mod varint;
 
@@ -41,12 +42,12 @@ pub use erasure::{
 pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};
 pub use kind::Kind;
 pub use lock::{
-    LOCK_PREFIX, LOCKED_KEY_SIZE_MAX, Lock, TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER,
-    is_lock_key, is_transaction_header, lock_key, without_lock_prefix,
+    Holder, LOCK_PREFIX, LOCKED_KEY_SIZE_MAX, Lock, is_lock_key, lock_key, without_lock_prefix,
 };
 pub use partitioning::Partitioning;
 pub use reader::Reader;
 pub use role::Role;
+pub use transaction::{TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header};
 pub use update::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
 
 /// Header of the events of records without a key.
@@ -117,14 +118,6 @@ impl RequestId {
         // Odd, so that its multiples differ, and far from the ids of neighbouring clients.
         const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
         Self { client: self.client.wrapping_add(STEP.wrapping_mul(before.into())).max(1), ..self }
-    }
-
-    /// The request id of what this transaction writes to a key. It does not depend on the order of
-    /// the steps. DO NOT CHANGE: nodes recognize retries by these ids.
-    #[must_use]
-    pub fn of_key(self, keyspace: KeyspaceId, key: &[u8]) -> Self {
-        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(key, keyspace.0);
-        Self { client: self.client.wrapping_add(hash).max(1), ..self }
     }
 
     /// The id as JSON and headers show it: the client in hexadecimal, and its count. DO NOT CHANGE: it
@@ -416,6 +409,13 @@ impl Event {
     #[must_use]
     pub fn is_shown(&self) -> bool {
         self.role().is_shown() && !self.is_hole()
+    }
+
+    /// Whether the event is certainly no further attempt of an earlier event with its request id. A cut
+    /// gives a revision only to a write that it has not recognized, such as a repetition after its id
+    /// was forgotten. That write builds on the earlier event, and must not hide it.
+    pub fn is_write_of_its_own(&self) -> bool {
+        Annotation::of(&self.attributes).revision.is_some()
     }
 
     /// The stamp of its first offset.

@@ -9,26 +9,22 @@
 //! - A lock key is in the partition of the key that it locks, and is erased together with that key.
 //! - Only cuts make events of lock keys. These events have no request id.
 
+use bincode::{Decode, Encode};
 use bytes::Bytes;
 use starling_clock::Stamp;
 
-use crate::{Action, Annotation, Attributes, Event, KEY_SIZE_MAX, LogId, RequestId};
+use crate::{
+    Action, Annotation, Attributes, Event, KEY_SIZE_MAX, LogId, Reader, RequestId,
+    TRANSACTION_HEADER,
+};
 
 /// What lock keys begin with. It is not UTF-8. DO NOT CHANGE: it is stored.
 pub const LOCK_PREFIX: &[u8] = b"\xff\xffstarling.lock\xff";
 /// The longest key that can be locked, in bytes.
 pub const LOCKED_KEY_SIZE_MAX: usize = KEY_SIZE_MAX - LOCK_PREFIX.len();
 
-/// The header that has the request id of an event's transaction, [as text](RequestId::to_text).
-pub const TRANSACTION_HEADER: &str = "starling.transaction";
-/// The header that says how many events the transaction has written, in all keyspaces together.
-pub const TRANSACTION_EVENTS_HEADER: &str = "starling.transaction.events";
-
-/// Whether a header says which transaction has written its event. A value that is derived from that
-/// event must not inherit the header.
-pub fn is_transaction_header(name: &str) -> bool {
-    name == TRANSACTION_HEADER || name == TRANSACTION_EVENTS_HEADER
-}
+/// The header of a lock that has its [`Holder`]. DO NOT CHANGE: it is stored.
+const HOLDER_HEADER: &str = "holder";
 
 /// Whether a key is reserved for locks.
 #[inline]
@@ -47,6 +43,31 @@ pub fn without_lock_prefix(key: &[u8]) -> &[u8] {
     key.strip_prefix(LOCK_PREFIX).unwrap_or(key)
 }
 
+/// The attempt of a transaction that holds a lock, or waits for one. Of two holders, the lesser is
+/// the older, and gets its locks first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Holder {
+    /// When the transaction began, in milliseconds of the cluster time.
+    pub began_ms: u64,
+    /// The id of the node that coordinates the attempt.
+    pub node: u64,
+    /// The number of the attempt at that node.
+    pub task: u64,
+}
+
+impl Holder {
+    fn to_bytes(self) -> Vec<u8> {
+        [self.began_ms, self.node, self.task].into_iter().flat_map(u64::to_le_bytes).collect()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader(bytes);
+        let began_ms = reader.u64().ok()?;
+        let node = reader.u64().ok()?;
+        Some(Self { began_ms, node, task: reader.u64().ok()? })
+    }
+}
+
 /// A lock that was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
@@ -56,10 +77,13 @@ pub struct Lock {
     pub key: Bytes,
     /// The stamp of the lock's event, by which decisions name the lock.
     pub stamp: Stamp,
-    /// The request id of the transaction.
+    /// The id of the transaction's status.
     pub transaction: RequestId,
-    /// From this time on, any node may resolve the lock. In milliseconds of the `TtlClock`.
+    /// From this time on, nodes check whether the lock was abandoned. In milliseconds of the
+    /// `TtlClock`.
     pub deadline_ms: u64,
+    /// `None` in data format 5, where every lock counts as abandoned after its deadline.
+    pub holder: Option<Holder>,
 }
 
 impl Lock {
@@ -73,10 +97,9 @@ impl Lock {
             log: event.log(),
             key: event.key.slice(LOCK_PREFIX.len()..),
             stamp: event.stamp,
-            transaction: RequestId::from_text(
-                str::from_utf8(attributes.header(TRANSACTION_HEADER)?).ok()?,
-            )?,
+            transaction: attributes.transaction()?,
             deadline_ms: Annotation::of(&event.attributes).deadline_ms?,
+            holder: attributes.header(HOLDER_HEADER).and_then(|it| Holder::from_bytes(it)),
         })
     }
 
@@ -89,11 +112,10 @@ impl Lock {
             Annotation { deadline_ms: Some(self.deadline_ms), ..Annotation::default() };
         let mut attributes = annotation.alone().to_vec();
         let id = self.transaction.to_text();
-        Attributes::put(
-            None,
-            [(TRANSACTION_HEADER, Some(id.as_bytes()))].into_iter(),
-            &mut attributes,
-        );
+        let holder = self.holder.map(Holder::to_bytes);
+        let holder = holder.as_deref().map(|it| (HOLDER_HEADER, Some(it)));
+        let headers = [(TRANSACTION_HEADER, Some(id.as_bytes()))].into_iter().chain(holder);
+        Attributes::put(None, headers, &mut attributes);
         let mut payload = Vec::with_capacity(held.iter().map(Event::encoded_len).sum());
         for event in held {
             event.encode(&mut payload);
@@ -158,6 +180,7 @@ mod tests {
             stamp: sibling(Stamp::ZERO, 5),
             transaction: RequestId { client: 0xab, sequence: 2 },
             deadline_ms: 9,
+            holder: None,
         }
     }
 
@@ -177,6 +200,11 @@ mod tests {
         assert_eq!(event.key[..], *b"\xff\xffstarling.lock\xfforder/7#head");
         let header = b"\0\x14\0starling.transaction\x13\x0000000000000000ab-2";
         assert_eq!(event.attributes, [&[64, 9, 0, 0, 0, 0, 0, 0, 0], &header[..]].concat());
+        let held = Lock { holder: Some(Holder { began_ms: 1, node: 2, task: 3 }), ..lock() };
+        let holder = [1_u64, 2, 3].map(u64::to_le_bytes).concat();
+        let attributes = [&event.attributes[..], b"\x06\0holder\x19\0", &holder].concat();
+        assert_eq!(held.event(&[]).attributes, attributes);
+        assert_eq!(Lock::of(&held.event(&[])), Some(held));
         let decision = sibling(Stamp::ZERO, 6);
         let release = lock().release(sibling(Stamp::ZERO, 7), Some(decision));
         assert_eq!((release.role(), Lock::of(&release)), (Role::Lock, None));

@@ -11,9 +11,10 @@ use starling_clock::Stamp;
 use starling_event::{Lock, lock_key};
 use starling_mutation::{self as mutation, Mutation};
 
-use super::CutBuilder;
-use super::transactions::{form_append, probe, result_of_written, transacted};
-use super::writes::{Evaluated, Evaluation, Taken};
+use super::recall::result_of_written;
+use super::transactions::{form_append, probe, transacted};
+use super::writes::{Evaluation, Taken};
+use super::{CutBuilder, LockSearch};
 use crate::{
     Action, Committed, ConditionOutcome, Effect, Error, Event, OrderedWrite, StepResult,
     Transacted, TransactionWrite,
@@ -65,6 +66,30 @@ impl CutBuilder<'_> {
         self.first_lock(write.keys(), taken)
     }
 
+    /// Waits for the locks that were taken at or before `at`, on one key or in the whole log.
+    pub(super) fn settle(
+        &mut self,
+        key: Option<&Bytes>,
+        at: Stamp,
+        now_ms: u64,
+        taken: &Taken,
+    ) -> Result<Evaluation, Error> {
+        let lock = if let Some(key) = key {
+            self.lock_of(key, taken)?
+        } else {
+            let mut in_cut = taken.newest.values().filter_map(|(event, _)| Lock::of(event));
+            match self.replica.lock_up_to(self.log, at, now_ms)? {
+                LockSearch::Found(lock) => Some(lock),
+                LockSearch::Absent => in_cut.find(|lock| lock.stamp <= at),
+                LockSearch::Unfinished => return Ok((ConditionOutcome::Interleaved, Vec::new())),
+            }
+        };
+        Ok(match lock.filter(|it| it.stamp <= at && !mutation::is(Mutation::PastIgnoresLocks)) {
+            Some(lock) => (ConditionOutcome::Locked(Box::new(lock)), Vec::new()),
+            None => transacted(Transacted::Done(Vec::new()), Vec::new()),
+        })
+    }
+
     /// The lock on a key, if it has this stamp.
     fn lock_stamped(&self, key: &[u8], stamp: Stamp, taken: &Taken) -> Result<Option<Lock>, Error> {
         let is_named =
@@ -109,19 +134,25 @@ impl CutBuilder<'_> {
         locks: &[Committed],
         (decision, wants_values): (Stamp, bool),
         taken: &mut Taken,
-        evaluated: &Evaluated,
+        made: &[Event],
     ) -> Result<Evaluation, Error> {
         let mut new = Vec::new();
         let mut held = vec![Vec::new(); locks.len()];
+        let mut has_holder = false;
         for (committed, events) in locks.iter().zip(&mut held) {
             if let Some(lock) = self.lock_stamped(&committed.key, committed.lock, taken)? {
                 new.push((lock.release(write.stamp_at(new.len()), Some(decision)), None));
                 *events = self.held_by(&lock, taken)?;
+                has_holder |= lock.holder.is_some();
                 // Stamps are reserved only for as many events as the decision has counted.
                 events.truncate(committed.effect.events().into());
             }
         }
         form_append(write.stamp_at(new.len()), &mut held.iter_mut().collect::<Vec<_>>());
+        // Nodes of data format 5 would pass the header on to updated values.
+        if has_holder && !mutation::is(Mutation::PastByOwnStamp) {
+            held.iter_mut().flatten().for_each(|event| event.set_decision(decision));
+        }
         let mut results = Vec::with_capacity(locks.len());
         for (committed, events) in locks.iter().zip(held) {
             let wants_value = wants_values && committed.effect == Effect::Update;
@@ -140,7 +171,7 @@ impl CutBuilder<'_> {
                     self.result_of_writing(&events, value, taken)?
                 }
                 (Effect::Write(_) | Effect::Update, None) => {
-                    self.find_finished(write, committed, wants_value, taken, &evaluated.taken)?
+                    self.find_finished(write, committed, wants_value, taken, made)?
                 }
             });
             new.extend(events.into_iter().map(|event| (event, None)));
@@ -148,7 +179,8 @@ impl CutBuilder<'_> {
         Ok(transacted(Transacted::Done(results), new))
     }
 
-    /// The result of a writing step whose lock was finished earlier.
+    /// The result of a writing step whose lock was finished earlier. From data format 6 on, this finds
+    /// nothing, and the coordinator recalls the results from its steps.
     fn find_finished(
         &mut self,
         write: &TransactionWrite,

@@ -11,6 +11,7 @@
 //! sequences    producers' batches
 //! expiries     values whose time is over
 //! transactions the steps of transactions
+//! recall       transactions that have happened before
 //! locks        finding, finishing and releasing the locks of transactions
 //! variations   how a repetition varies from the first write under its id
 //! marks        late, repeated and hidden events
@@ -30,6 +31,7 @@ mod expiries;
 mod locks;
 mod marks;
 mod offers;
+mod recall;
 mod reordered;
 mod replica_view;
 mod sequences;
@@ -44,7 +46,7 @@ mod tests;
 use starling_clock::Stamp;
 
 use crate::{ConditionOutcome, Cut, Error, LogId, StampedWrite};
-pub(crate) use replica_view::{EarlierBatch, LastRecord, ReplicaView};
+pub(crate) use replica_view::{EarlierBatch, LastRecord, LockSearch, ReplicaView};
 use writes::Evaluated;
 
 /// Maximum number of late events in one cut, because each costs a few reads. An event is late if

@@ -3,11 +3,20 @@
 use starling_clock::Stamp;
 
 use crate::{
-    Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor, RequestId,
+    Change, Error, Event, Horizon, KeyspaceId, Lock, LogId, Logged, Page, PartitionCursor,
+    RequestId,
 };
 
 /// The stamp and the number of a producer's last record.
 pub(crate) type LastRecord = (Stamp, u64);
+
+/// The result of [`ReplicaView::lock_up_to`].
+pub(crate) enum LockSearch {
+    Found(Lock),
+    Absent,
+    /// Too many expired values are in the way. A later search gets further.
+    Unfinished,
+}
 
 /// Questions about a replica's logs, pending events, keys and requests.
 ///
@@ -40,6 +49,9 @@ pub(crate) trait ReplicaView {
 
     /// Whether any key of the log may be locked. Usually this costs no read.
     fn may_have_locks(&mut self, log: LogId) -> Result<bool, Error>;
+
+    /// Searches for a lock that is held, and was taken at or before `at`.
+    fn lock_up_to(&mut self, log: LogId, at: Stamp, now_ms: u64) -> Result<LockSearch, Error>;
 
     /// The stamp of a key's newest event, pending or not.
     fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error>;

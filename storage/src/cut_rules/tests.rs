@@ -8,7 +8,7 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::Operator;
 
-use super::{CutBuilder, EarlierBatch, LastRecord, Proposal, ReplicaView};
+use super::{CutBuilder, EarlierBatch, LastRecord, LockSearch, Proposal, ReplicaView};
 use crate::ConditionOutcome::{Conflict, Postponed, Repeated, Taken};
 use crate::batch::{self, NewRecord, Writer};
 use crate::json::Patch;
@@ -61,6 +61,10 @@ impl ReplicaView for Fake {
 
     fn may_have_locks(&mut self, _: LogId) -> Result<bool, Error> {
         Ok(true)
+    }
+
+    fn lock_up_to(&mut self, _: LogId, _: Stamp, _: u64) -> Result<LockSearch, Error> {
+        Ok(LockSearch::Absent)
     }
 
     fn gap_end(&self, _: LogId) -> Stamp {

@@ -2,27 +2,29 @@
 //!
 //! Invariants:
 //!
+//! - No step is evaluated before the keys were searched for an earlier attempt of the request.
 //! - No step is evaluated while any key of the write is locked.
 //! - Either all steps hold, or the write makes no event.
 //! - The visible events of a write form one append.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Lock, Part, RejectionReason, known_to_differ};
+use starling_event::{Lock, Part, RejectionReason};
 use starling_mutation::{self as mutation, Mutation};
 
 use super::conditions::Verdict;
+use super::recall::Remembered;
 use super::writes::{Evaluated, Evaluation, Taken, revision_after};
 use super::{CutBuilder, updates};
 use crate::{
     Action, Annotation, ConditionOutcome, Error, Event, LockTerms, Operation, Phase, RequestId,
-    Role, Step, StepFailure, StepResult, Transacted, TransactionWrite, sibling,
+    Step, StepFailure, StepResult, Transacted, TransactionWrite, sibling,
 };
 
 /// The most bytes of values that the reads and updates of one write return.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 /// A write reads no further value once its cut has read this many bytes.
-const READ_BYTES_MAX: usize = 16 << 20;
+pub(super) const READ_BYTES_MAX: usize = 16 << 20;
 
 /// A step that holds.
 struct Accepted {
@@ -95,25 +97,66 @@ impl CutBuilder<'_> {
         if write.is_beaten {
             return Ok((ConditionOutcome::Interleaved, Vec::new()));
         }
-        let (steps, terms) = match &write.phase {
-            Phase::Apply(steps) => (steps, None),
-            Phase::Lock(steps, terms) => (steps, Some(*terms)),
+        let made = &evaluated.taken;
+        let terms = match &write.phase {
+            Phase::Apply(_) => None,
+            Phase::Lock(_, terms) => Some(*terms),
             Phase::Finish { locks, decision, wants_values } => {
-                return self.finish_locks(
-                    write,
-                    locks,
-                    (*decision, *wants_values),
-                    taken,
-                    evaluated,
-                );
+                return self.finish_locks(write, locks, (*decision, *wants_values), taken, made);
             }
             Phase::Release(locks) => return self.release_locks(write, locks, taken),
+            Phase::Recall(_, decision) => {
+                let results = self.recall(write, *decision, taken, made)?;
+                return Ok(transacted(Transacted::Done(results), Vec::new()));
+            }
+            Phase::Settle(key, at) => return self.settle(key.as_ref(), *at, now_ms, taken),
         };
-        if terms.is_none()
-            && let Some(outcome) = self.find_applied(write, taken, &evaluated.taken)?
-        {
-            return Ok((outcome, Vec::new()));
+        let Some(repeated) = self.answer_repetition(write, terms, taken, made)? else {
+            return self.evaluate_steps(write, terms, now_ms, taken, evaluated);
+        };
+        if terms.is_some() && mutation::is(Mutation::ConditionBeforeLookup) {
+            let evaluation = self.evaluate_steps(write, terms, now_ms, taken, evaluated)?;
+            if matches!(evaluation.0, ConditionOutcome::Transacted(Transacted::Refused(..))) {
+                return Ok(evaluation);
+            }
         }
+        Ok((repeated, Vec::new()))
+    }
+
+    /// The outcome of the write, if its keys have an event of its request.
+    fn answer_repetition(
+        &mut self,
+        write: &TransactionWrite,
+        terms: Option<LockTerms>,
+        taken: &mut Taken,
+        made: &[Event],
+    ) -> Result<Option<ConditionOutcome>, Error> {
+        // In data format 5, only its status recognizes a transaction that takes locks.
+        if terms.is_some_and(|it| it.holder.is_none() || mutation::is(Mutation::LockWithoutLookup))
+        {
+            return Ok(None);
+        }
+        let outcome = match self.remembered(write, taken, made)? {
+            Remembered::Nothing => return Ok(None),
+            Remembered::Reused => return Ok(Some(ConditionOutcome::Reused)),
+            Remembered::Happened { decision, .. } if terms.is_some() => Transacted::Found(decision),
+            Remembered::Happened { written, .. } => {
+                Transacted::Done(self.recall(write, Some(written), taken, made)?)
+            }
+        };
+        Ok(Some(ConditionOutcome::Transacted(outcome)))
+    }
+
+    /// Evaluates the steps. If all hold, takes their locks by these terms, or else applies them.
+    fn evaluate_steps(
+        &mut self,
+        write: &TransactionWrite,
+        terms: Option<LockTerms>,
+        now_ms: u64,
+        taken: &mut Taken,
+        evaluated: &mut Evaluated,
+    ) -> Result<Evaluation, Error> {
+        let steps = write.steps();
         let only_reads = terms.is_none() && steps.iter().all(|it| it.operation.events().is_empty());
         if !(only_reads && mutation::is(Mutation::ReadIgnoresLocks))
             && let Some(lock) = self.first_lock(write.keys(), taken)?
@@ -239,115 +282,12 @@ impl CutBuilder<'_> {
         let revision = first_revision.saturating_add(events.len() as u64 - 1);
         Ok(StepResult::Written { stamp: last.stamp, revision: Some(revision), value })
     }
-
-    /// If an earlier attempt has applied the steps, returns that attempt's outcome.
-    fn find_applied(
-        &mut self,
-        write: &TransactionWrite,
-        taken: &mut Taken,
-        made: &[Event],
-    ) -> Result<Option<ConditionOutcome>, Error> {
-        // The lookup searches near the event's stamp, and is thorough only if the event is repeated.
-        let as_sent =
-            |event: &Event| Event { stamp: write.first, repeated: write.repeated, ..event.clone() };
-        let lasts = || write.steps().iter().map(|it| it.operation.events().last());
-        // All steps are written together, so one lookup is enough for a first attempt.
-        let searched = lasts().flatten().take(if write.repeated { usize::MAX } else { 1 });
-        let mut earlier = None;
-        for last in searched {
-            earlier = self.made_before(&as_sent(last), taken)?;
-            if earlier.is_some() {
-                break;
-            }
-        }
-        let Some(earlier) = earlier else { return Ok(None) };
-        let mut results = Vec::with_capacity(write.steps().len());
-        for step in write.steps() {
-            results.push(match (&step.operation, step.operation.events().last()) {
-                _ if READ_BYTES_MAX < taken.updated_bytes => StepResult::NotKept,
-                (Operation::Read, _) => self.read_as_of(&step.key, earlier, taken, made)?,
-                (_, None) => StepResult::Checked(None),
-                (operation, Some(last)) => {
-                    let is_update = matches!(operation, Operation::Update(_));
-                    let Some(stamp) = self.made_before(&as_sent(last), taken)? else {
-                        if !self.may_have_dropped(&step.key, earlier)? {
-                            return Ok(Some(ConditionOutcome::Reused));
-                        }
-                        results.push(StepResult::NotKept);
-                        continue;
-                    };
-                    let found = self.made_at(&step.key, stamp, made)?;
-                    taken.updated_bytes += found.as_ref().map_or(0, Event::data_size);
-                    if found.as_ref().is_some_and(|it| differs(last, it, is_update)) {
-                        return Ok(Some(ConditionOutcome::Reused));
-                    }
-                    result_of_written(stamp, found, is_update)
-                }
-            });
-        }
-        Ok(Some(ConditionOutcome::Transacted(Transacted::Done(results))))
-    }
-
-    /// Whether the history of `key` may have dropped an event of the append that has the stamp `at`. A
-    /// replica that has gained the log since has no other trace of that event.
-    fn may_have_dropped(&self, key: &[u8], at: Stamp) -> Result<bool, Error> {
-        let gone = self.replica.horizon(self.log, key)?.map(|it| it.gone.time.physical_ms());
-        // The stamps of an append may reach into the next millisecond.
-        Ok(gone.is_some_and(|ms| at.time.physical_ms() <= ms.saturating_add(1)))
-    }
-
-    /// What a read of `key` has returned to a transaction that wrote an event with the stamp `at`.
-    fn read_as_of(
-        &self,
-        key: &[u8],
-        at: Stamp,
-        taken: &mut Taken,
-        made: &[Event],
-    ) -> Result<StepResult, Error> {
-        let mut found = match made.iter().rfind(|it| it.key == key && it.stamp < at) {
-            Some(event) => Some(event.tombstone().unwrap_or_else(|| event.clone())),
-            None => self.replica.version_at(self.log, key, at)?,
-        };
-        // The tombstone of an expiry is stamped with the time of its value, but may have come later.
-        let is_later =
-            |it: &mut Event| matches!(it.role(), Role::Expired { logged } if at < logged);
-        if let Some(tombstone) = found.take_if(is_later) {
-            let before = Stamp::from_bits(tombstone.stamp.to_bits() - 1).unwrap_or_default();
-            found = self.replica.version_at(self.log, key, before)?;
-        }
-        let gone = self.replica.horizon(self.log, key)?.map(|it| it.gone);
-        if found.as_ref().map(|it| it.stamp) < gone {
-            return Ok(StepResult::NotKept);
-        }
-        taken.updated_bytes += found.as_ref().map_or(0, Event::data_size);
-        Ok(StepResult::Read(found.map(|it| it.expired(at.time.physical_ms()).unwrap_or(it))))
-    }
 }
 
 /// The newest event of a step's key in this cut.
 fn in_cut(step: &Step, taken: &Taken) -> Option<Event> {
     let (newest, _) = taken.newest.get(&step.key)?;
     Some(newest.tombstone().unwrap_or_else(|| newest.clone()))
-}
-
-/// The result of a step whose last event was written earlier with this stamp. `found` is that event,
-/// if the replica still has it.
-pub(super) fn result_of_written(
-    stamp: Stamp,
-    found: Option<Event>,
-    wants_value: bool,
-) -> StepResult {
-    let revision = found.as_ref().and_then(|it| Annotation::of(&it.attributes).revision);
-    let value = found.filter(|it| wants_value && it.action == Action::Put).map(|it| it.payload);
-    StepResult::Written { stamp, revision, value }
-}
-
-/// Whether the `earlier` event is known not to be what `asked` would write.
-fn differs(asked: &Event, earlier: &Event, is_update: bool) -> bool {
-    let hash = |event: &Event| {
-        if is_update { Annotation::of(&event.attributes).patch_hash } else { event.content_hash() }
-    };
-    known_to_differ(hash(asked), hash(earlier))
 }
 
 fn value_size(result: &StepResult) -> usize {
@@ -372,6 +312,7 @@ fn take_locks(
             stamp: write.stamp_at(place),
             transaction: write.transaction,
             deadline_ms: now_ms.saturating_add(terms.hold_ms.into()),
+            holder: terms.holder,
         };
         let event = lock.event(&accepted.events);
         if (terms.payload_size_max as usize) < event.payload.len() {

@@ -460,6 +460,9 @@ impl Storage {
         if is_first || !event.request.is_named() || mutation::is(Mutation::CountAttempts) {
             return Ok(None);
         }
+        if event.is_write_of_its_own() {
+            return Ok(None);
+        }
         let before = self.attempts_of(event)?;
         let beside = attempts.get(&(event.request, event.keyspace, &event.key[..])).copied();
         Ok(before.into_iter().filter(|stamp| *stamp != event.stamp).chain(beside).max())

@@ -15,7 +15,10 @@ use starling_clock::Stamp;
 use starling_event::is_lock_key;
 
 use super::Storage;
+use crate::LockTerms;
+use crate::cut_rules::LockSearch;
 use crate::expiry::{Slot, Sweep};
+use crate::tree::TreeView;
 use crate::tree::schedule;
 use crate::{
     Action, Annotation, Error, Event, Expected, Lock, LogId, OrderedWrite, RequestId, Role,
@@ -27,6 +30,8 @@ const STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 /// The same for a log whose expiries are overdue. It gets one write of them at a time, so only larger ones catch up.
 const OVERDUE_STEPS_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 const OVERDUE_MS: u64 = 400;
+/// The most entries that a search for a lock visits.
+const LOCK_SEARCH_STEPS_MAX: usize = 1 << 16;
 
 /// Bytes of keys at which the expiries of one log end.
 const KEY_BYTES_MAX: usize = 256 << 10;
@@ -87,6 +92,53 @@ impl Storage {
         Ok(due)
     }
 
+    /// Searches the schedule of a log for a lock that is held, and was taken at or before `at`. Unlike
+    /// the lock keys, that part of the schedule does not grow with the number of keys.
+    pub(super) fn scheduled_lock(
+        &mut self,
+        log: LogId,
+        at: Stamp,
+        now_ms: u64,
+    ) -> Result<LockSearch, Error> {
+        let Some(&from) = self.sweep()?.get(&log) else { return Ok(LockSearch::Absent) };
+        // Twice the time allows for the clock of the node that has taken the lock.
+        let last_deadline_ms = now_ms.saturating_add(2 * u64::from(LockTerms::HOLD_MS_MAX));
+        let view = self.tree.view();
+        let mut search = LockSearch::Absent;
+        let mut steps = 0;
+        view.visit_schedule(log, from, |slot, key| {
+            steps += 1;
+            if last_deadline_ms < slot.deadline_ms {
+                return Ok(false);
+            }
+            if LOCK_SEARCH_STEPS_MAX < steps {
+                search = LockSearch::Unfinished;
+            } else if slot.stamp <= at
+                && let Some(lock) = self.lock_in_slot(&view, log, slot, key)?
+            {
+                search = LockSearch::Found(lock);
+            }
+            Ok(matches!(search, LockSearch::Absent))
+        })?;
+        Ok(search)
+    }
+
+    /// The lock that an entry of the schedule stands for, if it is still held.
+    fn lock_in_slot(
+        &self,
+        view: &TreeView,
+        log: LogId,
+        slot: Slot,
+        key: &[u8],
+    ) -> Result<Option<Lock>, Error> {
+        // A lock that was erased is as good as released.
+        if !is_lock_key(key) || slot.stamp < self.retentions.erasures.before(log.keyspace, key) {
+            return Ok(None);
+        }
+        let head = view.newest_head(log.partition, log.keyspace, key)?;
+        Ok(head.as_ref().and_then(Lock::of).filter(|lock| lock.stamp == slot.stamp))
+    }
+
     /// After a start, all entries that merges have left are looked at again.
     fn sweep(&mut self) -> Result<&mut Sweep, Error> {
         let mut found = Sweep::new();
@@ -120,22 +172,19 @@ impl Storage {
                     return Ok(false);
                 }
                 *steps += 1;
-                // A lock that was erased is as good as released.
-                let is_erased_lock = is_lock_key(key)
-                    && slot.stamp < self.retentions.erasures.before(log.keyspace, key);
-                if !is_erased_lock
-                    && view.newest_stamp(log.partition, log.keyspace, key)? == Some(slot.stamp)
-                {
-                    next.get_or_insert(slot);
-                    bytes += key.len();
-                    if is_lock_key(key) {
-                        let head = view.newest_head(log.partition, log.keyspace, key)?;
-                        locks.extend(head.as_ref().and_then(Lock::of));
-                    } else {
-                        events.push(expiry(log, slot, key));
-                        expected.push(Expected::Version(slot.stamp));
-                    }
+                if is_lock_key(key) {
+                    let Some(lock) = self.lock_in_slot(&view, log, slot, key)? else {
+                        return Ok(true);
+                    };
+                    locks.push(lock);
+                } else if view.newest_stamp(log.partition, log.keyspace, key)? == Some(slot.stamp) {
+                    events.push(expiry(log, slot, key));
+                    expected.push(Expected::Version(slot.stamp));
+                } else {
+                    return Ok(true);
                 }
+                next.get_or_insert(slot);
+                bytes += key.len();
                 Ok(true)
             })?;
         }

@@ -6,7 +6,7 @@ use starling_event::{LOCK_PREFIX, is_lock_key};
 
 use super::Storage;
 use super::repetitions::key_hash;
-use crate::cut_rules::{EarlierBatch, LastRecord, ReplicaView};
+use crate::cut_rules::{EarlierBatch, LastRecord, LockSearch, ReplicaView};
 use crate::tree::Limits;
 use crate::{
     Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor, RequestId,
@@ -65,6 +65,10 @@ impl ReplicaView for Storage {
         let has_any = next.is_some_and(|it| it.log() == log && is_lock_key(&it.key));
         self.has_had_locks.insert(log, has_any);
         Ok(has_any)
+    }
+
+    fn lock_up_to(&mut self, log: LogId, at: Stamp, now_ms: u64) -> Result<LockSearch, Error> {
+        self.scheduled_lock(log, at, now_ms)
     }
 
     fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error> {

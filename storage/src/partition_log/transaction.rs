@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Event, LogId, Rejected, RequestId, sibling};
+use starling_event::{Event, Holder, LogId, Rejected, RequestId, sibling};
 
 use super::Expected;
 
@@ -13,7 +13,7 @@ use super::Expected;
 pub struct TransactionWrite {
     /// The log of all its keys.
     pub log: LogId,
-    /// The request id of the transaction.
+    /// The id of the transaction's status.
     pub transaction: RequestId,
     /// The first of the [stamps](Self::ticks) that this try may use.
     pub first: Stamp,
@@ -21,7 +21,7 @@ pub struct TransactionWrite {
     pub repeated: bool,
     /// Another replica has an event of one of its keys that is too new for this cut.
     pub is_beaten: bool,
-    /// What it does. It has at least one key, and names each key once.
+    /// What it does. It names each key once.
     pub phase: Phase,
 }
 
@@ -44,6 +44,12 @@ pub enum Phase {
     },
     /// Releases the locks of these keys, if the locks still have these stamps.
     Release(Vec<(Bytes, Stamp)>),
+    /// Finds the results of steps that have happened. Their reads return the values as of the stamp of
+    /// the transaction's decision, if that is known.
+    Recall(Vec<Step>, Option<Stamp>),
+    /// Waits until no lock from this stamp or before is left, on one key or in the whole log. No later
+    /// lock can commit by that stamp, so the state at the stamp is then final.
+    Settle(Option<Bytes>, Stamp),
 }
 
 /// What a transaction does to one key.
@@ -81,6 +87,13 @@ pub struct LockTerms {
     pub began_ms: u64,
     /// If a key is locked, the write waits. Otherwise it fails.
     pub waits: bool,
+    /// From data format 6 on. Then no lock is taken for steps that have happened before.
+    pub holder: Option<Holder>,
+}
+
+impl LockTerms {
+    /// The longest time for which any lock is taken, in milliseconds.
+    pub const HOLD_MS_MAX: u32 = 8_000;
 }
 
 /// A lock that a decision names.
@@ -116,6 +129,9 @@ pub enum Transacted {
     Refused(usize, StepFailure),
     /// The locks are gone. Says whether all of them were still held.
     Released(bool),
+    /// No lock was taken, because the keys already have the events of these steps. This is the stamp of
+    /// their transaction's decision, if it is known.
+    Found(Option<Stamp>),
 }
 
 /// The result of one step. While the step is only locked, its events have no stamps or revisions.
@@ -178,15 +194,18 @@ impl TransactionWrite {
     /// The steps that it evaluates.
     pub fn steps(&self) -> &[Step] {
         match &self.phase {
-            Phase::Apply(steps) | Phase::Lock(steps, _) => steps,
-            Phase::Finish { .. } | Phase::Release(_) => &[],
+            Phase::Apply(steps) | Phase::Lock(steps, _) | Phase::Recall(steps, _) => steps,
+            Phase::Finish { .. } | Phase::Release(_) | Phase::Settle(..) => &[],
         }
     }
 
     /// Its keys.
     pub fn keys(&self) -> Vec<&Bytes> {
         match &self.phase {
-            Phase::Apply(steps) | Phase::Lock(steps, _) => steps.iter().map(|it| &it.key).collect(),
+            Phase::Apply(steps) | Phase::Lock(steps, _) | Phase::Recall(steps, _) => {
+                steps.iter().map(|it| &it.key).collect()
+            }
+            Phase::Settle(key, _) => key.iter().collect(),
             Phase::Finish { locks, .. } => locks.iter().map(|it| &it.key).collect(),
             Phase::Release(locks) => locks.iter().map(|(key, _)| key).collect(),
         }
@@ -201,6 +220,7 @@ impl TransactionWrite {
                 locks.iter().map(|it| 1 + usize::from(it.effect.events())).sum()
             }
             Phase::Release(locks) => locks.len(),
+            Phase::Recall(..) | Phase::Settle(..) => 0,
         };
         events.max(1)
     }

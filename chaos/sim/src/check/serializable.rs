@@ -26,7 +26,8 @@ pub struct Anomaly {
 pub fn find(lists: &Lists) -> Option<Anomaly> {
     let judge = Judge::new(lists);
     let found = judge.diverging().or_else(|| judge.impossible()).or_else(|| judge.missing());
-    let (what, transactions) = found.or_else(|| judge.stale_get()).or_else(|| judge.cycle())?;
+    let found = found.or_else(|| judge.stale_get()).or_else(|| judge.stale_refusal());
+    let (what, transactions) = found.or_else(|| judge.torn_past()).or_else(|| judge.cycle())?;
     let shown = transactions.into_iter().take(SHOWN_MAX);
     Some(Anomaly {
         what,
@@ -75,7 +76,8 @@ impl<'a> Judge<'a> {
             transactions.flat_map(|(index, it)| it.steps.iter().map(move |step| (index, step)));
         let seen = steps
             .flat_map(|(index, step)| step.seen.iter().map(move |it| (step.list, it, Some(index))));
-        seen.chain(self.lists.gets.iter().map(|get| (get.list, &get.value, None)))
+        let gets = self.lists.gets.iter().chain(self.lists.past_reads.iter().map(|(_, get)| get));
+        seen.chain(gets.map(|get| (get.list, &get.value, None)))
     }
 
     fn order(&self, list: usize) -> &'a [usize] {
@@ -154,6 +156,35 @@ impl<'a> Judge<'a> {
                 format!("a get of list {list} at {sent} misses an answered append"),
                 vec![*missed],
             ))
+        })
+    }
+
+    /// A call that was refused for a short list, although answered appends had made it long enough.
+    fn stale_refusal(&self) -> Finding {
+        self.lists.refusals.iter().find_map(|refusal| {
+            let enough = *self.order(refusal.list).get(refusal.length_min.checked_sub(1)?)?;
+            let done_us = self.lists.transactions[enough].done_us?;
+            let what = "a transaction was refused although its condition held".to_owned();
+            (done_us <= refusal.from_us).then(|| (what, vec![refusal.transaction, enough]))
+        })
+    }
+
+    /// Reads of one past time that show a transaction in one list, but not in another.
+    fn torn_past(&self) -> Finding {
+        let mut by_time: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (at, get) in &self.lists.past_reads {
+            by_time.entry(*at).or_default().push(get);
+        }
+        by_time.into_iter().find_map(|(at, gets)| {
+            let shown: BTreeSet<usize> =
+                gets.iter().flat_map(|get| get.value.elements.iter().copied()).collect();
+            gets.iter().find_map(|get| {
+                let later = &self.order(get.list)[get.value.elements.len()..];
+                let torn = later.iter().find(|it| shown.contains(it))?;
+                let what =
+                    format!("reads at {at} show a transaction, but not in list {}", get.list);
+                Some((what, vec![*torn]))
+            })
         })
     }
 

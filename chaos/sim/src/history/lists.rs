@@ -4,6 +4,8 @@
 //! that sets the member `w7`, and adds 1 to the member `n`. So each value tells the order of all
 //! appends to its key, and whether one of them has happened twice.
 
+use starling_clock::Stamp;
+
 /// All transactions of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Lists {
@@ -13,6 +15,10 @@ pub struct Lists {
     pub transactions: Vec<ListTransaction>,
     /// Gets at QUORUM. They are no transactions, and may see a part of one.
     pub gets: Vec<ListGet>,
+    /// Reads of past times at QUORUM, each with the stamp that it has named.
+    pub past_reads: Vec<(Stamp, ListGet)>,
+    /// The refusals of steps that need their list to have a length.
+    pub refusals: Vec<ListRefusal>,
     /// The index of the transaction that has read all lists once the cluster had healed.
     pub last: Option<usize>,
 }
@@ -50,6 +56,19 @@ pub struct ListGet {
     pub from_us: u64,
     /// What it has returned.
     pub value: ListValue,
+}
+
+/// A call that was refused because a list was too short.
+#[derive(Clone, Debug)]
+pub struct ListRefusal {
+    /// The index of its transaction.
+    pub transaction: usize,
+    /// The number of the list.
+    pub list: usize,
+    /// The length that the list must have had.
+    pub length_min: usize,
+    /// When the call was sent, in microseconds.
+    pub from_us: u64,
 }
 
 /// The value of a list.

@@ -42,7 +42,7 @@ pub use expiring::{Expiring, Received, TimedRead, TimedWrite};
 pub use incidents::{Incident, IncidentKind};
 pub use keyspace::{KeyspaceFacts, LogPromise};
 pub use ledger::{Ledger, Posting, Statement, Transfer};
-pub use lists::{ListGet, ListStep, ListTransaction, ListValue, Lists};
+pub use lists::{ListGet, ListRefusal, ListStep, ListTransaction, ListValue, Lists};
 pub use operations::{Ask, Operation, Place, Reply, Seen};
 pub use progress::Wait;
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};

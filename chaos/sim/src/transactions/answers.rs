@@ -10,8 +10,17 @@ use crate::world::World;
 /// The most attempts of a transaction.
 const ATTEMPTS_MAX: usize = 4;
 
-fn value_of(version: Option<&Version>) -> ListValue {
+pub(crate) fn value_of(version: Option<&Version>) -> ListValue {
     version.map(|it| ListValue::parse(&it.payload)).unwrap_or_default()
+}
+
+/// The list after a step, if the step's outcome tells it.
+pub(crate) fn value_after(step: &StepOutcome) -> Option<ListValue> {
+    match step {
+        StepOutcome::Read(version) => Some(value_of(version.as_ref())),
+        StepOutcome::Written { value, .. } => value.as_ref().map(|it| ListValue::parse(it)),
+        StepOutcome::Checked { .. } | StepOutcome::NotKept => None,
+    }
 }
 
 impl World {
@@ -31,7 +40,19 @@ impl World {
                     value: value_of(version.as_ref()),
                 });
             }
-            (Awaited::Keyspace(_) | Awaited::Get { .. }, _) => {}
+            (Awaited::PastGet(list, at), Response::Value { version }) => {
+                self.note_past_read(list, at, version.as_ref());
+            }
+            (Awaited::PastScan(keyspace, at), Response::Page { rows, cursor: None }) => {
+                self.note_past_scan(keyspace, at, &rows);
+            }
+            (
+                Awaited::Keyspace(_)
+                | Awaited::Get { .. }
+                | Awaited::PastGet(..)
+                | Awaited::PastScan(..),
+                _,
+            ) => {}
             (Awaited::Attempt(index), response) => self.take_outcome(index, response),
         }
     }
@@ -39,14 +60,10 @@ impl World {
     fn take_outcome(&mut self, index: usize, response: Response) {
         match response {
             Response::Transacted { steps } => {
-                let values = steps.iter().map(|step| match step {
-                    StepOutcome::Read(version) => Some(value_of(version.as_ref())),
-                    StepOutcome::Written { value, .. } => {
-                        value.as_ref().map(|it| ListValue::parse(it))
-                    }
-                    StepOutcome::Checked { .. } | StepOutcome::NotKept => None,
-                });
-                self.note_done(index, values.collect());
+                self.note_done(index, steps.iter().map(value_after).collect());
+                if let Some(stamp) = steps.iter().filter_map(StepOutcome::stamp).max() {
+                    self.maybe_read_past(stamp.0);
+                }
             }
             Response::Updated { payload, .. } => {
                 self.note_done(index, vec![payload.map(|it| ListValue::parse(&it))]);
@@ -62,21 +79,21 @@ impl World {
                     self.transactions.repetitions.push(Repetition { due_us: 0, index, attempt: 1 });
                 }
                 if error.kind() != ErrorKind::Unknown {
-                    self.note_void(index, false);
+                    self.note_void(index);
                 }
             }
             refusal => {
                 assert!(refusal.is_conflict(), "{refusal:?} to transaction {index}");
-                self.note_void(index, self.transactions.calls[index].has_status);
+                self.note_void(index);
             }
         }
     }
 
-    /// An attempt has had no effect. `is_final` says that the same holds for all its other attempts.
-    fn note_void(&mut self, index: usize, is_final: bool) {
+    /// An attempt has had no effect. Other attempts have no limits, and are evaluated anew.
+    fn note_void(&mut self, index: usize) {
         let call = &mut self.transactions.calls[index];
         call.void += 1;
-        if is_final || call.void == call.attempts {
+        if call.void == call.attempts {
             self.history.lists.transactions[index].failed_us.get_or_insert(self.now_us);
         }
     }

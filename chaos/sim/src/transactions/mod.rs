@@ -3,6 +3,7 @@
 //! ```text
 //! requests   draws a transaction, and makes its request
 //! answers    records what the nodes answer
+//! past       reads all lists at one past time
 //! ```
 //!
 //! Invariants:
@@ -10,12 +11,14 @@
 //! - No attempt has a stamp limit, so an attempt may take effect at any later time.
 //! - A run without lists has no events and no random draws from here.
 
-mod answers;
-mod requests;
+pub(crate) mod answers;
+mod past;
+pub(crate) mod requests;
 
 use std::collections::BTreeMap;
 
 use rand::RngExt;
+use starling_clock::Stamp;
 use starling_core::types::{ConnectionId, Input};
 use starling_storage::RequestId;
 use starling_wire::{Header, KeyspaceSettings, Layout, Request};
@@ -27,9 +30,9 @@ use crate::world::{NOBODY, World};
 pub(crate) const TRANSACTIONS: ConnectionId = ConnectionId(1 << 60);
 
 /// The keyspaces of the lists, and how many versions of a key each keeps.
-const KEYSPACES: [(&str, Option<u32>); 2] = [("lists", None), ("short-lists", Some(2))];
-const PARTITIONS: u32 = 2;
-const LISTS: usize = 8;
+pub(crate) const KEYSPACES: [(&str, Option<u32>); 2] = [("lists", None), ("short-lists", Some(2))];
+pub(crate) const PARTITIONS: u32 = 2;
+pub(crate) const LISTS: usize = 8;
 /// How long nodes may take for a request, in milliseconds.
 const TIMEOUT_MS: u32 = 4_000;
 /// No transaction begins while this many recent ones wait for their answers.
@@ -69,6 +72,10 @@ enum Awaited {
         list: usize,
         from_us: u64,
     },
+    /// A get of this list at a past time.
+    PastGet(usize, Stamp),
+    /// A scan of the keyspace with this index at a past time.
+    PastScan(usize, Stamp),
 }
 
 /// What is needed to repeat a transaction, and to tell what its errors mean.
@@ -76,7 +83,7 @@ enum Awaited {
 struct Call {
     name: RequestId,
     request: Request,
-    /// It writes to several logs, so a refusal is stored, and holds for all attempts.
+    /// It writes to several logs, so its status recognizes every attempt.
     has_status: bool,
     /// The attempts that were sent or are planned, and those that certainly had no effect.
     attempts: usize,
@@ -149,7 +156,10 @@ impl World {
             Awaited::Attempt(index) => {
                 now_us < self.history.lists.transactions[index].from_us + RECENT_US
             }
-            Awaited::Keyspace(_) | Awaited::Get { .. } => false,
+            Awaited::Keyspace(_)
+            | Awaited::Get { .. }
+            | Awaited::PastGet(..)
+            | Awaited::PastScan(..) => false,
         };
         if self.transactions.awaited.values().filter(is_recent).count() < WAITING_MAX {
             let index = self.draw_transaction();

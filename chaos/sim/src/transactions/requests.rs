@@ -14,12 +14,12 @@ use crate::history::{ListStep, ListTransaction, ListValue};
 use crate::world::World;
 
 /// The keyspace and the key of a list.
-fn place_of(list: usize) -> (&'static str, Blob) {
+pub(crate) fn place_of(list: usize) -> (&'static str, Blob) {
     (KEYSPACES[list % KEYSPACES.len()].0, format!("list-{list}").into_bytes().into())
 }
 
 /// The update with which a transaction appends itself, unless the list would get longer than `most`.
-fn append(index: usize, most: Option<usize>) -> UpdateRequest {
+pub(crate) fn append(index: usize, most: Option<usize>) -> UpdateRequest {
     let step = |operator, field: &str, operand: String| UpdateStep {
         operator,
         field: field.into(),

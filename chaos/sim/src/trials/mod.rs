@@ -21,6 +21,7 @@ mod retention;
 mod scripts;
 mod storms;
 mod topics;
+mod transactions;
 
 use crate::history::History;
 
@@ -63,6 +64,12 @@ pub const TRIALS: &[Trial] = trials![
     storms::transactions,
     storms::stalled_coordinators,
     storms::forgotten_statuses,
+    transactions::refused_then_stocked,
+    transactions::refused_beside_open_attempt,
+    transactions::repeated_without_status,
+    transactions::repeated_while_finishing,
+    transactions::keyspaces_made_anew,
+    transactions::rivals_at_all_nodes,
     queues::killed_after_ack,
     queues::two_servers,
     appends::torn_append,

@@ -82,10 +82,16 @@ impl RetryPolicy {
             extra_time: Duration::from_secs(1) * size / PACE + erasing_time,
             is_plain_write: matches!(request, Request::Write { condition: None, .. }),
             is_quick: options.scope == Scope::Key
-                && !matches!(request, Request::Transaction { .. }),
+                && !matches!(
+                    request,
+                    Request::Transaction { .. } | Request::LabeledTransaction { .. }
+                ),
             is_page: matches!(
                 request,
-                Request::Scan { .. } | Request::Range { .. } | Request::History { .. }
+                Request::Scan { .. }
+                    | Request::ScanAt { .. }
+                    | Request::Range { .. }
+                    | Request::History { .. }
             ) || matches!(request, Request::Index { request, .. } if request.is_query()),
             is_long: matches!(request, Request::Backup { .. } | Request::Import { .. })
                 || matches!(request, Request::Index { request, .. } if !request.is_change()),

@@ -257,14 +257,17 @@ class AsyncKeyspace:
         page_size: int | None = None,
         cursor: str | None = None,
         timeout: float | None = None,
+        at: When | None = None,
     ) -> AsyncGenerator[Record, None]:
         """Yields the current value of each key with this prefix.
 
         `gte` is an inclusive lower bound on the keys, and `lt` an exclusive upper bound. The keys come in key order if
         they share a partition key, or with a bound or `descending`. Otherwise they may come partition by partition.
         `cursor` continues after a page of `scan_page`. `timeout` is for each page.
+
+        With `at` (a stamp, a time, an age such as "5m", or "now"), yields the values that the keys had at that moment.
         """
-        listing = _pages.scan(prefix, gte, lt, descending, level, page_size, cursor, timeout)
+        listing = _pages.scan(prefix, gte, lt, descending, level, page_size, cursor, timeout, at)
         return listing.records(self._cluster, self._path)
 
     async def scan_page(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Page:

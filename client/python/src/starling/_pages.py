@@ -37,6 +37,7 @@ class ScanOptions(PageOptions, total=False):
     gte: Key | None
     lt: Key | None
     level: Level | None
+    at: When | None
 
 
 class QueryOptions(PageOptions, total=False):
@@ -118,8 +119,9 @@ def scan(
     page_size: int | None = None,
     cursor: str | None = None,
     timeout: float | None = None,
+    at: When | None = None,
 ) -> Listing:
-    bounds = {"prefix": key_bytes(prefix), "from": gte, "before": lt, "descending": descending}
+    bounds = {"prefix": key_bytes(prefix), "from": gte, "before": lt, "at": at, "descending": descending}
     return Listing("keys", {**bounds, "level": level, "limit": page_size, "cursor": cursor}, timeout)
 
 

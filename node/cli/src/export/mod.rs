@@ -17,6 +17,7 @@ use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
 use serde_json::json;
 use starling_client::{Bytes, Client, Cursor, EventInfo, HistoryPages, Scan, Stamp, Version};
+use starling_node::when::When;
 
 use self::target::{Target, Written};
 use super::Failure;
@@ -52,6 +53,10 @@ pub struct ExportArgs {
     /// Export all versions of each key, deletes included, instead of only the newest value.
     #[arg(long)]
     history: bool,
+    /// Export the values that the keys had at this point: a stamp, a time (2026-12-17T15:19:47Z),
+    /// an age (5m), or `now`. All rows then show the same moment.
+    #[arg(long, value_name = "WHEN", conflicts_with = "history")]
+    at: Option<When>,
     /// CSV only: always write the columns key, stamp and value, instead of a column for each field.
     #[arg(long)]
     with_keys: bool,
@@ -87,8 +92,11 @@ impl ExportArgs {
         self.output.as_deref().filter(|path| *path != Path::new("-"))
     }
 
-    fn scan(&self, client: &Client) -> Scan {
-        let scan = self.keyspace.of(client).scan(self.prefix.clone());
+    fn scan(&self, client: &Client, at: Option<Stamp>) -> Scan {
+        let mut scan = self.keyspace.of(client).scan(self.prefix.clone());
+        if let Some(at) = at {
+            scan = scan.at(at);
+        }
         if let Some(level) = self.read.level { scan.level(level) } else { scan }
     }
 
@@ -170,7 +178,7 @@ async fn table(
         is_escaped: target.is_terminal(),
         is_verbatim: args.verbatim,
     });
-    let mut pages = args.scan(client).pages();
+    let mut pages = args.scan(client, args.at.map(When::last)).pages();
     while let Some(page) = pages.next().await? {
         for row in page {
             let record = table.record(&row)?;
@@ -198,6 +206,7 @@ async fn lines(
         keyspace: args.keyspace.keyspace.clone(),
         history: args.history,
         prefix: args.prefix.clone(),
+        at: args.at.map(|at| at.last().to_string()),
         settings: None,
     };
     let resumed = args.path().filter(|_| args.resume).map(|path| Target::reopen(path, &head));
@@ -206,11 +215,13 @@ async fn lines(
         None => (Target::create(args.path())?, Written::default(), Some(head)),
     };
     let rows = written.rows;
+    // An age names a later time when the export is resumed.
+    let at = written.at.or(args.at.map(When::last));
     let is_terminal = target.is_terminal();
     let mut export =
         Export { args, target: &mut target, is_terminal, head, has_ttl: false, rows, progress };
     let ended = tokio::select! {
-        ended = export.run(client, written.last) => ended,
+        ended = export.run(client, at, written.last) => ended,
         () = interrupt() => Err(Failure::Interrupted("interrupted".to_owned())),
     };
     let rows = export.rows;
@@ -239,11 +250,16 @@ struct Export<'a> {
 
 impl Export<'_> {
     /// Writes all events after `last`.
-    async fn run(&mut self, client: &Client, last: Option<Entry>) -> Result<(), Failure> {
+    async fn run(
+        &mut self,
+        client: &Client,
+        at: Option<Stamp>,
+        last: Option<Entry>,
+    ) -> Result<(), Failure> {
         let name = self.args.keyspace.name();
         let found = client.keyspace_definition(name).await?.map(|(_, found)| found);
         self.has_ttl = found.as_ref().is_some_and(|found| found.ttl().is_some());
-        let mut scan = self.args.scan(client);
+        let mut scan = self.args.scan(client, at);
         if self.args.history {
             scan = scan.with_deletes();
         }

@@ -37,6 +37,8 @@ pub(super) struct Target {
 pub(super) struct Written {
     pub(super) rows: u64,
     pub(super) last: Option<Entry>,
+    /// The time whose values the export has.
+    pub(super) at: Option<starling_client::Stamp>,
 }
 
 impl Drop for Target {
@@ -89,8 +91,13 @@ impl Target {
             let mut lines = block.split_inclusive(|&byte| byte == b'\n');
             if size == 0 {
                 let found = lines.next().and_then(Head::of_line);
-                // The settings may have been altered since.
-                if found.map(|found| Head { settings: None, ..found }).as_ref() != Some(head) {
+                written.at = found.as_ref().and_then(|found| found.at.as_ref()?.parse().ok());
+                // The settings may have been altered since, and an age names another time by now.
+                let comparable =
+                    |found: Head| Head { settings: None, at: head.at.clone(), ..found };
+                if found.map(comparable).as_ref() != Some(head)
+                    || written.at.is_some() != head.at.is_some()
+                {
                     return Err(Failure::Usage(format!(
                         "{} belongs to a different export: run it without --resume to start over",
                         partial.display()
@@ -103,7 +110,7 @@ impl Target {
             };
             let Some(mut entries) = lines.map(entry).collect::<Option<Vec<_>>>() else { break };
             let rows = written.rows + entries.len() as u64;
-            written = Written { rows, last: entries.pop().or(written.last) };
+            written = Written { rows, last: entries.pop().or(written.last), at: written.at };
             size = reader.stream_position().map_err(failed)?;
         }
         if size == 0 {

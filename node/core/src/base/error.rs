@@ -307,6 +307,11 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("the transaction was given up, because {}: try again", .0.trim_end_matches(": try again"))]
     Undecided(String),
+    /// Nothing happened.
+    #[error(
+        "a read of a past time could not wait for the transactions of that time to end: try again"
+    )]
+    PastUnsettled,
     /// The transaction may have happened, or may still happen.
     #[error("the transaction may have happened ({0}): retry with the same request id")]
     Unconfirmed(String),
@@ -355,6 +360,7 @@ impl Refusal {
             Self::Overloaded { .. }
             | Self::NotAsked
             | Self::KeyLocked
+            | Self::PastUnsettled
             | Self::Undecided(_)
             | Self::KeyNotPlaced
             | Self::TooManyRepetitions

@@ -55,7 +55,7 @@ impl Core {
                 return self.erasing.serve(kernel, from, op, &erasures, hurry);
             }
             PeerMessage::Erased { op, report, time } => (op, Reply::Erased(report, time)),
-            PeerMessage::Queue { .. } | PeerMessage::QueueDone { .. }
+            PeerMessage::Queue { .. } | PeerMessage::QueueDone { .. } | PeerMessage::Locks(_)
                 if !kernel.cluster.is_member(from) =>
             {
                 return;
@@ -65,6 +65,9 @@ impl Core {
             }
             PeerMessage::QueueDone { op, answer } => {
                 return self.queues.handle_answer(kernel, from, op, answer);
+            }
+            PeerMessage::Locks(notice) => {
+                return self.transactions.handle_notice(kernel, &mut self.writes, from, notice);
             }
             PeerMessage::KeyspacesKept { op } => (op, Reply::KeyspacesKept),
             PeerMessage::Write { .. }

@@ -15,6 +15,7 @@ use crate::base::types::Client;
 use crate::clock::limit::Limit;
 use crate::consumers::groups::Asked;
 use crate::keyspaces::Keyspace;
+use crate::requests::transactions::Transactions;
 use crate::requests::writes::{WriteRequest, append, import, update};
 use crate::runtime::kernel::Kernel;
 
@@ -101,6 +102,8 @@ impl Core {
             | Request::AppendWithAliases { .. }
             | Request::Update { .. }
             | Request::Transaction { .. }
+            | Request::LabeledTransaction { .. }
+            | Request::ScanAt { .. }
             | Request::Get { .. }
             | Request::History { .. }
             | Request::Range { .. }
@@ -150,7 +153,13 @@ impl Core {
                 update::handle(writes, kernel, client, &header, (&keyspace, key.0), update)
             }
             Request::Transaction { steps } => {
-                self.transactions.handle(kernel, writes, client, &header, &steps)
+                self.transactions.handle(kernel, writes, (client, &header), &steps, header.request)
+            }
+            Request::LabeledTransaction { steps, label } => {
+                self.transactions.handle(kernel, writes, (client, &header), &steps, label)
+            }
+            read if Transactions::is_past_read(kernel, client, &read) => {
+                self.transactions.handle_past_read(kernel, client, &header, read)
             }
             read => reads.handle(kernel, client, &header, read),
         }

@@ -12,6 +12,7 @@
 
 mod events;
 mod hello;
+mod locks;
 pub mod logs;
 pub(crate) mod ordered;
 mod queues;
@@ -28,6 +29,7 @@ use starling_wire::codec::{Blob, List, WireStamp};
 use crate::topology::format::NodeFormats;
 pub use events::{WireExpected, decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
+pub use locks::{LockNotice, WireLock};
 use logs::{LogQuery, LogReply};
 pub use ordered::OrderedKind;
 pub use queues::{QueueAnswer, QueueAsk, QueueName};
@@ -309,6 +311,8 @@ pub enum PeerMessage {
         /// The answer.
         answer: QueueAnswer,
     },
+    /// News about the locks of transactions.
+    Locks(LockNotice),
 }
 
 /// A member's disk.
@@ -361,6 +365,7 @@ impl PeerMessage {
             Self::Ring(message) => message.size(),
             Self::Queue { ask, .. } => ask.size(),
             Self::QueueDone { answer, .. } => answer.size(),
+            Self::Locks(notice) => notice.size(),
             Self::LogsDone { answers, .. } => answers.iter().map(LogReply::size).sum(),
             Self::Disks { disks, .. } | Self::DisksKept { disks, .. } => {
                 disks.len() * MEMBER_DISK_SIZE
@@ -411,6 +416,7 @@ impl PeerMessage {
             Self::Queue { op, ask, .. } => Some(*op).filter(|op| *op != 0 && ask.is_question()),
             Self::Written { .. }
             | Self::QueueDone { .. }
+            | Self::Locks(_)
             | Self::ReadDone { .. }
             | Self::Voted { .. }
             | Self::KeyspacesKept { .. }

@@ -102,7 +102,7 @@ pub(crate) fn encode(write: &OrderedWrite, envelope: Envelope) -> PeerMessage {
     if let Some(write) = write.transaction() {
         let events = encode_events(&transactions::events_of(write));
         let expected = List::default();
-        let kind = OrderedKind::Transaction(WirePhase::of(&write.phase));
+        let kind = OrderedKind::Transaction(WirePhase::of(write));
         return PeerMessage::Ordered { op, epoch, events, expected, kind, seen, until, timeout_ms };
     }
     let (events, expected) = write.parts();

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::LOCKED_KEY_SIZE_MAX;
+use starling_event::{Holder, LOCKED_KEY_SIZE_MAX};
 use starling_storage::{
-    ATTRIBUTES_SIZE_MAX, Action, Annotation, Committed, Effect, Event, LockTerms, Operation, Phase,
-    Role, Step, TransactionWrite,
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Committed, Effect, Event, KeyspaceId, LockTerms,
+    LogId, Operation, Phase, RequestId, Role, Step, TransactionWrite,
 };
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
@@ -47,6 +47,31 @@ pub enum WirePhase {
     },
     /// See [`Phase::Release`].
     Release(List<(Blob, WireStamp)>),
+    /// From data format 6 on: a [`Phase::Lock`] that has a holder, and waits.
+    LockFor {
+        /// The steps.
+        steps: List<WireStep>,
+        /// See [`LockTerms::hold_ms`].
+        hold_ms: u32,
+        /// See [`LockTerms::payload_size_max`].
+        payload_size_max: u32,
+        /// See [`LockTerms::holder`].
+        holder: Holder,
+    },
+    /// From data format 6 on: see [`Phase::Recall`].
+    Recall(List<WireStep>, Option<WireStamp>),
+    /// From data format 6 on: see [`Phase::Settle`]. It may have no key, so its message has no event
+    /// that could name the log.
+    Settle {
+        /// The id of the keyspace.
+        keyspace: u64,
+        /// The ring partition.
+        partition: u32,
+        /// The key; `None` for the whole log.
+        key: Option<Blob>,
+        /// The stamp up to which no lock may be left.
+        at: WireStamp,
+    },
 }
 
 /// A [`Step`] without its events.
@@ -98,13 +123,18 @@ pub enum TransactionAnswer {
         /// All of them were still held.
         were_held: bool,
     },
+    /// To `LockFor`: the steps have happened before, so no lock was taken.
+    Found {
+        /// The stamp of their transaction's decision, if it is known.
+        decision: Option<WireStamp>,
+    },
 }
 
 impl TransactionAnswer {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Done { steps, .. } => steps.iter().map(StepOutcome::size).sum(),
-            Self::Refused { .. } | Self::Released { .. } => 0,
+            Self::Refused { .. } | Self::Released { .. } | Self::Found { .. } => 0,
         }
     }
 }
@@ -146,18 +176,31 @@ impl From<WireEffect> for Effect {
 }
 
 impl WirePhase {
-    pub(super) fn of(phase: &Phase) -> Self {
+    pub(super) fn of(write: &TransactionWrite) -> Self {
         let step = |step: &Step| WireStep {
             key: Blob(step.key.clone()),
             expected: step.expected.into(),
             effect: WireEffect::of(&step.operation),
         };
-        match phase {
+        match &write.phase {
             Phase::Apply(steps) => Self::Apply(steps.iter().map(step).collect()),
-            &Phase::Lock(ref steps, LockTerms { hold_ms, payload_size_max, began_ms, waits }) => {
+            Phase::Lock(steps, terms) => {
+                let LockTerms { hold_ms, payload_size_max, began_ms, waits, holder } = *terms;
                 let steps = steps.iter().map(step).collect();
-                Self::Lock { steps, hold_ms, payload_size_max, began_ms, waits }
+                match holder {
+                    Some(holder) => Self::LockFor { steps, hold_ms, payload_size_max, holder },
+                    None => Self::Lock { steps, hold_ms, payload_size_max, began_ms, waits },
+                }
             }
+            Phase::Recall(steps, decision) => {
+                Self::Recall(steps.iter().map(step).collect(), decision.map(WireStamp))
+            }
+            Phase::Settle(key, at) => Self::Settle {
+                keyspace: write.log.keyspace.0,
+                partition: write.log.partition,
+                key: key.clone().map(Blob),
+                at: WireStamp(*at),
+            },
             &Phase::Finish { ref locks, decision, wants_values } => {
                 let lock =
                     |it: &Committed| (Blob(it.key.clone()), it.lock.into(), it.effect.into());
@@ -173,9 +216,11 @@ impl WirePhase {
     /// Bytes of its keys.
     pub(super) fn size(&self) -> usize {
         match self {
-            Self::Apply(steps) | Self::Lock { steps, .. } => {
-                steps.iter().map(|it| it.key.len()).sum()
-            }
+            Self::Apply(steps)
+            | Self::Lock { steps, .. }
+            | Self::LockFor { steps, .. }
+            | Self::Recall(steps, _) => steps.iter().map(|it| it.key.len()).sum(),
+            Self::Settle { key, .. } => key.as_ref().map_or(0, |key| key.len()),
             Self::Finish { locks, .. } => locks.iter().map(|(key, ..)| key.len()).sum(),
             Self::Release(locks) => locks.iter().map(|(key, _)| key.len()).sum(),
         }
@@ -183,6 +228,12 @@ impl WirePhase {
 
     /// The write with this phase and the events of its message. `None` if it is malformed.
     pub(super) fn complete(self, events: Vec<Event>) -> Option<TransactionWrite> {
+        if let Self::Settle { keyspace, partition, key, at } = self {
+            let log = LogId { keyspace: KeyspaceId(keyspace), partition };
+            let phase = Phase::Settle(key.map(|it| it.0), at.0);
+            let write = TransactionWrite::new(log, RequestId::default(), phase);
+            return events.is_empty().then_some(write);
+        }
         let mut events = events.into_iter();
         let head = events.next()?;
         let mut steps = |steps: List<WireStep>| {
@@ -195,8 +246,21 @@ impl WirePhase {
         let phase = match self {
             Self::Apply(list) => Phase::Apply(steps(list)?),
             Self::Lock { steps: list, hold_ms, payload_size_max, began_ms, waits } => {
-                Phase::Lock(steps(list)?, LockTerms { hold_ms, payload_size_max, began_ms, waits })
+                let terms = LockTerms { hold_ms, payload_size_max, began_ms, waits, holder: None };
+                Phase::Lock(steps(list)?, terms)
             }
+            Self::LockFor { steps: list, hold_ms, payload_size_max, holder } => {
+                let terms = LockTerms {
+                    hold_ms,
+                    payload_size_max,
+                    began_ms: holder.began_ms,
+                    waits: true,
+                    holder: Some(holder),
+                };
+                Phase::Lock(steps(list)?, terms)
+            }
+            Self::Recall(list, decision) => Phase::Recall(steps(list)?, decision.map(|it| it.0)),
+            Self::Settle { .. } => unreachable!("it has no events"),
             Self::Finish { locks, decision, wants_values } => {
                 let lock = |(key, lock, effect): (Blob, WireStamp, WireEffect)| Committed {
                     key: key.0,
@@ -244,6 +308,9 @@ impl WireStep {
 
 /// The events of the message that carries a write.
 pub(super) fn events_of(write: &TransactionWrite) -> Vec<Event> {
+    if matches!(write.phase, Phase::Settle(..)) {
+        return Vec::new();
+    }
     let head = Event {
         partition: write.log.partition,
         keyspace: write.log.keyspace,

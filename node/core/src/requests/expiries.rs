@@ -29,6 +29,10 @@ use crate::runtime::work::StorageCall;
 const SWEEP_MS: u64 = 100;
 const IDLE_MS: u64 = 1_000;
 
+/// How long a log with overdue locks is not swept, in milliseconds. Each sweep would find the locks
+/// again, and their holders may wait for seconds.
+const LOCKS_PAUSE_MS: u64 = 300;
+
 /// How long a replica leaves the expiries of a log to another one, in milliseconds.
 const PATIENCE_MS: u64 = 1_000;
 
@@ -124,8 +128,7 @@ impl Expiries {
             let Lock { log, stamp, .. } = locks[0];
             if self.is_own_turn(kernel, log, stamp) {
                 writes.overdue.extend_from_slice(locks);
-                // Until the locks are resolved, each sweep of the log would find them again.
-                self.left.insert(log, (kernel.now.mono.plus_ms(SWEEP_MS), stamp));
+                self.left.insert(log, (kernel.now.mono.plus_ms(LOCKS_PAUSE_MS), stamp));
             }
         }
         if due.is_scheduled {

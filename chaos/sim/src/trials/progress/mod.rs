@@ -163,7 +163,7 @@ impl Rig {
 }
 
 /// A history with only these waits and the nodes' incidents, since the requests were not recorded.
-fn history_of(script: &Script, waits: Vec<Wait>) -> History {
+pub(super) fn history_of(script: &Script, waits: Vec<Wait>) -> History {
     let ended_us = script.now_us();
     let incidents = script.history().incidents.clone();
     History { incidents, waits, healed_at_us: Some(ended_us), ended_us, ..History::default() }

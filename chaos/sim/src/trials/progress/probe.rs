@@ -7,7 +7,9 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_core::types::SubscriptionId;
-use starling_wire::{GroupRefusal, GroupResponse, Header, LogItem, Response};
+use starling_wire::{
+    GroupRefusal, GroupResponse, Header, JobReceipt, LogItem, QueueResponse, Response,
+};
 
 use super::requests::{self, Kind, Message};
 use crate::Script;
@@ -61,13 +63,15 @@ pub(super) struct Probe {
     /// The node that gets the first attempt of each request.
     node: u64,
     call: Option<Call>,
+    /// The jobs that it has got. Its next request acknowledges them.
+    jobs: Vec<JobReceipt>,
     /// When to make the next attempt, in microseconds.
     resume_us: u64,
 }
 
 impl Probe {
     pub(super) fn new(kind: Kind, node: u64) -> Self {
-        Self { kind, node, call: None, resume_us: 0 }
+        Self { kind, node, call: None, jobs: Vec::new(), resume_us: 0 }
     }
 
     /// The request that it is still waiting for.
@@ -88,7 +92,7 @@ impl Probe {
         }
         let call = self.call.get_or_insert_with(|| Call {
             wait: Wait {
-                what: self.kind.name(),
+                what: if self.jobs.is_empty() { self.kind.name() } else { "an acknowledgement" },
                 node: NodeId(self.node),
                 from_us: now_us,
                 to_us: None,
@@ -105,7 +109,7 @@ impl Probe {
             if setting.unreachable == Some(call.node) {
                 call.node = self.node;
             }
-            call.attempt = Some(send(script, self.kind, call));
+            call.attempt = Some(send(script, self.kind, &self.jobs, call));
             return None;
         };
         let outcome = if setting.unreachable == Some(call.node) {
@@ -114,9 +118,13 @@ impl Probe {
             outcome_of(script, attempt)?
         };
         call.attempt = None;
-        let Err(Failure(why, instead)) = outcome else {
-            self.resume_us = now_us + 1000 * random.random_range(self.kind.pause_ms());
-            return self.call.take().map(|call| Wait { to_us: Some(now_us), ..call.wait });
+        let Failure(why, instead) = match outcome {
+            Ok(jobs) => {
+                self.jobs = jobs;
+                self.resume_us = now_us + 1000 * random.random_range(self.kind.pause_ms());
+                return self.call.take().map(|call| Wait { to_us: Some(now_us), ..call.wait });
+            }
+            Err(failure) => failure,
         };
         let after_ms = (now_us - call.wait.from_us) / 1000;
         call.wait.notes.truncate(NOTES_MAX - 1);
@@ -129,7 +137,14 @@ impl Probe {
     }
 }
 
-fn send(script: &mut Script, kind: Kind, call: &Call) -> Attempt {
+fn send(script: &mut Script, kind: Kind, jobs: &[JobReceipt], call: &Call) -> Attempt {
+    if !jobs.is_empty() {
+        return Attempt::Request(script.send(
+            call.node,
+            call.header,
+            requests::acknowledgement(jobs),
+        ));
+    }
     match requests::message(script, kind, call.number) {
         Message::Request(request) => Attempt::Request(script.send(call.node, call.header, request)),
         Message::Batch(batch) => Attempt::Batch(script.produce(call.node, batch)),
@@ -139,8 +154,8 @@ fn send(script: &mut Script, kind: Kind, call: &Call) -> Attempt {
     }
 }
 
-/// `None` while the attempt has no answer.
-fn outcome_of(script: &Script, attempt: &mut Attempt) -> Option<Result<(), Failure>> {
+/// `None` while the attempt has no answer. A success has the jobs that the attempt has got.
+fn outcome_of(script: &Script, attempt: &mut Attempt) -> Option<Result<Vec<JobReceipt>, Failure>> {
     match attempt {
         Attempt::Request(pending) => Some(match script.answer(*pending)? {
             Response::Error(error) => Err(Failure(error.to_string(), None)),
@@ -148,17 +163,24 @@ fn outcome_of(script: &Script, attempt: &mut Attempt) -> Option<Result<(), Failu
                 Err(Failure(format!("the coordinator is {to:?}"), to.map(|node| node.0.0)))
             }
             Response::Group(GroupResponse::Refused(why)) => Err(Failure(format!("{why:?}"), None)),
-            _ => Ok(()),
+            // The puts of other clients make more jobs than these clients take.
+            Response::Queue(QueueResponse::Jobs { jobs, .. }) if jobs.is_empty() => {
+                Err(Failure("it has no job".to_owned(), None))
+            }
+            Response::Queue(QueueResponse::Jobs { jobs, .. }) => {
+                Ok(jobs.iter().map(|it| it.receipt).collect())
+            }
+            _ => Ok(Vec::new()),
         }),
         Attempt::Batch(pending) => {
             let produced = script.produced(*pending)?.as_ref();
-            Some(produced.map(|_| ()).map_err(|why| Failure(format!("{why:?}"), None)))
+            Some(produced.map(|_| Vec::new()).map_err(|why| Failure(format!("{why:?}"), None)))
         }
         Attempt::Subscription(subscription, seen) => {
             let items = script.log_items(*subscription);
             let new = &items[std::mem::replace(seen, items.len())..];
             new.iter().find_map(|item| match item {
-                LogItem::End => Some(Ok(())),
+                LogItem::End => Some(Ok(Vec::new())),
                 LogItem::Error(error) | LogItem::Refused { error, .. } => {
                     Some(Err(Failure(error.to_string(), None)))
                 }

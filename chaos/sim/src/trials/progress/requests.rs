@@ -8,8 +8,9 @@ use starling_core::producers::{Batch, Record};
 use starling_storage::batch::{Head, NewRecord, Writer};
 use starling_wire::codec::Blob;
 use starling_wire::{
-    Action, Condition, EraseRequest, Expectation, KeyspaceSetting, KeyspaceSettings, Layout, Level,
-    LogFrom, LogRequest, Operator, Request, Response, Topic, UpdateRequest, UpdateStep,
+    Action, Condition, EraseRequest, Expectation, JobReceipt, KeyspaceSetting, KeyspaceSettings,
+    Layout, Level, LogFrom, LogRequest, Operator, QueueRequest, QueueSetting, Request, Response,
+    StepCondition, StepOperation, Topic, TransactionStep, UpdateRequest, UpdateStep, Verdict,
     WireAttributes,
 };
 
@@ -19,6 +20,8 @@ use crate::history::Ask;
 
 const KEYSPACE: &str = "orders";
 const TOPIC: &str = "clicks";
+const ACCOUNTS: &str = "accounts";
+const QUEUE: &str = "shipping";
 const PARTITIONS: u32 = 4;
 /// Few keys, so that reads meet writes in flight, and have to repair replicas.
 const KEYS: u32 = 8;
@@ -44,6 +47,12 @@ pub(super) enum Kind {
     Commit,
     Erase,
     Alter,
+    /// A transaction that updates two accounts.
+    Transfer,
+    /// A transaction that reads all accounts.
+    Audit,
+    /// A request for jobs of a queue. The client then acknowledges those that it gets.
+    Jobs,
 }
 
 /// What a client sends.
@@ -54,7 +63,7 @@ pub(super) enum Message {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 18] = [
         Self::Put,
         Self::PutAtOne,
         Self::LargePut,
@@ -70,6 +79,9 @@ impl Kind {
         Self::Commit,
         Self::Erase,
         Self::Alter,
+        Self::Transfer,
+        Self::Audit,
+        Self::Jobs,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -89,6 +101,9 @@ impl Kind {
             Self::Commit => "a commit",
             Self::Erase => "an erasure",
             Self::Alter => "a change of a keyspace",
+            Self::Transfer => "a transaction",
+            Self::Audit => "a transaction that only reads",
+            Self::Jobs => "a request for jobs",
         }
     }
 
@@ -97,7 +112,7 @@ impl Kind {
         match self {
             Self::Put | Self::Get => 5..60,
             // All clients of these compete for the same turn.
-            Self::Alter | Self::Erase => 300..1_500,
+            Self::Alter | Self::Erase | Self::Audit => 300..1_500,
             _ => 50..300,
         }
     }
@@ -105,11 +120,13 @@ impl Kind {
 
 /// Creates the keyspaces, including that of the groups.
 pub(super) fn prepare(script: &mut Script) {
-    for (name, topic) in [(KEYSPACE, None), (TOPIC, Some(Topic::new(PARTITIONS)))] {
+    for (name, topic) in [(KEYSPACE, None), (ACCOUNTS, None), (TOPIC, Some(Topic::new(PARTITIONS)))]
+    {
         let settings = KeyspaceSettings {
             name: name.into(),
             replication: 3,
             partitions: PARTITIONS,
+            conditional_only: name == ACCOUNTS,
             ..KeyspaceSettings::default()
         };
         let layout = Layout { topic, separator: None };
@@ -117,7 +134,31 @@ pub(super) fn prepare(script: &mut Script) {
         assert!(matches!(answer, Response::KeyspaceCreated { .. }), "{answer:?}");
     }
     script.ask(1, wire(KEYSPACE, &Ask::Commit { group: 0, offset: 0 }));
+    // In an ordered queue, a hand-out that is lost would hold up its key until the lease runs out.
+    let created =
+        script.ask(1, of_queue(QueueRequest::Create(vec![QueueSetting::Unordered(true)].into())));
+    assert!(matches!(created, Response::Queue(_)), "{created:?}");
     script.run_ms(100);
+}
+
+fn of_queue(request: QueueRequest) -> Request {
+    Request::Queue { keyspace: KEYSPACE.into(), queue: QUEUE.into(), request }
+}
+
+/// The request that acknowledges these jobs.
+pub(super) fn acknowledgement(jobs: &[JobReceipt]) -> Request {
+    of_queue(QueueRequest::Settle(jobs.iter().map(|job| (*job, Verdict::Done)).collect()))
+}
+
+/// A transaction with this operation on each of these accounts.
+fn transaction(accounts: impl Iterator<Item = u32>, operation: &StepOperation) -> Request {
+    let step = |account: u32| TransactionStep {
+        keyspace: ACCOUNTS.into(),
+        key: format!("account-{}", account % (2 * KEYS)).into_bytes().into(),
+        condition: StepCondition::Any,
+        operation: operation.clone(),
+    };
+    Request::Transaction { steps: accounts.map(step).collect() }
 }
 
 /// The request of a kind with this number. All its attempts are the same.
@@ -148,7 +189,22 @@ pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
             Ask::Append { key: key("stream"), expected: Expectation::Any, events }
         }
         Kind::Commit => Ask::Commit { group: (number % GROUPS).into(), offset: number.into() },
-        Kind::Update => return Message::Request(count(key("counter"))),
+        Kind::Update => {
+            let key = Blob(key("counter"));
+            return Message::Request(Request::Update {
+                keyspace: KEYSPACE.into(),
+                key,
+                update: count(),
+            });
+        }
+        Kind::Transfer => {
+            let accounts = [number, number.wrapping_add(1)].into_iter();
+            return Message::Request(transaction(accounts, &StepOperation::Update(count())));
+        }
+        Kind::Audit => return Message::Request(transaction(0..2 * KEYS, &StepOperation::Read)),
+        Kind::Jobs => {
+            return Message::Request(of_queue(QueueRequest::Receive { max: 2, wait_ms: 300 }));
+        }
         Kind::Produce => return Message::Batch(batch(script, number)),
         Kind::Consume => return Message::Subscription(read_of_log(script, number)),
         Kind::Erase => {
@@ -163,11 +219,10 @@ pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
     Message::Request(wire(KEYSPACE, &ask))
 }
 
-fn count(key: Bytes) -> Request {
+fn count() -> UpdateRequest {
     let operand = b"1".to_vec().into();
     let steps = vec![UpdateStep { operator: Operator::Add, field: "n".into(), operand }].into();
-    let update = UpdateRequest { steps, attributes: WireAttributes::default(), version: None };
-    Request::Update { keyspace: KEYSPACE.into(), key: Blob(key), update }
+    UpdateRequest { steps, attributes: WireAttributes::default(), version: None }
 }
 
 fn id_of(script: &Script, name: &str) -> starling_storage::KeyspaceId {

@@ -24,6 +24,8 @@ pub(super) struct Catalog {
     /// The keyspace of consumer groups. Their offsets are places in logs that an import numbers
     /// anew, so they would make consumers skip events.
     groups: Option<KeyspaceId>,
+    /// The definition of that keyspace, which also has the statuses of transactions.
+    pub(super) statuses: Option<KeyspaceDefinition>,
     /// Those of secondary indexes, which name the ids and offsets of this cluster.
     indexes: BTreeMap<KeyspaceId, IndexSpec>,
     /// Of the keyspaces that an import has filled with old stamps.
@@ -63,7 +65,8 @@ impl Catalog {
         let keyspaces = others.map(|it| (it.id, define(&it.settings))).collect();
         let imported = merged.iter().filter_map(|it| Some((it.id, it.import?.floor_start())));
         let floor_starts = imported.collect();
-        Self { keyspaces, groups, indexes, floor_starts, is_whole }
+        let statuses = merged.get(GROUPS).map(|it| define(&it.settings));
+        Self { keyspaces, groups, statuses, indexes, floor_starts, is_whole }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceDefinition)> {

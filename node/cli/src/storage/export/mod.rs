@@ -6,7 +6,8 @@
 //! - No byte of a data directory changes, and no existing export is replaced.
 //! - The exit code is 0 only if every write that was acknowledged at its keyspace's write level is
 //!   in the export.
-//! - A transaction that has committed is exported whole, even if the nodes had not finished it.
+//! - A transaction that has committed is exported whole, even if the nodes had not finished it. That
+//!   takes its status, so a keyspace with locks is complete only if the statuses are.
 
 mod catalog;
 mod cluster;
@@ -72,18 +73,25 @@ pub(super) fn run(args: &ExportArgs, out: Out) -> Result<(), Failure> {
     tell_damage(&cluster, &replicas, out);
     let unwritten = writer.decisions().unwritten(&writer, &mut replicas, &scratch);
     writer.append_unwritten(unwritten.map_err(of_merge)?)?;
+    let mut undecided = writer.decisions().dependent_keyspaces();
     let (written, nodes) = writer.finish()?;
 
     let coverage = Coverage::new(&cluster, &replicas, &catalog, &nodes);
     for warning in coverage.warnings().into_iter().chain(catalog.warnings(&written)) {
         out.complain(&warning);
     }
+    if catalog.statuses.as_ref().is_some_and(|it| coverage.is_whole(it)) {
+        undecided.clear();
+    } else if !undecided.is_empty() {
+        out.complain("decisions of transactions may be missing, so some may be exported in part");
+    }
     let mut doubtful = Vec::new();
     for file in &written {
         let keyspace = catalog.get(file.id);
         let complete = !file.lost_attributes
             && !file.lacks_records
-            && keyspace.is_some_and(|it| coverage.is_whole(it));
+            && keyspace.is_some_and(|it| coverage.is_whole(it))
+            && !undecided.contains(&file.id);
         let (name, path) = (&file.name, file.path.display().to_string());
         let json =
             json!({ "keyspace": name, "rows": file.rows, "file": path, "complete": complete });

@@ -7,7 +7,7 @@
 //! merge reads the keys and locks that it names. One merge is not enough, because the decisions and
 //! the locks come after most keys, and memory does not suffice to remember every key until then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -20,7 +20,11 @@ use crate::Failure;
 
 /// The decisions to commit whose locks may still be held.
 #[derive(Default)]
-pub(super) struct Decisions(BTreeMap<StatusKey, Commit>);
+pub(super) struct Decisions {
+    unfinished: BTreeMap<StatusKey, Commit>,
+    /// The keyspaces that have had locks.
+    locked: BTreeSet<KeyspaceId>,
+}
 
 /// An event that only a lock has. It has no stamp yet.
 pub(super) struct Unwritten {
@@ -34,9 +38,19 @@ impl Decisions {
         let Some(key) = StatusKey::decode(&event.key) else { return };
         let status = Status::decode(&event.payload).filter(|_| event.action == Action::Put);
         match status.as_ref().and_then(Status::unfinished) {
-            Some(commit) => self.0.insert(key, commit.clone()),
-            None => self.0.remove(&key),
+            Some(commit) => self.unfinished.insert(key, commit.clone()),
+            None => self.unfinished.remove(&key),
         };
+    }
+
+    /// Notes that a keyspace has an event of a lock.
+    pub(super) fn note_lock(&mut self, keyspace: KeyspaceId) {
+        self.locked.insert(keyspace);
+    }
+
+    /// The keyspaces whose exports may have parts of transactions if a decision is missing.
+    pub(super) fn dependent_keyspaces(&self) -> BTreeSet<KeyspaceId> {
+        self.locked.clone()
     }
 
     /// The events that these transactions have yet to write, by keyspace and key. `first_merge` is
@@ -48,7 +62,7 @@ impl Decisions {
         scratch: &Scratch,
     ) -> Result<Vec<Unwritten>, Failure> {
         let mut search = Search { first_merge, keys: BTreeMap::new() };
-        for lock in self.0.values().flat_map(|commit| commit.locks.iter()) {
+        for lock in self.unfinished.values().flat_map(|commit| commit.locks.iter()) {
             let keyspace = KeyspaceId(lock.keyspace);
             if first_merge.wants(keyspace) {
                 let key = search.keys.entry(keyspace).or_default().entry(lock.key.0.clone());

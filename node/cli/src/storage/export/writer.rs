@@ -174,6 +174,7 @@ fn head_line(name: &str, settings: Option<&KeyspaceDefinition>) -> Vec<u8> {
         keyspace: name.to_owned(),
         history: true,
         prefix: String::new(),
+        at: None,
         settings: settings.map(Settings::from),
     };
     head.to_line()
@@ -203,6 +204,8 @@ impl Sink for Writer<'_> {
         } else if event.role().is_shown() {
             let revision = Annotation::of(&event.attributes).revision;
             self.write(event, revision)?;
+        } else {
+            self.decisions.note_lock(event.keyspace);
         }
         Ok(())
     }

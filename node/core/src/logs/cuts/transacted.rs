@@ -25,6 +25,9 @@ pub(super) fn answer(first: Stamp, outcome: Transacted) -> TransactionAnswer {
             },
         },
         Transacted::Released(were_held) => TransactionAnswer::Released { were_held },
+        Transacted::Found(decision) => {
+            TransactionAnswer::Found { decision: decision.map(WireStamp) }
+        }
     }
 }
 

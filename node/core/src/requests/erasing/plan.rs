@@ -9,7 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::batch::{KEYLESS_MARKER, RecordKeys};
-use starling_storage::{Action, Erasure, Event, Expected, KeyspaceId, LogId, OrderedWrite, Scope};
+use starling_storage::{
+    Action, Erasure, Event, Expected, KeyspaceId, LogId, OrderedWrite, Phase, RequestId, Scope,
+    TransactionWrite,
+};
 use starling_wire::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, Header};
 
 use super::keys::{Key, Keys};
@@ -30,6 +33,9 @@ pub(super) struct ErasurePlan {
     /// The scopes that are erased without a delete, each with the stamp before which it is erased
     /// at most.
     others: Vec<(Scope, Stamp)>,
+    /// The ring partitions in which an erasure of a prefix first waits for the locks that it would
+    /// erase. Without its lock, a transaction would happen in part.
+    unsettled: Vec<u32>,
 }
 
 impl ErasurePlan {
@@ -49,6 +55,7 @@ impl ErasurePlan {
                 dropped.filter(|_| kernel.knows_all_keyspaces()).ok_or(refusal)
             })?,
         };
+        let is_prefix = matches!(request, EraseRequest::Prefix { .. });
         let is_counted = matches!(request, EraseRequest::CountedKeys(_));
         let mut keys = BTreeSet::new();
         let mut others = Vec::new();
@@ -89,15 +96,23 @@ impl ErasurePlan {
         let partitions = all_partitions(kernel, &keyspace);
         let mut keys = Keys::new(kernel, &keyspace, header.request, keys, &partitions, is_counted);
         keys.existed.take_if(|_| !others.is_empty());
-        Ok(Self { keyspace, header: *header, keys, is_counted, others })
+        let may_have_locks = keyspace.settings.conditional_only
+            && !keyspace.is_topic()
+            && !keyspace.is_importing()
+            && kernel.features().has_lock_holders();
+        let unsettled = if is_prefix && may_have_locks { partitions } else { Vec::new() };
+        Ok(Self { keyspace, header: *header, keys, is_counted, others, unsettled })
     }
 
     pub(super) fn keyspace(&self) -> KeyspaceId {
         self.keyspace.id
     }
 
-    /// The ring partitions that get deletes, once the keys are searched.
+    /// The ring partitions that get an ordered write, once the keys are searched.
     pub(super) fn partitions(&self) -> Vec<u32> {
+        if !self.unsettled.is_empty() {
+            return self.unsettled.clone();
+        }
         let all = self.keys.all.values().flat_map(|key| &key.partitions).copied();
         all.collect::<BTreeSet<_>>().into_iter().collect()
     }
@@ -123,8 +138,17 @@ impl ErasurePlan {
         })
     }
 
-    /// The deletes for one of [`Self::partitions`].
-    pub(super) fn deletes(&self, partition: u32) -> OrderedWrite {
+    /// The write for one of [`Self::partitions`]. `began` is a stamp after all earlier writes.
+    pub(super) fn write(&self, partition: u32, began: Stamp) -> OrderedWrite {
+        if self.unsettled.is_empty() {
+            return self.deletes(partition);
+        }
+        let log = LogId { keyspace: self.keyspace.id, partition };
+        let settle = TransactionWrite::new(log, RequestId::default(), Phase::Settle(None, began));
+        OrderedWrite::Transaction(Box::new(settle))
+    }
+
+    fn deletes(&self, partition: u32) -> OrderedWrite {
         let keys = self.keys.all.iter().filter(|(_, key)| key.partitions.contains(&partition));
         let delete = |(name, key): (&Bytes, &Key)| {
             let mut event = Event {

@@ -2,7 +2,7 @@
 //!
 //! 1. A round finds a time after all that the members have seen. Meanwhile the keys are searched.
 //! 2. Each key gets a delete with a later stamp, through a cut. That tells consumers, and ends the updates that would
-//!    carry its value on.
+//!    carry its value on. For a prefix, each log waits for its locks instead.
 //! 3. A round erases all before those deletes.
 //! 4. Keys of a topic that were in no partition are searched again. Those that have appeared meanwhile
 //!    go through steps 2 and 3.
@@ -195,7 +195,7 @@ impl Request {
                             writes,
                             asker.kernel,
                             origin,
-                            plan.deletes(partition),
+                            plan.write(partition, self.began),
                             bounds,
                         );
                         *open += 1;

@@ -439,7 +439,8 @@ fn collapse(events: Vec<Event>) -> Vec<Event> {
         let stamp = greatest.entry(event.request).or_insert(event.stamp);
         *stamp = event.stamp.max(*stamp);
     }
-    events.into_iter().filter(|event| greatest[&event.request] == event.stamp).collect()
+    let counts = |it: &Event| greatest[&it.request] == it.stamp || it.is_write_of_its_own();
+    events.into_iter().filter(counts).collect()
 }
 
 #[cfg(test)]

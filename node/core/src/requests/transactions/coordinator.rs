@@ -1,27 +1,30 @@
 //! [`Coordinator`]: commits a transaction that writes, and has keys in several logs.
 //!
-//! It locks all keys, stores the decision in the transaction's status, and finishes the logs.
+//! It locks all keys, stores the decision in the transaction's status, and finishes the logs. If the
+//! keys already have the request's events, it only finds the results of the steps again.
 //!
 //! Invariants:
 //!
 //! - A decision is stamped after its locks, and soon after: long before a floor in the status expires.
-//! - A refusal is stored before the client is told, because another attempt may have committed or
-//!   may be about to.
+//! - Before a refusal is answered, the status bars the attempts that have arrived earlier. One of them
+//!   may have committed, or may be about to.
 //! - Locks are released only while no decision can name them. If the outcome of the decision's write
 //!   is unknown, they are left to become overdue.
 //! - The client is told of success only after all logs are finished.
 
-use starling_clock::{HybridTime, Stamp};
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_wire::{Response, StepOutcome, TRANSACTION_ID_REUSED};
+use starling_storage::{Phase, TransactionWrite};
+use starling_wire::{Response, StepOutcome, TRANSACTION_BYTES_MAX, TRANSACTION_ID_REUSED};
 
-use super::Attempt;
+use super::attempt::Attempt;
 use super::finisher::Finisher;
 use super::locker::{Locked, Locker};
-use super::plan::Blame;
+use super::plan::{Blame, Part};
 use super::status::{Commit, Status, StatusKey};
-use super::turn::{Put, Reply, Stored, Turn};
+use super::turn::{Call, Put, Reply, Stored, Turn};
 use crate::base::error::Refusal;
+use crate::peer::TransactionAnswer;
 
 /// A decision is stamped at most this long after the first of its locks, in milliseconds.
 const DECISION_MS_MAX: u64 = 60_000;
@@ -36,33 +39,49 @@ enum Stage {
     /// The status.
     Asking,
     Locking,
-    /// The write of its proposal.
-    Deciding,
+    /// The write of this status.
+    Deciding(Status),
     Finishing(Finisher),
+    /// The results of steps that have happened.
+    Recalling,
+}
+
+/// What an attempt wants to do, unless the status has a decision.
+#[derive(Debug)]
+enum Intent {
+    Commit(Commit),
+    Refuse(Blame),
+    /// It reports that other steps have used the request's id.
+    Reject(Refusal),
 }
 
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
     stage: Stage,
-    locker: Locker,
-    /// The decision that this attempt wants to store.
-    proposal: Option<Status>,
-    /// The outcomes that the locks of the proposal have given, in the order of the client's request.
+    pub(super) locker: Locker,
+    /// Set once the locker has ended.
+    intent: Option<Intent>,
+    /// The outcomes that are known so far, in the order of the client's request.
     outcomes: Option<Vec<StepOutcome>>,
-    /// The stamp of the status that was read last. That status had no decision.
-    open: Option<Stamp>,
+    /// The status that was read last, which has no decision.
+    undecided: Option<Stored>,
+    /// For each call of a recall, the places of its steps in the client's request.
+    recalled: Vec<Vec<usize>>,
 }
 
 fn key_of(attempt: &Attempt) -> StatusKey {
-    StatusKey { transaction: attempt.plan.id, restored: None }
+    StatusKey { transaction: attempt.plan.status, restored: None }
 }
 
 impl Coordinator {
     pub(super) fn advance(&mut self, attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
         match std::mem::take(&mut self.stage) {
             Stage::New if turn.create_table() => self.stage = Stage::Creating,
-            Stage::New if !attempt.is_repetition => self.follow_status(None, attempt, turn),
+            // In data format 5, only the status recognizes a repetition.
+            Stage::New if attempt.plan.has_holder || !attempt.is_repetition => {
+                self.follow_status(None, attempt, turn);
+            }
             // If the keyspace could not be created, the read says so before any key is locked.
             Stage::New | Stage::Creating => self.ask_status(attempt, turn),
             Stage::Asking => match Reply::only(replies).into_status() {
@@ -73,16 +92,16 @@ impl Coordinator {
                 None => self.stage = Stage::Locking,
                 Some(locked) => self.propose(locked, attempt, turn),
             },
-            Stage::Deciding => match Reply::only(replies).into_put() {
+            Stage::Deciding(status) => match Reply::only(replies).into_put() {
                 Put::Written(stamp) => {
-                    let status = self.proposal.clone().expect("it was written");
                     self.follow_status(Some(Stored { status, stamp }), attempt, turn);
                 }
                 Put::Outdated => self.ask_status(attempt, turn),
                 Put::Failed(why) => self.give_up(Refusal::Undecided(why), attempt, turn),
                 Put::Unknown(why) => turn.answer = Some(Err(Refusal::Unconfirmed(why))),
             },
-            Stage::Finishing(finisher) => self.answer(&finisher, replies, attempt, turn),
+            Stage::Finishing(finisher) => self.end_finish(&finisher, replies, attempt, turn),
+            Stage::Recalling => self.end_recall(replies, attempt, turn),
         }
     }
 
@@ -98,82 +117,108 @@ impl Coordinator {
     }
 
     fn propose(&mut self, locked: Locked, attempt: &Attempt, turn: &mut Turn<'_>) {
-        let digest = attempt.plan.digest;
-        self.proposal = Some(match locked {
+        self.intent = Some(match locked {
             Locked::Failed(refusal) => return self.give_up(refusal, attempt, turn),
+            Locked::Found(decision) => return self.recall(decision, attempt, turn),
             Locked::Refused(blame) if mutation::is(Mutation::RefusalUnrecorded) => {
                 turn.answer = Some(Ok(blame.into()));
                 return;
             }
-            Locked::Refused(Blame { step, reason }) => {
-                let blamed = attempt.plan.steps().find(|(.., place)| *place == step);
-                let (log, step, _) = blamed.expect("a step of the plan is blamed");
-                Status::Refused { digest, step: (log.keyspace.0, step.key.clone().into()), reason }
+            // Another attempt may have committed between the answers of two logs.
+            Locked::Reused(refusal) => {
+                self.intent = Some(Intent::Reject(refusal));
+                return self.ask_status(attempt, turn);
             }
+            Locked::Refused(blame) => Intent::Refuse(blame),
             Locked::All(outcomes) => {
                 self.outcomes = Some(outcomes);
                 let locks = self.locker.names(attempt).into();
-                Status::Committed(Commit { digest, locks, is_finished: false })
+                Intent::Commit(Commit { digest: attempt.plan.digest, locks, is_finished: false })
             }
         });
-        self.decide(attempt, turn);
-    }
-
-    /// The times of the first and the last lock that the proposal names.
-    fn lock_times(&self) -> Option<(HybridTime, HybridTime)> {
-        let times = self.proposal.as_ref()?.unfinished()?.locks.iter().map(|it| it.stamp.0.time);
-        times.clone().min().zip(times.max())
-    }
-
-    fn decide(&mut self, attempt: &Attempt, turn: &mut Turn<'_>) {
-        let mut seen = attempt.seen;
-        let mut until = attempt.until;
-        if let Some((first, last)) = self.lock_times() {
-            seen = seen.max(last);
-            if !mutation::is(Mutation::DecideAfterLimit) {
-                let limit_ms = DECISION_MS_MAX.min(turn.kernel.limits.status_age_ms / 2);
-                until = until.min(first.plus_ms(limit_ms));
-            }
-        }
-        let proposal = self.proposal.as_ref().expect("the locker has ended");
-        let call = turn.put_status(key_of(attempt), self.open, proposal, (seen, until));
-        turn.awaited.push(call);
-        self.stage = Stage::Deciding;
+        self.follow_status(self.undecided.clone(), attempt, turn);
     }
 
     /// Does what the status calls for.
     fn follow_status(&mut self, stored: Option<Stored>, attempt: &Attempt, turn: &mut Turn<'_>) {
-        let (status, stamp) = stored.map(|it| (it.status, it.stamp)).unzip();
-        match status.zip(stamp) {
-            Some((Status::Committed(commit), stamp)) => self.finish(commit, stamp, attempt, turn),
-            Some((Status::Refused { digest, step: (keyspace, key), reason }, _)) => {
+        match stored {
+            Some(Stored { status: Status::Committed(commit), stamp }) => {
+                self.finish(commit, stamp, attempt, turn);
+            }
+            Some(Stored {
+                status: Status::Refused { digest, step: (keyspace, key), reason },
+                ..
+            }) => {
                 turn.detached.extend(self.locker.release(attempt));
                 let step = attempt.plan.place_of(keyspace, &key);
                 let step = step.filter(|_| digest == attempt.plan.digest);
                 let refused = step.map(|step| Blame { step, reason }.into());
                 turn.answer = Some(refused.ok_or(Refusal::Malformed(TRANSACTION_ID_REUSED)));
             }
-            open => {
-                self.open = stamp;
-                let floor = open.and_then(|(status, _)| status.floor()).unwrap_or_default().time;
-                if self.proposal.is_none() {
-                    self.locker.begin(attempt, floor, turn);
-                    self.stage = Stage::Locking;
-                } else if self.lock_times().is_some_and(|(first, _)| first <= floor) {
-                    self.proposal = None;
-                    self.outcomes = None;
-                    self.locker.restart(attempt, floor, turn);
-                    self.stage = Stage::Locking;
-                } else {
-                    self.decide(attempt, turn);
-                }
+            undecided => {
+                self.undecided = undecided;
+                self.pursue_intent(attempt, turn);
             }
         }
     }
 
+    /// Goes on while the status has no decision.
+    fn pursue_intent(&mut self, attempt: &Attempt, turn: &mut Turn<'_>) {
+        let status = self.undecided.as_ref().map(|it| &it.status);
+        let floor = status.and_then(Status::floor).unwrap_or_default();
+        let bar = matches!(status, Some(Status::Barred { .. })).then_some(floor.time);
+        match &self.intent {
+            None => {
+                self.locker.begin(attempt, floor.time, turn);
+                self.stage = Stage::Locking;
+            }
+            Some(Intent::Reject(refusal)) => turn.answer = Some(Err(refusal.clone())),
+            Some(Intent::Refuse(blame)) if Some(attempt.arrived) <= bar => {
+                turn.answer = Some(Ok((*blame).into()));
+            }
+            Some(Intent::Refuse(blame)) => {
+                let status = status_of_refusal(*blame, floor, attempt);
+                self.decide(status, (attempt.seen, attempt.until), attempt, turn);
+            }
+            Some(Intent::Commit(_)) if Some(attempt.arrived) < bar => {
+                let why = "a later attempt under its id was refused".to_owned();
+                self.give_up(Refusal::Undecided(why), attempt, turn);
+            }
+            Some(Intent::Commit(commit)) if lock_times(commit).0 <= floor.time => {
+                self.intent = None;
+                self.outcomes = None;
+                self.locker.restart(attempt, floor.time, turn);
+                self.stage = Stage::Locking;
+            }
+            Some(Intent::Commit(commit)) => {
+                let (first, last) = lock_times(commit);
+                let mut until = attempt.until;
+                if !mutation::is(Mutation::DecideAfterLimit) {
+                    let limit_ms = DECISION_MS_MAX.min(turn.kernel.limits.status_age_ms / 2);
+                    until = until.min(first.plus_ms(limit_ms));
+                }
+                let status = Status::Committed(commit.clone());
+                self.decide(status, (attempt.seen.max(last), until), attempt, turn);
+            }
+        }
+    }
+
+    /// Writes the status, with a stamp between the two `times`.
+    fn decide(
+        &mut self,
+        status: Status,
+        times: (HybridTime, HybridTime),
+        attempt: &Attempt,
+        turn: &mut Turn<'_>,
+    ) {
+        let old = self.undecided.as_ref().map(|it| it.stamp);
+        let call = turn.put_status(key_of(attempt), old, &status, times);
+        turn.awaited.push(call);
+        self.stage = Stage::Deciding(status);
+    }
+
     fn finish(&mut self, commit: Commit, stamp: Stamp, attempt: &Attempt, turn: &mut Turn<'_>) {
-        let own = self.proposal.as_ref().and_then(Status::unfinished);
-        if own.is_none_or(|own| own.locks != commit.locks) {
+        if !matches!(&self.intent, Some(Intent::Commit(own)) if own.locks == commit.locks) {
             self.outcomes = None;
             turn.detached.extend(self.locker.release(attempt));
         }
@@ -187,14 +232,14 @@ impl Coordinator {
         }
         match Finisher::begin(key_of(attempt), (commit, stamp), self.outcomes.is_none(), turn) {
             Ok(finisher) if turn.awaited.is_empty() => {
-                self.answer(&finisher, Vec::new(), attempt, turn);
+                self.end_finish(&finisher, Vec::new(), attempt, turn);
             }
             Ok(finisher) => self.stage = Stage::Finishing(finisher),
             Err(refusal) => turn.answer = Some(Err(Refusal::Unconfirmed(refusal.to_string()))),
         }
     }
 
-    fn answer(
+    fn end_finish(
         &mut self,
         finisher: &Finisher,
         replies: Vec<Reply>,
@@ -202,29 +247,125 @@ impl Coordinator {
         turn: &mut Turn<'_>,
     ) {
         let Ok(finished) = finisher.end(replies, turn) else {
-            let why = "it is decided, but the replicas of a key did not answer in time";
-            turn.answer = Some(Err(Refusal::Unconfirmed(why.to_owned())));
+            turn.answer = Some(Err(unanswered()));
             return;
         };
-        let unknown = || vec![StepOutcome::NotKept; attempt.plan.count];
-        let mut steps = self.outcomes.take().unwrap_or_else(unknown);
-        for (lock, finished) in finisher.commit.locks.iter().zip(finished) {
-            if let Some(place) = attempt.plan.place_of(lock.keyspace, &lock.key) {
-                let locked = std::mem::replace(&mut steps[place], StepOutcome::NotKept);
-                steps[place] = combine(locked, finished);
+        let places =
+            finisher.commit.locks.iter().map(|it| attempt.plan.place_of(it.keyspace, &it.key));
+        let by_place = places.zip(finished).filter_map(|(place, outcome)| Some((place?, outcome)));
+        let outcomes = self.add_outcomes(by_place, attempt);
+        // A finish tells nothing of the events that another node's finish has written.
+        let lacks_stamps = attempt.plan.steps().any(|(_, step, place)| {
+            !step.operation.events().is_empty() && outcomes[place] == StepOutcome::NotKept
+        });
+        if lacks_stamps && attempt.plan.has_holder {
+            self.recall(None, attempt, turn);
+        } else {
+            self.answer(turn);
+        }
+    }
+
+    /// Asks the logs for the results of steps that have happened. Reads that have no result yet return
+    /// the values as of the `decision`.
+    fn recall(&mut self, decision: Option<Stamp>, attempt: &Attempt, turn: &mut Turn<'_>) {
+        let mut bounds = attempt.bounds(turn.kernel);
+        // A recall changes nothing, so the client's limit does not apply.
+        bounds.until = HybridTime::MAX;
+        for part in existing_parts(attempt, turn) {
+            let phase = Phase::Recall(part.steps.clone(), decision);
+            let mut write = TransactionWrite::new(part.log, attempt.plan.status, phase);
+            write.repeated = true;
+            turn.awaited.push(Call::Write(write, bounds));
+            self.recalled.push(part.places.clone());
+        }
+        if turn.awaited.is_empty() {
+            self.end_recall(Vec::new(), attempt, turn);
+        } else {
+            self.stage = Stage::Recalling;
+        }
+    }
+
+    fn end_recall(&mut self, replies: Vec<Reply>, attempt: &Attempt, turn: &mut Turn<'_>) {
+        let mut by_place = Vec::with_capacity(attempt.plan.count);
+        for (places, reply) in std::mem::take(&mut self.recalled).into_iter().zip(replies) {
+            let Ok(TransactionAnswer::Done { steps, .. }) = reply.into_answer() else {
+                turn.answer = Some(Err(unanswered()));
+                return;
+            };
+            by_place.extend(places.into_iter().zip(steps.0));
+        }
+        self.add_outcomes(by_place.into_iter(), attempt);
+        self.answer(turn);
+    }
+
+    /// Combines further outcomes with those that are known, and returns them all.
+    fn add_outcomes(
+        &mut self,
+        by_place: impl Iterator<Item = (usize, StepOutcome)>,
+        attempt: &Attempt,
+    ) -> &[StepOutcome] {
+        let outcomes =
+            self.outcomes.get_or_insert_with(|| vec![StepOutcome::NotKept; attempt.plan.count]);
+        for (place, later) in by_place {
+            let earlier = std::mem::replace(&mut outcomes[place], StepOutcome::NotKept);
+            outcomes[place] = combine(earlier, later);
+        }
+        outcomes
+    }
+
+    fn answer(&mut self, turn: &mut Turn<'_>) {
+        let mut steps = self.outcomes.take().expect("the logs have answered");
+        // A repetition may read other keys than the first attempt, whose values were bounded.
+        let mut size = 0;
+        for outcome in &mut steps {
+            size += outcome.size();
+            if TRANSACTION_BYTES_MAX < size {
+                size -= outcome.size();
+                *outcome = StepOutcome::NotKept;
             }
         }
         turn.answer = Some(Ok(Response::Transacted { steps: steps.into() }));
     }
 }
 
-/// The outcome of a step. Its lock has told the values, and its finish the stamps.
-fn combine(locked: StepOutcome, finished: StepOutcome) -> StepOutcome {
-    match (locked, finished) {
-        (StepOutcome::Written { value, .. }, StepOutcome::Written { stamp, revision, .. }) => {
-            StepOutcome::Written { stamp, revision, value }
-        }
-        (locked @ (StepOutcome::Read(_) | StepOutcome::Checked { .. }), _) => locked,
-        (StepOutcome::Written { .. } | StepOutcome::NotKept, finished) => finished,
+/// The parts whose keyspaces have not been purged since the attempt began.
+fn existing_parts<'a>(attempt: &'a Attempt, turn: &Turn<'_>) -> Vec<&'a Part> {
+    let parts = attempt.plan.parts.iter();
+    parts.filter(|part| turn.kernel.keyspaces.get_id(part.log.keyspace).is_some()).collect()
+}
+
+fn unanswered() -> Refusal {
+    let why = "it is decided, but the replicas of a key did not answer in time";
+    Refusal::Unconfirmed(why.to_owned())
+}
+
+/// The times of the first and the last lock that a decision names.
+fn lock_times(commit: &Commit) -> (HybridTime, HybridTime) {
+    let times = commit.locks.iter().map(|it| it.stamp.0.time);
+    times.clone().min().zip(times.max()).expect("a transaction has a step")
+}
+
+/// The status that has to be stored before a refusal is answered. `floor` is that of the old status.
+fn status_of_refusal(blame: Blame, floor: Stamp, attempt: &Attempt) -> Status {
+    if attempt.plan.has_holder && !mutation::is(Mutation::RefusalSticks) {
+        return Status::Barred { floor: floor.max(Stamp::new(attempt.arrived, NodeId(0))).into() };
+    }
+    let blamed = attempt.plan.steps().find(|(.., place)| *place == blame.step);
+    let (log, step, _) = blamed.expect("a step of the plan is blamed");
+    let step = (log.keyspace.0, step.key.clone().into());
+    Status::Refused { digest: attempt.plan.digest, step, reason: blame.reason }
+}
+
+/// The outcome of a step. Its lock has told the values, and its finish or its recall the stamps.
+fn combine(earlier: StepOutcome, later: StepOutcome) -> StepOutcome {
+    match (earlier, later) {
+        (
+            StepOutcome::Written { value, .. },
+            StepOutcome::Written { stamp, revision, value: recalled },
+        ) => StepOutcome::Written { stamp, revision, value: value.or(recalled) },
+        // The events of a lock have no stamps yet.
+        (StepOutcome::Written { stamp, .. }, later) if stamp.0 == Stamp::ZERO => later,
+        (StepOutcome::NotKept, later) => later,
+        (earlier, _) => earlier,
     }
 }

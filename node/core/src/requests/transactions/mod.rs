@@ -1,12 +1,17 @@
-//! `Transactions`: coordinates clients' transactions, and resolves overdue locks. See
+//! `Transactions`: coordinates clients' transactions, resolves abandoned locks, and reads the
+//! past so that it shows no transaction in part. See
 //! `docs/internals/transactions.md`.
 //!
 //! ```text
 //! plan          validates a request, and divides its steps among their logs
+//! attempt       one sending of a transaction
 //! coordinator   commits a transaction that writes to several logs
 //! snapshot      reads several logs at one moment
+//! past          reads keys at a past time
 //! resolver      ends the locks that a coordinator has left
 //! locker        takes locks, for a coordinator or a snapshot
+//! notices       asks the holders of locks to give way, and whether they are gone
+//! places        keeps the age of a waiting transaction for its next attempt
 //! finisher      writes what locks hold, for a coordinator or a resolver
 //! cleanup       finds the statuses that were left unfinished
 //! status        the stored decision
@@ -20,10 +25,14 @@
 //! - A client is answered exactly once, at its deadline at the latest. Its machine may go on after that.
 //! - Transactions leave room for the requests that read and write their statuses.
 
+mod attempt;
 mod cleanup;
 mod coordinator;
 mod finisher;
 mod locker;
+mod notices;
+mod past;
+mod places;
 mod plan;
 mod resolver;
 mod snapshot;
@@ -33,17 +42,25 @@ mod turn;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use starling_clock::HybridTime;
-use starling_storage::{Lock, OrderedWrite, Phase, TransactionWrite};
-use starling_wire::{Header, Request, Response, TransactionCounts, TransactionStep};
+use starling_event::Holder;
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Lock, OrderedWrite, Phase, RequestId};
+use starling_wire::{Header, Request, Response, StepOutcome, TransactionCounts, TransactionStep};
 
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant, OWN_TRANSACTIONS};
 use crate::consumers::state_table::StateTable;
-use crate::requests::writes::ordered::{self, Bounds, Origin};
+use crate::logs::cuts::Settled;
+use crate::peer::TransactionAnswer;
+use crate::requests::writes::ordered::{self, Origin};
 use crate::requests::writes::{self, Writes};
 use crate::runtime::kernel::Kernel;
+use attempt::Attempt;
 use cleanup::Cleanup;
 use coordinator::Coordinator;
+use locker::Locker;
+use past::PastRead;
+use places::Places;
 use plan::Plan;
 use resolver::Resolver;
 use snapshot::Snapshot;
@@ -52,31 +69,9 @@ use turn::{Call, Reply, Turn};
 
 /// The most transactions whose locks are resolved at a time. The others are found again.
 const RESOLVERS_MAX: usize = 1024;
-/// The writes of an attempt time out this long before the attempt does, in milliseconds. Their errors
-/// say more than a timeout of the attempt, which has to leave the outcome open.
-const MARGIN_MS: u64 = 1;
-
-/// One sending of a client's transaction to this node.
-#[derive(Debug)]
-struct Attempt {
-    plan: Plan,
-    /// An earlier attempt may have taken effect.
-    is_repetition: bool,
-    /// The times between which the client allows the transaction to be decided.
-    seen: HybridTime,
-    until: HybridTime,
-    /// When it arrived, in milliseconds of the cluster time.
-    began_ms: u64,
-    deadline: Instant,
-}
-
-impl Attempt {
-    /// The bounds of a write that begins now.
-    fn bounds(&self, kernel: &Kernel) -> Bounds {
-        let timeout_ms = self.deadline.since_ms(kernel.now.mono).saturating_sub(MARGIN_MS);
-        Bounds { seen: self.seen, until: self.until, timeout_ms }
-    }
-}
+/// After this long, an attempt tells other nodes its place in the queues for locks, in milliseconds.
+/// Clients allow their attempts longer than that.
+const ANNOUNCE_MS: u64 = 250;
 
 #[derive(Debug)]
 enum Machine {
@@ -84,6 +79,7 @@ enum Machine {
     Single(Attempt),
     Coordinator(Attempt, Box<Coordinator>),
     Snapshot(Attempt, Snapshot),
+    Past(Box<PastRead>),
     Resolver(Resolver),
 }
 
@@ -91,8 +87,8 @@ enum Machine {
 #[derive(Debug)]
 struct Task {
     machine: Machine,
-    /// `None` once it is answered, and for a resolver.
-    client: Option<Client>,
+    /// The client and its deadline. `None` once it is answered, and for a resolver.
+    client: Option<(Client, Instant)>,
     replies: Vec<Option<Reply>>,
 }
 
@@ -115,6 +111,9 @@ pub(crate) struct Transactions {
     ready: VecDeque<u64>,
     /// The deadlines of the tasks that have clients.
     deadlines: BTreeSet<(Instant, u64)>,
+    /// When tasks announce their places, if they are still running by then.
+    announcements: VecDeque<(Instant, u64)>,
+    places: Places,
     /// The ordered writes in flight, by number.
     writes: BTreeMap<u64, Recipient>,
     table: StateTable<Recipient>,
@@ -133,6 +132,8 @@ impl Transactions {
             last: 0,
             ready: VecDeque::new(),
             deadlines: BTreeSet::new(),
+            announcements: VecDeque::new(),
+            places: Places::default(),
             writes: BTreeMap::new(),
             table: StateTable::new(OWN_TRANSACTIONS, seed.rotate_left(21) ^ OWN_TRANSACTIONS.0),
             resolving: BTreeSet::new(),
@@ -142,34 +143,39 @@ impl Transactions {
         }
     }
 
-    /// Validates and starts a client's transaction.
+    /// Validates and starts a client's transaction, whose events show the id `label`.
     pub(crate) fn handle(
         &mut self,
         kernel: &mut Kernel,
         writes: &Writes,
-        client: Client,
-        header: &Header,
+        (client, header): (Client, &Header),
         steps: &[TransactionStep],
+        label: RequestId,
     ) -> Result<(), Refusal> {
-        let plan = Plan::check(kernel, header, steps)?;
+        let plan = Plan::check(kernel, header, steps, label)?;
         kernel.check_disk()?;
+        let now_ms = kernel.time.known_ms(kernel.now);
+        let began_ms = self.places.began_ms(plan.status, now_ms);
         let attempt = Attempt {
             is_repetition: 0 < header.attempt,
             seen: writes::seen(header.observed)?,
             until: writes::until(header.until)?,
-            began_ms: kernel.time.known_ms(kernel.now),
+            arrived: HybridTime::new(now_ms, 0),
+            holder: Holder { began_ms, node: kernel.node().0, task: self.last + 1 },
             deadline: kernel.deadline(header),
             plan,
         };
         let size = attempt.plan.size;
-        let is_full = kernel.limits.in_flight_max.div_ceil(2) <= self.deadlines.len()
-            || (0 < self.bytes && kernel.limits.write_bytes_max / 2 < self.bytes + size);
-        if is_full || !writes.has_room(kernel, size) {
+        let has_room = self.bytes == 0 || self.bytes + size <= kernel.limits.write_bytes_max / 2;
+        if !has_room || !writes.has_room(kernel, size) {
             return Err(kernel.overloaded());
         }
-        let client = kernel.admit(client)?;
+        let client = self.admit(kernel, client, header)?;
         self.bytes += size;
-        let deadline = attempt.deadline;
+        if attempt.plan.has_holder && 1 < attempt.plan.parts.len() {
+            let at = kernel.now.mono.plus_ms(ANNOUNCE_MS);
+            self.announcements.push_back((at, attempt.holder.task));
+        }
         let machine = if attempt.plan.parts.len() == 1 {
             Machine::Single(attempt)
         } else if attempt.plan.only_reads {
@@ -177,16 +183,48 @@ impl Transactions {
         } else {
             Machine::Coordinator(attempt, Box::default())
         };
-        let task = self.launch(machine, Some(client));
-        self.deadlines.insert((deadline, task));
+        self.launch(machine, Some(client));
         Ok(())
     }
 
-    fn launch(&mut self, machine: Machine, client: Option<Client>) -> u64 {
+    /// Whether a request is a read that [`Self::handle_past_read`] has to carry out. Such a read makes
+    /// gets of its own, which go straight to the replicas.
+    pub(crate) fn is_past_read(kernel: &Kernel, client: Client, request: &Request) -> bool {
+        matches!(request, Request::ScanAt { .. })
+            || (client.connection != OWN_TRANSACTIONS && PastRead::is_needed(kernel, request))
+    }
+
+    /// Validates and starts a client's read of a past time.
+    pub(crate) fn handle_past_read(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        request: Request,
+    ) -> Result<(), Refusal> {
+        let read = PastRead::check(kernel, header, request)?;
+        let client = self.admit(kernel, client, header)?;
+        self.launch(Machine::Past(Box::new(read)), Some(client));
+        Ok(())
+    }
+
+    fn admit(
+        &self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+    ) -> Result<(Client, Instant), Refusal> {
+        if kernel.limits.in_flight_max.div_ceil(2) <= self.deadlines.len() {
+            return Err(kernel.overloaded());
+        }
+        Ok((kernel.admit(client)?, kernel.deadline(header)))
+    }
+
+    fn launch(&mut self, machine: Machine, client: Option<(Client, Instant)>) {
         self.last += 1;
         self.tasks.insert(self.last, Task { machine, client, replies: Vec::new() });
         self.ready.push_back(self.last);
-        self.last
+        self.deadlines.extend(client.map(|(_, deadline)| (deadline, self.last)));
     }
 
     fn resolve(&mut self, key: StatusKey, locks: Vec<Lock>) {
@@ -210,6 +248,7 @@ impl Transactions {
         !self.ready.is_empty()
             || !writes.transacted.is_empty()
             || !writes.overdue.is_empty()
+            || !writes.contested.is_empty()
             || self.table.has_requests()
     }
 
@@ -220,7 +259,8 @@ impl Transactions {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let deadline = self.deadlines.first().map(|(at, _)| *at);
-        deadline.into_iter().chain(self.cleanup.poll_timeout()).min()
+        let announcement = self.announcements.front().map(|(at, _)| *at);
+        deadline.into_iter().chain(announcement).chain(self.cleanup.poll_timeout()).min()
     }
 
     /// Time has passed. Early calls change nothing.
@@ -229,12 +269,18 @@ impl Transactions {
         {
             self.deadlines.remove(&(at, id));
             let task = self.tasks.get_mut(&id).expect("a task with a client is running");
-            let client = task.client.take().expect("only clients have deadlines");
+            let (client, _) = task.client.take().expect("only clients have deadlines");
             let why = "its time ran out".to_owned();
-            let only_reads = task.machine.attempt().is_some_and(|it| it.plan.only_reads);
-            let refusal =
-                if only_reads { Refusal::Undecided(why) } else { Refusal::Unconfirmed(why) };
+            let refusal = match task.machine.attempt() {
+                Some(attempt) if attempt.plan.only_reads => Refusal::Undecided(why),
+                Some(_) => Refusal::Unconfirmed(why),
+                None => Refusal::PastUnsettled,
+            };
             kernel.refuse(client, refusal);
+        }
+        while let Some((_, id)) = self.announcements.pop_front_if(|(at, _)| *at <= kernel.now.mono)
+        {
+            self.announce_place(id, kernel);
         }
         if let Some(request) = self.cleanup.handle_timeout(kernel) {
             self.table.ask(Recipient::Cleanup, request);
@@ -266,23 +312,32 @@ impl Transactions {
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((number, result)) = writes.transacted.pop_front() {
             let recipient = self.writes.remove(&number).expect("a write is answered once");
+            if mutation::is(Mutation::AnswerAtFirstFind) {
+                self.answer_at_first_find(recipient, &result, kernel);
+            }
             self.deliver(recipient, Reply::Write(result));
         }
-        let mut overdue: BTreeMap<StatusKey, BTreeMap<_, Lock>> = BTreeMap::new();
-        for lock in writes.overdue.drain(..) {
-            let Some(keyspace) = kernel.keyspaces.get_id(lock.log.keyspace) else { continue };
-            let restored = (lock.stamp < keyspace.created).then_some(keyspace.id);
-            let key = StatusKey { transaction: lock.transaction, restored };
-            overdue.entry(key).or_default().insert((lock.log, lock.key.clone()), lock);
-        }
-        for (key, locks) in overdue {
-            self.resolve(
-                key,
-                locks.into_values().take(starling_wire::TRANSACTION_STEPS_MAX).collect(),
-            );
-        }
+        self.follow_up_locks(kernel, writes);
         while let Some(id) = self.ready.pop_front() {
             self.give_turn(id, kernel, writes);
+        }
+    }
+
+    /// For a deliberate bug: answers a repetition without waiting for its other logs.
+    fn answer_at_first_find(
+        &mut self,
+        recipient: Recipient,
+        result: &Result<Settled, Refusal>,
+        kernel: &mut Kernel,
+    ) {
+        if let Recipient::Task(id, _) = recipient
+            && let Ok(Settled::Transacted(TransactionAnswer::Found { .. })) = result
+            && let Some(mut task) = self.tasks.remove(&id)
+        {
+            let count = task.machine.attempt().map_or(0, |it| it.plan.count);
+            let steps = vec![StepOutcome::NotKept; count].into();
+            self.answer(id, &mut task, Ok(Response::Transacted { steps }), kernel);
+            self.tasks.insert(id, task);
         }
     }
 
@@ -294,6 +349,7 @@ impl Transactions {
             Machine::Single(attempt) => advance_single(attempt, replies, &mut turn),
             Machine::Coordinator(attempt, machine) => machine.advance(attempt, replies, &mut turn),
             Machine::Snapshot(attempt, machine) => machine.advance(attempt, replies, &mut turn),
+            Machine::Past(machine) => machine.advance(replies, &mut turn),
             Machine::Resolver(machine) => {
                 self.totals.resolved += u64::from(machine.advance(replies, &mut turn));
             }
@@ -327,18 +383,12 @@ impl Transactions {
         answer: Result<Response, Refusal>,
         kernel: &mut Kernel,
     ) {
-        let Some((client, attempt)) = task.client.take().zip(task.machine.attempt()) else {
-            return;
-        };
-        self.deadlines.remove(&(attempt.deadline, id));
+        let Some((client, deadline)) = task.client.take() else { return };
+        self.deadlines.remove(&(deadline, id));
         match answer {
             Ok(response) => {
-                let totals = &mut self.totals;
-                *if response.is_conflict() {
-                    &mut totals.refused
-                } else {
-                    &mut totals.committed
-                } += 1;
+                self.totals.refused += u64::from(response.is_conflict());
+                self.totals.committed += u64::from(matches!(response, Response::Transacted { .. }));
                 kernel.answer(client, response);
             }
             Err(refusal) => kernel.refuse(client, refusal),
@@ -367,19 +417,26 @@ impl Machine {
             Self::Single(attempt) | Self::Coordinator(attempt, _) | Self::Snapshot(attempt, _) => {
                 Some(attempt)
             }
-            Self::Resolver(_) => None,
+            Self::Past(_) | Self::Resolver(_) => None,
+        }
+    }
+
+    /// The attempt and its locker, if the machine takes locks.
+    fn locker(&mut self) -> Option<(&Attempt, &mut Locker)> {
+        match self {
+            Self::Coordinator(attempt, machine) => Some((attempt, &mut machine.locker)),
+            Self::Snapshot(attempt, machine) => Some((attempt, &mut machine.locker)),
+            Self::Single(_) | Self::Past(_) | Self::Resolver(_) => None,
         }
     }
 }
 
 /// Sends a transaction within one log to that log, and then passes the answer on.
-fn advance_single(attempt: &mut Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
+fn advance_single(attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
     if replies.is_empty() {
-        let part = &mut attempt.plan.parts[0];
-        let phase = Phase::Apply(std::mem::take(&mut part.steps));
-        let mut write = TransactionWrite::new(part.log, attempt.plan.id, phase);
-        write.repeated = attempt.is_repetition;
-        turn.awaited.push(Call::Write(write, attempt.bounds(turn.kernel)));
+        let part = &attempt.plan.parts[0];
+        let phase = Phase::Apply(part.steps.clone());
+        turn.awaited.push(attempt.call(part, phase, attempt.bounds(turn.kernel)));
         return;
     }
     turn.answer = Some(match snapshot::outcomes_of(replies, attempt) {

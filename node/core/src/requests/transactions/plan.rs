@@ -6,6 +6,7 @@ use starling_clock::Stamp;
 use starling_event::{
     LOCKED_KEY_SIZE_MAX, TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header,
 };
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Event, Expected, LogId, Operation,
     RequestId, Step,
@@ -15,7 +16,7 @@ use starling_wire::{
     Header, NewEvent, Rejected, RejectionReason, Response, StepCondition, StepOperation,
     StepOutcome, StepRefusal, TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX, TransactionStep,
 };
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::base::error::Refusal;
 use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
@@ -27,10 +28,14 @@ use crate::topology::format::Features;
 /// A valid transaction.
 #[derive(Debug)]
 pub(super) struct Plan {
-    pub(super) id: RequestId,
+    /// The id of its status. It depends on the keys and on the ids of their keyspaces, so the status
+    /// belongs to no other user, and to no later keyspace of the same name.
+    pub(super) status: RequestId,
+    /// Whether it follows the rules of data format 6, or else those of format 5.
+    pub(super) has_holder: bool,
     /// A hash of the steps that does not depend on their order.
     pub(super) digest: u64,
-    /// In the order in which transactions wait for logs.
+    /// In the order of their logs.
     pub(super) parts: Vec<Part>,
     /// The number of steps.
     pub(super) count: usize,
@@ -69,28 +74,17 @@ impl Plan {
         kernel: &Kernel,
         header: &Header,
         steps: &[TransactionStep],
+        label: RequestId,
     ) -> Result<Self, Refusal> {
-        let events: usize = steps.iter().map(TransactionStep::events).sum();
-        let size = steps.iter().map(TransactionStep::size).sum();
-        if !(1..=TRANSACTION_STEPS_MAX).contains(&steps.len()) || APPEND_EVENTS_MAX < events {
-            return Err(Refusal::OutOfBounds(
-                "a transaction has 1 to 100 steps, and writes at most 1,024 events",
-            ));
-        }
-        if TRANSACTION_BYTES_MAX < size {
-            return Err(Refusal::OutOfBounds(
-                "a transaction has at most 1 MiB, with its keys and headers: split it",
-            ));
-        }
-        if !header.request.is_named() {
-            return Err(Refusal::Malformed(
-                "a transaction needs a request id whose client is not 0",
-            ));
-        }
+        check_request(header, steps)?;
         kernel.require(Features::has_transactions)?;
+        let has_holder = kernel.features().has_lock_holders();
+        let id = if has_holder { header.request } else { label };
+        let events = steps.iter().map(TransactionStep::events).sum();
         let mut parts = BTreeMap::new();
         let mut keys = BTreeSet::new();
         let mut digest = 0_u64;
+        let mut key_hashes = 0_u128;
         for (place, asked) in steps.iter().enumerate() {
             let in_step = |refusal| Refusal::InStep(place, Box::new(refusal));
             let keyspace = kernel.keyspace(&asked.keyspace).map_err(in_step)?;
@@ -101,9 +95,14 @@ impl Plan {
             }
             let partition = kernel.cluster.partitioning(&keyspace).ring_partition_of(&asked.key);
             let log = LogId { keyspace: keyspace.id, partition };
-            let maker = EventMaker { kernel, keyspace: &keyspace, log, id: header.request, events };
+            let maker = EventMaker { kernel, keyspace: &keyspace, log, id, label, events };
             let step = maker.step(asked).map_err(in_step)?;
-            digest = digest.wrapping_add(digest_of(asked, &step));
+            let of_step =
+                if has_holder { digest_of(asked, &step) } else { digest_in_format_5(asked, &step) };
+            digest = digest.wrapping_add(of_step);
+            let is_by_name = mutation::is(Mutation::StatusOutlivesKeyspace);
+            let owner = if is_by_name { xxh3_64(asked.keyspace.as_bytes()) } else { keyspace.id.0 };
+            key_hashes = key_hashes.wrapping_add(xxh3_128_with_seed(&asked.key, owner));
             let created = keyspace.created;
             let new = || Part { log, created, steps: Vec::new(), places: Vec::new() };
             let part = parts.entry(log).or_insert_with(new);
@@ -112,11 +111,12 @@ impl Plan {
         }
         let parts = parts.into_values().collect();
         Ok(Self {
-            id: header.request,
+            status: if has_holder { status_id(id, key_hashes) } else { id },
+            has_holder,
             digest,
             parts,
             count: steps.len(),
-            size,
+            size: steps.iter().map(TransactionStep::size).sum(),
             only_reads: events == 0,
         })
     }
@@ -159,11 +159,35 @@ impl Plan {
 }
 
 impl Part {
+    /// Whether any of its steps writes.
+    pub(super) fn writes(&self) -> bool {
+        self.steps.iter().any(|step| !step.operation.events().is_empty())
+    }
+
     /// Blames the step at this place among the part's steps.
     pub(super) fn blame(&self, place: u8, reason: StepRefusal) -> Blame {
         let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
         Blame { step, reason }
     }
+}
+
+fn check_request(header: &Header, steps: &[TransactionStep]) -> Result<(), Refusal> {
+    let events: usize = steps.iter().map(TransactionStep::events).sum();
+    let size: usize = steps.iter().map(TransactionStep::size).sum();
+    if !(1..=TRANSACTION_STEPS_MAX).contains(&steps.len()) || APPEND_EVENTS_MAX < events {
+        return Err(Refusal::OutOfBounds(
+            "a transaction has 1 to 100 steps, and writes at most 1,024 events",
+        ));
+    }
+    if TRANSACTION_BYTES_MAX < size {
+        return Err(Refusal::OutOfBounds(
+            "a transaction has at most 1 MiB, with its keys and headers: split it",
+        ));
+    }
+    if !header.request.is_named() {
+        return Err(Refusal::Malformed("a transaction needs a request id whose client is not 0"));
+    }
+    Ok(())
 }
 
 fn check_keyspace(keyspace: &Keyspace) -> Result<(), Refusal> {
@@ -184,13 +208,30 @@ fn check_keyspace(keyspace: &Keyspace) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A hash of what the client has asked for in a step.
+/// The id of the status of a request, whose keys have this sum of hashes.
+/// DO NOT CHANGE: a repetition may reach a node of another release.
+fn status_id(request: RequestId, key_hashes: u128) -> RequestId {
+    let mut bytes = key_hashes.to_le_bytes().to_vec();
+    codec::encode(&request, &mut bytes);
+    RequestId { client: xxh3_64(&bytes).max(1), sequence: xxh3_64_with_seed(&bytes, 1) }
+}
+
+/// A hash of what a step writes. Conditions do not count, because the keys cannot remember them.
 fn digest_of(asked: &TransactionStep, step: &Step) -> u64 {
+    let head = xxh3_64_with_seed(&asked.key, xxh3_64(asked.keyspace.as_bytes()));
+    step.operation.events().iter().fold(head, |hash, event| {
+        // The hash of a patch does not depend on the order of the patch's members.
+        let content = Annotation::of(&event.attributes).patch_hash.or_else(|| event.step_hash());
+        xxh3_64_with_seed(&content.unwrap_or_default().to_le_bytes(), hash)
+    })
+}
+
+/// The hash that nodes of release 0.5 have of a step.
+fn digest_in_format_5(asked: &TransactionStep, step: &Step) -> u64 {
     let mut head = Vec::new();
     let is_read = asked.operation == StepOperation::Read;
     codec::encode(&(&asked.keyspace, &asked.key, asked.condition, is_read), &mut head);
     step.operation.events().iter().fold(xxh3_64(&head), |hash, event| {
-        // The hash of a patch does not depend on the order of the patch's members.
         let content = Annotation::of(&event.attributes).patch_hash.or_else(|| event.content_hash());
         xxh3_64_with_seed(&content.unwrap_or_default().to_le_bytes(), hash)
     })
@@ -202,6 +243,8 @@ struct EventMaker<'a> {
     keyspace: &'a Keyspace,
     log: LogId,
     id: RequestId,
+    /// The id that the events show in their header.
+    label: RequestId,
     /// The number of events of the whole transaction.
     events: usize,
 }
@@ -262,7 +305,7 @@ impl EventMaker<'_> {
             .map_err(|_| Refusal::Malformed("the attributes are malformed"))?;
         attributes.headers.retain(|(name, _)| !is_transaction_header(name));
         attributes.headers.extend([
-            (TRANSACTION_HEADER.to_owned(), Some(self.id.to_text().into())),
+            (TRANSACTION_HEADER.to_owned(), Some(self.label.to_text().into())),
             (TRANSACTION_EVENTS_HEADER.to_owned(), Some(self.events.to_string().into())),
         ]);
         let attributes = attributes
@@ -273,12 +316,17 @@ impl EventMaker<'_> {
             .ok_or(Refusal::OutOfBounds(
                 "the headers of an event in a transaction may take 65,400 bytes: shorten them",
             ))?;
+        let of_step = if self.kernel.features().has_lock_holders() {
+            self.id.of_step(&asked.keyspace, &asked.key)
+        } else {
+            self.id.of_key(self.log.keyspace, &asked.key)
+        };
         let mut event = Event {
             partition: self.log.partition,
             keyspace: self.log.keyspace,
             key: asked.key.0.clone(),
             stamp: Stamp::ZERO,
-            request: self.id.of_key(self.log.keyspace, &asked.key).of_part(place),
+            request: of_step.of_part(place),
             repeated: false,
             action: new.action,
             attributes,

@@ -1,4 +1,4 @@
-//! [`Resolver`]: ends the overdue locks of a transaction, as its status says.
+//! [`Resolver`]: ends the abandoned locks of a transaction, as its status says.
 //!
 //! Any number of nodes may resolve the same locks, while their coordinator is still running.
 //!
@@ -96,8 +96,7 @@ impl Resolver {
         }
         let (old, stamp) = stored.map(|it| (it.status, it.stamp)).unzip();
         // A decision from before the locks is written again, because it might be about to expire.
-        let new =
-            old.filter(|it| it.floor().is_none()).unwrap_or(Status::Open { floor: last.into() });
+        let new = old.map_or(Status::Open { floor: last.into() }, |it| it.raised_to(last));
         let call = turn.put_status(self.key, stamp, &new, (last.time, HybridTime::MAX));
         turn.awaited.push(call);
         self.stage = Stage::Writing(new);

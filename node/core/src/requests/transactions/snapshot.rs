@@ -1,31 +1,28 @@
 //! [`Snapshot`]: a transaction that only reads and checks, and has keys in several logs.
 //!
 //! It reads all logs, and then reads them again. Each read waits for locks. If no key has changed,
-//! all keys had these versions at one moment between the two rounds. If the keys keep changing, it
-//! locks them instead. It needs no status, because its locks hold no events.
+//! all keys had these versions at one moment between the two rounds. Otherwise it locks the keys.
+//! It needs no status, because its locks hold no events.
 
 use starling_clock::HybridTime;
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Phase, TransactionWrite};
+use starling_storage::Phase;
 use starling_wire::{Response, StepOutcome};
 
-use super::Attempt;
+use super::attempt::Attempt;
 use super::locker::{Locked, Locker};
-use super::turn::{Call, Reply, Turn, undecided};
+use super::turn::{Reply, Turn, undecided};
 use crate::base::error::Refusal;
 use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::LOST;
-
-/// After this many rounds of reads, the keys are locked.
-const ROUNDS_MAX: u32 = 3;
 
 /// What the snapshot waits for.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     New,
-    /// A round of reads. Has the number of the round, and what the round before has read.
-    Reading(u32, Option<Vec<StepOutcome>>),
+    /// A round of reads. Has what the round before has read.
+    Reading(Option<Vec<StepOutcome>>),
     Locking,
     /// The release of the locks under which this was read.
     Releasing(Vec<StepOutcome>),
@@ -35,18 +32,18 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     stage: Stage,
-    locker: Locker,
+    pub(super) locker: Locker,
 }
 
 impl Snapshot {
     pub(super) fn advance(&mut self, attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
         let done = |steps: Vec<StepOutcome>| Some(Ok(Response::Transacted { steps: steps.into() }));
         match std::mem::take(&mut self.stage) {
-            Stage::New => self.read(1, None, attempt, turn),
-            Stage::Reading(round, before) => match outcomes_of(replies, attempt) {
+            Stage::New => self.read(None, attempt, turn),
+            Stage::Reading(before) => match outcomes_of(replies, attempt) {
                 Err(answer) => turn.answer = Some(*answer),
                 Ok(read) if is_unchanged(before.as_deref(), &read) => turn.answer = done(read),
-                Ok(read) if round < ROUNDS_MAX => self.read(round + 1, Some(read), attempt, turn),
+                Ok(read) if before.is_none() => self.read(Some(read), attempt, turn),
                 Ok(_) => {
                     self.locker.begin(attempt, HybridTime::ZERO, turn);
                     self.stage = Stage::Locking;
@@ -55,7 +52,10 @@ impl Snapshot {
             Stage::Locking => match self.locker.handle(replies, attempt, turn) {
                 None => self.stage = Stage::Locking,
                 Some(Locked::Refused(blame)) => turn.answer = Some(Ok(blame.into())),
-                Some(Locked::Failed(refusal)) => turn.answer = Some(Err(refusal)),
+                Some(Locked::Failed(refusal) | Locked::Reused(refusal)) => {
+                    turn.answer = Some(Err(refusal))
+                }
+                Some(Locked::Found(_)) => turn.answer = Some(Err(undecided(LOST))),
                 Some(Locked::All(read)) => {
                     turn.awaited.extend(self.locker.release(attempt));
                     self.stage = Stage::Releasing(read);
@@ -76,20 +76,13 @@ impl Snapshot {
         }
     }
 
-    fn read(
-        &mut self,
-        round: u32,
-        before: Option<Vec<StepOutcome>>,
-        attempt: &Attempt,
-        turn: &mut Turn<'_>,
-    ) {
+    fn read(&mut self, before: Option<Vec<StepOutcome>>, attempt: &Attempt, turn: &mut Turn<'_>) {
         let bounds = attempt.bounds(turn.kernel);
         for part in &attempt.plan.parts {
             let phase = Phase::Apply(part.steps.clone());
-            turn.awaited
-                .push(Call::Write(TransactionWrite::new(part.log, attempt.plan.id, phase), bounds));
+            turn.awaited.push(attempt.call(part, phase, bounds));
         }
-        self.stage = Stage::Reading(round, before);
+        self.stage = Stage::Reading(before);
     }
 }
 
@@ -116,7 +109,9 @@ pub(super) fn outcomes_of(
             TransactionAnswer::Refused { place, reason } => {
                 return Err(Box::new(Ok(part.blame(place, reason).into())));
             }
-            TransactionAnswer::Released { .. } => return Err(failed(LOST)),
+            TransactionAnswer::Released { .. } | TransactionAnswer::Found { .. } => {
+                return Err(failed(LOST));
+            }
         }
     }
     // The cut has checked the size of a single log's values, and may have written events since.

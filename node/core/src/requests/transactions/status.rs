@@ -38,7 +38,7 @@ pub enum Status {
     },
     /// The transaction happens.
     Committed(Commit),
-    /// The transaction does not happen.
+    /// In data format 5: the transaction does not happen.
     Refused {
         /// The hash of its steps.
         digest: u64,
@@ -46,6 +46,12 @@ pub enum Status {
         step: (u64, Blob),
         /// Why that step has refused.
         reason: StepRefusal,
+    },
+    /// From data format 6 on: there is no decision yet, and an attempt was refused. Later attempts are
+    /// evaluated anew.
+    Barred {
+        /// As in `Open`. Also, no attempt that has arrived before this stamp may commit.
+        floor: WireStamp,
     },
 }
 
@@ -100,14 +106,26 @@ impl Status {
 
     /// The stamp up to which locks cannot commit, while there is no decision.
     pub(super) fn floor(&self) -> Option<Stamp> {
-        if let Self::Open { floor } = self { Some(floor.0) } else { None }
+        match self {
+            Self::Open { floor } | Self::Barred { floor } => Some(floor.0),
+            Self::Committed(_) | Self::Refused { .. } => None,
+        }
+    }
+
+    /// The status with a floor of at least `stamp`. A decision stays as it is.
+    pub(super) fn raised_to(self, stamp: Stamp) -> Self {
+        match self {
+            Self::Open { floor } => Self::Open { floor: floor.0.max(stamp).into() },
+            Self::Barred { floor } => Self::Barred { floor: floor.0.max(stamp).into() },
+            decided @ (Self::Committed(_) | Self::Refused { .. }) => decided,
+        }
     }
 
     /// The decision to commit, if some of its locks may still be held.
     pub fn unfinished(&self) -> Option<&Commit> {
         match self {
             Self::Committed(commit) => Some(commit).filter(|it| !it.is_finished),
-            Self::Open { .. } | Self::Refused { .. } => None,
+            Self::Open { .. } | Self::Refused { .. } | Self::Barred { .. } => None,
         }
     }
 }
@@ -115,7 +133,7 @@ impl Status {
 /// Which status is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StatusKey {
-    /// The request id of the transaction.
+    /// The id that the transaction's locks have: see `Plan::status`.
     pub transaction: RequestId,
     /// Set if the status is about the locks that a restore has brought into this keyspace.
     pub restored: Option<KeyspaceId>,

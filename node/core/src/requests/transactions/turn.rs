@@ -117,7 +117,7 @@ impl<'a> Turn<'a> {
 }
 
 impl Call {
-    fn table(request: Request) -> Self {
+    pub(super) fn table(request: Request) -> Self {
         Self::Table { request, seen: HybridTime::ZERO, until: HybridTime::MAX }
     }
 
@@ -181,6 +181,11 @@ impl Reply {
                 error => Put::Failed(error.to_string()),
             },
         }
+    }
+
+    /// The reply to a request for keys.
+    pub(super) fn into_response(self) -> Response {
+        if let Self::Table(response) = self { response } else { Response::Error(LOST.into()) }
     }
 
     fn into_error(self) -> WireError {

@@ -85,6 +85,8 @@ pub(crate) struct Writes {
     pub(crate) transacted: VecDeque<(u64, Result<Settled, Refusal>)>,
     /// The locks that were found overdue, and are not being resolved yet.
     pub(crate) overdue: Vec<Lock>,
+    /// The locks for which an older write waits. Their holders have not been told yet.
+    pub(crate) contested: Vec<Lock>,
     pub(crate) waiters: ordered::Waiters,
     dedup: Dedup,
     forwarded: ordered::Forwarded,
@@ -111,6 +113,7 @@ impl Writes {
             searched: VecDeque::new(),
             transacted: VecDeque::new(),
             overdue: Vec::new(),
+            contested: Vec::new(),
             waiters: ordered::Waiters::default(),
             dedup: Dedup::default(),
             forwarded: ordered::Forwarded::default(),

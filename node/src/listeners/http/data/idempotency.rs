@@ -46,9 +46,16 @@ impl IdempotencyKey {
         further.iter().map(|key| self.derived_id(target.keyspace.name(), "append", key)).collect()
     }
 
-    /// The id of a transaction with these keyspaces and keys, in any order. As with other writes, the same
-    /// name may be used for other keys. DO NOT CHANGE: a repetition may reach a node of another release.
-    pub(super) fn transaction_id(&self, keys: &[(String, Bytes)]) -> RequestId {
+    /// The request id of a transaction. It does not depend on the keys, because it counts for each of them.
+    /// DO NOT CHANGE: a repetition may reach a node of another release.
+    pub(super) fn transaction_id(&self) -> RequestId {
+        self.literal_id().unwrap_or_else(|| self.derived_id("", "transaction", &[]))
+    }
+
+    /// The id that the events of a transaction with these keyspaces and keys show. Consumers must be able
+    /// to tell it from a transaction of the same name on other keys. In data format 5, it is also the
+    /// request id. DO NOT CHANGE: a repetition may reach a node of another release.
+    pub(super) fn transaction_label(&self, keys: &[(String, Bytes)]) -> RequestId {
         let hash = |(keyspace, key): &(String, Bytes)| {
             xxh3_64_with_seed(key, xxh3_64_with_seed(keyspace.as_bytes(), 0))
         };

@@ -250,8 +250,14 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
     if query.take_flag("descending")?.unwrap_or(false) {
         scan = scan.descending();
     }
-    if let Some(ListCursor(cursor)) = query.take("cursor")? {
+    let mut at = query.take::<When>("at")?.map(When::last);
+    if let Some(ListCursor(cursor, at_first_page)) = query.take("cursor")? {
         scan = scan.resume(cursor);
+        // An age would name a later time for each page.
+        at = at_first_page.or(at);
+    }
+    if let Some(at) = at {
+        scan = scan.at(at);
     }
     if let Some(limit) = query.take("limit")? {
         scan = scan.page_size(limit);
@@ -266,7 +272,7 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
     let _turn = target.data.0.pages.acquire().await.expect("never closed");
     let mut pages = scan.pages();
     let rows = pages.next_with_info().await?.unwrap_or_default();
-    let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone()).to_string());
+    let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone(), at).to_string());
     let rows = texts(rows.iter().map(row));
     target.data.page("keys", rows, cursor).await
 }
@@ -276,12 +282,16 @@ pub(super) fn texts(rows: impl Iterator<Item = Map<String, Value>>) -> Vec<Strin
     rows.map(|row| Value::from(row).to_string()).collect()
 }
 
-/// Where a list of keys continues, as text: the partition, and the last key in base64url.
+/// Where a list of keys continues, as text: the time if the list has one, the partition, and the last
+/// key in base64url.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct ListCursor(Cursor);
+struct ListCursor(Cursor, Option<Stamp>);
 
 impl std::fmt::Display for ListCursor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(at) = self.1 {
+            write!(f, "{:x}~", at.to_bits())?;
+        }
         write!(f, "{}", self.0.partition)?;
         match &self.0.after {
             Some(key) => write!(f, ".{}", BASE64_URL_SAFE_NO_PAD.encode(&**key)),
@@ -294,14 +304,18 @@ impl FromStr for ListCursor {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
+        const MALFORMED: &str = "expected a cursor as an answer had it";
+        let (at, place) = text.split_once('~').map_or((None, text), |(at, rest)| (Some(at), rest));
+        let stamp = |digits| u128::from_str_radix(digits, 16).ok().and_then(Stamp::from_bits);
+        let at = at.map(|digits| stamp(digits).ok_or(MALFORMED)).transpose()?;
         let (partition, key) =
-            text.split_once('.').map_or((text, None), |(at, key)| (at, Some(key)));
+            place.split_once('.').map_or((place, None), |(number, key)| (number, Some(key)));
         let key = key.map(|key| BASE64_URL_SAFE_NO_PAD.decode(key)).transpose();
         match (partition.parse(), key) {
             (Ok(partition), Ok(key)) => {
-                Ok(Self(Cursor { partition, after: key.map(|key| Bytes::from(key).into()) }))
+                Ok(Self(Cursor { partition, after: key.map(|key| Bytes::from(key).into()) }, at))
             }
-            _ => Err("expected a cursor as an answer had it"),
+            _ => Err(MALFORMED),
         }
     }
 }
@@ -314,8 +328,11 @@ mod tests {
     fn cursors_are_read_as_they_are_shown() {
         for (after, text) in [(None, "7"), (Some(&b"\xff/"[..]), "7._y8"), (Some(b""), "7.")] {
             let after = after.map(|key| Bytes::from(key).into());
-            let cursor = ListCursor(Cursor { partition: 7, after });
+            let cursor = ListCursor(Cursor { partition: 7, after }, None);
             assert_eq!(cursor.to_string(), text);
+            let of_past = ListCursor(cursor.0.clone(), Stamp::from_bits(0x1f));
+            assert_eq!(of_past.to_string(), format!("1f~{text}"));
+            assert_eq!(of_past.to_string().parse(), Ok(of_past));
             assert_eq!(text.parse(), Ok(cursor));
         }
         for text in ["", "x", "7.?", "-1"] {

@@ -10,6 +10,7 @@ use super::parameters::Target;
 use crate::access::Principal;
 use crate::listeners::attempt::Attempt;
 use crate::listeners::local::acting_as;
+use starling_wire::TRANSACTION_ID_PARTLY_USED;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// When to try again, in seconds.
@@ -174,6 +175,9 @@ impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
         let detail = error.to_string();
         let (status, code) = match &error {
+            ClientError::Refused(it) if it.message.as_str() == TRANSACTION_ID_PARTLY_USED => {
+                return Self { detail: TRANSACTION_ID_PARTLY_USED.to_owned(), ..Self::reused() };
+            }
             ClientError::Refused(_) if error.is_id_reused() => {
                 return Self::reused();
             }

@@ -35,14 +35,21 @@ pub(super) async fn run(
     let body = data.0.room.read(body, TEXT_SIZE_MAX).await?;
     let Parsed { mut transaction, keys } =
         transactions::parse(&data.client().await?, &body).map_err(Problem::malformed)?;
+    let mut request = None;
     if let Some(name) = IdempotencyKey::of(&headers) {
-        transaction = transaction.repeating(name.transaction_id(&keys));
+        let label = name.transaction_label(&keys);
+        transaction = if data.handle().snapshot().features().has_lock_holders() {
+            transaction.repeating(*request.insert(name.transaction_id())).labeled(label)
+        } else {
+            transaction.repeating(label)
+        };
     }
     let transacted = transaction.await.map_err(problem)?;
     drop(body);
     let answer = transactions::transacted(&transacted, &keys).to_string();
     let held = data.0.room.hold_value(answer.into()).await;
-    Ok(json_response(held.map_err(|problem| problem.after(transacted.request))?))
+    let request = request.unwrap_or(transacted.request);
+    Ok(json_response(held.map_err(|problem| problem.after(request))?))
 }
 
 fn problem(error: TransactionError) -> Problem {

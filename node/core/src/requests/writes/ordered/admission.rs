@@ -3,7 +3,7 @@
 
 use starling_clock::{HybridTime, NodeId};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Annotation, Expected, OrderedWrite};
+use starling_storage::{Annotation, Expected, LogId, OrderedWrite};
 use starling_wire::{Condition, Header};
 
 use super::{Bounds, Origin, launch};
@@ -102,7 +102,15 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, mess
             || write.transaction().is_some())
             && writes.has_room(kernel, write.size())
     };
-    let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));
+    // Events were checked as they were decoded, but a write may have none.
+    let is_home = |log: LogId| {
+        let partitioning =
+            kernel.keyspaces.get_id(log.keyspace).map(|it| kernel.cluster.partitioning(it));
+        partitioning.is_some_and(|it| it.partition_at(log.partition).is_some())
+            && kernel.own_homes_of(log).is_some()
+    };
+    let asked =
+        write.zip(times).filter(|(write, _)| is_ready && is_home(write.log()) && fits(write));
     match asked.filter(|_| kernel.serve(node)) {
         Some((write, (seen, until))) => {
             let timeout_ms = u64::from(timeout_ms).min(kernel.limits.request_timeout_ms_max);

@@ -24,7 +24,7 @@ use crate::base::types::{Client, Instant};
 use crate::clock::stamps::Stamps;
 use crate::logs::cuts::{Cuts, Settled, Verdict};
 use crate::peer::ordered::{Envelope, encode, needs_append};
-use crate::peer::{ConditionAnswer, PeerMessage};
+use crate::peer::{ConditionAnswer, PeerMessage, TransactionAnswer};
 use crate::requests::batch::Placed;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{Next, Purpose};
@@ -138,10 +138,18 @@ pub(super) fn drive_all(
 ) {
     while let Some(dequeued) = cuts.poll_dequeued() {
         if let Some(work) = writes.ordered.tell(dequeued.flight) {
-            if let Verdict::Locked(lock) = &dequeued.verdict
-                && is_overdue(kernel, lock, &work.machine.write)
-            {
-                writes.overdue.push(Lock::clone(lock));
+            if let Verdict::Locked(lock) = &dequeued.verdict {
+                let write = &work.machine.write;
+                let now_ms = kernel.time.known_ms(kernel.now);
+                if lock
+                    .holder
+                    .is_some_and(|it| writes.waiters.is_older(dequeued.flight, write, now_ms, it))
+                {
+                    writes.contested.push(Lock::clone(lock));
+                }
+                if is_overdue(kernel, lock, write) {
+                    writes.overdue.push(Lock::clone(lock));
+                }
             }
             work.machine.handle_verdict(kernel.now.mono, dequeued.stamp, dequeued.verdict);
         }
@@ -150,11 +158,27 @@ pub(super) fn drive_all(
     drive_ready!(writes.ordered, kernel, |asker, work| drive(writes, cuts, asker, work, stamps));
 }
 
-/// Whether a write that has found this lock should have it resolved. A transaction need not wait for
-/// its own lock: an attempt that was given up has left it.
+/// Whether a write that has found this lock should check that it was not abandoned. In data format 5, a
+/// transaction does not wait for its own lock: an attempt that was given up has left it.
 fn is_overdue(kernel: &Kernel, lock: &Lock, write: &OrderedWrite) -> bool {
-    lock.deadline_ms <= kernel.time.ttl_ms(kernel.now)
-        || write.transaction().is_some_and(|it| it.transaction == lock.transaction)
+    let is_own = write.transaction().is_some_and(|it| it.transaction == lock.transaction);
+    lock.deadline_ms <= kernel.time.ttl_ms(kernel.now) || (is_own && lock.holder.is_none())
+}
+
+/// Whether a transaction's steps were planned before the data format rose to 6. Such steps would not
+/// recognize another attempt that was planned afterwards.
+fn is_outdated(kernel: &Kernel, write: &TransactionWrite) -> bool {
+    kernel.features().has_lock_holders()
+        && match &write.phase {
+            Phase::Lock(_, terms) => terms.holder.is_none(),
+            Phase::Apply(steps) => {
+                let first = steps.iter().find_map(|step| step.operation.events().first());
+                first.is_some_and(|it| it.request_in_format_5(0) == Some(it.request))
+            }
+            Phase::Finish { .. } | Phase::Release(_) | Phase::Recall(..) | Phase::Settle(..) => {
+                false
+            }
+        }
 }
 
 /// Whether the write frees its keys.
@@ -194,6 +218,8 @@ fn drive(
             asker.ask_peer(to, Purpose::Logs, |op| {
                 encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
             });
+        } else if machine.write.transaction().is_some_and(|it| is_outdated(asker.kernel, it)) {
+            machine.give_up(Refusal::NotAsked);
         } else if writes.waiters.is_behind_others(asker.id, &machine.write) {
             machine.handle_locked(now);
         } else if let Err(refusal) = queue(cuts, asker, machine, stamps) {
@@ -336,8 +362,10 @@ impl OrderedWork {
             }
             Origin::Erasure { flight } => {
                 writes.forget_contents();
-                let stamp = result.and_then(|it| {
-                    if let Settled::Written { stamp, .. } = it { Ok(stamp) } else { Err(LOST) }
+                let stamp = result.and_then(|settled| match settled {
+                    Settled::Written { stamp, .. } => Ok(stamp),
+                    Settled::Transacted(TransactionAnswer::Done { first, .. }) => Ok(first.0),
+                    _ => Err(LOST),
                 });
                 writes.deleted.push_back((flight, write.log(), stamp));
             }

@@ -12,24 +12,37 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use starling_event::Holder;
 use starling_storage::{LockTerms, LogId, OrderedWrite, Phase};
 
-/// When a waiter began in milliseconds of the cluster time, and its flight.
-type Rank = (u64, u64);
+/// The age of a waiter, and its flight.
+type Rank = (Holder, u64);
 
 /// The waiters of each key, oldest first, and whether each of them asks for locks.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     by_key: BTreeMap<(LogId, Bytes), BTreeMap<Rank, bool>>,
-    began_ms: BTreeMap<u64, u64>,
+    ages: BTreeMap<u64, Holder>,
 }
 
 /// The terms of a write that asks for locks.
 pub(super) fn lock_terms(write: &OrderedWrite) -> Option<LockTerms> {
     match write.transaction()?.phase {
         Phase::Lock(_, terms) => Some(terms),
-        Phase::Apply(_) | Phase::Finish { .. } | Phase::Release(_) => None,
+        Phase::Apply(_)
+        | Phase::Finish { .. }
+        | Phase::Release(_)
+        | Phase::Recall(..)
+        | Phase::Settle(..) => None,
     }
+}
+
+/// The age of a write that begins to wait now. All logs must agree on the order of two transactions,
+/// or each could wait for the other.
+fn age_of(write: &OrderedWrite, now_ms: u64) -> Holder {
+    let terms = lock_terms(write);
+    let began_ms = terms.map_or(now_ms, |terms| terms.began_ms);
+    terms.and_then(|terms| terms.holder).unwrap_or(Holder { began_ms, ..Holder::default() })
 }
 
 fn places(write: &OrderedWrite) -> impl Iterator<Item = (LogId, Bytes)> {
@@ -39,33 +52,44 @@ fn places(write: &OrderedWrite) -> impl Iterator<Item = (LogId, Bytes)> {
 
 impl Waiters {
     pub(crate) fn len(&self) -> usize {
-        self.began_ms.len()
+        self.ages.len()
     }
 
     /// When the oldest waiter began, in milliseconds of the cluster time.
     pub(crate) fn oldest_ms(&self) -> Option<u64> {
-        self.began_ms.values().copied().min()
+        self.ages.values().map(|it| it.began_ms).min()
     }
 
     /// Adds a write, unless it waits already. It keeps its place until [`Self::leave`].
     pub(super) fn enter(&mut self, flight: u64, write: &OrderedWrite, now_ms: u64) {
-        if self.began_ms.contains_key(&flight) {
+        if self.ages.contains_key(&flight) {
             return;
         }
-        let terms = lock_terms(write);
-        let began_ms = terms.map_or(now_ms, |terms| terms.began_ms);
-        self.began_ms.insert(flight, began_ms);
+        let age = age_of(write, now_ms);
+        let wants_locks = lock_terms(write).is_some();
+        self.ages.insert(flight, age);
         for place in places(write) {
-            self.by_key.entry(place).or_default().insert((began_ms, flight), terms.is_some());
+            self.by_key.entry(place).or_default().insert((age, flight), wants_locks);
         }
+    }
+
+    /// Whether a write that has found a lock is older than the lock's holder.
+    pub(super) fn is_older(
+        &self,
+        flight: u64,
+        write: &OrderedWrite,
+        now_ms: u64,
+        holder: Holder,
+    ) -> bool {
+        self.ages.get(&flight).copied().unwrap_or_else(|| age_of(write, now_ms)) < holder
     }
 
     /// Removes a write. Returns whether it has waited.
     pub(super) fn leave(&mut self, flight: u64, write: &OrderedWrite) -> bool {
-        let Some(began_ms) = self.began_ms.remove(&flight) else { return false };
+        let Some(age) = self.ages.remove(&flight) else { return false };
         for place in places(write) {
             let Some(waiters) = self.by_key.get_mut(&place) else { continue };
-            waiters.remove(&(began_ms, flight));
+            waiters.remove(&(age, flight));
             if waiters.is_empty() {
                 self.by_key.remove(&place);
             }
@@ -76,8 +100,9 @@ impl Waiters {
     /// Whether a write asks for the lock of a key that an older waiter wants.
     pub(super) fn is_behind_others(&self, flight: u64, write: &OrderedWrite) -> bool {
         let Some(terms) = lock_terms(write) else { return false };
+        let own = (age_of(write, terms.began_ms), flight);
         let mut oldest = places(write).filter_map(|place| self.by_key.get(&place)?.keys().next());
-        oldest.any(|rank| *rank < (terms.began_ms, flight))
+        oldest.any(|rank| *rank < own)
     }
 
     /// The flights that may go on once the keys of `write` are free: first those that take no lock,
@@ -115,7 +140,7 @@ mod tests {
         let phase = match began_ms {
             Some(began_ms) => Phase::Lock(
                 steps,
-                LockTerms { hold_ms: 1, payload_size_max: 1, began_ms, waits: true },
+                LockTerms { hold_ms: 1, payload_size_max: 1, began_ms, waits: true, holder: None },
             ),
             None => Phase::Apply(steps),
         };

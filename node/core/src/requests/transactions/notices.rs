@@ -1,0 +1,152 @@
+//! Talks with the holders of locks: asks them to give way, and finds out whether they are gone.
+//!
+//! Invariant: a lock is resolved only if its holder has abandoned it, or its holder's node is ailing.
+//! A wrong verdict is safe, because the resolver first keeps the lock from committing. The holder then
+//! has to take its locks again.
+
+use std::collections::BTreeMap;
+
+use starling_clock::NodeId;
+use starling_storage::Lock;
+use starling_wire::TRANSACTION_STEPS_MAX;
+
+use super::status::StatusKey;
+use super::turn::Turn;
+use super::{Recipient, Transactions};
+use crate::peer::{LockNotice, PeerMessage, WireLock};
+use crate::requests::writes::Writes;
+use crate::runtime::kernel::Kernel;
+
+/// The locks of one transaction's status, by their holder's node if that can be asked.
+type Suspects = BTreeMap<(StatusKey, Option<NodeId>), Vec<Lock>>;
+
+/// Which status decides about a lock. `None` if its keyspace is gone.
+fn status_of(kernel: &Kernel, lock: &Lock) -> Option<StatusKey> {
+    let keyspace = kernel.keyspaces.get_id(lock.log.keyspace)?;
+    let restored = (lock.stamp < keyspace.created).then_some(keyspace.id);
+    Some(StatusKey { transaction: lock.transaction, restored })
+}
+
+/// The node of a lock's holder, if the holder may still be at work there.
+fn node_to_ask(kernel: &Kernel, lock: &Lock, status: StatusKey) -> Option<NodeId> {
+    // The holder of a restored lock works on the original, or is of another cluster.
+    let node = NodeId(lock.holder.filter(|_| status.restored.is_none())?.node);
+    let is_well = || {
+        kernel.cluster.is_member(node)
+            && kernel.membership.is_reachable(node)
+            && !kernel.is_ailing(node)
+    };
+    (node == kernel.node() || is_well()).then_some(node)
+}
+
+impl Transactions {
+    /// Takes up the locks that writes and sweeps have found.
+    pub(super) fn follow_up_locks(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
+        for lock in std::mem::take(&mut writes.contested) {
+            let node = status_of(kernel, &lock).and_then(|it| node_to_ask(kernel, &lock, it));
+            if let Some((node, lock)) = node.zip(WireLock::of(&lock)) {
+                self.notify(kernel, writes, node, LockNotice::GiveWay(lock));
+            }
+        }
+        let mut suspects = Suspects::new();
+        for lock in std::mem::take(&mut writes.overdue) {
+            let Some(status) = status_of(kernel, &lock) else { continue };
+            let locks = suspects.entry((status, node_to_ask(kernel, &lock, status))).or_default();
+            if locks.len() < TRANSACTION_STEPS_MAX && !locks.contains(&lock) {
+                locks.push(lock);
+            }
+        }
+        for ((status, node), locks) in suspects {
+            match node {
+                Some(node) => {
+                    let locks = locks.iter().filter_map(WireLock::of).collect();
+                    self.notify(kernel, writes, node, LockNotice::Overdue(locks));
+                }
+                None => self.resolve(status, locks),
+            }
+        }
+    }
+
+    /// Tells the nodes that may get a transaction's next attempt how long it has waited. Libraries send
+    /// a transaction to the home replicas of its first key.
+    pub(super) fn announce_place(&mut self, id: u64, kernel: &mut Kernel) {
+        let Some(attempt) = self.tasks.get(&id).and_then(|it| it.machine.attempt()) else { return };
+        let status = attempt.plan.status;
+        let began_ms = attempt.holder.began_ms;
+        self.places.keep(status, began_ms);
+        let first = attempt.plan.steps().find(|(.., place)| *place == 0);
+        let Some(homes) = first.and_then(|(log, ..)| kernel.homes_of(log)) else { return };
+        for node in homes.iter() {
+            if node != kernel.node() && kernel.membership.is_reachable(node) {
+                kernel.send(node, PeerMessage::Locks(LockNotice::KeepPlace { status, began_ms }));
+            }
+        }
+    }
+
+    fn notify(&mut self, kernel: &mut Kernel, writes: &mut Writes, to: NodeId, notice: LockNotice) {
+        if to == kernel.node() {
+            self.handle_notice(kernel, writes, to, notice);
+        } else {
+            kernel.send(to, PeerMessage::Locks(notice));
+        }
+    }
+
+    /// Takes a notice from a member, which may be this node.
+    pub(crate) fn handle_notice(
+        &mut self,
+        kernel: &mut Kernel,
+        writes: &mut Writes,
+        from: NodeId,
+        notice: LockNotice,
+    ) {
+        match notice {
+            LockNotice::GiveWay(lock) => self.give_way(&lock.into(), kernel, writes),
+            LockNotice::Overdue(locks) => {
+                let locks = locks.0.into_iter().take(TRANSACTION_STEPS_MAX);
+                let abandoned: Vec<_> =
+                    locks.filter(|it| !self.sees_to(&it.clone().into(), kernel, writes)).collect();
+                if !abandoned.is_empty() {
+                    self.notify(kernel, writes, from, LockNotice::Abandoned(abandoned.into()));
+                }
+            }
+            LockNotice::Abandoned(locks) => {
+                let mut locks: Vec<Lock> = locks.0.into_iter().map(Lock::from).collect();
+                let Some(status) = locks.first().and_then(|it| status_of(kernel, it)) else {
+                    return;
+                };
+                locks.retain(|lock| status_of(kernel, lock) == Some(status));
+                locks.truncate(TRANSACTION_STEPS_MAX);
+                self.resolve(status, locks);
+            }
+            LockNotice::KeepPlace { status, began_ms } => self.places.keep(status, began_ms),
+        }
+    }
+
+    fn give_way(&mut self, lock: &Lock, kernel: &Kernel, writes: &mut Writes) {
+        let Some(id) = lock.holder.map(|holder| holder.task) else { return };
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        let Some((attempt, locker)) = task.machine.locker() else { return };
+        let mut turn = Turn::new(kernel);
+        let Some((place, call)) = locker.give_way(lock, attempt, &task.replies, &mut turn) else {
+            return;
+        };
+        task.replies[place] = None;
+        for release in turn.detached {
+            self.make(release, Recipient::Nobody, kernel, writes);
+        }
+        self.make(call, Recipient::Task(id, place), kernel, writes);
+    }
+
+    /// Whether an attempt at this node is going to end the lock.
+    fn sees_to(&mut self, lock: &Lock, kernel: &Kernel, writes: &mut Writes) -> bool {
+        // A node that is cut off would keep the lock until its attempt times out.
+        let holder = lock.holder.filter(|_| !kernel.is_cut_off);
+        let Some(task) = holder.and_then(|it| self.tasks.get_mut(&it.task)) else { return false };
+        let Some((attempt, locker)) = task.machine.locker() else { return false };
+        let is_own = locker.answers_for(lock, attempt, &task.replies);
+        if let Some(release) = locker.release_again(lock, attempt) {
+            self.make(release, Recipient::Nobody, kernel, writes);
+        }
+        is_own
+    }
+}
