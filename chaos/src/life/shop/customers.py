@@ -1,0 +1,79 @@
+"""Places orders. A checkout is one transaction, which charges the customer's account and stores the order."""
+
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from random import Random
+from uuid import uuid4
+
+import starling
+
+from ledger import Checkout, Sending
+from patience import insist
+from premises import ACCOUNTS, ORDERS, STAPLES, Hazard, Shop
+
+# So few that transactions often wait for each other.
+CUSTOMERS = ("ada", "bob", "eve")
+# The number of checkouts in a wave, which has one of each kind.
+WAVE = 4
+REPETITIONS = 2
+
+
+def place_wave(shop: Shop) -> list[Checkout]:
+    """Draws new checkouts, and sends them at the same time."""
+    wave = [
+        draw(shop, "once"),
+        draw(shop, "repeated"),
+        draw(shop, "new-keys" if Hazard.NEW_KEYS in shop.hazards else "once"),
+        draw(shop, "once", is_sold_out=Hazard.NO_STOCK in shop.hazards),
+    ]
+    shop.ledger.checkouts += wave
+    send_all(shop, wave)
+    return wave
+
+
+def draw(shop: Shop, sending: Sending, *, is_sold_out: bool = False) -> Checkout:
+    shop.ledger.drawn += 1
+    number = shop.ledger.drawn
+    random = Random(f"{shop.seed}/{number}")
+    return Checkout(
+        request_id=f"checkout-{number}",
+        order=f"order/{number}",
+        customer=random.choice(CUSTOMERS),
+        product=f"rarity/{number}" if is_sold_out else random.choice(STAPLES),
+        price=random.randrange(1, 100),
+        sending=sending,
+    )
+
+
+def send_all(shop: Shop, checkouts: Sequence[Checkout]) -> None:
+    """Sends each checkout as often as its customer does. One that was sent before must be less than an hour old."""
+    with ThreadPoolExecutor(WAVE) as pool:
+        list(pool.map(partial(send, shop), checkouts))
+
+
+def send(shop: Shop, checkout: Checkout) -> None:
+    orders = [checkout.order]
+    if checkout.sending == "repeated":
+        orders += [checkout.order] * REPETITIONS
+    elif checkout.sending == "new-keys":
+        orders += [f"order/{uuid4().hex}" for _ in range(REPETITIONS)]
+    for order in orders:
+        try:
+            insist(checkout.request_id, partial(transact, shop.client, checkout, order))
+        except starling.Refused as error:
+            # With a new key, a refusal is right. So is any answer that changes nothing, which the judge will see.
+            if order == checkout.order:
+                shop.ledger.refusals.append(f"{checkout.request_id} was refused with its own steps: {error}")
+
+
+def transact(client: starling.Client, checkout: Checkout, order: str) -> None:
+    fields = {
+        "checkout": checkout.request_id,
+        "customer": checkout.customer,
+        "product": checkout.product,
+        "price": checkout.price,
+    }
+    with client.transaction(request_id=checkout.request_id) as t:
+        t.update(ACCOUNTS, checkout.customer, add={"charged": checkout.price})
+        t.put(ORDERS, order, fields, if_absent=True)
