@@ -27,7 +27,8 @@ pub(crate) struct LifeArguments {
     /// Size of each node's change log. Floods grow with it only up to 2, so 1024 drops nothing.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     change_log_mib: u16,
-    /// Also consume with the client for Python in this directory, which has the package `starling`.
+    /// Also consume, and run a shop, with the client for Python in this directory, which has the
+    /// package `starling`.
     #[arg(long, value_name = "DIR")]
     python: Option<PathBuf>,
     /// The Python that runs that client. It needs httpx.

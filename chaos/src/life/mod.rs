@@ -14,6 +14,7 @@
 //! | `stock.rs`, `erasing.rs` | updates, and queries of an index; erasures |
 //! | `jobs.rs` | the workers of each keyspace's queue |
 //! | `bank/` | transactions during each step, and their audit |
+//! | `shop/` | an application in Python that joins transactions, a queue and a Kafka group |
 //! | `wait.rs` | waits for conditions |
 //!
 //! Invariants:
@@ -40,6 +41,7 @@ mod read;
 mod retention;
 mod run;
 mod settings;
+mod shop;
 mod steps;
 mod stock;
 mod wait;

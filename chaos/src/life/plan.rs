@@ -47,6 +47,8 @@ pub enum Step {
     /// Begin a series with one keyspace, lose the cluster, back up its empty successor, prune, and
     /// restore everything.
     Lose,
+    /// Drop the shop's keyspaces, and restore an earlier time in their place. Needs `--python`.
+    Rewind,
     /// Back up while the only replica of a keyspace is down.
     Outage,
     /// Kill a node amid writes.

@@ -13,6 +13,7 @@ use super::consumers::draw_turns;
 use super::failure::{Failure, Outcome, Problem};
 use super::model::Space;
 use super::settings::{Settings, name};
+use super::shop::Shop;
 use super::wait::insist;
 use super::{Step, files, judge};
 use crate::processes::{HarnessError, io_error};
@@ -33,6 +34,8 @@ pub(super) struct Life<'a> {
     pub(super) spaces: Vec<Space>,
     /// Keyspaces that wait for an undrop.
     pub(super) dropped: Vec<Space>,
+    /// `None` if the run has no client for Python.
+    pub(super) shop: Option<Shop>,
 }
 
 /// Takes a cluster through the steps, and judges it after each.
@@ -61,6 +64,8 @@ fn host(settings: &Settings, begun: &mut usize) -> Outcome {
             settings,
             random: ChaCha8Rng::seed_from_u64(settings.seed),
             access: cluster.connect(Clock::start()).await?,
+            // The directory of the first cluster lasts as long as the life.
+            shop: Shop::install(settings, cluster.processes.path())?,
             cluster: &mut cluster,
             retired: &mut retired,
             spaces: Vec::new(),
@@ -68,6 +73,10 @@ fn host(settings: &Settings, begun: &mut usize) -> Outcome {
         };
         life.create_missing().await?;
         let mut bank = Bank::open(&life.access.client, settings.seed).await?;
+        if life.shop.is_none() {
+            life.say("the shop is left out: it needs --python");
+        }
+        life.tell_shop(&["open"]).await?;
         for step in &settings.steps {
             *begun += 1;
             life.say(&format!("step {begun}: {}", name(step)));
@@ -102,7 +111,15 @@ impl Life<'_> {
         (self.settings.narrate)(&format!("{:4}.{} s  {line}", tenths / 10, tenths % 10));
     }
 
-    /// Takes a step while the bank trades.
+    /// Lets the shop take these actions, if there is one. Returns what one replica may keep for it.
+    pub(super) async fn tell_shop(&self, actions: &[&str]) -> Outcome<usize> {
+        match &self.shop {
+            Some(shop) => shop.act(&self.access, actions).await,
+            None => Ok(0),
+        }
+    }
+
+    /// Takes a step while the bank and the shop trade.
     async fn take_beside(&mut self, step: Step, bank: &mut Bank) -> Outcome {
         // These steps replace the cluster, and with it the tellers' client.
         if matches!(step, Step::Restore | Step::Lose) {
@@ -110,11 +127,23 @@ impl Life<'_> {
             return self.take(step).await;
         }
         let (client, is_over) = (self.access.client.clone(), Cell::new(false));
+        let shop = self.shop.clone();
+        let access = self.access.clone();
+        let shopping = async {
+            match &shop {
+                Some(shop) => shop.accompany(&access, step).await,
+                None => Ok(()),
+            }
+        };
         let taking = async {
             tokio::time::sleep(TELLERS_LEAD).await;
             Box::pin(self.take(step)).await.map(|()| is_over.set(true))
         };
-        tokio::try_join!(taking, Box::pin(bank.trade(&client, step, &is_over)))?;
+        tokio::try_join!(
+            taking,
+            Box::pin(bank.trade(&client, step, &is_over)),
+            Box::pin(shopping)
+        )?;
         if matches!(step, Step::Backup | Step::Prune) {
             bank.drill(self.cluster, &client, None).await?;
             self.back_up().await?;
@@ -136,12 +165,13 @@ impl Life<'_> {
         }))
         .await?;
         bank.audit(&self.access).await?;
+        let shop_bytes = self.tell_shop(&["check"]).await?;
         self.cluster.check_processes()?;
         insist("a good status", async || self.cluster.run(&["status"]).await).await?;
         // A node that has just healed may still lack its votes, and the next fault would stop its logs.
         self.cluster.wait_until_well().await?;
         let kept = self.spaces.iter().chain(&self.dropped).map(Space::kept_bytes);
-        let kept = kept.sum::<usize>() + bank.kept_bytes();
+        let kept = kept.sum::<usize>() + bank.kept_bytes() + shop_bytes;
         let used = insist("space to come back", async || {
             let dirs = self.cluster.members.iter().map(|&it| self.cluster.node(it).data_dir());
             let used: Vec<usize> = dirs.map(|dir| files::used(&dir)).collect();

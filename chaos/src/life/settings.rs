@@ -18,7 +18,7 @@ pub struct Settings {
     pub keyspaces: Vec<Kind>,
     /// `storage.changes_bytes_max` of all nodes.
     pub change_log_mib: u16,
-    /// The clients for Python and TypeScript that consume too.
+    /// The clients for Python and TypeScript that consume too. Python's also runs the shop.
     pub libraries: Vec<Library>,
     /// The `starling` program to run; `None` for the one beside this program.
     pub program: Option<PathBuf>,

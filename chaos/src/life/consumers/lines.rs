@@ -20,7 +20,7 @@ pub(super) fn parse(text: &[u8]) -> Outcome<Vec<Value>> {
 }
 
 /// Runs a program that must succeed, and returns the lines that it has printed.
-pub(super) async fn of_program(command: &mut Command) -> Outcome<Vec<Value>> {
+pub(in crate::life) async fn of_program(command: &mut Command) -> Outcome<Vec<Value>> {
     let program = command.get_program().to_string_lossy().into_owned();
     let Output { status, stdout, stderr } = output(command).await.map_err(io_error(&program))?;
     ensure(status.success(), || {

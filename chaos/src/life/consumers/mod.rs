@@ -9,6 +9,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+pub(super) use self::lines::of_program;
 use super::cluster::Access;
 use super::failure::Outcome;
 use super::judge::{self, Logs};

@@ -1,4 +1,4 @@
-//! Backups are made, pruned, and restored into a new cluster.
+//! Backups are made, pruned, and restored in place or into a new cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -14,7 +14,7 @@ use super::super::model::Space;
 use super::super::retention::Retention;
 use super::super::run::Life;
 use super::super::wait::insist;
-use super::super::{Kind, read};
+use super::super::{Kind, read, shop};
 use super::write;
 
 /// By partition and offset.
@@ -38,8 +38,10 @@ impl Life<'_> {
         self.back_up().await?;
         self.trim().await?;
         self.work_between_backups().await?;
+        self.tell_shop(&["mark"]).await?;
         let keys = self.scratch_keys().await?;
         let (at_ms, then) = (self.mark_time().await?, self.spaces.clone());
+        self.tell_shop(&["trade", "check"]).await?;
         self.work_between_backups().await?;
         if let Some(space) = self.spaces.iter().find(|it| it.kind == Kind::Orders) {
             // If this came back, the next writes would vanish.
@@ -57,8 +59,7 @@ impl Life<'_> {
         }
 
         self.replace_cluster().await?;
-        let at =
-            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string();
+        let at = rfc3339(at_ms);
         self.say(&format!("  to {at}"));
         self.cluster.run(&["backup", "restore", &target, "--at", &at]).await?;
         self.go_on_restored(&keys).await
@@ -67,6 +68,7 @@ impl Life<'_> {
     pub(super) async fn lose(&mut self) -> Outcome {
         let target = self.cluster.backups();
         self.work_between_backups().await?;
+        self.tell_shop(&["mark"]).await?;
         self.back_up().await?;
         let one = self.spaces.choose(&mut self.random).map_or("default", Space::name);
         self.cluster.run(&["backup", "create", &target, "--full", "-k", one]).await?;
@@ -78,6 +80,29 @@ impl Life<'_> {
         self.cluster.run(&["backup", "prune", &target, "--keep", "1ms"]).await?;
         self.cluster.run(&["backup", "restore", &target]).await?;
         self.go_on_restored(&keys).await
+    }
+
+    /// Puts the shop's keyspaces back in their place, as `docs/backup.md` describes.
+    pub(super) async fn rewind(&self) -> Outcome {
+        if self.shop.is_none() {
+            self.say("  left out: there is no shop");
+            return Ok(());
+        }
+        self.back_up().await?;
+        self.tell_shop(&["mark"]).await?;
+        let at = rfc3339(self.mark_time().await?);
+        self.tell_shop(&["trade", "check"]).await?;
+        self.back_up().await?;
+
+        self.say(&format!("  to {at}"));
+        let target = self.cluster.backups();
+        let mut command = vec!["backup", "restore", &target, "--at", &at];
+        for name in shop::KEYSPACES {
+            self.cluster.run(&["keyspace", "drop", name, "--yes"]).await?;
+            command.extend(["-k", name]);
+        }
+        self.cluster.run(&command).await?;
+        self.tell_shop(&["resume"]).await.map(drop)
     }
 
     pub(super) async fn outage(&mut self) -> Outcome {
@@ -114,7 +139,8 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Checks that the records of `scratch` still have these keys, and brings the model up to date.
+    /// Checks that the records of `scratch` still have these keys, and brings the model and
+    /// the shop up to date.
     async fn go_on_restored(&mut self, keys: &Keys) -> Outcome {
         for (place, now) in self.scratch_keys().await? {
             let then = keys.get(&place).unwrap_or(&now);
@@ -125,7 +151,8 @@ impl Life<'_> {
         for space in &mut self.spaces {
             space.restart_grace();
         }
-        self.create_missing().await
+        self.create_missing().await?;
+        self.tell_shop(&["resume"]).await.map(drop)
     }
 
     /// The model does not know the keys that are generated for records without one.
@@ -170,4 +197,8 @@ impl Life<'_> {
         .await?;
         Ok(at_ms)
     }
+}
+
+fn rfc3339(at_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string()
 }

@@ -43,6 +43,7 @@ impl Life<'_> {
             Step::Prune => self.prune().await,
             Step::Restore => self.restore().await,
             Step::Lose => self.lose().await,
+            Step::Rewind => self.rewind().await,
             Step::Outage => self.outage().await,
             Step::Kill => self.kill().await,
             Step::Crash => self.crash().await,
