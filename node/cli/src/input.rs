@@ -234,6 +234,7 @@ mod tests {
     #[test]
     fn an_export_is_recognized() {
         let head = Head {
+            at: None,
             format: 1,
             keyspace: "a".to_owned(),
             history: true,

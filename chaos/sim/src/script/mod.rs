@@ -25,6 +25,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_core::Core;
+use starling_core::format::NodeFormats;
 use starling_core::limits::Limits;
 use starling_core::producers::{Batch, Placed, Rejected};
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
@@ -44,6 +45,8 @@ use crate::workload::{Mix, Workload};
 pub use stalls::Stall;
 pub(super) use stalls::Stalls;
 
+/// A node that restarts has met the others after this long, in milliseconds.
+const MET_MS: u64 = 2_000;
 /// End of a fault that has no end yet: far away, without overflow.
 const FOREVER_US: u64 = u64::MAX / 4;
 /// Both sides notice a cut within this time, in microseconds.
@@ -144,6 +147,22 @@ impl Script {
             assert!(core.is_serving() && core.disks().is_complete(), "node {id}");
         }
         script
+    }
+
+    /// As [`Self::new`], with nodes that allow only this data format.
+    pub fn in_format(seed: u64, nodes: u64, format: u32) -> Self {
+        let mut script = Self::forming(seed, nodes);
+        script.world.settings.formats = NodeFormats::at(format);
+        script.formed()
+    }
+
+    /// Restarts a node with other formats, as an upgrade does, and lets it meet the others.
+    pub fn restart_with(&mut self, id: u64, formats: NodeFormats) {
+        self.crash(id);
+        let node = self.index(id);
+        self.world.nodes[node].formats = Some(formats);
+        self.start(id);
+        self.run_ms(MET_MS);
     }
 
     /// A cluster whose nodes are about to start for the first time.

@@ -10,11 +10,8 @@ use starling_storage::offline::{self, RepairOptions};
 use starling_storage::{LogId, SimDisk};
 use starling_wire::{DiskStage, Request, Response};
 
-use super::Script;
+use super::{MET_MS, Script};
 use crate::history::{Inspected, Inspection};
-
-/// A node that restarts has met the others after this long, in milliseconds.
-const MET_MS: u64 = 2_000;
 
 impl Script {
     /// Restarts the nodes of a cluster from before data format 4 in turn, and waits until they use the newest.
@@ -25,12 +22,7 @@ impl Script {
             keyspace.log.extend_age();
         }
         for id in self.nodes() {
-            self.crash(id);
-            let node = self.index(id);
-            self.world.nodes[node].formats =
-                Some(NodeFormats { allowed: format::NEWEST, ..before });
-            self.start(id);
-            self.run_ms(MET_MS);
+            self.restart_with(id, NodeFormats { allowed: format::NEWEST, ..before });
         }
         self.run_until(|it| it.nodes().all(|id| it.core(id).formats().cluster == format::NEWEST));
     }

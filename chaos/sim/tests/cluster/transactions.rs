@@ -9,10 +9,10 @@ use starling_wire::{
 
 use crate::support::{code, settings};
 
-const BOOKS: [&str; 2] = ["debits", "credits"];
+pub(crate) const BOOKS: [&str; 2] = ["debits", "credits"];
 
 /// Three nodes 10 ms apart, with two keyspaces of one log each.
-fn bank(seed: u64) -> Script {
+pub(crate) fn bank(seed: u64) -> Script {
     let mut world = Script::new(seed, 3);
     for name in BOOKS {
         let settings =
@@ -32,23 +32,28 @@ fn increment() -> UpdateRequest {
     UpdateRequest { steps: vec![step].into(), attributes: WireAttributes::default(), version: None }
 }
 
-fn add_one() -> StepOperation {
+pub(crate) fn add_one() -> StepOperation {
     StepOperation::Update(increment())
 }
 
-fn step(keyspace: &str, key: &[u8], operation: StepOperation) -> TransactionStep {
+pub(crate) fn step(keyspace: &str, key: &[u8], operation: StepOperation) -> TransactionStep {
     let (keyspace, key) = (keyspace.into(), key.to_vec().into());
     TransactionStep { keyspace, key, condition: StepCondition::Any, operation }
 }
 
-fn in_both(operation: &StepOperation) -> Request {
+pub(crate) fn in_both(operation: &StepOperation) -> Request {
     Request::Transaction {
         steps: BOOKS.iter().map(|it| step(it, b"k", operation.clone())).collect(),
     }
 }
 
 /// Repeats a transaction, as clients do, until it has happened.
-fn settle(world: &mut Script, id: u64, mut header: Header, request: &Request) -> Vec<StepOutcome> {
+pub(crate) fn settle(
+    world: &mut Script,
+    id: u64,
+    mut header: Header,
+    request: &Request,
+) -> Vec<StepOutcome> {
     loop {
         let pending = world.send(id, header, request.clone());
         match world.wait(pending) {
@@ -61,7 +66,7 @@ fn settle(world: &mut Script, id: u64, mut header: Header, request: &Request) ->
 }
 
 /// The counts of both keyspaces at one moment.
-fn snapshot(world: &mut Script, id: u64) -> Vec<String> {
+pub(crate) fn snapshot(world: &mut Script, id: u64) -> Vec<String> {
     let steps = settle(world, id, world.header(10_000), &in_both(&StepOperation::Read));
     let value = |outcome: &StepOutcome| match outcome {
         StepOutcome::Read(Some(version)) => String::from_utf8_lossy(&version.payload).into_owned(),
@@ -70,7 +75,7 @@ fn snapshot(world: &mut Script, id: u64) -> Vec<String> {
     steps.iter().map(value).collect()
 }
 
-fn counts(count: usize) -> Vec<String> {
+pub(crate) fn counts(count: usize) -> Vec<String> {
     vec![format!(r#"{{"n":{count}}}"#); 2]
 }
 

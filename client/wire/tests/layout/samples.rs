@@ -160,6 +160,7 @@ fn requests() -> Vec<Request> {
     requests.extend(ring::requests().into_iter().map(Request::Ring));
     requests.extend([Request::Users, Request::Load, Request::Process]);
     requests.extend(requests_of_protocol_4());
+    requests.extend(crate::transactions::requests_of_protocol_5());
     requests.extend(layout_requests());
     requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());

@@ -2,7 +2,7 @@
 
 use starling_clock::Stamp;
 use starling_wire::{
-    Action, NewEvent, Rejected, RejectionReason, Request, RequestId, Response, StepCondition,
+    Action, Cursor, Level, PastScan, ScanOrder, NewEvent, Rejected, RejectionReason, Request, RequestId, Response, StepCondition,
     StepOperation, StepOutcome, StepRefusal, TransactionStep, UpdateRequest, Version,
     WireAttributes,
 };
@@ -30,6 +30,27 @@ pub(crate) fn requests() -> [Request; 1] {
         operation,
     };
     [Request::Transaction { steps: steps.into_iter().map(step).collect() }]
+}
+
+pub(crate) fn requests_of_protocol_5() -> [Request; 3] {
+    let [Request::Transaction { steps }] = requests() else { unreachable!() };
+    let scan = |order| Request::ScanAt {
+        keyspace: "orders".into(),
+        scan: PastScan {
+            at: Stamp::ZERO.into(),
+            prefix: b"order/".to_vec().into(),
+            order,
+            limit: 300,
+            deletes: true,
+            level: Some(Level::Quorum),
+        },
+    };
+    let key = || b"order/7".to_vec().into();
+    [
+        Request::LabeledTransaction { steps, label: RequestId { client: 300, sequence: 2 } },
+        scan(ScanOrder::ByPartition(Some(Cursor { partition: 3, after: Some(key()) }))),
+        scan(ScanOrder::ByKey { from: key(), before: Some(key()), descending: true }),
+    ]
 }
 
 pub(crate) fn responses() -> [Response; 3] {
