@@ -20,7 +20,7 @@ const DELAY_US: (u64, u64) = (150, 700);
 /// Messages over this size are large. Nodes draw the line at 64 KiB, but simulated values are
 /// smaller.
 const LARGE_SIZE: usize = 100;
-/// Bytes of large messages that may wait for a link.
+/// The queues of links are short by default, so that they often overflow.
 const QUEUE_BYTES_MAX: u64 = 2_000;
 /// Bytes per millisecond that a link carries without faults.
 const BYTES_PER_MS: u64 = 1_000_000;
@@ -42,6 +42,8 @@ pub(super) struct Network {
     free_at_us: Vec<u64>,
     /// What the distance between two nodes adds to each message, in microseconds.
     pub(super) distance_us: u64,
+    /// Bytes of large messages that may wait for a link.
+    pub(super) queue_bytes_max: u64,
 }
 
 impl Network {
@@ -56,6 +58,7 @@ impl Network {
             bytes_per_ms: BYTES_PER_MS,
             free_at_us: vec![0; nodes * nodes],
             distance_us: 0,
+            queue_bytes_max: QUEUE_BYTES_MAX,
         }
     }
 
@@ -97,7 +100,7 @@ impl Network {
         }
         let free_at_us = &mut self.free_at_us[from * self.nodes + to];
         let busy_us = free_at_us.saturating_sub(now_us);
-        if QUEUE_BYTES_MAX <= busy_us * self.bytes_per_ms / 1000 {
+        if self.queue_bytes_max <= busy_us * self.bytes_per_ms / 1000 {
             return None;
         }
         let after_us = busy_us + size as u64 * 1000 / self.bytes_per_ms;

@@ -132,7 +132,7 @@ impl CutBuilder<'_> {
         made: &[Event],
     ) -> Result<Option<ConditionOutcome>, Error> {
         // In data format 5, only its status recognizes a transaction that takes locks.
-        if terms.is_some_and(|it| it.holder.is_none() || mutation::is(Mutation::LockWithoutLookup))
+        if terms.is_some() && (write.holder.is_none() || mutation::is(Mutation::LockWithoutLookup))
         {
             return Ok(None);
         }
@@ -312,7 +312,7 @@ fn take_locks(
             stamp: write.stamp_at(place),
             transaction: write.transaction,
             deadline_ms: now_ms.saturating_add(terms.hold_ms.into()),
-            holder: terms.holder,
+            holder: write.holder,
         };
         let event = lock.event(&accepted.events);
         if (terms.payload_size_max as usize) < event.payload.len() {

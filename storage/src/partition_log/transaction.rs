@@ -15,6 +15,10 @@ pub struct TransactionWrite {
     pub log: LogId,
     /// The id of the transaction's status.
     pub transaction: RequestId,
+    /// From data format 6 on, the attempt whose steps are applied or locked.
+    pub holder: Option<Holder>,
+    /// If a key is locked, the write waits. Otherwise it fails.
+    pub waits: bool,
     /// The first of the [stamps](Self::ticks) that this try may use.
     pub first: Stamp,
     /// An earlier try or attempt may have entered a cut.
@@ -83,12 +87,8 @@ pub struct LockTerms {
     pub hold_ms: u32,
     /// The largest payload that replicas accept, in bytes.
     pub payload_size_max: u32,
-    /// When the transaction began, in milliseconds of the cluster time. Older ones get locks first.
+    /// For a write without a holder: when its transaction began, in milliseconds of the cluster time.
     pub began_ms: u64,
-    /// If a key is locked, the write waits. Otherwise it fails.
-    pub waits: bool,
-    /// From data format 6 on. Then no lock is taken for steps that have happened before.
-    pub holder: Option<Holder>,
 }
 
 impl LockTerms {
@@ -188,7 +188,16 @@ impl Effect {
 impl TransactionWrite {
     /// A first try, which has no stamps yet.
     pub fn new(log: LogId, transaction: RequestId, phase: Phase) -> Self {
-        Self { log, transaction, first: Stamp::ZERO, repeated: false, is_beaten: false, phase }
+        Self {
+            log,
+            transaction,
+            holder: None,
+            waits: true,
+            first: Stamp::ZERO,
+            repeated: false,
+            is_beaten: false,
+            phase,
+        }
     }
 
     /// The steps that it evaluates.

@@ -343,6 +343,11 @@ impl Script {
         self.world.network.distance_us = ms * 1000 / 2;
     }
 
+    /// Lets any number of large messages wait for a link, as real nodes do for a request of any size.
+    pub fn lengthen_queues(&mut self) {
+        self.world.network.queue_bytes_max = u64::MAX;
+    }
+
     // Faults.
 
     /// Cuts the power of a running node: unsynced data is lost. Its peers notice within a second.

@@ -73,14 +73,15 @@ impl Rig {
         self.script.run_ms(200);
     }
 
-    /// Records a transaction that appends to these lists. Its first step has the `need`.
+    /// Records a transaction that appends to these lists. A need for an empty list
+    /// is about each of them, and any other need about the first.
     fn order(&mut self, lists: impl IntoIterator<Item = usize>, need: Need) -> Order {
         let index = self.lists.transactions.len();
         let steps =
             lists.into_iter().map(|list| ListStep { list, appends: true, seen: Vec::new() });
         let steps: Vec<ListStep> = steps.collect();
         let update = |(place, step): (usize, &ListStep)| {
-            let need = if place == 0 { need } else { Need::Nothing };
+            let need = if place == 0 || matches!(need, Need::Empty) { need } else { Need::Nothing };
             let mut update = append(index, matches!(need, Need::Empty).then_some(1));
             update.steps.0.extend(matches!(need, Need::NotEmpty).then(|| UpdateStep {
                 operator: Operator::Min,
@@ -272,6 +273,7 @@ pub(super) fn rivals_at_all_nodes(seed: u64) -> History {
     const BOUND_US: u64 = 3_000_000;
     let mut rig = Rig::new(seed, 3);
     rig.script.set_round_trip_ms(10);
+    rig.script.lengthen_queues();
     let mut sent = Vec::new();
     for node in [1, 2, 3].repeat(3) {
         let order = rig.order(0..LISTS, Need::Nothing);

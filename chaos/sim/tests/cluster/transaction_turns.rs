@@ -5,7 +5,7 @@ use starling_sim::{Pending, Script};
 use starling_wire::{Header, KeyspaceSettings, Request, Response, StepOperation};
 
 use crate::support::settings;
-use crate::transactions::{add_one, step};
+use crate::transactions::{add_one, settle, step};
 
 const ACCOUNTS: u64 = 100;
 /// The limit of a client's first attempt, in milliseconds. It doubles with each further one.
@@ -13,12 +13,14 @@ const LIMIT_MS: u64 = 1_400;
 
 fn far_bank(seed: u64) -> Script {
     let mut world = Script::new(seed, 3);
+    world.lengthen_queues();
     for name in ["orders", "accounts"] {
         let settings =
             KeyspaceSettings { conditional_only: true, partitions: 16, ..settings(name, 3) };
         world.ask(1, Request::KeyspaceCreate { settings });
     }
-    assert!(matches!(world.ask(1, all_accounts(&add_one())), Response::Transacted { .. }));
+    let header = world.header(5_000);
+    settle(&mut world, 1, header, &all_accounts(&add_one()));
     world.set_round_trip_ms(40);
     world.run_ms(2_000);
     world

@@ -2,9 +2,9 @@
 
 use starling_clock::Stamp;
 use starling_wire::{
-    Action, Cursor, Level, PastScan, ScanOrder, NewEvent, Rejected, RejectionReason, Request, RequestId, Response, StepCondition,
-    StepOperation, StepOutcome, StepRefusal, TransactionStep, UpdateRequest, Version,
-    WireAttributes,
+    Action, Cursor, Level, NewEvent, PastScan, Rejected, RejectionReason, Request, RequestId,
+    Response, ScanOrder, StepCondition, StepOperation, StepOutcome, StepRefusal, TransactionStep,
+    UpdateRequest, Version, WireAttributes,
 };
 
 pub(crate) fn requests() -> [Request; 1] {

@@ -33,7 +33,7 @@ pub enum WirePhase {
         payload_size_max: u32,
         /// See [`LockTerms::began_ms`].
         began_ms: u64,
-        /// See [`LockTerms::waits`].
+        /// See [`TransactionWrite::waits`].
         waits: bool,
     },
     /// See [`Phase::Finish`].
@@ -55,7 +55,7 @@ pub enum WirePhase {
         hold_ms: u32,
         /// See [`LockTerms::payload_size_max`].
         payload_size_max: u32,
-        /// See [`LockTerms::holder`].
+        /// See [`TransactionWrite::holder`].
         holder: Holder,
     },
     /// From data format 6 on: see [`Phase::Recall`].
@@ -71,6 +71,15 @@ pub enum WirePhase {
         key: Option<Blob>,
         /// The stamp up to which no lock may be left.
         at: WireStamp,
+    },
+    /// From data format 6 on: a [`Phase::Apply`] that has a holder.
+    ApplyFor {
+        /// The steps.
+        steps: List<WireStep>,
+        /// See [`TransactionWrite::holder`].
+        holder: Holder,
+        /// See [`TransactionWrite::waits`].
+        waits: bool,
     },
 }
 
@@ -182,12 +191,18 @@ impl WirePhase {
             expected: step.expected.into(),
             effect: WireEffect::of(&step.operation),
         };
+        let waits = write.waits;
         match &write.phase {
-            Phase::Apply(steps) => Self::Apply(steps.iter().map(step).collect()),
+            Phase::Apply(steps) => match write.holder {
+                Some(holder) => {
+                    Self::ApplyFor { steps: steps.iter().map(step).collect(), holder, waits }
+                }
+                None => Self::Apply(steps.iter().map(step).collect()),
+            },
             Phase::Lock(steps, terms) => {
-                let LockTerms { hold_ms, payload_size_max, began_ms, waits, holder } = *terms;
+                let LockTerms { hold_ms, payload_size_max, began_ms } = *terms;
                 let steps = steps.iter().map(step).collect();
-                match holder {
+                match write.holder {
                     Some(holder) => Self::LockFor { steps, hold_ms, payload_size_max, holder },
                     None => Self::Lock { steps, hold_ms, payload_size_max, began_ms, waits },
                 }
@@ -217,6 +232,7 @@ impl WirePhase {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Apply(steps)
+            | Self::ApplyFor { steps, .. }
             | Self::Lock { steps, .. }
             | Self::LockFor { steps, .. }
             | Self::Recall(steps, _) => steps.iter().map(|it| it.key.len()).sum(),
@@ -243,20 +259,20 @@ impl WirePhase {
                 .map(|it| it.complete(&head, &mut events))
                 .collect::<Option<Vec<_>>>()
         };
+        let holder = match self {
+            Self::ApplyFor { holder, .. } | Self::LockFor { holder, .. } => Some(holder),
+            _ => None,
+        };
+        let waits =
+            !matches!(self, Self::Lock { waits: false, .. } | Self::ApplyFor { waits: false, .. });
         let phase = match self {
-            Self::Apply(list) => Phase::Apply(steps(list)?),
-            Self::Lock { steps: list, hold_ms, payload_size_max, began_ms, waits } => {
-                let terms = LockTerms { hold_ms, payload_size_max, began_ms, waits, holder: None };
+            Self::Apply(list) | Self::ApplyFor { steps: list, .. } => Phase::Apply(steps(list)?),
+            Self::Lock { steps: list, hold_ms, payload_size_max, began_ms, .. } => {
+                let terms = LockTerms { hold_ms, payload_size_max, began_ms };
                 Phase::Lock(steps(list)?, terms)
             }
             Self::LockFor { steps: list, hold_ms, payload_size_max, holder } => {
-                let terms = LockTerms {
-                    hold_ms,
-                    payload_size_max,
-                    began_ms: holder.began_ms,
-                    waits: true,
-                    holder: Some(holder),
-                };
+                let terms = LockTerms { hold_ms, payload_size_max, began_ms: holder.began_ms };
                 Phase::Lock(steps(list)?, terms)
             }
             Self::Recall(list, decision) => Phase::Recall(steps(list)?, decision.map(|it| it.0)),
@@ -275,6 +291,8 @@ impl WirePhase {
             }
         };
         let mut write = TransactionWrite::new(head.log(), head.request, phase);
+        write.holder = holder;
+        write.waits = waits;
         write.repeated = head.repeated;
         let keys = write.keys();
         let is_valid = events.next().is_none()

@@ -25,6 +25,8 @@ const QUEUE: &str = "shipping";
 const PARTITIONS: u32 = 4;
 /// Few keys, so that reads meet writes in flight, and have to repair replicas.
 const KEYS: u32 = 8;
+/// Transactions meet now and then, but rarely queue up: G26 does not bound their turns.
+const ACCOUNT_KEYS: u32 = 64;
 const GROUPS: u32 = 4;
 /// A read gets a value of this size from only one replica.
 const LARGE_BYTES: usize = 600;
@@ -49,7 +51,7 @@ pub(super) enum Kind {
     Alter,
     /// A transaction that updates two accounts.
     Transfer,
-    /// A transaction that reads all accounts.
+    /// A transaction that reads four accounts.
     Audit,
     /// A request for jobs of a queue. The client then acknowledges those that it gets.
     Jobs,
@@ -154,7 +156,7 @@ pub(super) fn acknowledgement(jobs: &[JobReceipt]) -> Request {
 fn transaction(accounts: impl Iterator<Item = u32>, operation: &StepOperation) -> Request {
     let step = |account: u32| TransactionStep {
         keyspace: ACCOUNTS.into(),
-        key: format!("account-{}", account % (2 * KEYS)).into_bytes().into(),
+        key: format!("account-{}", account % ACCOUNT_KEYS).into_bytes().into(),
         condition: StepCondition::Any,
         operation: operation.clone(),
     };
@@ -201,7 +203,10 @@ pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
             let accounts = [number, number.wrapping_add(1)].into_iter();
             return Message::Request(transaction(accounts, &StepOperation::Update(count())));
         }
-        Kind::Audit => return Message::Request(transaction(0..2 * KEYS, &StepOperation::Read)),
+        Kind::Audit => {
+            let accounts = (0..4).map(|it| number.wrapping_add(it));
+            return Message::Request(transaction(accounts, &StepOperation::Read));
+        }
         Kind::Jobs => {
             return Message::Request(of_queue(QueueRequest::Receive { max: 2, wait_ms: 300 }));
         }

@@ -34,12 +34,16 @@ impl Attempt {
     /// The bounds of a write that begins now.
     pub(super) fn bounds(&self, kernel: &Kernel) -> Bounds {
         let timeout_ms = self.deadline.since_ms(kernel.now.mono).saturating_sub(MARGIN_MS);
-        Bounds { seen: self.seen, until: self.until, timeout_ms }
+        // A late attempt that only reads can undo nothing.
+        let until = if self.plan.only_reads { HybridTime::MAX } else { self.until };
+        Bounds { seen: self.seen, until, timeout_ms }
     }
 
-    /// The call that carries out a phase in the log of a part.
-    pub(super) fn call(&self, part: &Part, phase: Phase, bounds: Bounds) -> Call {
+    /// The call that carries out a phase in the log of a part. `waits` says whether it waits for locks.
+    pub(super) fn call(&self, part: &Part, phase: Phase, waits: bool, bounds: Bounds) -> Call {
         let mut write = TransactionWrite::new(part.log, self.plan.status, phase);
+        write.holder = self.plan.has_holder.then_some(self.holder);
+        write.waits = waits;
         write.repeated = self.is_repetition && part.writes();
         Call::Write(write, bounds)
     }

@@ -183,19 +183,16 @@ impl Locker {
     }
 
     fn lock_part(&self, at: usize, waits: bool, attempt: &Attempt, kernel: &Kernel) -> Call {
-        let holder = attempt.plan.has_holder.then_some(attempt.holder);
-        let hold_ms = if holder.is_some() { HOLD_MS } else { HOLD_MS_IN_FORMAT_5 };
+        let hold_ms = if attempt.plan.has_holder { HOLD_MS } else { HOLD_MS_IN_FORMAT_5 };
         let terms = LockTerms {
             hold_ms: hold_ms << self.restarts.min(DOUBLINGS_MAX),
             payload_size_max: kernel.limits.payload_size_max.try_into().unwrap_or(u32::MAX),
             began_ms: attempt.holder.began_ms,
-            waits,
-            holder,
         };
         let mut bounds = attempt.bounds(kernel);
         bounds.seen = bounds.seen.max(self.floor);
         let part = &attempt.plan.parts[at];
-        attempt.call(part, Phase::Lock(part.steps.clone(), terms), bounds)
+        attempt.call(part, Phase::Lock(part.steps.clone(), terms), waits, bounds)
     }
 
     /// Where the reply that has brought `lock` is among the `replies` of a round of requests for locks,

@@ -114,6 +114,9 @@ pub(crate) struct Transactions {
     /// When tasks announce their places, if they are still running by then.
     announcements: VecDeque<(Instant, u64)>,
     places: Places,
+    /// The tasks that have just ended after taking locks, and until when that counts as recent. Their
+    /// releases may still be on the way, and so may reports of locks that are gone by now.
+    just_ended: VecDeque<(Instant, u64)>,
     /// The ordered writes in flight, by number.
     writes: BTreeMap<u64, Recipient>,
     table: StateTable<Recipient>,
@@ -134,6 +137,7 @@ impl Transactions {
             deadlines: BTreeSet::new(),
             announcements: VecDeque::new(),
             places: Places::default(),
+            just_ended: VecDeque::new(),
             writes: BTreeMap::new(),
             table: StateTable::new(OWN_TRANSACTIONS, seed.rotate_left(21) ^ OWN_TRANSACTIONS.0),
             resolving: BTreeSet::new(),
@@ -172,7 +176,7 @@ impl Transactions {
         }
         let client = self.admit(kernel, client, header)?;
         self.bytes += size;
-        if attempt.plan.has_holder && 1 < attempt.plan.parts.len() {
+        if attempt.plan.has_holder {
             let at = kernel.now.mono.plus_ms(ANNOUNCE_MS);
             self.announcements.push_back((at, attempt.holder.task));
         }
@@ -371,6 +375,9 @@ impl Transactions {
         }
         assert!(task.client.is_none(), "a machine answers before it ends");
         self.bytes -= task.machine.attempt().map_or(0, |it| it.plan.size);
+        if task.machine.locker().is_some() {
+            self.note_ended(id, kernel);
+        }
         if let Machine::Resolver(resolver) = &task.machine {
             self.resolving.remove(&resolver.key());
         }
@@ -436,7 +443,7 @@ fn advance_single(attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
     if replies.is_empty() {
         let part = &attempt.plan.parts[0];
         let phase = Phase::Apply(part.steps.clone());
-        turn.awaited.push(attempt.call(part, phase, attempt.bounds(turn.kernel)));
+        turn.awaited.push(attempt.call(part, phase, true, attempt.bounds(turn.kernel)));
         return;
     }
     turn.answer = Some(match snapshot::outcomes_of(replies, attempt) {

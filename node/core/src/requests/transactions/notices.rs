@@ -17,6 +17,11 @@ use crate::peer::{LockNotice, PeerMessage, WireLock};
 use crate::requests::writes::Writes;
 use crate::runtime::kernel::Kernel;
 
+/// How long the locks of an attempt that has ended count as being released: this many milliseconds, and
+/// this many round trips.
+const RELEASE_MS: u64 = 100;
+const RELEASE_ROUND_TRIPS: u64 = 6;
+
 /// The locks of one transaction's status, by their holder's node if that can be asked.
 type Suspects = BTreeMap<(StatusKey, Option<NodeId>), Vec<Lock>>;
 
@@ -137,11 +142,22 @@ impl Transactions {
         self.make(call, Recipient::Task(id, place), kernel, writes);
     }
 
+    /// Notes that a task which may have taken locks has ended.
+    pub(super) fn note_ended(&mut self, id: u64, kernel: &Kernel) {
+        let now = kernel.now.mono;
+        while self.just_ended.pop_front_if(|(until, _)| *until <= now).is_some() {}
+        let release_ms = RELEASE_MS + RELEASE_ROUND_TRIPS * kernel.round_trip.ms();
+        self.just_ended.push_back((now.plus_ms(release_ms), id));
+    }
+
     /// Whether an attempt at this node is going to end the lock.
     fn sees_to(&mut self, lock: &Lock, kernel: &Kernel, writes: &mut Writes) -> bool {
         // A node that is cut off would keep the lock until its attempt times out.
-        let holder = lock.holder.filter(|_| !kernel.is_cut_off);
-        let Some(task) = holder.and_then(|it| self.tasks.get_mut(&it.task)) else { return false };
+        let Some(holder) = lock.holder.filter(|_| !kernel.is_cut_off) else { return false };
+        let Some(task) = self.tasks.get_mut(&holder.task) else {
+            let now = kernel.now.mono;
+            return self.just_ended.iter().any(|&(until, id)| id == holder.task && now < until);
+        };
         let Some((attempt, locker)) = task.machine.locker() else { return false };
         let is_own = locker.answers_for(lock, attempt, &task.replies);
         if let Some(release) = locker.release_again(lock, attempt) {

@@ -260,8 +260,7 @@ impl PastRead {
                 };
                 Ok(versions.iter().take_while(counts).last().map_or(self.at, |it| it.stamp.0))
             }
-            // The get says how far back the history goes.
-            Response::NotKept { .. } => Ok(self.at),
+            // If the history has dropped the next write, nobody can tell whether that one counts.
             other => Err(Box::new(Ok(other))),
         }
     }

@@ -1,8 +1,8 @@
 //! [`Snapshot`]: a transaction that only reads and checks, and has keys in several logs.
 //!
-//! It reads all logs, and then reads them again. Each read waits for locks. If no key has changed,
-//! all keys had these versions at one moment between the two rounds. Otherwise it locks the keys.
-//! It needs no status, because its locks hold no events.
+//! It reads all logs, and then reads them again. If no key was locked and none has changed, all keys had
+//! these versions at one moment between the two rounds. Otherwise it locks the keys. It needs no status,
+//! because its locks hold no events.
 
 use starling_clock::HybridTime;
 use starling_mutation::{self as mutation, Mutation};
@@ -41,10 +41,12 @@ impl Snapshot {
         match std::mem::take(&mut self.stage) {
             Stage::New => self.read(None, attempt, turn),
             Stage::Reading(before) => match outcomes_of(replies, attempt) {
-                Err(answer) => turn.answer = Some(*answer),
+                Err(answer) if !matches!(*answer, Err(Refusal::KeyLocked)) => {
+                    turn.answer = Some(*answer)
+                }
                 Ok(read) if is_unchanged(before.as_deref(), &read) => turn.answer = done(read),
                 Ok(read) if before.is_none() => self.read(Some(read), attempt, turn),
-                Ok(_) => {
+                Ok(_) | Err(_) => {
                     self.locker.begin(attempt, HybridTime::ZERO, turn);
                     self.stage = Stage::Locking;
                 }
@@ -78,9 +80,11 @@ impl Snapshot {
 
     fn read(&mut self, before: Option<Vec<StepOutcome>>, attempt: &Attempt, turn: &mut Turn<'_>) {
         let bounds = attempt.bounds(turn.kernel);
+        // In data format 5, locks are taken log after log, which takes longer than waiting here.
+        let waits = !attempt.plan.has_holder;
         for part in &attempt.plan.parts {
             let phase = Phase::Apply(part.steps.clone());
-            turn.awaited.push(attempt.call(part, phase, bounds));
+            turn.awaited.push(attempt.call(part, phase, waits, bounds));
         }
         self.stage = Stage::Reading(before);
     }

@@ -23,7 +23,6 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Expected, OrderedWrite, StampedWrite};
 use starling_wire::Variation;
 
-use super::waiters::lock_terms;
 use crate::base::error::Refusal;
 use crate::base::limits::transfer_ms;
 use crate::base::quorum::{Count, Homes, Quorum};
@@ -216,7 +215,7 @@ impl Coordinator {
     pub(super) fn handle_locked(&mut self, now: Instant) {
         self.has_waited = true;
         self.stage = Stage::Parked(now.plus_ms(RECHECK_MS));
-        if lock_terms(&self.write).is_some_and(|terms| !terms.waits) {
+        if self.write.transaction().is_some_and(|it| !it.waits) {
             self.give_up(Refusal::KeyLocked);
         }
     }

@@ -168,17 +168,8 @@ fn is_overdue(kernel: &Kernel, lock: &Lock, write: &OrderedWrite) -> bool {
 /// Whether a transaction's steps were planned before the data format rose to 6. Such steps would not
 /// recognize another attempt that was planned afterwards.
 fn is_outdated(kernel: &Kernel, write: &TransactionWrite) -> bool {
-    kernel.features().has_lock_holders()
-        && match &write.phase {
-            Phase::Lock(_, terms) => terms.holder.is_none(),
-            Phase::Apply(steps) => {
-                let first = steps.iter().find_map(|step| step.operation.events().first());
-                first.is_some_and(|it| it.request_in_format_5(0) == Some(it.request))
-            }
-            Phase::Finish { .. } | Phase::Release(_) | Phase::Recall(..) | Phase::Settle(..) => {
-                false
-            }
-        }
+    let has_steps = matches!(write.phase, Phase::Apply(_) | Phase::Lock(..));
+    has_steps && write.holder.is_none() && kernel.features().has_lock_holders()
 }
 
 /// Whether the write frees its keys.

@@ -26,7 +26,7 @@ pub(crate) struct Waiters {
 }
 
 /// The terms of a write that asks for locks.
-pub(super) fn lock_terms(write: &OrderedWrite) -> Option<LockTerms> {
+fn lock_terms(write: &OrderedWrite) -> Option<LockTerms> {
     match write.transaction()?.phase {
         Phase::Lock(_, terms) => Some(terms),
         Phase::Apply(_)
@@ -40,9 +40,9 @@ pub(super) fn lock_terms(write: &OrderedWrite) -> Option<LockTerms> {
 /// The age of a write that begins to wait now. All logs must agree on the order of two transactions,
 /// or each could wait for the other.
 fn age_of(write: &OrderedWrite, now_ms: u64) -> Holder {
-    let terms = lock_terms(write);
-    let began_ms = terms.map_or(now_ms, |terms| terms.began_ms);
-    terms.and_then(|terms| terms.holder).unwrap_or(Holder { began_ms, ..Holder::default() })
+    let began_ms = lock_terms(write).map_or(now_ms, |terms| terms.began_ms);
+    let holder = write.transaction().and_then(|it| it.holder);
+    holder.unwrap_or(Holder { began_ms, ..Holder::default() })
 }
 
 fn places(write: &OrderedWrite) -> impl Iterator<Item = (LogId, Bytes)> {
@@ -138,10 +138,9 @@ mod tests {
         };
         let steps = keys.iter().map(step).collect();
         let phase = match began_ms {
-            Some(began_ms) => Phase::Lock(
-                steps,
-                LockTerms { hold_ms: 1, payload_size_max: 1, began_ms, waits: true, holder: None },
-            ),
+            Some(began_ms) => {
+                Phase::Lock(steps, LockTerms { hold_ms: 1, payload_size_max: 1, began_ms })
+            }
             None => Phase::Apply(steps),
         };
         let write = TransactionWrite::new(LogId::default(), RequestId::default(), phase);
