@@ -164,6 +164,73 @@ indexes_1b5acac8() {
 # The keyspaces that hold the entries of indexes are left out: a restore gives them other names.
 keyspaces_1b5acac8() { keyspaces_3a4b8b1 | jq -c 'select(.name | startswith("_index.") | not)'; }
 
+# The keyspaces of 44247ab3 that its cluster and its backup show alike. `accounts` and `transfers` were written again after the backup.
+# shellcheck disable=SC2034 # for the scripts that source this
+backed_up_44247ab3=(orders stock latest people inherited customers balances trimmed imported pair single)
+
+# view_44247ab3 KEYSPACE VIEW: the views of 1b5acac8, and also the `last` event of each key in its log, and its `queues`.
+view_44247ab3() {
+  case $2 in
+    # Each replica compacts when it likes.
+    last) view_1b5acac8 "$1" log | jq -cs 'group_by(.key)[] | max_by(.offset)' ;;
+    queues) queues_44247ab3 "$1" ;;
+    *) view_1b5acac8 "$@" ;;
+  esac
+}
+
+# queues_44247ab3 KEYSPACE: what each queue has stored, and its dead letters. The backlog is left out, because 44247ab3 counted locks in it.
+queues_44247ab3() {
+  local queue
+  for queue in $(starling --json queue list -k "$1" | jq -r .queue | sort); do
+    starling --json queue describe -k "$1" "$queue" | fields 'queue, retrying, dead, failures, lost,
+      settings: (.settings | {from_latest, unordered, lease_ms, attempts, backoff_ms, backoff_ms_max, unfinished_max, paused})'
+    starling --json queue dead list -k "$1" "$queue" | fields 'partition, offset, key, stamp, attempts, error, died, payload: .event.payload'
+  done
+}
+
+# jobs_44247ab3 KEYSPACE QUEUE: works until the queue is empty, and prints the jobs. Those of a key are in the order in which they came.
+jobs_44247ab3() {
+  : >"$work/jobs"
+  # shellcheck disable=SC2016 # for the worker's shell
+  timeout 120 "$STARLING_BIN" --connect "$(address "${at:-1}")" --tls "$home/tls" --timeout 60s queue work -k "$1" "$2" --until-empty -- \
+    sh -c 'echo "$STARLING_JOB_KEY $STARLING_JOB_ACTION $STARLING_JOB_ATTEMPT $STARLING_JOB_ID" >>"$0"' "$work/jobs" >/dev/null 2>&1 || return
+  sort -sk1,1 "$work/jobs" | jq -cR 'split(" ") | {key: .[0], action: .[1], attempt: (.[2] | tonumber), id: .[3]}'
+}
+
+# The lag is left out, because 44247ab3 counted locks in it.
+groups_44247ab3() {
+  local group
+  for group in billing latecomer; do
+    starling --json groups describe $group | fields "group: \"$group\", keyspace, partition, offset, \"end\""
+  done
+}
+
+# send_44247ab3 REQUEST: sends it under its id, and prints it with what a repetition must be answered.
+# A request is JSON with an `id`, a `body`, and either the `method` and `path` of HTTP, or neither for `starling transaction`.
+send_44247ab3() {
+  local id method path body status=0
+  { read -r id; read -r method; read -r path; read -r body; } < <(jq -r '.id, .method // "", .path // "", (.body | tojson)' <<<"$1")
+  if [ -z "$method" ]; then
+    starling --json transaction - --repeat "$id" <<<"$body" >"$work/answer" 2>/dev/null || status=$?
+  else
+    status=$(curl -s -m 60 -o "$work/answer" -w '%{http_code}' -X "$method" -H 'Content-Type: application/json' -H "Idempotency-Key: $id" \
+      -d "$body" "http://$(address "${at:-1}")/v1/$path")
+  fi
+  jq -cs --argjson request "$1" --argjson status "$status" '$request + {$status, answer: [.[] | .steps[]? // .
+    | {stamp, revision, payload, step, n} | with_entries(select(.value != null))]}' "$work/answer"
+}
+
+# torn_transfers [ACCOUNTS TRANSFERS]: prints what does not add up. The transfer CLIENT/NUMBER counts itself under that key, and moves 1
+# from CLIENT/payer to CLIENT/payee.
+torn_transfers() {
+  starling --json scan -k "${1:-accounts}" >"$work/accounts"
+  starling --json scan -k "${2:-transfers}" | jq -rs --slurpfile accounts "$work/accounts" 'map({key, n: (.payload | fromjson.n)})
+    | (.[] | select(.n != 1) | "\(.key) has happened \(.n) times"),
+      (. + ($accounts | map({key, n: (.payload | fromjson.n)})) | group_by(.key | split("/")[0])[]
+        | (map(select(.key | test("/[0-9]+$"))) | length) as $count | (map({(.key | split("/")[1]): .n}) | add) as $n
+        | select($n.payer != -$count or $n.payee != $count) | "\(.[0].key | split("/")[0]): \($n)")'
+}
+
 # eventually COMMAND..: repeats it until it succeeds, for up to two minutes.
 eventually() {
   local deadline=$((SECONDS + 120))

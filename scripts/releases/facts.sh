@@ -356,6 +356,139 @@ routes_of_1b5acac8() {
   http root /
 }
 
+# What 44247ab3 offered for the first time.
+commands_of_44247ab3() {
+  local transfer receipt settings='[.from_latest, .unordered, .lease_ms, .attempts, .backoff_ms, .backoff_ms_max, .unfinished_max, .paused]'
+  run "wait for format 5" status --wait-format 5
+  run "create for transactions" keyspace create bank -p 2 --conditional-only
+  transfer='{"steps":[{"action":"update","keyspace":"bank","key":"ada","add":{"n":-1},"min":{"n":-1}},
+    {"action":"put","keyspace":"bank","key":"bob","json":{"n":1},"if_absent":true},{"action":"read","keyspace":"streams","key":"a#2"}]}'
+  cli transaction transaction - --repeat 00000000000000ab-1 <<<"$transfer"; says 'map(.request, (.steps[] | [.revision, .payload]))'
+  cli "transaction, repeated" transaction <(echo "$transfer") --repeat 00000000000000ab-1; says 'map(.steps[].revision)'
+  run "transaction that is refused" transaction - <<<"$transfer"
+  run "transaction on a plain keyspace" transaction - <<<'{"steps":[{"action":"delete","keyspace":"k","key":"a"}]}'
+  cli "changes of a transaction" changes bank --prefix bob; says 'map(.headers[]? | select(.[0] | startswith("starling.transaction")))'
+
+  run "create for queues" keyspace create tasks -p 1
+  run "append jobs" append -k tasks a one two three
+  cli "queue create" queue create -k tasks mail --lease 1h --attempts 3 --backoff 1ms --backoff-max 1ms --unfinished-max 50; says "map($settings)"
+  run "queue create, but with other settings" queue create -k tasks mail --attempts 4
+  cli "queue create, unordered" queue create -k tasks spare --from-latest --unordered; says "map($settings)"
+  cli "queue alter" queue alter -k tasks spare --attempts 7; says 'map(.attempts)'
+  cli "queue pause" queue pause -k tasks spare
+  cli "queue resume" queue resume -k tasks spare
+  cli "queue list" queue list -k tasks; says 'map(.queue) | sort'
+  cli "queue drop" queue drop -k tasks spare
+  run "no such queue" queue describe -k tasks spare
+  receive() { cli "queue receive $1" queue receive -k tasks mail --max 5 --wait 30s; says 'map([.key, .payload, .attempt])'; receipt=$(jq -r .receipt out); }
+  receive "a job"
+  cli "queue extend" queue extend -k tasks mail "$receipt" --lease 2h; says 'map(.counted)'
+  cli "queue retry" queue retry -k tasks mail "$receipt" --error busy --delay 1ms; says 'map(.counted)'
+  receive "a retry"
+  cli "queue ack" queue ack -k tasks mail "$receipt"; says 'map(.counted)'
+  receive "the next job"
+  cli "queue give-up" queue give-up -k tasks mail "$receipt" --error 'no address'; says 'map(.counted)'
+  # The key's next job comes only once the letter is stored.
+  run "queue work that fails" queue work -k tasks mail --limit 3 -- false
+  # shellcheck disable=SC2016 # for the worker's shell
+  run "queue work" queue work -k tasks other --until-empty --concurrency 2 --job-timeout 1m -- \
+    sh -c 'echo "$STARLING_JOB_KEY $STARLING_JOB_KEY_BASE64 $STARLING_JOB_ACTION $STARLING_JOB_ATTEMPT ${STARLING_JOB_ID:+id} ${STARLING_JOB_RECEIPT:+receipt} $(cat)" >>worked'
+  echo "output queue work: $(paste -sd, worked)"
+  run "queue work until all is dead" queue work -k tasks mail --until-empty -- false
+  cli "queue describe" queue describe -k tasks mail; says 'map([.backlog, .leased, .retrying, .dead, .failures, .lost])'
+  cli "queue dead list" queue dead list -k tasks mail --limit 1; says 'map([.partition, .offset, .key, .attempts, .error, .event.payload])'
+  cli "queue dead retry" queue dead retry -k tasks mail 0/1; says 'map(.changed)'
+  cli "queue dead drop" queue dead drop -k tasks mail --all; says 'map(.changed)'
+
+  cli "create compacted" keyspace create table -p 1 --compact
+  cli "show compacted" keyspace show table; says 'map(.compacted)'
+  prints "update arrays" update -k table lamp --initial '{"city":"Oslo","tags":["old"]}' --initial-ttl 1h --remove tags=old --append tags=red \
+    --include tags=red --add stock=2 --if-not-equal city=Bergen
+  run "update if equal, but different" update -k table lamp --if-equal city=Bergen --add stock=1
+  cli "update under an id" update -k table lamp --if-equal city=Oslo --add stock=1 --repeat 00000000000000ab-2; says 'map(.payload)'
+  cli "update under that id again" update -k table lamp --if-equal city=Oslo --add stock=1 --repeat 00000000000000ab-2; says 'map(.payload)'
+  cli "index create of several fields" index create -k table by-place --field city --field '$.tags[*]'; says 'map([.field, .fields])'
+  prints "query of several fields" query -k table by-place Oslo --from r --keys
+  run "index drop of several fields" index drop -k table by-place
+  cli republish republish -k table --prefix lamp; says 'map(.republished)'
+  cli "stop compacting" keyspace alter table --no-compact; says 'map(.compacted == true)'
+  printf 'id;price;sold\nx;1,5;true\n' >typed.csv
+  run "import with types" import typed.csv -k table --key id --type price=number --decimal-mark comma
+  prints "row with types" get -k table x --raw
+  run "import with inferred types" import typed.csv -k table --key id --infer-types --decimal-mark comma
+  prints "row with inferred types" get -k table x --raw
+  run "export with revisions" export -k bank --prefix bob -o bank.jsonl
+  cp bank.jsonl out; last="export file with revisions"; shape "$last"; says 'map(.revision // empty)'
+  cli "erase what exists in part" erase -k table x nothing; says 'map(.existed)'
+  run "restore and repeat erasures" backup restore shop-backups -k shop --as shop-copy --repeat-erasures
+  run "drop of the restored keyspace" keyspace drop shop-copy --yes
+  cli "ring rebalance" ring rebalance --dry-run
+  cli "user logins" user logins optional
+  code setup "$STARLING_BIN" setup --dir made/setup --cluster orders --admin ann --nodes-per-host 2 192.0.2.1@a 192.0.2.2@b 192.0.2.3@c
+  find made/setup -type f ! -name '.*' | sed 's/^/file /'
+}
+
+routes_of_44247ab3() {
+  local db=/v1/keyspaces/tasks queue=/v1/keyspaces/tasks/queues/web json='Content-Type: application/json' steps
+  steps='{"steps":[{"action":"put","keyspace":"bank","key":"eve","payload":"one","headers":[["h","v"]],"ttl":"1h","if_absent":true},
+    {"action":"append","keyspace":"bank","key":"moves","events":[{"payload":"one"},{"json":2}]},
+    {"action":"update","keyspace":"bank","key":"ada","merge":{"city":"Oslo"},"if_revision":0},{"action":"delete","keyspace":"bank","key":"bob","if_exists":true},
+    {"action":"check","keyspace":"bank","key":"closed","if_absent":true},{"action":"read","keyspace":"streams","key":"a#2"}]}'
+  http transaction /v1/transaction -H "$json" -H 'Idempotency-Key: first' -d "$steps"; says 'map(.steps[] | [.revision, .payload])'
+  http "transaction, repeated" /v1/transaction -H "$json" -H 'Idempotency-Key: first' -d "$steps"; says 'map(.steps[] | [.revision, .payload])'
+  http "transaction, other steps" /v1/transaction -H "$json" -H 'Idempotency-Key: first' -d "${steps/Oslo/Bergen}"
+  http "transaction, conflict" /v1/transaction -H "$json" -d '{"steps":[{"action":"check","keyspace":"bank","key":"eve","if_absent":true}]}'
+  says 'map([.code, .step, .key])'
+  http "transaction, rejected" /v1/transaction -H "$json" -d '{"steps":[{"action":"update","keyspace":"bank","key":"ada","add":{"n":1},"max":{"n":-1}}]}'
+  says 'map([.code, .step, .key])'
+
+  # verdict NAME [MORE FIELDS]: on the job that comes next.
+  verdict() {
+    http "receive for $1" "$queue/receive?max=5&wait_ms=30000" -X POST; says 'map(.jobs[] | [.key, .payload, .attempt])'
+    http "settle by $1" $queue/settle -H "$json" -d "$(jq -c "{verdicts: [.jobs[] | {receipt, verdict: \"$1\", ${2:-}}]}" out)"; says 'map(.counted)'
+  }
+  http "create queue" "$queue?mode=create" -X PUT -H "$json" -d '{"lease_ms":3600000,"attempts":3,"backoff_ms":1,"backoff_ms_max":1,"unfinished_max":50}'
+  http "create queue, but with other settings" "$queue?mode=create" -X PUT -H "$json" -d '{"attempts":4}'
+  http "alter queue" "$queue?mode=alter" -X PUT -H "$json" -d '{"paused":false}'
+  http "no such queue" $db/queues/nothing; says 'map(.code)'
+  verdict release
+  verdict retry 'error: "busy", delay_ms: 1'
+  verdict give_up 'error: "no address"'
+  verdict ack
+  verdict extend 'lease_ms: 7200000'
+  http queue $queue; says 'map([.backlog, .dead, .failures])'
+  http "dead letters" $queue/dead; says '[.. | .error? // empty]'
+  http "retry dead letters" $queue/dead/retry -H "$json" -d '{"letters":[{"partition":0,"offset":0}]}'; says 'map(.changed)'
+  http "drop no dead letter" $queue/dead/drop -H "$json" -d '{"letters":[{"partition":0,"offset":1}]}'; says 'map(.changed)'
+  http "queues of a keyspace" $db/queues
+  http queues /v1/queues
+  http "drop queue" $queue -X DELETE
+
+  db=/v1/keyspaces/catalogue
+  http "create compacted" $db -X PUT -H "$json" -d '{"partitions":1,"compacted":true}'; says 'map(.compacted)'
+  http "update by changes" "$db/keys/lamp?changes=true" -X PATCH -H 'Idempotency-Key: lamp' \
+    -d '{"initial":{"city":"Oslo"},"if_not_equal":{"city":"Bergen"},"include":{"tags":["red"]},"add":{"stock":2}}'; says .
+  http "update that differs" "$db/keys/lamp?add=stock=9" -X PATCH -H 'Idempotency-Key: lamp'
+  grep -ioE '^starling-request-differs: true' headers | sed "s/.*/header $last: \L&/"
+  http "update if equal, but different" "$db/keys/lamp?changes=true" -X PATCH -d '{"if_equal":{"city":"Bergen"},"add":{"stock":1}}'
+  http "create index of several fields" $db/indexes/by-place -X PUT -H "$json" -d '{"fields":["city","$.tags[*]"]}'
+  http "query of several fields" "$db/indexes/by-place/keys?value=Oslo&value=red"; says '[.. | .key? // empty]'
+  http "query of another type" "$db/indexes/by-place/keys?value=7"
+  http "drop index of several fields" $db/indexes/by-place -X DELETE
+  http "changes once" "$db/changes?follow=false&once=true"; says 'map(select(.key).offset)'
+  http hello /v1/hello
+  grep -ioE '^starling-(cluster|time)' headers | sed "s/.*/header $last: \L&/"
+  http "attempt within its limit" $db/keys/desk -X PUT -H "Starling-Until: $(($(date +%s) + 60))000" -H 'Starling-After: 1' -H 'Starling-Attempt: 0' -d one
+  http "attempt after its limit" $db/keys/desk -X PUT -H 'Starling-Until: 1' -d two; says 'map(.code)'
+
+  # The nodes measure queues only now and then.
+  for _ in {1..600}; do
+    for n in 1 2 3; do curl -s -m 60 "http://$(address $n)/metrics"; done >out
+    ! grep -q '^starling_queue_backlog_jobs{' out || break
+    sleep 0.1
+  done
+}
+
 # This drops the index that has metrics, and makes the nodes drop their change logs, so it comes after everything that reads those.
 purging_of_1b5acac8() {
   cli "index drop" index drop -k shop by-stock

@@ -7,7 +7,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 {
   releases=$root/scripts/releases
   target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
-  newest_release=1b5acac8
+  newest_release=44247ab3
 }
 
 die() { printf '%s: %s\n' "${0##*/}" "$*" >&2; exit 2; }
