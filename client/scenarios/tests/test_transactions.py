@@ -195,3 +195,37 @@ def test_a_group_catches_up_although_its_log_ends_with_locks(client, tables):
     finally:
         member.stop()
         running.result(60)
+
+
+def test_a_request_id_counts_for_each_key_that_its_transaction_writes(client, tables):
+    accounts, orders = tables
+    charge = step("update", accounts, "ada", add={"n": -30})
+    transact(client, charge, step("put", orders, "first", ""), request_id="checkout")
+    with pytest.raises(Refused, match="only some of the keys"):
+        transact(client, charge, step("put", orders, "second", ""), request_id="checkout")
+    transact(client, step("put", accounts, "bob", ""), step("put", orders, "third", ""), request_id="checkout")
+    assert accounts.get("ada").json() == {"n": -30}
+    first, third = (orders.get(it) for it in ("first", "third"))
+    assert orders.get("second") is None and first.transaction != third.transaction
+
+
+def test_a_refused_transaction_is_evaluated_anew_under_its_id(client, tables):
+    stock, sales = tables
+    sale = [step("update", stock, "lamp", add={"n": -1}, min={"n": 0}), step("put", sales, "7", "")]
+    with pytest.raises(Rejected):
+        transact(client, *sale, request_id="job")
+    stock.update("lamp", add={"n": 5})
+    for _ in range(2):
+        transact(client, *sale, request_id="job")
+    assert stock.get("lamp").json() == {"n": 4}
+
+
+def test_a_scan_of_a_past_time_shows_whole_transfers_on_all_its_pages(client, tables):
+    accounts, names = tables[0], list("abcdef")
+    transact(client, *(step("put", accounts, name, {"balance": 10}) for name in names))
+    stamps = [it.stamp for name in names[1:] for it in transact(client, *transfer(accounts, name, "a", 1))]
+    transact(client, step("delete", accounts, "b"), step("put", accounts, "z", {"balance": 1}))
+    for at in stamps:
+        rows = list(accounts.scan(at=at, page_size=2))
+        assert sorted(it.key for it in rows) == names
+        assert sum(it.json()["balance"] for it in rows) == 60

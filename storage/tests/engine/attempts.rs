@@ -7,8 +7,8 @@ use crate::support::*;
 use proptest::prelude::*;
 use starling_clock::Stamp;
 use starling_storage::{
-    Config, Earlier, Event, HistoryRetention, Mode, Order, Outcome, Provenance, RequestId, SimDisk,
-    Storage, Sync, Write,
+    Annotation, Config, Earlier, Event, HistoryRetention, Mode, Order, Outcome, Provenance,
+    RequestId, SimDisk, Storage, Sync, Write,
 };
 
 const KEY: &[u8] = b"account";
@@ -27,6 +27,21 @@ fn history(storage: &Storage, order: Order) -> Vec<Event> {
     let (from, to) = (Stamp::ZERO, Stamp::MAX);
     let page = storage.view().versions(1, KEYSPACE, KEY, from, to, order, 1000, 1 << 20);
     page.unwrap().events
+}
+
+/// The proposer had forgotten the first write under this id, but this replica remembers it.
+#[test]
+fn a_late_repetition_that_has_a_revision_does_not_hide_the_first_write() {
+    let mut storage = open(&SimDisk::new(1));
+    let revised = |ms, revision| {
+        let attributes = Annotation { revision: Some(revision), ..Annotation::default() }.alone();
+        Event { attributes, ..attempt(1, ms) }
+    };
+    let events = [revised(10, 0), revised(30, 1)];
+    for event in &events {
+        storage.commit(vec![write(event, Mode::Copy)], Sync::Now, 1).unwrap();
+    }
+    assert_eq!(history(&storage, Order::Ascending), events);
 }
 
 #[test]

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use rskafka::chrono::DateTime;
 use rskafka::client::partition::{Compression, PartitionClient};
 use rskafka::record::Record;
 use starling_client::{
     ChangeStream, ChangesEvent, Client, ClientConfig, ClientError, KeyspaceDefinition,
-    KeyspaceSetting, KeyspaceSettings, LogCursor, NodeId, Start,
+    KeyspaceSetting, KeyspaceSettings, LogCursor, NodeId, QueueSetting, Start,
 };
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -21,6 +22,9 @@ const KEYSPACE: &str = "rows";
 /// The index of [`KEYSPACE`], and the field that it is on.
 const INDEX: &str = "name";
 const TOPIC: &str = "clicks";
+const ACCOUNTS: &str = "accounts";
+/// A queue of [`KEYSPACE`].
+const QUEUE: &str = "shipping";
 /// Enough that every node has duties for some partitions and groups.
 const PARTITIONS: u32 = 8;
 const GROUPS: u32 = 6;
@@ -59,11 +63,15 @@ pub(super) async fn create_keyspaces(client: &Client) -> Result<(), ClientError>
             name: name.into(),
             replication: 3,
             partitions: PARTITIONS,
+            conditional_only: name == ACCOUNTS,
             ..KeyspaceSettings::default()
         })
     };
     client.define_keyspace(definition(KEYSPACE)).await?;
+    client.define_keyspace(definition(ACCOUNTS)).await?;
     client.define_keyspace(definition(TOPIC).topic()).await?;
+    // In an ordered queue, a hand-out that is lost would hold up its key until the lease runs out.
+    client.keyspace(KEYSPACE).queue(QUEUE).create(&[QueueSetting::Unordered(true)]).await?;
     client.keyspace(KEYSPACE).index(INDEX).create(INDEX).await
 }
 
@@ -145,6 +153,8 @@ impl Clients {
                 let setting = KeyspaceSetting::HistoryVersionsMax(Some(number + 1));
                 self.client.alter_keyspace("default", [setting]).await?;
             }
+            Kind::Transaction => self.transfer(number).await?,
+            Kind::Job => self.work().await?,
             Kind::HttpPut => _ = self.ask(number, "PUT", &format!("keys/{row}"), &value).await?,
             Kind::HttpUpdate => {
                 self.ask(number, "PATCH", &format!("keys/{counter}?add=count=1"), "").await?;
@@ -154,6 +164,22 @@ impl Clients {
             Kind::Produce => self.produce(number).await?,
         }
         Ok(())
+    }
+
+    async fn transfer(&self, number: u32) -> Result<(), ClientError> {
+        let accounts = self.client.keyspace(ACCOUNTS);
+        let step =
+            |account: u32| accounts.update(format!("account-{}", account % KEYS)).add("n", 1);
+        self.client.transaction().steps([step(number), step(number + 1)]).await?;
+        Ok(())
+    }
+
+    /// Takes one job, and acknowledges it. The other clients' writes make more jobs than it takes.
+    async fn work(&self) -> Result<(), Failure> {
+        let receive = self.client.keyspace(KEYSPACE).queue(QUEUE).receive().max(1);
+        let jobs = receive.wait(Duration::from_millis(300)).await?;
+        let job = jobs.first().ok_or_else(|| Failure::Error("the queue has no job".to_owned()))?;
+        Ok(job.acknowledge().await?)
     }
 
     /// Reads changes up to that of the row.

@@ -20,6 +20,9 @@ pub(super) enum Kind {
     Join,
     Erase,
     Alter,
+    Transaction,
+    /// A worker gets a job of a queue, and acknowledges it.
+    Job,
     HttpPut,
     HttpUpdate,
     HttpBatch,
@@ -29,7 +32,7 @@ pub(super) enum Kind {
 
 /// The rounds that the clients repeat, one client each. All requests of a round are about the same
 /// new row.
-pub(super) const ROUNDS: [&[Kind]; 13] = [
+pub(super) const ROUNDS: [&[Kind]; 15] = [
     &[Kind::Put, Kind::Get],
     &[Kind::Update],
     &[Kind::Append],
@@ -39,6 +42,8 @@ pub(super) const ROUNDS: [&[Kind]; 13] = [
     &[Kind::Join],
     &[Kind::Put, Kind::Erase],
     &[Kind::Alter],
+    &[Kind::Transaction],
+    &[Kind::Put, Kind::Job],
     &[Kind::HttpUpdate],
     &[Kind::HttpBatch],
     &[Kind::HttpPut, Kind::HttpQuery],
@@ -58,6 +63,8 @@ impl Kind {
             Self::Join => "a member's join",
             Self::Erase => "an erasure",
             Self::Alter => "a change of a keyspace",
+            Self::Transaction => "a transaction",
+            Self::Job => "a job",
             Self::HttpPut => "a put by HTTP",
             Self::HttpUpdate => "an update by HTTP",
             Self::HttpBatch => "a batch by HTTP",
@@ -71,9 +78,13 @@ impl Kind {
     pub(super) fn failover(self) -> Duration {
         match self {
             Self::Query => Duration::from_millis(500),
-            Self::Follow | Self::Commit | Self::Join | Self::Erase | Self::Alter => {
-                Duration::from_secs(1)
-            }
+            Self::Follow
+            | Self::Commit
+            | Self::Join
+            | Self::Erase
+            | Self::Alter
+            | Self::Transaction
+            | Self::Job => Duration::from_secs(1),
             Self::Produce => PRODUCER_TIMEOUT,
             // The library hedges requests for keys within moments, and HTTP goes to sound nodes.
             Self::Put

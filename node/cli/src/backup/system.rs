@@ -13,12 +13,13 @@ use starling_client::{Client, ClientError, GroupOffset, GroupRefusal, KeyspaceSe
 use starling_core::groups::records::{self, NO_OFFSET};
 use starling_core::keyspaces::{GROUPS, USERS};
 use starling_core::queues::records::{holds_settings, restored_key};
+use starling_core::transactions::status::StatusKey;
 use starling_event::Action;
 use starling_node::io::time::utc;
 
 use super::partition::is_stale_put;
 use super::point::Point;
-use super::transactions::is_finished_status;
+use super::transactions::kept_status;
 use crate::Failure;
 use crate::output::{Out, printable};
 
@@ -77,8 +78,13 @@ async fn values(out: Out, point: &Point<'_>) -> Result<Values, Failure> {
                 // Copied, because they are small parts of a block.
                 let value =
                     (action == Action::Put).then(|| Bytes::copy_from_slice(&row.version.payload));
+                let status = StatusKey::decode(&row.key);
+                let value = match status {
+                    Some(key) => value.and_then(|value| kept_status(key, &value, stamp)),
+                    None => value,
+                };
                 // Nodes write statuses conditionally, so no older version of one comes later.
-                if is_finished_status(&row.key, value.as_ref()) {
+                if status.is_some() && value.is_none() {
                     newest.remove(&row.key.0);
                 } else {
                     newest.insert(Bytes::copy_from_slice(&row.key), (stamp, value));

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{Client, RequestId, Stamp, TransactionError};
+use starling_client::{Client, HybridTime, RequestId, Stamp, TransactionError};
 use starling_core::groups::records;
 use starling_core::keyspaces::GROUPS;
 use starling_core::peer::WireEffect;
@@ -27,9 +27,9 @@ use crate::output::printable;
 /// Requests that are sent at a time.
 const REQUESTS_MAX: usize = 64;
 
-/// By transaction, the locks of one keyspace that commit.
+/// By transaction, the time of its decision, and the locks of one keyspace that commit.
 #[derive(Debug, Default)]
-pub(super) struct Decided(BTreeMap<RequestId, Vec<NamedLock>>);
+pub(super) struct Decided(BTreeMap<RequestId, (HybridTime, Vec<NamedLock>)>);
 
 impl Decided {
     /// Finds the decisions. `system` has what the keyspace of the statuses had at each restored time.
@@ -53,10 +53,15 @@ impl Decided {
         for (key, value) in values {
             let Some(key) = StatusKey::decode(key) else { continue };
             let Some(Status::Committed(commit)) = Status::decode(value) else { continue };
+            let decided = HybridTime::from_packed(commit.digest).unwrap_or_default();
             for lock in commit.locks.0.into_iter().filter(|it| it.keyspace == point.keyspace.id.0) {
-                self.0.entry(key.transaction).or_default().push(lock);
+                self.add(key.transaction, decided, lock);
             }
         }
+    }
+
+    fn add(&mut self, transaction: RequestId, decided: HybridTime, lock: NamedLock) {
+        self.0.entry(transaction).or_insert((decided, Vec::new())).1.push(lock);
     }
 
     /// Learns the decisions from the releases that follow in the log: each has its decision's stamp.
@@ -78,9 +83,10 @@ impl Decided {
                     held.extend(name_of(&event).map(|lock| (event.key, lock)));
                 } else if let Some((transaction, lock)) = previous
                     && event.action == Action::Delete
-                    && Lock::decision_in(&event.payload).is_some_and(is_restored)
+                    && let Some(decision) = Lock::decision_in(&event.payload)
+                    && is_restored(decision)
                 {
-                    self.0.entry(transaction).or_default().push(lock);
+                    self.add(transaction, decision.time, lock);
                 }
             }
         }
@@ -105,14 +111,13 @@ impl Decided {
         }
         client.create_keyspace(records::keyspace()).await?;
         let (statuses, id) = (client.keyspace(GROUPS), restored.restore.id());
-        let puts = self.0.iter().map(|(transaction, locks)| {
+        let puts = self.0.iter().map(|(transaction, (decided, locks))| {
             let moved = |it: &NamedLock| NamedLock {
                 keyspace: id,
                 created: Stamp::ZERO.into(),
                 ..it.clone()
             };
-            let commit =
-                Commit { digest: 0, locks: locks.iter().map(moved).collect(), is_finished: false };
+            let commit = Commit::restored(*decided, locks.iter().map(moved).collect());
             let key = StatusKey { transaction: *transaction, restored: Some(KeyspaceId(id)) };
             statuses.put(key.encode(), Status::Committed(commit).encode()).send()
         });
@@ -124,7 +129,8 @@ impl Decided {
     /// Waits until the events of the committed locks are written, so that a scan sees no part.
     pub(super) async fn wait(&self, client: &Client, keyspace: &str) -> Result<(), Failure> {
         let keyspace = client.keyspace(keyspace);
-        let keys: BTreeSet<&Bytes> = self.0.values().flatten().map(|lock| &lock.key.0).collect();
+        let keys: BTreeSet<&Bytes> =
+            self.0.values().flat_map(|(_, locks)| locks).map(|lock| &lock.key.0).collect();
         // A check waits for the lock of its key. Whether the check holds does not matter.
         let check =
             |key: &Bytes| client.transaction().step(keyspace.check(key.clone()).if_exists()).send();
@@ -139,11 +145,13 @@ impl Decided {
     }
 }
 
-/// Whether a key and its value are a status that no restore needs. There may be millions of those.
-pub(super) fn is_finished_status(key: &[u8], value: Option<&Bytes>) -> bool {
-    let is_needed =
-        |value: &Bytes| Status::decode(value).is_some_and(|it| it.unfinished().is_some());
-    StatusKey::decode(key).is_some() && !value.is_some_and(is_needed)
+/// What a restore keeps of a status that was written with this stamp. It needs only the unfinished
+/// decisions, among what may be millions of statuses.
+pub(super) fn kept_status(key: StatusKey, value: &[u8], stamp: Stamp) -> Option<Bytes> {
+    let status = Status::decode(value)?;
+    let commit = status.unfinished()?;
+    let restored = Commit::restored(commit.decided(key, stamp).time, commit.locks.clone());
+    Some(Status::Committed(restored).encode())
 }
 
 /// The event of a lock key. The key is copied, because it is kept and is a small part of a block.

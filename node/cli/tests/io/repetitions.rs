@@ -1,5 +1,7 @@
 //! Writes that come again under their request id, at nodes that have not seen them.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 use starling_client::{
     Client, ClientConfig, Credentials, IfDiffers, Keyspace, KeyspaceDefinition, KeyspaceSettings,
@@ -72,12 +74,9 @@ async fn http_tells_that_a_request_differs() {
     }
 }
 
-/// Two of the three nodes forward an ordered write, so the peer messages are tested too.
-#[tokio::test]
-async fn every_node_tells_how_a_repetition_varies() {
-    let dir = tempfile::tempdir().unwrap();
-    let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
-    let files = TlsFiles::of_client(&dir.path().join("tls-1"));
+/// A client of three founders, once they all use the newest data format.
+pub(crate) async fn client_of_founders(dir: &Path, nodes: &[Node]) -> Client {
+    let files = TlsFiles::of_client(&dir.join("tls-1"));
     let config =
         ClientConfig::new([nodes[0].address.to_string()], Credentials::from_files(&files).unwrap());
     let admin = in_time(Client::connect(config)).await.unwrap();
@@ -85,6 +84,52 @@ async fn every_node_tells_how_a_repetition_varies() {
     for node in (1..=3).map(NodeId) {
         until(async || admin.release(node).await.is_ok_and(|it| it.format == NEWEST)).await;
     }
+    admin
+}
+
+#[tokio::test]
+async fn every_node_recognizes_a_repeated_change_that_is_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
+    let admin = client_of_founders(dir.path(), &nodes).await;
+    let shop = |method: &str, rest: &str| format!("{method} /v1/keyspaces/shop{rest}");
+    let erase = r#"{"prefix": "ada/"}"#;
+    let changes = [
+        (shop("PUT", ""), r#"{"ttl_ms": 3600000}"#),
+        (shop("PUT", "/queues/mail"), r#"{"attempts": 3}"#),
+        (shop("POST", "/erase"), erase),
+    ];
+    let mut answers = Vec::new();
+    for (request, body) in &changes {
+        answers.push(ask(&nodes[0], request, ONCE, body).await);
+        assert!(answers.last().unwrap().0 < 300, "{request}: {answers:?}");
+    }
+    ask(&nodes[0], &shop("PUT", ""), &[], r#"{"ttl_ms": 7200000}"#).await;
+    ask(&nodes[0], &shop("PUT", "/queues/mail"), &[], r#"{"attempts": 9}"#).await;
+    admin.keyspace("shop").put("ada/1", "later").await.unwrap();
+
+    for ((request, body), first) in changes.iter().zip(&answers) {
+        assert_eq!(ask(&nodes[1], request, ONCE, body).await, *first, "{request}");
+    }
+    assert!(ask(&nodes[1], &shop("GET", ""), &[], "").await.1.contains("7200000"));
+    assert_eq!(admin.keyspace("shop").queue("mail").describe().await.unwrap().settings.attempts, 9);
+    assert!(admin.keyspace("shop").get("ada/1").await.unwrap().is_some());
+
+    // The name counts neither for other keys, nor in a later keyspace of the same name.
+    assert_eq!(ask(&nodes[1], &shop("POST", "/erase"), ONCE, r#"{"prefix": "bob/"}"#).await.0, 200);
+    ask(&nodes[2], &shop("DELETE", ""), &[], "").await;
+    ask(&nodes[2], &shop("PUT", ""), &[], "").await;
+    ask(&nodes[2], &shop("PUT", "/keys/ada%2F1"), &[], "anew").await;
+    assert_eq!(ask(&nodes[2], &shop("POST", "/erase"), ONCE, erase).await.0, 200);
+    assert_eq!(ask(&nodes[2], &shop("GET", "/keys/ada%2F1"), &[], "").await.0, 404);
+}
+
+/// Two of the three nodes forward an ordered write, so the peer messages are tested too.
+#[tokio::test]
+async fn every_node_tells_how_a_repetition_varies() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
+    let admin = client_of_founders(dir.path(), &nodes).await;
     let settings = KeyspaceSettings { name: "bank".into(), ..KeyspaceSettings::default() };
     let bank = KeyspaceDefinition::new(settings).with_key_separator(b'#');
     admin.define_keyspace(bank).await.unwrap();

@@ -1,19 +1,22 @@
 //! Transactions on the command line and over HTTP, and restores and exports that meet them.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::Value;
-use starling_client::{Client, Start, StepResult};
+use starling_client::{Client, KeyspaceSettings, Start, StepResult};
 use starling_node::io::time::utc;
 use starling_wire::KeyspaceStep;
 
 use crate::harness::cluster::{Cluster, fails};
-use crate::harness::{DEADLINE, exit_code, signal};
+use crate::harness::founders::Founders;
+use crate::harness::{DEADLINE, exit_code, free_ports, signal};
 use crate::http_data::{ask, refused};
 use crate::http_semantics::{client, start};
+use crate::repetitions::client_of_founders;
 
 const ROUTE: &str = "POST /v1/transaction";
 
@@ -146,6 +149,59 @@ async fn a_restore_to_any_moment_has_whole_transactions_with_or_without_their_st
         );
         assert_eq!(restore_pairs(&cluster, "bare", at_ms).await, restored);
     }
+}
+
+#[tokio::test]
+async fn the_past_of_a_restored_keyspace_has_whole_transactions_too() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create pairs --conditional-only -p 8");
+    let client = cluster.client().await;
+    let times = put_pairs(&client, 20).await;
+    cluster.succeeds("backup create past");
+    for at_ms in [times[5], times[12]] {
+        let count = 2 * restore_pairs(&cluster, "past", at_ms).await.len();
+        for keyspace in ["pairs".to_owned(), format!("past-{at_ms}")] {
+            let rows = cluster.succeeds(&format!("scan -k {keyspace} --keys --at {}", utc(at_ms)));
+            assert_eq!(rows.lines().count(), count, "{keyspace}: {rows}");
+        }
+        let export = cluster.succeeds(&format!("export -k pairs --at {}", utc(at_ms)));
+        assert_eq!(export.lines().filter(|it| it.contains(r#""key":"#)).count(), count);
+    }
+}
+
+#[tokio::test]
+async fn an_export_that_may_lack_statuses_calls_no_keyspace_with_locks_complete() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
+    let admin = client_of_founders(dir.path(), &nodes).await;
+    for name in ["shop", "sales", "unlocked"] {
+        let settings = KeyspaceSettings {
+            name: name.into(),
+            replication: 1,
+            partitions: 1,
+            conditional_only: true,
+            ..KeyspaceSettings::default()
+        };
+        admin.create_keyspace(settings).await.unwrap();
+        admin.keyspace(name).put("first", "").if_absent().timeout(DEADLINE).await.unwrap();
+    }
+    let puts = ["shop", "sales"].map(|name| admin.keyspace(name).put("lamp", "sold"));
+    admin.transaction().steps(puts).timeout(DEADLINE).await.unwrap();
+    for mut node in nodes {
+        node.terminate();
+    }
+
+    // One directory has all of a keyspace, but only a third of the statuses' replicas.
+    let mut complete = Vec::new();
+    for index in 0..3 {
+        let mut export = Command::new(env!("CARGO_BIN_EXE_starling"));
+        export.args(["storage", "export", "--json", "--data-dir", &index.to_string()]);
+        let output = export.args(["-o", &format!("out-{index}")]).current_dir(dir.path()).output();
+        let lines = String::from_utf8(output.unwrap().stdout).unwrap();
+        let files = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        complete.extend(files.filter(|it| it["complete"] == true).map(|it| it["keyspace"].clone()));
+    }
+    assert_eq!(complete, ["unlocked"]);
 }
 
 /// The only segment of node 1's write-ahead log.

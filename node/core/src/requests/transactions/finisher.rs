@@ -53,7 +53,8 @@ impl Finisher {
                 lock: it.stamp.0,
                 effect: it.effect.into(),
             });
-            let phase = Phase::Finish { locks: locks.collect(), decision, wants_values };
+            let decided = commit.decided(key, decision);
+            let phase = Phase::Finish { locks: locks.collect(), decision: decided, wants_values };
             turn.awaited.push(Call::unlock(*log, key.transaction, phase, decision.time));
         }
         Ok(Self { key, commit, decision, places: by_log.into_values().collect() })

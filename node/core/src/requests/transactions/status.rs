@@ -14,7 +14,7 @@
 //! - A status holds no value of a key, so erasures need not reach it.
 
 use bytes::Bytes;
-use starling_clock::Stamp;
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{KeyspaceId, Lock, RequestId};
 use starling_wire::StepRefusal;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
@@ -59,7 +59,7 @@ pub enum Status {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub struct Commit {
-    /// The hash of the transaction's steps.
+    /// The hash of the transaction's steps. A restore does not know them: see [`Self::restored`].
     pub digest: u64,
     /// The locks that commit. A stray copy of a request may take others, which do not.
     pub locks: List<NamedLock>,
@@ -82,6 +82,21 @@ pub struct NamedLock {
     pub stamp: WireStamp,
     /// What the step does.
     pub effect: WireEffect,
+}
+
+impl Commit {
+    /// The decision that a restore stores. In place of a digest, it has the time of the original
+    /// decision. Reads of a past time need that, and nodes of release 0.5 ignore it.
+    pub fn restored(decided: HybridTime, locks: List<NamedLock>) -> Self {
+        Self { digest: decided.packed(), locks, is_finished: false }
+    }
+
+    /// When the transaction was decided, if the status with this key and this stamp has this decision.
+    pub fn decided(&self, key: StatusKey, stamp: Stamp) -> Stamp {
+        let is_known = key.restored.is_some() && self.digest != 0;
+        let original = HybridTime::from_packed(self.digest).filter(|_| is_known);
+        original.map_or(stamp, |time| Stamp::new(time, NodeId(0)))
+    }
 }
 
 impl NamedLock {

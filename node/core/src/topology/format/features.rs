@@ -200,6 +200,11 @@ impl Features {
     pub const fn has_lock_holders(self) -> bool {
         6 <= self.format
     }
+
+    /// Nodes store the answers to changes over HTTP, and so recognize each other's repetitions.
+    pub const fn has_stored_receipts(self) -> bool {
+        6 <= self.format
+    }
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ mod queues;
 mod receipts;
 mod ring;
 mod room;
+mod stored_receipts;
 mod transaction;
 mod update;
 
