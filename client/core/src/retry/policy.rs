@@ -24,6 +24,8 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const DOUBLINGS_MAX: u32 = 5;
 /// How far ahead of the cluster time the limits of earlier attempts may push the stamp of a retry.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
+/// How much of a caller's time one attempt of a transaction may use.
+const CALLERS_WINDOW_MAX: Duration = Duration::from_secs(8);
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
 const PACE: u32 = 4 << 20;
 /// How long a busy node may take to find and delete one key of an erasure.
@@ -55,6 +57,7 @@ pub(super) struct RetryPolicy {
     extra_time: Duration,
     /// It is a put or a delete without a condition.
     pub(super) is_plain_write: bool,
+    is_transaction: bool,
     /// It reads a page of a scan, a history or a query.
     is_page: bool,
     /// It reads the ends of the logs of indexes, or stores a page of a restore or an import. A
@@ -77,15 +80,14 @@ impl RetryPolicy {
             _ => 0,
         };
         let erasing_time = ERASED_KEYS_TIME_MAX.min(ERASED_KEY_TIME * erased_keys);
+        let is_transaction =
+            matches!(request, Request::Transaction { .. } | Request::LabeledTransaction { .. });
         Self {
             options,
             extra_time: Duration::from_secs(1) * size / PACE + erasing_time,
             is_plain_write: matches!(request, Request::Write { condition: None, .. }),
-            is_quick: options.scope == Scope::Key
-                && !matches!(
-                    request,
-                    Request::Transaction { .. } | Request::LabeledTransaction { .. }
-                ),
+            is_transaction,
+            is_quick: options.scope == Scope::Key && !is_transaction,
             is_page: matches!(
                 request,
                 Request::Scan { .. }
@@ -159,6 +161,11 @@ impl RetryPolicy {
     /// How long an attempt of a write may take to get its stamp. `late` counts the earlier
     /// attempts that failed after their limits, and `slowest` is the duration of the longest round.
     pub(super) fn window(&self, hedge_delay: Duration, late: u32, slowest: Duration) -> Duration {
+        if self.is_transaction && self.options.caller.is_some_and(|caller| caller.until != 0) {
+            // An attempt that reaches its limit gives up its locks. So it gets all the time that the
+            // caller allows, and the caller lengthens that time.
+            return CALLERS_WINDOW_MAX;
+        }
         if !self.is_quick {
             // Erasures, transactions and changes of the ring have steps before the one that the
             // limit is about.
