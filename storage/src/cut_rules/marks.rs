@@ -11,6 +11,7 @@
 //! - Marks are computed once, by the replica that makes the cut. Only late events, and those whose
 //!   request has made others, cost a read.
 
+use std::cell::LazyCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -21,6 +22,7 @@ use starling_event::cut::CUT_EVENTS_MAX;
 use starling_mutation::{self as mutation, Mutation};
 
 use super::{CutBuilder, LATE_EVENTS_MAX, VERSIONS_STEP};
+use crate::batch::index_entries;
 use crate::{Change, Cut, Error, Event, Marks, PartitionCursor, RequestId};
 
 /// Bytes of changes read at once.
@@ -29,6 +31,16 @@ const BYTES_MAX: usize = 4 << 20;
 /// By request and key, an attempt that stands before others in the log. It spares the later events
 /// of a cut the search that reads all attempts.
 type EarlyAttempts = BTreeMap<(RequestId, Vec<u8>), Stamp>;
+
+/// The key and the stamp of each version that a cut's ordered writes add. The tree does not have them
+/// yet.
+type NewVersions = BTreeSet<(Bytes, Stamp)>;
+
+fn new_versions(conditional: &[Event]) -> NewVersions {
+    let (batches, others): (Vec<_>, Vec<_>) = conditional.iter().partition(|it| it.is_batch());
+    let records = batches.into_iter().flat_map(index_entries).map(|it| (it.key, it.stamp));
+    others.into_iter().map(|it| (it.key.clone(), it.stamp)).chain(records).collect()
+}
 
 impl CutBuilder<'_> {
     /// A cut of these pending events and those of conditional writes, up to and including `up_to`.
@@ -63,6 +75,8 @@ impl CutBuilder<'_> {
         let mut newest = BTreeMap::new();
         let mut waiting = BTreeSet::new();
         let mut early_attempts = EarlyAttempts::new();
+        // Few cuts have a repeat, and only those are worth unpacking their batches.
+        let new = LazyCell::new(|| new_versions(&conditional));
         let mut mark = |builder: &mut Self, event: &Event, other: Option<Stamp>| {
             let place = stamps.binary_search(&event.stamp).expect("it is one of them");
             let (_, marks) = &mut events[place];
@@ -82,7 +96,7 @@ impl CutBuilder<'_> {
                 }
             }
             let is_same =
-                marks.has(Marks::AGAIN) && builder.follows_itself(event, &stamps, &conditional)?;
+                marks.has(Marks::AGAIN) && builder.follows_itself(event, &stamps, &new)?;
             if (is_stale || is_same) && !mutation::is(Mutation::HideNothing) {
                 *marks = marks.with(Marks::HIDDEN);
             }
@@ -165,12 +179,12 @@ impl CutBuilder<'_> {
     }
 
     /// Whether the last visible event of the key before this one in the log, with this cut, is of
-    /// the same request. The cut has the pending events `cut`, and the new events `conditional`.
+    /// the same request. The cut has the pending events `cut`, and adds the versions `new`.
     fn follows_itself(
         &mut self,
         event: &Event,
         cut: &[Stamp],
-        conditional: &[Event],
+        new: &NewVersions,
     ) -> Result<bool, Error> {
         let log = event.log();
         let (keyspace, key, stamp) = (event.keyspace, event.key.clone(), event.stamp);
@@ -189,9 +203,8 @@ impl CutBuilder<'_> {
                 // Merges may have dropped a version between the two.
                 let horizon = self.replica.horizon(log, &event.key)?;
                 let is_next = horizon.is_none_or(|horizon| horizon.gone < last.stamp);
-                let is_between =
-                    |it: &Event| it.key == event.key && (last.stamp..stamp).contains(&it.stamp);
-                let is_next = is_next && !conditional.iter().any(is_between);
+                let between = (event.key.clone(), last.stamp)..(event.key.clone(), stamp);
+                let is_next = is_next && new.range(between).next().is_none();
                 return Ok(is_next && last.request == event.request);
             }
             match stamps.last() {

@@ -235,6 +235,32 @@ fn a_retry_is_hidden_unless_a_conditional_write_stands_between_its_attempts() {
 }
 
 #[test]
+fn a_retry_is_hidden_unless_a_record_of_its_key_stands_between_its_attempts() {
+    let marks_of_retry = |key: &'static str, record_key: &str, batch_ms| {
+        let mut writer = Writer::new(0, 1);
+        for (offset, key) in (0..).zip([record_key, "other"]) {
+            let (key, value) = (Some(key.as_bytes()), Some(&b"v"[..]));
+            writer.push(NewRecord { offset, time_ms: 1, key, value, headers: &[] });
+        }
+        let batch = Event {
+            stamp: stamp(batch_ms),
+            attributes: Annotation::only(Role::Batch { span: 2, is_indexed: true }),
+            payload: writer.finish(),
+            ..batch::hole(LOG, 2)
+        };
+        let attempts = [put(key, 20), Event { stamp: stamp(40), ..put(key, 20) }];
+        let mut replica = Fake::new(&[], &attempts);
+        let mut builder = CutBuilder::new(&mut replica, LOG);
+        let cut = builder.make_cut(stamp(100), &[stamp(20), stamp(40)], vec![batch]).unwrap();
+        cut.events.iter().find(|it| it.0 == stamp(40)).unwrap().1
+    };
+    let hidden = Marks::AGAIN.with(Marks::HIDDEN);
+    assert_eq!([10, 30, 50].map(|ms| marks_of_retry("k", "k", ms)), [hidden, Marks::AGAIN, hidden]);
+    assert_eq!(marks_of_retry("k", "another", 30), hidden);
+    assert_eq!(marks_of_retry("batch", "another", 30), hidden, "every batch has this key");
+}
+
+#[test]
 fn batches_are_taken_once_and_in_sequence() {
     let batches = [numbered(0, 20), numbered(2, 30), numbered(1, 40), numbered(2, 50)];
     let writes =
