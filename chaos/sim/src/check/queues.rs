@@ -1,5 +1,5 @@
 //! G28: a queue hands out every write, as one job, in the order of its key, and never after it was
-//! acknowledged. Every job ends as done or dead, or is counted as lost.
+//! acknowledged. An ordered queue also hands out each repeat of a write that is not hidden. Every job ends as done or dead, or is counted as lost.
 //!
 //! Not judged:
 //!
@@ -168,7 +168,14 @@ impl Judge<'_, '_> {
         None
     }
 
-    /// A write that has two jobs.
+    /// Whether an event with these marks must be handed out. A repeat that is not hidden gives its key
+    /// the write's value again.
+    fn is_job(&self, marks: Marks) -> bool {
+        let restores_value = !marks.has(Marks::HIDDEN) && !self.queue.settings.is_unordered;
+        !marks.has(Marks::AGAIN) || restores_value
+    }
+
+    /// A write that has a second job, other than for a repeat that gives its key a value.
     fn doubled(&self) -> Option<Violation> {
         let keyspace = self.queue.keyspace;
         (keyspace == self.facts.history.queuing.written).then_some(())?;
@@ -179,6 +186,9 @@ impl Judge<'_, '_> {
         for (&place, job) in &self.queue.jobs {
             let Some(first) = job.handouts.first() else { continue };
             if first.event.marks.0.has(Marks::AGAIN) {
+                if self.is_job(first.event.marks.0) {
+                    continue;
+                }
                 let what = format!("hands out job {place:?}, whose event is marked `again`");
                 return Some(self.violation(first.to_us, &what, &[place]));
             }
@@ -207,7 +217,7 @@ impl Judge<'_, '_> {
             let copies = self.facts.history.replicas.values().filter_map(|it| it.logs.get(&id));
             for logged in copies.flat_map(|it| &it.events) {
                 let event = &logged.change.event;
-                if !event.is_hole() && !logged.marks.has(Marks::AGAIN) {
+                if !event.is_hole() && self.is_job(logged.marks) {
                     let offsets = logged.offset..logged.next();
                     known.extend(offsets.map(|it| ((partition, it), event.payload.clone())));
                 }
@@ -367,6 +377,17 @@ mod tests {
         assert!(wrong(vec![done("a", 0), done("b", 5)]).contains("of its key is unfinished"));
         assert!(wrong(vec![done("a", 0)]).contains("1 acknowledged events became no job"));
         assert!(wrong(vec![done("a", 0), done("b", 20), done("b", 40)]).contains("for one write"));
+    }
+
+    #[test]
+    fn a_repeat_is_a_job_only_if_it_gives_its_key_a_value() {
+        let with_repeat = |marks: Marks| {
+            let mut repeat = done("a", 40);
+            repeat.handouts[0].event.marks = marks.into();
+            wrong(vec![done("a", 0), done("b", 20), repeat])
+        };
+        assert_eq!(with_repeat(Marks::AGAIN), "");
+        assert!(with_repeat(Marks::AGAIN.with(Marks::HIDDEN)).contains("marked `again`"));
     }
 
     #[test]

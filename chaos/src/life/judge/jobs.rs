@@ -29,6 +29,9 @@ pub(in crate::life) struct Jobs {
     /// The offset of the job of each write that was handed out, by the write's serial number. The log
     /// may drop that event before any other reader has seen it.
     of_writes: BTreeMap<usize, u64>,
+    /// The jobs whose events repeat a write, by partition and offset. They do not stand in for the
+    /// write's first job.
+    repeats: BTreeSet<(u32, u64)>,
     /// The offset of the latest job, by partition and key.
     latest: BTreeMap<(u32, Bytes), u64>,
 }
@@ -38,6 +41,11 @@ pub(in crate::life) type Letters = BTreeMap<(u32, u64), Option<Event>>;
 
 fn may_be_lost(record: &Record) -> bool {
     record.may_go || record.may_give_way
+}
+
+/// The queue is ordered, so a repeat of a write is a job if it gives its key the write's value again.
+fn is_job(entry: &Entry) -> bool {
+    !entry.is_again || !entry.is_hidden
 }
 
 /// Judges a job that was handed out, and enters it into the model.
@@ -50,12 +58,16 @@ pub(in crate::life) fn hand_out(
     let offset = job.offset;
     let place = format!("the job at offset {offset} of partition {partition}");
     identify(space, &job.event).map_err(|problem| problem.at(&place))?;
-    ensure(!job.is_again, || format!("{place} repeats a write"))?;
+    ensure(is_job(job), || format!("{place} repeats a write, and is hidden"))?;
     let fate = space.jobs.fates.insert((partition, offset), Fate::Unfinished(job.event.serial));
     ensure(!matches!(fate, Some(Fate::Done | Fate::Dead)), || {
         format!("{place} was finished, and comes again")
     })?;
-    space.jobs.of_writes.extend(job.event.serial.map(|serial| (serial, offset)));
+    if job.is_again {
+        space.jobs.repeats.insert((partition, offset));
+    } else {
+        space.jobs.of_writes.extend(job.event.serial.map(|serial| (serial, offset)));
+    }
     let before = space.jobs.latest.insert((partition, key.clone()), offset);
     let Some(before) = before.filter(|before| *before != offset) else { return Ok(()) };
     ensure(before < offset, || format!("{place} comes after offset {before} of its key"))?;
@@ -93,14 +105,16 @@ pub(in crate::life) fn finished(
     let is_finished = |offset: &u64| {
         matches!(space.jobs.fates.get(&(partition, *offset)), Some(Fate::Done | Fate::Dead))
     };
-    // Expiries and the deletes of erasures are jobs too, but no writes of the model.
-    let others = entries.iter().filter(|it| it.event.serial.is_none() && !it.is_again);
+    // Expiries, the deletes of erasures and repeats are jobs too, but no writes of the model.
+    let others =
+        entries.iter().filter(|it| is_job(it) && (it.event.serial.is_none() || it.is_again));
     let mut skipped: BTreeSet<u64> =
         others.map(|it| it.offset).filter(|offset| !is_finished(offset)).collect();
     for record in space.log(partition) {
         let handed_out = space.jobs.of_writes.get(&record.serial);
-        let mut offsets = record.events.iter().chain(&record.offset).chain(handed_out);
-        if let Some(&first) = offsets.clone().min().filter(|_| !offsets.any(is_finished)) {
+        let offsets = record.events.iter().chain(&record.offset).chain(handed_out);
+        let is_done = |it: &u64| is_finished(it) && !space.jobs.repeats.contains(&(partition, *it));
+        if let Some(&first) = offsets.clone().min().filter(|_| !offsets.clone().any(is_done)) {
             ensure(may_be_lost(record), || {
                 format!("the queue has skipped offset {first} of partition {partition}")
             })?;

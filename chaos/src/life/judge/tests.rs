@@ -350,6 +350,23 @@ fn a_job_is_skipped_only_if_retention_could_take_it_and_it_is_counted() {
 }
 
 #[test]
+fn a_repeat_is_a_job_unless_it_is_hidden() {
+    let repeat =
+        |is_hidden| Entry { offset: 10, is_again: true, is_hidden, ..entries([9]).remove(0) };
+    let hands_out = |space: &mut Space, job: Entry| {
+        let is_right = hand_out(space, 0, job.event.key.as_ref().unwrap(), &job).is_ok();
+        space.jobs.fates.insert((0, job.offset), Fate::Done);
+        is_right
+    };
+    let mut space = space(Kind::Ledger);
+    assert!(takes(&mut space, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9], None));
+    assert!(finished(&space, 0, &[repeat(true)], 0).is_ok());
+    assert!(finished(&space, 0, &[repeat(false)], 0).is_err());
+    assert!(!hands_out(&mut space.clone(), repeat(true)) && hands_out(&mut space, repeat(false)));
+    assert!(finished(&space, 0, &[repeat(false)], 0).is_ok());
+}
+
+#[test]
 fn the_dead_letters_are_the_jobs_that_were_given_up() {
     let accepts = |fate, is_listed: bool| {
         let mut space = space(Kind::Ledger);
