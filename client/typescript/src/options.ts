@@ -135,7 +135,10 @@ export interface ChangesOptions {
   only?: "put" | "delete";
   /** Whether to include events that arrived after a newer event of their key. */
   hidden?: boolean;
-  /** Includes those too, and leaves out the further events of a write that was retried: each write comes exactly once. */
+  /**
+   * Includes those too, and leaves out the further events of a write that was retried: each write comes exactly once. The
+   * last event of a key is then not always its value.
+   */
   once?: boolean;
   /** Called once, when the stream first reaches the end of the logs. */
   onCaughtUp?: () => unknown;

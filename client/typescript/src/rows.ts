@@ -23,6 +23,7 @@ export interface ChangeFields extends Fields {
   partition?: number;
   offset?: number;
   again?: boolean;
+  hidden?: boolean;
 }
 
 /** One event of a key. */
@@ -111,6 +112,11 @@ export class Change extends Row {
   readonly offset?: number;
   /** Whether the log has an earlier event of the same write, because a plain put or delete was retried. */
   readonly again: boolean;
+  /**
+   * Whether the event leaves its key's value as it is: it arrived after a newer event, or only repeats the value. Jobs and
+   * streams with `once` or `hidden` can have such events. A program that copies values skips them.
+   */
+  readonly hidden: boolean;
 
   constructor(fields: ChangeFields) {
     super(fields);
@@ -119,6 +125,7 @@ export class Change extends Row {
     this.partition = fields.partition;
     this.offset = fields.offset;
     this.again = fields.again ?? false;
+    this.hidden = fields.hidden ?? false;
   }
 }
 

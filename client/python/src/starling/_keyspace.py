@@ -320,7 +320,7 @@ class AsyncKeyspace:
         stream ends at the end of the logs instead of waiting for new events. `on_caught_up` is called once, when the
         stream first reaches that end. `hidden` includes events that arrived after a newer event of their key.
         `once` includes those too, and leaves out the further events of a write that was retried, so that each write
-        comes exactly once.
+        comes exactly once. The last event of a key is then not always its value.
 
         Raises `Gap` if some events are no longer kept. If `on_gap` is given, it is called with the `Gap` instead, and
         the stream continues.

@@ -110,6 +110,14 @@ class Change(Record):
         """Whether the log has an earlier event of the same write, because a plain put or delete was retried."""
         return bool(self._fields.get("again"))
 
+    @property
+    def hidden(self) -> bool:
+        """Whether the event leaves its key's value as it is: it arrived after a newer event, or only repeats the value.
+
+        Jobs and streams with `once` or `hidden` can have such events. A program that copies values skips them.
+        """
+        return bool(self._fields.get("hidden"))
+
 
 @dataclass(frozen=True, slots=True)
 class Page:

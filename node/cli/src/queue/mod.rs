@@ -49,6 +49,7 @@ pub(crate) enum Command {
     /// The program gets the value on its standard input, and these environment variables:
     /// `STARLING_JOB_KEY` (missing if the key has a zero byte), `STARLING_JOB_KEY_BASE64`,
     /// `STARLING_JOB_ACTION` (put, delete, expire or erase), `STARLING_JOB_ATTEMPT` (from 1),
+    /// `STARLING_JOB_HIDDEN` (true if the key already has a newer value, else false),
     /// `STARLING_JOB_ID` (the same in every attempt) and `STARLING_JOB_RECEIPT`. No shell is involved.
     ///
     /// Exit code 0 acknowledges the job. Anything else fails the attempt, with the end of the
