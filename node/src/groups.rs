@@ -4,6 +4,7 @@
 mod missed;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -11,6 +12,7 @@ use starling_client::{
     Changes, ChangesEvent, Client, ClientError, GroupInfo, GroupState, LogCursor, LogRetention,
     Start,
 };
+use starling_wire::{LogRange, RangeCount};
 
 use crate::io::time::wall_ms;
 use crate::when::When;
@@ -19,6 +21,8 @@ pub use missed::Missed;
 
 /// Partitions whose next event is read at a time.
 const ASKED_MAX: usize = 16;
+/// How long the replicas may take to count the events that are left.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A group that has members or offsets.
 #[derive(Clone, Debug)]
@@ -99,7 +103,8 @@ pub async fn describe(
         let nexts = next_events(client, source, &latest, &committed).await?;
         let start = (!committed.is_empty()).then_some(group);
         missed.extend(find_missed(client, source, start, &nexts).await?);
-        for ((&partition, &end), Next { lost, written_ms }) in latest.offsets.iter().zip(nexts) {
+        for ((&partition, &end), Next { lost, lag, written_ms }) in latest.offsets.iter().zip(nexts)
+        {
             let behind_ms = written_ms.map(|ms| wall_ms().saturating_sub(ms));
             let (place, offset) = ((topic.clone(), partition), committed.get(&partition).copied());
             let member = readers.get(&place).map(|&member| member.clone());
@@ -107,9 +112,6 @@ pub async fn describe(
             if end == 0 && offset.is_none() && member.is_none() {
                 continue;
             }
-            let from = offset.unwrap_or_default();
-            // Kafka's consumers never commit past locks and hidden events at the end of a log.
-            let lag = written_ms.map_or(0, |_| end.saturating_sub(from).saturating_sub(lost));
             progress.push(Progress {
                 keyspace: place.0,
                 partition,
@@ -189,6 +191,7 @@ async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, ClientE
 #[derive(Clone, Copy, Debug, Default)]
 struct Next {
     lost: u64,
+    lag: u64,
     written_ms: Option<u64>,
 }
 
@@ -199,40 +202,47 @@ async fn next_events(
     ends: &LogCursor,
     committed: &BTreeMap<u32, u64>,
 ) -> Result<Vec<Next>, ClientError> {
-    let mut asked = Vec::new();
-    for (&partition, &end) in &ends.offsets {
+    let unread = |(&partition, &to): (&u32, &u64)| {
         let from = committed.get(&partition).copied().unwrap_or_default();
-        asked.push(async move {
-            if from < end {
-                next_event(client, keyspace, ends.keyspace, (partition, from)).await
-            } else {
-                Ok(Next::default())
-            }
-        });
+        LogRange { partition, from, to }
+    };
+    let ranges: Vec<LogRange> = ends.offsets.iter().map(unread).collect();
+    let counts = client.count_events((keyspace, ends.keyspace), &ranges, COUNT_TIMEOUT).await;
+    let mut asked = Vec::new();
+    for (range, count) in ranges.into_iter().zip(counts) {
+        asked.push(next_event(client, (keyspace, ends.keyspace), range.partition, count));
     }
     stream::iter(asked).buffered(ASKED_MAX).try_collect().await
 }
 
+/// What a group gets next in a partition, given the count of the offsets that it has not read.
 async fn next_event(
     client: &Client,
-    keyspace: &str,
-    id: u64,
-    (partition, offset): (u32, u64),
+    (keyspace, id): (&str, u64),
+    partition: u32,
+    count: RangeCount,
 ) -> Result<Next, ClientError> {
-    let cursor = LogCursor { keyspace: id, offsets: [(partition, offset)].into(), snapshot: None };
+    let mut next = Next { lost: count.lost, ..Next::default() };
+    if count.events == 0 {
+        return Ok(next);
+    }
+    let offsets = [(partition, count.next)].into();
+    let cursor = LogCursor { keyspace: id, offsets, snapshot: None };
     let changes = client.keyspace(keyspace).changes().partitions([partition]).follow(false);
     let mut changes = changes.from(Start::Cursor(cursor)).await?;
-    let mut next = Next::default();
+    let mut missing = 0;
     while let Some(event) = changes.next().await? {
         match event {
-            ChangesEvent::Gap { from, to, .. } => next.lost += to.saturating_sub(from),
+            ChangesEvent::Gap { from, to, .. } => missing += to.saturating_sub(from),
             ChangesEvent::Change(change) => {
                 next.written_ms = Some(change.version.stamp.time.physical_ms());
+                next.lag = count.events.saturating_sub(missing).max(1);
                 break;
             }
             _ => {}
         }
     }
+    next.lost += missing;
     Ok(next)
 }
 

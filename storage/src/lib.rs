@@ -62,6 +62,7 @@ pub use engine::{Due, Earlier, Job, KeyspaceUsage, LogBytes, Storage, Usage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
+pub use partition_log::{Audience, Counting, EventCount, RemovedTail};
 pub use partition_log::{
     Check, ConditionOutcome, Draft, Expected, FloorRequest, Lack, LogAnswer, LogEnd, LogPage,
     LogPosition, LogReport, LogRequest, LogSlice, Logged, OrderedWrite, StampedWrite,

@@ -433,6 +433,27 @@ impl View {
         self.logs.offsets(log)
     }
 
+    /// The last offsets that retention has removed from a partition's log, as far as they had nothing
+    /// for consumers.
+    #[must_use]
+    pub fn removed_tail(&self, log: LogId) -> crate::RemovedTail {
+        self.logs.removed_tail(log)
+    }
+
+    /// Counts the events at these offsets of a partition's log. An end of `u64::MAX` stands for the
+    /// end of the log here.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn count_log(
+        &self,
+        log: LogId,
+        offsets: Range<u64>,
+        counting: crate::Counting,
+    ) -> Result<crate::EventCount, Error> {
+        self.logs.count(log, offsets, counting)
+    }
+
     /// The logs with their deleted records: replicas need them until they are gone.
     pub(crate) fn logs(&self) -> &LogsReader {
         &self.logs

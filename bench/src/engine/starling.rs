@@ -143,7 +143,10 @@ pub(super) fn open(dir: &Path, settings: Settings) -> Result<Box<dyn Engine>, En
     let newest = storage.recovered_stamp().time.packed().max(BEGINNING);
     let mut writer = Writer::new(storage);
     // Commits must have the time of the background work, or each segment would seem old at once.
-    writer.execute(vec![(Ticket(0), StorageRequest::AgeTime { now_ms: NOW_MS, may_share: true })]);
+    writer.execute(vec![(
+        Ticket(0),
+        StorageRequest::AgeTime { now_ms: NOW_MS, may_share: true, may_store_tails: true },
+    )]);
     let shared = Arc::new(Shared {
         queue: Mutex::default(),
         answered: Condvar::new(),

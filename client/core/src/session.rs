@@ -91,6 +91,7 @@ impl Session {
             | Response::Usage(_)
             | Response::Process(_)
             | Response::Facts(_)
+            | Response::EventCounts(_)
             | Response::LoginsSet { .. }
             | Response::Rejected(_)
             | Response::Index(_)

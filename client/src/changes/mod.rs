@@ -13,6 +13,7 @@
 //! them.
 
 mod checkpoint;
+mod counts;
 mod cursor;
 mod event;
 mod merge;

@@ -289,8 +289,16 @@ impl ChangeStream {
                         newest.pass_event(from, &event);
                         self.has_taken = true;
                         place.0 = Place::At(event.offset + 1);
-                        if self.once && event.marks.0.has(Marks::AGAIN) {
+                        let is_skipped = |it: &LogEvent| self.once && it.marks.0.has(Marks::AGAIN);
+                        if is_skipped(&event) {
                             continue;
+                        }
+                        // A consumer may stop after this event. If it stayed before the locks or
+                        // hidden events that end the log, their removal would look like a gap.
+                        if end <= next && events.as_slice().iter().all(is_skipped) {
+                            newest.pass_batch(event.offset + 1, (*next, *end, *up_to));
+                            place.0 = Place::At(*next);
+                            *events = Vec::new().into_iter();
                         }
                         self.info = EventInfo::of(&event.version);
                         if self.info.ends_append {

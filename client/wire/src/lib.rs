@@ -15,6 +15,7 @@ mod append;
 mod backup;
 mod changes;
 pub mod codec;
+mod counts;
 mod erase;
 mod error;
 mod facts;
@@ -52,6 +53,7 @@ pub use backup::{BackupRequest, BackupResponse};
 pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
+pub use counts::{COUNTED_RANGES_MAX, LogRange, RangeCount};
 pub use erase::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErasuresRequest};
 pub use error::{ErrorCode, ErrorKind, WireError};
 pub use facts::{Fact, NodeHealth, TransactionCounts};

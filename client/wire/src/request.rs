@@ -537,6 +537,16 @@ pub enum Request {
         /// Which keys the page has.
         scan: crate::PastScan,
     },
+    /// Count the events in ranges of logs of which the node is a home replica. Answered with
+    /// [`Response::EventCounts`].
+    CountEvents {
+        /// The keyspace.
+        keyspace: Text,
+        /// Its id: offsets mean nothing in another keyspace of the same name.
+        id: u64,
+        /// At most [`crate::COUNTED_RANGES_MAX`].
+        ranges: List<crate::LogRange>,
+    },
 }
 
 impl Request {
@@ -568,7 +578,7 @@ impl Request {
             {
                 2
             }
-            Self::LabeledTransaction { .. } | Self::ScanAt { .. } => 5,
+            Self::LabeledTransaction { .. } | Self::ScanAt { .. } | Self::CountEvents { .. } => 5,
             Self::AppendWithAliases { .. }
             | Self::Health
             | Self::KeyspaceFacts { .. }

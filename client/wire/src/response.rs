@@ -226,6 +226,8 @@ pub enum Response {
         /// Why.
         reason: crate::StepRefusal,
     },
+    /// To [`Request::CountEvents`]: one for each range, in their order.
+    EventCounts(List<crate::RangeCount>),
 }
 
 impl Response {

@@ -59,6 +59,7 @@ impl<'a> Need<'a> {
             | Request::Scan { keyspace, .. }
             | Request::ScanAt { keyspace, .. }
             | Request::KeyspaceFacts { keyspace }
+            | Request::CountEvents { keyspace, .. }
             | Request::Index {
                 keyspace,
                 request: IndexRequest::List | IndexRequest::Query(_) | IndexRequest::QueryWithin(..),

@@ -97,6 +97,7 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Hints { .. }
         | StorageRequest::Logs { .. }
         | StorageRequest::Log { .. }
+        | StorageRequest::Count { .. }
         | StorageRequest::Hold { .. }
         | StorageRequest::Erasures(_)
         | StorageRequest::LogSizes

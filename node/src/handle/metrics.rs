@@ -95,7 +95,7 @@ impl Asked {
             }
             Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
             Request::Process => return Self { kind: "process", level: "" },
-            Request::Usage | Request::KeyspaceFacts { .. } => {
+            Request::Usage | Request::KeyspaceFacts { .. } | Request::CountEvents { .. } => {
                 return Self { kind: "usage", level: "" };
             }
             Request::Health => return Self::HEALTH,

@@ -26,6 +26,7 @@ pub(crate) fn keyspace_of(request: &Request, keyspaces: &Keyspaces) -> Option<Ke
         request,
         Request::Backup { .. }
             | Request::KeyspaceFacts { .. }
+            | Request::CountEvents { .. }
             | Request::Queue { .. }
             | Request::Index { request: IndexRequest::List, .. }
     );

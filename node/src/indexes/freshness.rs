@@ -37,8 +37,13 @@ pub(super) async fn wait(
     let mut pause = POLL_FIRST;
     tokio::pin!(overdue);
     *freshness = fix(index, freshness).await?;
+    let mut counted = Vec::new();
     loop {
         let progress = index.progress().await?;
+        if index.described.may_have_locks() && progress != counted {
+            skip_empty_ends(index, &progress, freshness).await;
+            counted.clone_from(&progress);
+        }
         if has_reached(&progress, freshness, stage) {
             return Ok(None);
         }
@@ -47,6 +52,21 @@ pub(super) async fn wait(
             return Ok(Some(IndexResponse::Behind { freshness: freshness.clone(), is_building }));
         }
         pause = (2 * pause).min(POLL_MAX);
+    }
+}
+
+/// Lowers each offset of `freshness` to the progress of the index, if no event lies in between. An
+/// indexer reports only after a while that it has passed locks, because each report is a write.
+async fn skip_empty_ends(index: &Index, progress: &[Option<Progress>], freshness: &mut Freshness) {
+    let Freshness::Offsets(ends) = freshness else { return };
+    let counts = index.count_unindexed(progress, ends).await;
+    for (end, counted) in ends.0.iter_mut().zip(counts) {
+        if let Some((range, count)) = counted
+            && count.lost == 0
+            && count.events == 0
+        {
+            *end = range.from.min(*end);
+        }
     }
 }
 

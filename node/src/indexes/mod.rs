@@ -49,7 +49,7 @@ use starling_client::{
 use starling_core::Refusal;
 use starling_core::keyspaces::IndexSpec;
 use starling_storage::json::IndexedFields;
-use starling_wire::{Request, Response};
+use starling_wire::{LogRange, RangeCount, Request, Response};
 use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::task::LocalSet;
 
@@ -74,6 +74,8 @@ const READERS_MAX: usize = 4;
 const LARGE_BYTES: usize = 128 << 20;
 /// How far the cluster time that the core publishes may be from the core's own, in milliseconds.
 const TIME_DOUBT_MS: u64 = 2;
+/// How long the replicas may take to count events. A query that counts must still answer soon.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The error of a node that has given up its duties.
 const STALLED: &str = "the node's disk is stalled: use another node";
 
@@ -217,6 +219,23 @@ impl Index {
         let mut changes = self.subscribe(changes).await?;
         while changes.next().await?.is_some() {}
         Ok(changes.cursor().offsets)
+    }
+
+    /// Counts the events that each partition of the index has yet to process, from its `progress` to
+    /// its offset in `ends`. A partition whose indexing has not begun has `None`.
+    async fn count_unindexed(
+        &self,
+        progress: &[Option<Progress>],
+        ends: &[u64],
+    ) -> Vec<Option<(LogRange, RangeCount)>> {
+        let range = |(progress, &to): (&Option<Progress>, &u64)| {
+            progress.map(|it| LogRange { partition: it.partition, from: it.next, to })
+        };
+        let ranges: Vec<_> = progress.iter().zip(ends).map(range).collect();
+        let begun: Vec<LogRange> = ranges.iter().flatten().copied().collect();
+        let source = (self.described.settings.name.as_str(), self.described.id.0);
+        let mut counts = self.client.count_events(source, &begun, COUNT_TIMEOUT).await.into_iter();
+        ranges.into_iter().map(|range| Some((range?, counts.next()?))).collect()
     }
 
     /// Bounds on the present time, as the core takes it for a subscription that reads to the end.

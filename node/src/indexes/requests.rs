@@ -230,7 +230,7 @@ async fn list(
     for spec in specs {
         let index = service.open(source, &spec).await?;
         let partitions: Vec<u32> = (0..source.partitions()).collect();
-        let ends = index.ends(Start::Latest, &partitions).await?.into_values();
+        let ends: Vec<u64> = index.ends(Start::Latest, &partitions).await?.into_values().collect();
         let name = spec.name.into();
         let field = spec.field.into();
         let mut state = IndexState {
@@ -241,12 +241,14 @@ async fn list(
             skipped: 0,
             lag: 0,
         };
-        for (progress, end) in index.progress().await?.into_iter().zip(ends) {
-            let Some(progress) = progress else { continue };
+        let progress = index.progress().await?;
+        for (_, count) in index.count_unindexed(&progress, &ends).await.into_iter().flatten() {
+            state.lag += count.lost + count.events;
+        }
+        for progress in progress.into_iter().flatten() {
             state.building -= u32::from(progress.stage == Stage::Ready);
             state.indexed += progress.indexed;
             state.skipped += progress.skipped;
-            state.lag += end.saturating_sub(progress.next);
         }
         states.push(state);
     }

@@ -371,6 +371,12 @@ impl Storage {
         self.logs.archive.set_policies(policies);
     }
 
+    /// Lets each log's [`RemovedTail`](crate::RemovedTail) outlast a restart; must be called after each
+    /// start. Releases before data format 6 do not know those named values.
+    pub fn allow_storing_removed_tails(&mut self) {
+        self.logs.archive.may_store_tails = true;
+    }
+
     /// The offsets that the caller should fetch from other replicas and pass to
     /// [`crate::LogRequest::Fill`].
     pub fn take_lacks(&mut self, now_ms: u64) -> Vec<Lack> {

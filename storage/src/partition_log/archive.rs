@@ -23,6 +23,7 @@ mod lacks;
 mod purge;
 mod record;
 mod recovery;
+mod removed_tail;
 mod sample;
 mod segment;
 mod sightings;
@@ -46,6 +47,7 @@ pub use lacks::Lack;
 pub(crate) use record::decode;
 #[cfg(test)]
 pub(crate) use record::encode;
+pub use removed_tail::RemovedTail;
 pub(super) use store::Store;
 
 /// The directory of all archives.
@@ -72,6 +74,8 @@ pub(crate) struct Archive {
     untidy: BTreeSet<LogId>,
     /// Whether the stored start offsets of the logs may be out of date.
     has_new_starts: bool,
+    /// Whether the data format allows storing each log's [`RemovedTail`] with its start.
+    pub(crate) may_store_tails: bool,
     /// The logs that may have erased values in their files.
     purges: BTreeMap<LogId, purge::Progress>,
 }
@@ -108,6 +112,7 @@ impl Archive {
             compared_ms: None,
             untidy: BTreeSet::new(),
             has_new_starts: false,
+            may_store_tails: false,
             purges: BTreeMap::new(),
         }
     }
@@ -127,6 +132,7 @@ impl Archive {
             recovery::find_recent(&reader, log)?;
         }
         starts::restore(&mut self.store.holdings_mut(), metas);
+        removed_tail::restore(&mut self.store.holdings_mut(), metas);
         self.reader = Some(reader);
         self.suspects = ends.into_keys().collect();
         self.untidy.extend(&self.store.files().drops.gone);
@@ -213,8 +219,15 @@ impl Archive {
     /// Returns the named values to write so that a restart knows where each log begins. If the
     /// write fails, the same values are returned again after the next change of a start.
     pub(crate) fn take_starts(&mut self, metas: &BTreeMap<String, Bytes>) -> Vec<(String, Bytes)> {
-        let is_due = std::mem::take(&mut self.has_new_starts);
-        if is_due { starts::changed(&self.store.holdings(), metas) } else { Vec::new() }
+        if !std::mem::take(&mut self.has_new_starts) {
+            return Vec::new();
+        }
+        let holdings = self.store.holdings();
+        let mut values = starts::changed(&holdings, metas);
+        if self.may_store_tails {
+            values.extend(removed_tail::changed(&holdings, metas));
+        }
+        values
     }
 
     /// Removes one file that no log needs; returns whether there may be more to do.

@@ -18,7 +18,9 @@
 
 pub(crate) mod archive;
 pub(crate) mod archive_index;
+mod census;
 mod codec;
+mod counting;
 mod index;
 mod ordered_write;
 mod pending;
@@ -45,9 +47,11 @@ use crate::erasures::Erasures;
 use crate::log::Kept;
 use crate::{Config, DamageLog, Disk, Error, FoundBy, LogPolicy, LogsConfig, Lsn};
 use archive::Archive;
-pub use archive::Lack;
 pub(crate) use archive::{ArchiveJob, DIR as ARCHIVE_DIR, decode as archived_event};
+pub use archive::{Lack, RemovedTail};
+pub use census::Audience;
 pub(crate) use codec::{Followed, LogRecord, Run};
+pub use counting::{Counting, EventCount};
 pub(crate) use index::Place;
 use index::{Index, PlaceRun};
 pub use ordered_write::{Check, ConditionOutcome, Expected, OrderedWrite, StampedWrite, Variation};
@@ -652,6 +656,9 @@ impl PartitionLogs {
         // that those offsets are lacking.
         let mut indexes = write(&self.indexes);
         let index = indexes.entry(log).or_default();
+        if first < index.end.next {
+            self.archive.store.forget_census(log);
+        }
         index.extend(first, &places, end);
         index.is_following = self.is_following(log);
         self.archive.extend(log, first, &places, index.first());

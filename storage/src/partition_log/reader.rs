@@ -14,7 +14,7 @@ use std::sync::Arc;
 use starling_clock::Stamp;
 use starling_event::{Annotation, LogId, Marks};
 
-use super::archive::Store;
+use super::archive::{RemovedTail, Store};
 use super::index::{Found, Index, Place, offsets, window};
 use super::runs::{DIR, RunReader};
 use super::types::{LogPosition, Logged};
@@ -199,6 +199,11 @@ impl LogsReader {
     /// The first offset of a log that its keyspace has not removed.
     pub(crate) fn start(&self, log: LogId) -> u64 {
         self.archive.start(log)
+    }
+
+    /// See [`crate::View::removed_tail`].
+    pub(crate) fn removed_tail(&self, log: LogId) -> RemovedTail {
+        self.archive.removed_tail(log)
     }
 
     /// See [`crate::View::log_offsets`].

@@ -129,7 +129,7 @@ pub struct QueueProgress {
     pub offset: u64,
     /// The end of the log.
     pub end: u64,
-    /// The number of offsets that are neither done nor dead.
+    /// The number of jobs that are neither done nor dead.
     pub backlog: u64,
     /// How many of those are leased.
     pub leased: u64,

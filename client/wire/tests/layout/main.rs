@@ -7,6 +7,7 @@ use starling_wire::codec::{self, bincode};
 use starling_wire::{ChangesItem, KeyspaceSetting, Level, LogItem, Request, Response};
 
 mod backup;
+mod counts;
 mod erasing;
 mod facts;
 mod fields;

@@ -39,6 +39,7 @@ mod partition_keys;
 mod peer_links;
 mod placement;
 mod queues;
+mod readers;
 mod releases;
 mod repetitions;
 mod requests;

@@ -71,6 +71,9 @@ pub const SCAN_STEPS_MAX: usize = 32 << 10;
 /// has them, however few rows are requested: where replicas differ, a page ends where the shortest
 /// answer does.
 pub const SCAN_BYTES_MIN: usize = 2 << 10;
+/// About how many bytes of logs a count of events reads that were not counted before. Other reads of
+/// logs and ranges wait meanwhile.
+pub const COUNT_BYTES_MAX: usize = 8 << 20;
 /// A page of a scan, a history or a query ends after about this long, in milliseconds. Clients take
 /// a node that is silent for a second for dead.
 pub const PAGE_MS: u64 = 250;

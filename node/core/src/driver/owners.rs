@@ -17,6 +17,7 @@ use crate::base::error::StartError;
 use crate::clock::instant::{Instant, earlier};
 use crate::clock::stamps::Stamps;
 use crate::consumers::changes::Subscriptions;
+use crate::consumers::changes::counts::Counts;
 use crate::consumers::groups::Groups;
 use crate::consumers::queues::Queues;
 use crate::local::serving::Serving;
@@ -187,6 +188,10 @@ owners! {
         pending: core.agreement.has_dropped() || core.are_watermarks_due(),
         turn: core.drive_subscriptions(),
         timer: core.subscriptions.poll_timeout(),
+    }
+    counts: Counts = Counts::new(ids) => {
+        tables: [flights],
+        turn: core.counts.drive(&mut core.kernel),
     }
     erasing: Erasing = Erasing::new(erasures, ids) => {
         tables: [requests, calls, spread.flights],

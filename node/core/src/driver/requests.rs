@@ -33,7 +33,7 @@ impl Core {
         header: Header,
         request: Request,
     ) -> Result<(), Refusal> {
-        let Self { kernel, writes, agreement, groups, status, .. } = self;
+        let Self { kernel, writes, agreement, status, .. } = self;
         kernel.check_serving()?;
         check_member(kernel, &header, &request)?;
         match request {
@@ -70,14 +70,8 @@ impl Core {
                 let owners = (agreement, &self.comparisons);
                 self.backups.handle(kernel, owners, client, &header, request)
             }
-            Request::Group { group, request } => {
-                check_route(kernel, &header)?;
-                let limit = Limit::admit(kernel, &header)?;
-                groups.handle(kernel, &group, Asked { client, request, limit })
-            }
-            Request::Queue { keyspace, queue, request } => {
-                check_route(kernel, &header)?;
-                self.queues.handle(kernel, (client, header), (&keyspace, &queue), request)
+            Request::Group { .. } | Request::Queue { .. } | Request::CountEvents { .. } => {
+                self.route_to_consumers(client, header, request)
             }
             Request::Release => {
                 let release = status::release(kernel, &status.profile);
@@ -108,6 +102,32 @@ impl Core {
             | Request::History { .. }
             | Request::Range { .. }
             | Request::Scan { .. } => self.route_to_keys(client, header, request),
+        }
+    }
+
+    /// Routes the requests of those who read logs.
+    fn route_to_consumers(
+        &mut self,
+        client: Client,
+        header: Header,
+        request: Request,
+    ) -> Result<(), Refusal> {
+        let Self { kernel, groups, .. } = self;
+        match request {
+            Request::Group { group, request } => {
+                check_route(kernel, &header)?;
+                let limit = Limit::admit(kernel, &header)?;
+                groups.handle(kernel, &group, Asked { client, request, limit })
+            }
+            Request::Queue { keyspace, queue, request } => {
+                check_route(kernel, &header)?;
+                self.queues.handle(kernel, (client, header), (&keyspace, &queue), request)
+            }
+            Request::CountEvents { keyspace, id, ranges } => {
+                let keyspace = keyspace_named(kernel, &keyspace, id)?;
+                self.counts.handle(kernel, client, &keyspace, &ranges)
+            }
+            _ => unreachable!("the caller has matched it"),
         }
     }
 

@@ -107,6 +107,19 @@ impl Keyspace {
         self.settings.partitions
     }
 
+    /// Whether transactions may put locks into its logs.
+    pub fn may_have_locks(&self) -> bool {
+        self.settings.conditional_only
+    }
+
+    /// Whether each offset of its logs has an event, which may be hidden.
+    pub(crate) fn has_plain_logs(&self) -> bool {
+        let settings = &self.settings;
+        let is_compacted =
+            settings.has_compacted_log || settings.kind.compaction_lag_ms().is_some();
+        !self.may_have_locks() && !is_compacted
+    }
+
     /// Checks that its keys can be read.
     pub(crate) fn check_key_index(&self) -> Result<(), Refusal> {
         if self.settings.kind.has_key_index() {

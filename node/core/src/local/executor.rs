@@ -278,7 +278,8 @@ impl Writer {
             }
             StorageRequest::Usage => self.answer(self.storage.usage(), StorageAnswer::Usage),
             StorageRequest::LogSizes => self.log_sizes(),
-            StorageRequest::AgeTime { now_ms, may_share } => self.tell_time(now_ms, may_share),
+            StorageRequest::AgeTime { now_ms, may_share, may_store_tails } => {
+ self.tell_time(now_ms, may_share, may_store_tails) }
             StorageRequest::Hints { target, after, bytes_max } => {
                 self.answer(self.storage.hints(target, after, bytes_max), |page| {
                     let HintPage { hints, up_to, lost, held } = page;
@@ -319,16 +320,20 @@ impl Writer {
             | StorageRequest::Hide(_)
             | StorageRequest::Log { .. }
             | StorageRequest::LogAt { .. }
+            | StorageRequest::Count { .. }
             | StorageRequest::Digests { .. }
             | StorageRequest::KeyspaceDigests { .. }
             | StorageRequest::PartitionEvents { .. } => self.reader().execute(request),
         }
     }
 
-    fn tell_time(&mut self, age_ms: u64, may_share: bool) -> StorageAnswer {
+    fn tell_time(&mut self, age_ms: u64, may_share: bool, may_store_tails: bool) -> StorageAnswer {
         self.age_ms = age_ms;
         if may_share {
             self.storage.allow_sharing();
+        }
+        if may_store_tails {
+            self.storage.allow_storing_removed_tails();
         }
         let given_way: u64 = self.storage.given_way().values().sum();
         if let files @ 1.. = given_way - std::mem::replace(&mut self.given_way, given_way) {

@@ -252,6 +252,7 @@ impl From<StorageAnswer> for ReplicaAnswer {
             | StorageAnswer::Changes { .. }
             | StorageAnswer::ChangesGap { .. }
             | StorageAnswer::Sequence(_)
+            | StorageAnswer::Counts(_)
             | StorageAnswer::Due(_)
             | StorageAnswer::Erasures(..)
             | StorageAnswer::Logs(_)

@@ -9,12 +9,14 @@
 //!   simulator runs all inline.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    Change, Erasure, ErasureReport, Event, HistoryRetention, Horizon, KeyspaceDigest, KeyspaceId,
-    LogAnswer, LogId, LogPosition, LogRequest, Logged, Mode, Outcome, Provenance, RequestId,
+    Audience, Change, Erasure, ErasureReport, Event, EventCount, HistoryRetention, Horizon,
+    KeyspaceDigest, KeyspaceId, LogAnswer, LogId, LogPosition, LogRequest, Logged, Mode, Outcome,
+    Provenance, RemovedTail, RequestId,
 };
 
 use crate::keyspaces::Retentions;
@@ -98,6 +100,8 @@ pub enum StorageRequest {
         now_ms: u64,
         /// Whether the data format lets storage share segments by now.
         may_share: bool,
+        /// Whether it lets storage store the removed tails of logs.
+        may_store_tails: bool,
     },
     /// Read lane: the greatest event of a key at or before a stamp. Answer: `Event`. If the payload
     /// is longer than `payload_size_max`, the event comes without it and `cut` is set (a digest
@@ -252,6 +256,15 @@ pub enum StorageRequest {
         /// The stamp.
         stamp: Stamp,
     },
+    /// Read lane: see [`starling_storage::View::count_log`]. Answer: `Counts`.
+    Count {
+        /// Offsets of logs.
+        ranges: Vec<(LogId, Range<u64>)>,
+        /// Whose events count.
+        audience: Audience,
+        /// See [`starling_storage::Counting::is_plain`].
+        is_plain: bool,
+    },
     /// Write lane, because the writer owns the counters: counts and sizes. Answer: `Status`.
     Status,
     /// Write lane, because the writer owns the index of requests: the newest event of a key without
@@ -344,6 +357,7 @@ impl StorageRequest {
             | Self::ChangesAt { .. }
             | Self::Log { .. }
             | Self::LogAt { .. }
+            | Self::Count { .. }
             | Self::Digests { .. }
             | Self::KeyspaceDigests { .. }
             | Self::PartitionEvents { .. } => Lane::Range,
@@ -421,11 +435,15 @@ pub enum StorageAnswer {
         /// The first offset, from the requested one on, that this replica serves. Retention has
         /// dropped those before it.
         first: u64,
-        /// In offset order from there on, without a gap.
+        /// What is known about the last of those.
+        removed: RemovedTail,
+        /// In offset order from `first` on, without a gap.
         events: Vec<Logged>,
         /// Where the log ends here.
         end: LogPosition,
     },
+    /// To `Count`: one for each range.
+    Counts(Vec<EventCount>),
     /// To `ChangesAt` and `LogAt`.
     Sequence(u64),
     /// To `Hints`.

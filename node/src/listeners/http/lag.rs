@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use starling_client::{Client, GroupInfo, LogCursor, Stamp, Start};
-use starling_wire::GroupOffset;
+use starling_wire::{GroupOffset, LogRange};
 use tokio::sync::{Mutex, watch};
 
 use super::data::Data;
@@ -26,6 +27,10 @@ use crate::listeners::local::acting_as;
 /// Longest time for finding out where logs begin and end. Keyspaces whose ends take longer are left
 /// out.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest time for counting events. Where that takes longer, offsets are counted instead.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Keyspaces whose events are counted at a time.
+const COUNTED_MAX: usize = 8;
 /// Most groups and keyspaces that are reported.
 const LAGS_MAX: usize = 2000;
 /// Pause before this node asks again for the groups that it has no offsets of.
@@ -39,6 +44,9 @@ pub(super) type Lags = BTreeMap<Reading, u64>;
 type Places = BTreeMap<String, LogCursor>;
 /// By the id of the keyspace and the partition, the next offset to process.
 type Commits = BTreeMap<(u64, u32), u64>;
+
+/// The offsets that each group has not processed.
+type Unread = BTreeMap<Reading, Vec<LogRange>>;
 
 /// Measures the lag of the groups that this node coordinates.
 #[derive(Clone)]
@@ -114,7 +122,47 @@ async fn lags_and_ends(data: &Data, readings: &BTreeMap<Reading, Commits>) -> (L
     let (mut starts, mut ends) = (Places::new(), Places::new());
     // What was found in time counts.
     let _ = tokio::time::timeout(TIMEOUT, look(data, readings, &mut starts, &mut ends)).await;
-    (count(readings, &starts, &ends), ends)
+    let lags = count(data, &unread(readings, &starts, &ends), &ends).await;
+    (lags, ends)
+}
+
+/// Counts the events at these offsets of the logs that end at `ends`.
+async fn count(data: &Data, unread: &Unread, ends: &Places) -> Lags {
+    let mut by_topic = BTreeMap::<&str, BTreeSet<LogRange>>::new();
+    for ((_, topic), ranges) in unread {
+        by_topic.entry(topic).or_default().extend(ranges);
+    }
+    let mut asked = Vec::new();
+    for (topic, ranges) in by_topic {
+        asked.push(count_in(data, topic, ends[topic].keyspace, ranges.into_iter().collect()));
+    }
+    let counted = stream::iter(asked).buffer_unordered(COUNTED_MAX);
+    let counted: Vec<_> = counted.take_until(tokio::time::sleep(COUNT_TIMEOUT)).collect().await;
+    let events: BTreeMap<_, _> = counted.into_iter().flatten().collect();
+    let lag = |(reading, ranges): (&Reading, &Vec<LogRange>)| {
+        let id = ends[&reading.1].keyspace;
+        let events_in = |range: &LogRange| {
+            events.get(&(id, *range)).copied().unwrap_or(range.to.saturating_sub(range.from))
+        };
+        (reading.clone(), ranges.iter().map(events_in).sum())
+    };
+    unread.iter().map(lag).collect()
+}
+
+/// The number of events in each range of the keyspace with this id, which `topic` shows. Offsets
+/// that retention has removed count too, so that a group does not catch up by losing events.
+async fn count_in(
+    data: &Data,
+    topic: &str,
+    id: u64,
+    ranges: Vec<LogRange>,
+) -> Vec<((u64, LogRange), u64)> {
+    let Some(client) = data.try_client().await else { return Vec::new() };
+    let is_keyspace = data.handle().snapshot().keyspaces.get(topic).is_some();
+    let keyspace = keyspace_of(topic).filter(|_| !is_keyspace).unwrap_or(topic);
+    let counts = client.count_events((keyspace, id), &ranges, COUNT_TIMEOUT).await;
+    let counted = ranges.into_iter().zip(counts);
+    counted.map(|(it, count)| ((id, it), count.lost + count.events)).collect()
 }
 
 /// Finds the ends of the logs, and their starts where a commit is missing.
@@ -169,18 +217,18 @@ fn readings(
     readings
 }
 
-fn count(readings: &BTreeMap<Reading, Commits>, starts: &Places, ends: &Places) -> Lags {
-    let lag = |(reading, commits): (&Reading, &Commits)| {
+fn unread(readings: &BTreeMap<Reading, Commits>, starts: &Places, ends: &Places) -> Unread {
+    let ranges = |(reading, commits): (&Reading, &Commits)| {
         let end = ends.get(&reading.1)?;
         let start = starts.get(&reading.1).filter(|start| start.keyspace == end.keyspace);
-        let left = |(partition, last): (&u32, &u64)| {
-            let committed = commits.get(&(end.keyspace, *partition));
-            let from = committed.or_else(|| start?.offsets.get(partition));
-            last.saturating_sub(from.copied().unwrap_or(0))
+        let left = |(&partition, &to): (&u32, &u64)| {
+            let committed = commits.get(&(end.keyspace, partition));
+            let from = committed.or_else(|| start?.offsets.get(&partition)).copied().unwrap_or(0);
+            (from < to).then_some(LogRange { partition, from, to })
         };
-        Some((reading.clone(), end.offsets.iter().map(left).sum::<u64>()))
+        Some((reading.clone(), end.offsets.iter().filter_map(left).collect()))
     };
-    readings.iter().filter_map(lag).take(LAGS_MAX).collect()
+    readings.iter().filter_map(ranges).take(LAGS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -209,7 +257,10 @@ mod tests {
         ];
         let of = |group: &str| (group.to_owned(), "orders".to_owned());
         let readings = readings(&offsets, &[of("new")]);
-        let lags = count(&readings, &places([1, 0, 2]), &places([10, 5, 9]));
-        assert_eq!(lags, [(of("g"), 6 + 7), (of("new"), 9 + 5 + 7)].into());
+        let unread = unread(&readings, &places([1, 0, 2]), &places([10, 5, 9]));
+        let range = |partition, from, to| LogRange { partition, from, to };
+        let of_new = vec![range(0, 1, 10), range(1, 0, 5), range(2, 2, 9)];
+        let of_old = vec![range(0, 4, 10), range(2, 2, 9)];
+        assert_eq!(unread, [(of("g"), of_old), (of("new"), of_new)].into());
     }
 }

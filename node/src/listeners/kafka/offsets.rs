@@ -4,13 +4,15 @@
 //!
 //! - The end of a log includes every write that was acknowledged before the request, at whatever
 //!   node: who reads up to it misses none.
+//! - Clients are told the offset after the last record, even if locks or hidden events follow. Many
+//!   programs read until they have got the record before that offset.
 
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_event::Marks;
-use starling_wire::{LogBatch, LogFrom};
+use starling_event::KeyspaceId;
+use starling_wire::{COUNTED_RANGES_MAX, LogFrom, LogRange, RangeCount, Request, Response};
 
 use super::logs::{Found, read, with_refused};
 use super::messages::{
@@ -20,8 +22,10 @@ use super::{Kafka, times};
 
 /// Topics of a request whose ends are looked for at the same time. Each waits for other replicas.
 pub(super) const TOPICS_AT_ONCE: usize = 8;
-/// If the events that were read before the end are all hidden, this many times more are read.
+/// If the offsets that were counted before the end have no record, this many times more are counted.
 const LOOK_BACK: u64 = 64;
+/// How long a count may take, in milliseconds.
+const COUNT_TIMEOUT_MS: u32 = 10_000;
 
 /// What a client asks of a partition.
 #[derive(Clone, Copy, Debug)]
@@ -53,11 +57,9 @@ impl Wanted {
 /// The end of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct End {
-    /// One past the last event.
+    /// The offset of the next event.
     pub(super) next: u64,
-    /// The first event that was looked at.
-    first: u64,
-    /// One past the last event that is not hidden; `None` until one was found.
+    /// One past the last event that consumers get; `None` until it is known.
     visible: Option<u64>,
     /// Whether it includes every write that was acknowledged before.
     is_certain: bool,
@@ -74,7 +76,7 @@ pub(super) async fn certain_ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u
     let mut found = BTreeMap::<u32, End>::new();
     let refused = read(kafka, keyspace, from, false, |batch| {
         let end = found.entry(batch.partition).or_default();
-        end.see(batch);
+        end.next = end.next.max(batch.next);
         end.is_certain = now <= batch.up_to.0.time;
         false
     });
@@ -85,41 +87,36 @@ pub(super) async fn certain_ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u
     with_refused(found, refused)
 }
 
-/// As [`certain_ends`], each with its last event that is not hidden.
+/// As [`certain_ends`], each with its last event that consumers get.
 pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
-    let (mut found, mut refused) = (BTreeMap::new(), BTreeMap::new());
-    for (partition, end) in certain_ends(kafka, keyspace, partitions).await {
-        match end {
-            Ok(end) => _ = found.insert(partition, end),
-            Err(code) => _ = refused.insert(partition, code),
-        }
-    }
-    let mut look_back = 1;
+    let mut found = certain_ends(kafka, keyspace, partitions).await;
+    let snapshot = kafka.handle.snapshot();
+    let Some(known) = snapshot.keyspaces.get_id(KeyspaceId(keyspace)) else { return found };
+    let name = known.settings.name.as_str();
+    let certain = found.iter().filter_map(|(it, end)| Some((*it, end.as_ref().ok()?.next)));
+    let mut searches: Vec<Search> = certain.map(|(it, end)| Search::new(it, end)).collect();
     loop {
-        let unseen = found.iter().filter(|(_, end)| end.visible.is_none());
-        let from: BTreeMap<u32, u64> =
-            unseen.map(|(&it, end)| (it, end.next.saturating_sub(look_back))).collect();
-        if from.is_empty() {
+        let open = searches.iter_mut().filter(|it| !it.is_over).take(COUNTED_RANGES_MAX);
+        let open: Vec<&mut Search> = open.collect();
+        if open.is_empty() {
             break;
         }
-        let logs = from.iter().map(|(&it, &from)| (it, LogFrom::Offset(from))).collect();
-        let failed = read(kafka, keyspace, logs, true, |batch| {
-            let end = found.get_mut(&batch.partition).expect("it was asked for");
-            let next = end.next;
-            end.see(batch);
-            next <= batch.next
-        });
-        let failed = failed.await;
-        for (partition, from) in from {
-            // If everything is hidden, a consumer is at the end from the beginning.
-            if from == 0 || failed.contains_key(&partition) {
-                let end = found.get_mut(&partition).expect("it was asked for");
-                end.visible.get_or_insert(end.first);
-            }
-        }
-        look_back *= LOOK_BACK;
+        let ranges = open.iter().map(|it| it.range()).collect();
+        let request = Request::CountEvents { keyspace: name.into(), id: keyspace, ranges };
+        // After a failure, each search ends with the offset that it has reached.
+        let Some(Response::EventCounts(counts)) =
+            kafka.session.ask(COUNT_TIMEOUT_MS, request).await
+        else {
+            break;
+        };
+        open.into_iter().zip(counts.0).for_each(|(search, count)| search.take(count));
     }
-    with_refused(found, refused)
+    for Search { partition, end, .. } in searches {
+        if let Some(Ok(found)) = found.get_mut(&partition) {
+            found.visible = Some(end);
+        }
+    }
+    found
 }
 
 impl End {
@@ -127,13 +124,47 @@ impl End {
     pub(super) fn visible(&self) -> i64 {
         self.visible.unwrap_or(self.next).cast_signed()
     }
+}
 
-    fn see(&mut self, batch: &LogBatch) {
-        let first = batch.events.first().map_or(batch.next, |event| event.offset);
-        self.first = if self.next == 0 { first } else { self.first.min(first) };
-        self.next = self.next.max(batch.next);
-        let visible = batch.events.iter().rfind(|event| !event.marks.0.has(Marks::HIDDEN));
-        self.visible = self.visible.max(visible.map(|event| event.offset + 1));
+/// The search for the last event of a log. It counts ever longer ranges before the end until one has
+/// an event, and then halves that range.
+#[derive(Debug)]
+struct Search {
+    partition: u32,
+    /// The log has no event from this offset on.
+    end: u64,
+    /// The greatest offset that is known to have an event.
+    found: Option<u64>,
+    look_back: u64,
+    is_over: bool,
+}
+
+impl Search {
+    fn new(partition: u32, end: u64) -> Self {
+        Self { partition, end, found: None, look_back: 1, is_over: end == 0 }
+    }
+
+    /// The offsets to count next.
+    fn range(&self) -> LogRange {
+        let from = match self.found {
+            Some(found) => u64::midpoint(found + 1, self.end),
+            None => self.end.saturating_sub(self.look_back),
+        };
+        LogRange { partition: self.partition, from, to: self.end }
+    }
+
+    /// Takes the count of [`Self::range`].
+    fn take(&mut self, count: RangeCount) {
+        let is_at_start = self.range().from < count.first || count.first == 0;
+        if count.events == 0 {
+            // If a log has no event at all, a consumer is at its end from the beginning.
+            self.is_over = is_at_start;
+            self.end = count.first;
+            self.look_back = self.look_back.saturating_mul(LOOK_BACK);
+        } else {
+            self.found = Some(count.next);
+        }
+        self.is_over |= self.found.is_some_and(|found| self.end <= found + 1);
     }
 }
 
@@ -222,4 +253,41 @@ pub(super) async fn list(
 ) -> ListOffsetsResponse {
     let topics = stream::iter(request.topics).map(|topic| list_topic(kafka, topic, version));
     ListOffsetsResponse { throttle_ms: 0, topics: topics.buffered(TOPICS_AT_ONCE).collect().await }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What a search finds in a log that has the offsets `start..end`, and how many counts it takes.
+    fn search(start: u64, events: &[u64], end: u64) -> (u64, usize) {
+        let mut search = Search::new(0, end);
+        let mut counts = 0;
+        while !search.is_over {
+            let LogRange { from, to, .. } = search.range();
+            let first = start.clamp(from, to);
+            let mut within = events.iter().filter(|it| (first..to).contains(it));
+            let events = within.clone().count() as u64;
+            search.take(RangeCount {
+                first,
+                lost: 0,
+                next: within.next().copied().unwrap_or(to),
+                events,
+            });
+            counts += 1;
+        }
+        (search.end, counts)
+    }
+
+    #[test]
+    fn the_last_event_is_found_by_few_counts_however_far_back_it_is() {
+        assert_eq!(search(0, &[], 0), (0, 0));
+        assert_eq!(search(0, &[3, 4], 5), (5, 1));
+        for end in [10, 11, 74, 75, 5000, 1 << 30] {
+            for (start, events, visible) in [(0, &[0, 8, 9][..], 10), (0, &[], 0), (7, &[], 7)] {
+                let (found, counts) = search(start, events, end);
+                assert!(found == visible && counts < 40, "{found} of {end} by {counts} counts");
+            }
+        }
+    }
 }

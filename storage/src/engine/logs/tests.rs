@@ -2,6 +2,7 @@
 
 mod archive;
 mod batches;
+mod counts;
 mod expiries;
 mod learning;
 mod marks;

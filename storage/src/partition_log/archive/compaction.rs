@@ -263,7 +263,9 @@ impl Compaction {
         if store.look(self.log, |it| it.segments.iter().any(|it| Arc::ptr_eq(it, &old))) {
             self.done = old.offsets.end;
             if is_smaller {
-                return files.install(self.log, copy, old.offsets.end);
+                let installed = files.install(self.log, copy, old.offsets.end);
+                store.forget_census(self.log);
+                return installed;
             }
         }
         remove_if_there(&*store.disk, &self.copy_path())

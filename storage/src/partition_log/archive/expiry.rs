@@ -134,8 +134,14 @@ impl Expiry {
                 first_kept(reader, log, before, cutoff)
             });
             let first = firsts.min();
+            let (removed, tail) = store.look(log, |holding| {
+                let start = first.map_or(0, |(start, _)| start.min(holding.next));
+                (holding.start()..start, holding.removed_tail)
+            });
+            let tail = if removed.is_empty() { tail } else { tail.after(reader, log, removed) };
             if let Some(((start, oldest), _files)) = first.zip(store.files_for_job(log)) {
                 store.change(log, |holding| {
+                    holding.removed_tail = tail;
                     holding.expire(start.min(holding.next));
                     holding.oldest = oldest;
                     holding.looked_up = looked_up.or(holding.looked_up);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use starling_clock::Stamp;
 
+use super::removed_tail::RemovedTail;
 use super::segment::Stored;
 use crate::partition_log::index::Place;
 
@@ -54,6 +55,7 @@ pub(super) struct Holding {
     pub(super) chunks: VecDeque<Chunk>,
     /// Retention has removed the offsets before this one.
     pub(super) expired: u64,
+    pub(super) removed_tail: RemovedTail,
     /// A client's `DeleteRecords` request has removed the offsets before this one, which may be in
     /// the middle of a batch.
     pub(super) deleted: u64,

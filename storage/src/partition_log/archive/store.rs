@@ -18,11 +18,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use starling_event::LogId;
 
 use super::holding::{Holding, Position};
+use super::removed_tail::RemovedTail;
 use super::segment::{SegmentWriter, Stored};
 use super::{DIR, dir_of, remove_if_there};
 use crate::erasures::Erasures;
 use crate::log::{LogKind, Segment, remove_durably, segment_path, spare_path, write_failed};
 use crate::partition_log::archive_index;
+use crate::partition_log::census::Census;
 use crate::partition_log::types::Logged;
 use crate::{Config, DamageLog, Disk, Error, Lsn};
 
@@ -45,6 +47,7 @@ pub(crate) struct Store {
     /// replaced or removed.
     names: RwLock<()>,
     drops: Mutex<Drops>,
+    censuses: Mutex<BTreeMap<LogId, Arc<Mutex<Census>>>>,
 }
 
 /// The logs that were dropped.
@@ -74,6 +77,7 @@ impl Store {
             holdings: RwLock::default(),
             names: RwLock::default(),
             drops: Mutex::default(),
+            censuses: Mutex::default(),
         }
     }
 
@@ -107,9 +111,29 @@ impl Store {
         Some(self.files()).filter(|files| !files.drops.during_job.contains(&log))
     }
 
+    fn censuses(&self) -> MutexGuard<'_, BTreeMap<LogId, Arc<Mutex<Census>>>> {
+        self.censuses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What has been counted of a log.
+    pub(in crate::partition_log) fn census(&self, log: LogId) -> Arc<Mutex<Census>> {
+        Arc::clone(self.censuses().entry(log).or_default())
+    }
+
+    /// Forgets what has been counted of a log, after its offsets have got other contents. This does
+    /// not wait for a count that is under way, whose findings are forgotten too.
+    pub(in crate::partition_log) fn forget_census(&self, log: LogId) {
+        self.censuses().remove(&log);
+    }
+
     /// The first offset of a log that its keyspace has not removed.
     pub(crate) fn start(&self, log: LogId) -> u64 {
         self.look(log, Holding::start)
+    }
+
+    /// The last offsets that retention has removed from a log, as far as they had no events.
+    pub(crate) fn removed_tail(&self, log: LogId) -> RemovedTail {
+        self.look(log, |holding| holding.removed_tail)
     }
 
     /// The first offset that is neither removed nor lost.
@@ -293,6 +317,7 @@ impl Files<'_> {
     /// Forgets the logs that are gone. Their files are removed later.
     pub(super) fn drop_logs(&mut self, is_gone: impl Fn(LogId) -> bool) {
         let _names = self.store.lock_names();
+        self.store.censuses().retain(|log, _| !is_gone(*log));
         self.store.holdings_mut().retain(|&log, holding| {
             if !is_gone(log) {
                 return true;

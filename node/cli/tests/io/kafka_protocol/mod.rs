@@ -9,6 +9,7 @@ mod expiry;
 mod fetches;
 mod groups;
 mod limits;
+mod locks;
 mod records;
 mod retention;
 mod rights;

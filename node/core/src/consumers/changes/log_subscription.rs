@@ -5,8 +5,8 @@
 //! Invariants:
 //!
 //! - A partition's events are sent in log order. The only events missing between two batches are
-//!   those that the filter dropped or that a [`LogItem::Gap`] covers, so storage must return every
-//!   offset.
+//!   those that the filter dropped or would have dropped, or that a [`LogItem::Gap`] covers. So
+//!   storage must return every offset that it has.
 //! - If the starting offset of a partition has to be looked up, the consumer gets the result before
 //!   any events that were read later. So a consumer may wait for all starting offsets before it
 //!   takes events.
@@ -36,7 +36,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::{LogId, Marks};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Action, KeyspaceId, LogPosition, Logged};
+use starling_storage::{Action, KeyspaceId, LogPosition, Logged, RemovedTail};
 use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, LogBatch, LogEvent, LogFrom, LogItem, WireError};
 
@@ -234,8 +234,9 @@ impl LogSubscription {
                 self.check(index, answer);
                 self.pass(now, index);
             }
-            (Stage::Reading, StorageAnswer::Log { first, events, end }) => {
-                self.take(index, first, events, &end);
+            (Stage::Reading, StorageAnswer::Log { first, removed, events, end }) => {
+                self.pass_removed(index, first, removed);
+                self.take(index, events, &end);
                 self.pass(now, index);
             }
             (stage, answer) => panic!("{answer:?} does not answer {stage:?}"),
@@ -421,16 +422,23 @@ impl LogSubscription {
         }
     }
 
-    /// Handles a page of a log: reports any gap before it, filters its events, and queues them.
-    fn take(&mut self, index: usize, first: u64, events: Vec<Logged>, end: &LogPosition) {
+    /// Moves a part to the offset `first` at which its log begins, and reports a gap unless retention
+    /// has removed only what the consumer would not have got.
+    fn pass_removed(&mut self, index: usize, first: u64, removed: RemovedTail) {
+        let gets_all = self.plan.hidden && self.plan.holes;
+        let lost_before =
+            if gets_all { first } else { removed.lost_before(first, self.plan.hidden) };
         let part = &mut self.parts[index];
-        let partition = part.partition;
-        if part.next < first {
-            let from = std::mem::replace(&mut part.next, first);
-            if !mutation::is(Mutation::SilentGap) {
-                self.ready.push_back((LogItem::Gap { partition, from, to: first }, EVENT_OVERHEAD));
-            }
+        if part.next < lost_before && !mutation::is(Mutation::SilentGap) {
+            let gap = LogItem::Gap { partition: part.partition, from: part.next, to: first };
+            self.ready.push_back((gap, EVENT_OVERHEAD));
         }
+        part.next = part.next.max(first);
+    }
+
+    /// Handles a page of a log: filters its events, and queues them.
+    fn take(&mut self, index: usize, events: Vec<Logged>, end: &LogPosition) {
+        let part = &mut self.parts[index];
         part.is_read = true;
         part.grow(end);
         self.set_stop(index);
@@ -530,6 +538,9 @@ impl LogSubscription {
         let has_moved = has_started && part.told != Some((part.next, part.up_to));
         // A consumer needs to know at once where a partition starts and where it ends.
         let mut is_urgent = part.told.is_none() || self.plan.watermarks;
+        // A fetch is answered only once it knows that the rest of the log has nothing for it.
+        let has_passed_offsets = part.told.is_some_and(|(next, _)| next < part.next);
+        is_urgent |= self.sent_bytes.is_some() && has_passed_offsets && !part.has_more();
         if part.stop_at.is_some() && !part.has_more() {
             part.stage = Stage::Ended;
             self.open -= 1;

@@ -8,6 +8,7 @@
 //! - A subscription is in the table exactly as long as its flight.
 
 mod backup_pace;
+pub(crate) mod counts;
 mod filters;
 pub mod log_subscription;
 mod logs;

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{
-    Deadline, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor,
-    Scan, ScanBudget, View,
+    Counting, Deadline, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page,
+    PartitionCursor, Scan, ScanBudget, View,
 };
 
 use crate::base::limits::{
-    APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_BYTES_MIN, SCAN_STEPS_MAX,
+    APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, COUNT_BYTES_MAX, PEER_READ_EVENTS_MAX,
+    SCAN_BYTES_MIN, SCAN_STEPS_MAX,
 };
 use crate::base::whole;
 use crate::local::replica::{is_retained, predecessor, successor};
@@ -55,11 +56,17 @@ pub(super) fn read(
         StorageRequest::ChangesAt { stamp } => Ok(StorageAnswer::Sequence(view.changes_at(stamp)?)),
         StorageRequest::Log { log, from, limit, bytes_max } => {
             let LogSlice { first, events, end } = view.whole_log(log, from, limit, bytes_max)?;
-            Ok(StorageAnswer::Log { first, events, end })
+            Ok(StorageAnswer::Log { first, removed: view.removed_tail(log), events, end })
         }
         StorageRequest::Records { log, from } => super::records::of_log(view, log, from),
         StorageRequest::LogAt { log, stamp } => {
             Ok(StorageAnswer::Sequence(view.whole_log_at(log, stamp)?))
+        }
+        StorageRequest::Count { ranges, audience, is_plain } => {
+            let bytes_max = COUNT_BYTES_MAX / ranges.len().max(1);
+            let counting = Counting { audience, is_plain, bytes_max };
+            let count = |(log, offsets)| view.count_log(log, offsets, counting);
+            Ok(StorageAnswer::Counts(ranges.into_iter().map(count).collect::<Result<_, _>>()?))
         }
         StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::Digests { .. }
@@ -292,7 +299,7 @@ pub(super) fn read_cached(view: &View, request: &StorageRequest) -> Option<Stora
     }
     if let StorageRequest::Log { log, from, limit, bytes_max } = *request {
         let LogSlice { first, events, end } = view.log_cached(log, from, limit, bytes_max).ok()?;
-        return Some(StorageAnswer::Log { first, events, end });
+        return Some(StorageAnswer::Log { first, removed: view.removed_tail(log), events, end });
     }
     if let StorageRequest::GetAcross(query, None) = request
         && query.at.0 == Stamp::MAX

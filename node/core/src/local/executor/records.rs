@@ -47,7 +47,7 @@ pub(super) fn of_log(view: &View, log: LogId, from: u64) -> Result<StorageAnswer
             break;
         }
     }
-    Ok(StorageAnswer::Log { first, events, end })
+    Ok(StorageAnswer::Log { first, removed: view.removed_tail(log), events, end })
 }
 
 /// Changes with the records of each batch in its place, as far as about `bytes_max` bytes go. The

@@ -196,6 +196,11 @@ impl Features {
         5 <= self.format
     }
 
+    /// Storage keeps which of the last offsets that retention has removed from a log had no events.
+    pub const fn has_removed_tails(self) -> bool {
+        6 <= self.format
+    }
+
     /// The keys that a transaction writes remember its request, and a lock names its holder.
     pub const fn has_lock_holders(self) -> bool {
         6 <= self.format

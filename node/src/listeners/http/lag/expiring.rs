@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use starling_client::{HybridTime, KeyspaceUsage, LogCursor, NodeId, Stamp, Start};
+use starling_wire::LogRange;
 
-use super::{Commits, GroupLags, Lags, Observed, Places, Reading, place_of};
+use super::{Commits, GroupLags, Lags, Observed, Places, Reading, Unread, count, place_of};
 use crate::envelopes::keyspace_of;
 use crate::io::time::wall_ms;
 use crate::usage::{find, log_bytes};
@@ -49,16 +50,16 @@ impl GroupLags {
         let found = stream::iter(asked).buffer_unordered(ASKED_MAX);
         let found: BTreeMap<String, Option<Ranges>> =
             found.take_until(tokio::time::sleep(TIMEOUT)).collect().await;
-        let mut expiring = Lags::new();
+        let mut expiring = Unread::new();
         for (reading, lag) in lags {
             if let Some(Some(leaving)) = found.get(&reading.1) {
-                let events = unread(leaving, ends[&reading.1].keyspace, &readings[reading]);
-                expiring.insert(reading.clone(), events);
+                let ranges = unread(leaving, ends[&reading.1].keyspace, &readings[reading]);
+                expiring.insert(reading.clone(), ranges);
             } else if *lag == 0 {
-                expiring.insert(reading.clone(), 0);
+                expiring.insert(reading.clone(), Vec::new());
             }
         }
-        expiring
+        count(&self.data, &expiring, ends).await
     }
 
     /// What is about to go of the logs that end at `end`; `None` if that cannot be found out now.
@@ -109,12 +110,12 @@ fn by_size(kept: &KeyspaceUsage, bytes: u64, mut logs: Ranges) -> Ranges {
     logs
 }
 
-fn unread(leaving: &Ranges, keyspace: u64, commits: &Commits) -> u64 {
-    let left = |(partition, range): (&u32, &Range<u64>)| {
-        let next = commits.get(&(keyspace, *partition)).copied().unwrap_or(0);
-        range.end.saturating_sub(next.max(range.start))
+fn unread(leaving: &Ranges, keyspace: u64, commits: &Commits) -> Vec<LogRange> {
+    let left = |(&partition, range): (&u32, &Range<u64>)| {
+        let from = commits.get(&(keyspace, partition)).copied().unwrap_or(0).max(range.start);
+        (from < range.end).then_some(LogRange { partition, from, to: range.end })
     };
-    leaving.iter().map(left).sum()
+    leaving.iter().filter_map(left).collect()
 }
 
 #[cfg(test)]
@@ -125,7 +126,8 @@ mod tests {
     fn the_oldest_fifth_of_a_log_is_about_to_go_once_it_is_nearly_full() {
         let expiring = |kept: &KeyspaceUsage, bytes: u64, next: u64| {
             let leaving = by_size(kept, bytes, [(0, 100..190), (1, 0..10)].into());
-            unread(&leaving, 7, &[((7, 0), next)].into())
+            let ranges = unread(&leaving, 7, &[((7, 0), next)].into());
+            ranges.iter().map(|it| it.to - it.from).sum::<u64>()
         };
         let mut kept = KeyspaceUsage::default();
         assert_eq!(expiring(&kept, 1000, 0), 0);

@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - An answer has every event from the requested offset on, up to a size limit, except for hidden
-//!   events.
+//!   events. If the last offsets that were read have no record, a placeholder takes the consumer past them.
 //! - A consumer that is ahead of this replica waits. It is told that its offset is out of range
 //!   only if the log has lost that offset or never had it, because many consumers react to that
 //!   error by skipping to the end.

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use starling_event::{Annotation, Marks};
+use starling_event::Annotation;
 use starling_storage::batch::placeholder;
 use starling_wire::{LogBatch, LogEvent};
 
@@ -33,9 +33,6 @@ pub(super) struct Part {
     pub(super) offsets: Range<u64>,
     /// Replacement keys and values for the events, if they are sent in envelopes.
     replaced: Vec<Encoded>,
-    /// The offset of the last event that was read, if that event has no envelope. The consumer must
-    /// still get past it.
-    skipped: Option<u64>,
     /// The events, encoded as record batches.
     pub(super) records: Pieces,
 }
@@ -69,17 +66,15 @@ impl Part {
             if self.is_full {
                 return;
             }
-            self.next = event.offset + u64::from(Annotation::span(&event.version.attributes));
-            if !event.marks.0.has(Marks::HIDDEN) {
-                self.visible = self.next;
-                let size = record_size(event);
-                self.size += size;
-                *room = room.saturating_sub(size);
-                self.events.push(event.clone());
-                // Stop if another event of the same size would not fit, instead of reading it for
-                // nothing.
-                self.is_full = self.bytes_max < self.size + size || *room < size;
-            }
+            self.next = offset_after(event);
+            self.visible = self.next;
+            let size = record_size(event);
+            self.size += size;
+            *room = room.saturating_sub(size);
+            self.events.push(event.clone());
+            // Stop if another event of the same size would not fit, instead of reading it for
+            // nothing.
+            self.is_full = self.bytes_max < self.size + size || *room < size;
         }
         if !self.is_full {
             self.next = batch.next;
@@ -93,7 +88,6 @@ impl Part {
             self.next = next.offset.max(self.from);
             self.visible = self.next;
             self.events.truncate(count);
-            self.skipped = None;
         }
     }
 
@@ -101,8 +95,6 @@ impl Part {
     /// request. An event whose record is `None` is skipped.
     pub(super) fn replace(&mut self, records: Vec<Option<Encoded>>) {
         self.keep(records.len());
-        let is_last_skipped = records.last().is_some_and(Option::is_none);
-        self.skipped = self.events.last().filter(|_| is_last_skipped).map(|last| last.offset);
         let all = std::mem::take(&mut self.events).into_iter().zip(records);
         (self.events, self.replaced) =
             all.filter_map(|(event, record)| Some((event, record?))).unzip();
@@ -117,9 +109,15 @@ impl Part {
         };
         match form.encode(&self.events, std::mem::take(&mut self.replaced), self.from, room) {
             Ok(batches) => {
+                let is_whole = self.events.len() == batches.events;
                 self.keep(batches.events);
                 self.records = batches.bytes;
-                self.records.extend(self.skipped.map(placeholder));
+                // A consumer advances only by what it gets, so its commits would stay before the
+                // locks, hidden events or events without an envelope that were read last.
+                let after_records = self.events.last().map_or(self.from, offset_after);
+                if is_whole && after_records < self.next {
+                    self.records.extend([placeholder(self.next - 1)]);
+                }
             }
             Err(_) => self.error = Code::StorageError,
         }
@@ -131,9 +129,11 @@ impl Part {
             // The partition was not read, because the answer had no room for it.
             None => self.offsets.end.max(self.from),
             Some(end) if self.next < end => end,
-            // Only hidden events follow, if any. Report the end of the visible ones, so that the
-            // consumer sees that it has caught up.
-            Some(_) => self.visible,
+            // Only locks and hidden events follow, if anything. Some programs read until a record is
+            // the last one before this offset.
+            Some(_) if self.from < self.visible => self.visible,
+            // librdkafka would ignore a placeholder if this were the offset that it has asked for.
+            Some(_) => self.next,
         };
         let has_start = matches!(self.error, Code::None | Code::OffsetOutOfRange);
         let end = if self.error == Code::None { end.cast_signed() } else { -1 };
@@ -148,4 +148,8 @@ impl Part {
             records: self.records,
         }
     }
+}
+
+fn offset_after(event: &LogEvent) -> u64 {
+    event.offset + u64::from(Annotation::span(&event.version.attributes))
 }

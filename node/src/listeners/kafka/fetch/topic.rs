@@ -1,7 +1,7 @@
 //! [`Topic`]: the partitions of one topic that a fetch reads.
 
 use starling_event::{KeyspaceId, LogId, Partitioning};
-use starling_wire::{LogFrom, LogItem};
+use starling_wire::{LogFrom, LogItem, LogRequest};
 
 use super::part::Part;
 use crate::handle::{Subscription, Wanted};
@@ -90,7 +90,7 @@ impl Topic {
             }
         };
         let starts = parts.map(|part| (part.partition.cast_unsigned(), from(part.next)));
-        let request = logs::request(self.keyspace, starts);
+        let request = LogRequest { hidden: false, ..logs::request(self.keyspace, starts) };
         (!request.partitions.is_empty()).then(|| kafka.session.subscribe(Wanted::Fetch(request)))
     }
 

@@ -9,7 +9,7 @@ use super::*;
 use crate::batch::{self, NewRecord, Writer};
 use crate::{CrashMode, Fault, LogRetention, LogTrim, Progress};
 
-const KEPT: [(KeyspaceId, LogRetention); 1] =
+pub(super) const KEPT: [(KeyspaceId, LogRetention); 1] =
     [(LOG.keyspace, LogRetention { age_ms: None, bytes: None })];
 
 /// A batch of a producer, stamped in this millisecond. Each record has its number as its value.
@@ -59,7 +59,7 @@ pub(super) fn produce(storage: &mut Storage, batch: Event) -> ConditionOutcome {
 }
 
 /// Batches of 1 to 7 records, with a plain write between some. Returns the keys by offset.
-fn fill(storage: &mut Storage, batches: u64) -> BTreeMap<u64, Bytes> {
+pub(super) fn fill(storage: &mut Storage, batches: u64) -> BTreeMap<u64, Bytes> {
     let (mut all, mut sequence) = (Vec::new(), 0);
     for at in 1..=batches {
         let keys = keys(1 + at % 7, all.len() as u64);
@@ -77,7 +77,7 @@ fn fill(storage: &mut Storage, batches: u64) -> BTreeMap<u64, Bytes> {
 }
 
 /// The keys and stamps of the records from an offset on, read in small pages.
-fn records(storage: &Storage, mut from: u64) -> BTreeMap<u64, (Bytes, Stamp)> {
+pub(super) fn records(storage: &Storage, mut from: u64) -> BTreeMap<u64, (Bytes, Stamp)> {
     let mut found = BTreeMap::new();
     loop {
         let slice = storage.view().log(LOG, from, 3, 100).unwrap();
@@ -122,7 +122,7 @@ fn follow(storage: &mut Storage, source: &mut Storage, pages: usize) {
     }
 }
 
-fn compact(storage: &mut Storage) {
+pub(super) fn compact(storage: &mut Storage) {
     storage.set_log_trims(
         [(LOG, LogTrim { start: 0, compaction_lag_ms: Some(0), compaction_lag_ms_max: None })]
             .into(),

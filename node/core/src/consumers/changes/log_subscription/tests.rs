@@ -13,6 +13,7 @@ use crate::local::storage::StorageFailure;
 #[derive(Clone, Debug, Default)]
 struct Log {
     first: u64,
+    removed: RemovedTail,
     events: Vec<Logged>,
     up_to: Stamp,
     page_max: usize,
@@ -74,6 +75,7 @@ impl Logs {
                 let events = log.events.iter().filter(|logged| *from <= logged.offset);
                 StorageAnswer::Log {
                     first: log.first,
+                    removed: log.removed,
                     events: events.take(log.page_max.min(*limit)).cloned().collect(),
                     end: log.position(),
                 }
@@ -288,6 +290,26 @@ fn retention_that_passed_an_offset_is_a_gap_but_the_earliest_is_whatever_there_i
         read(plan(&[LogFrom::Offset(2)], false), &logs),
         ["0: gap 2 to 7", "0: [] next 7 end 7 up to 7", "end"]
     );
+}
+
+#[test]
+fn removed_offsets_are_a_gap_only_for_a_consumer_that_would_have_got_something_there() {
+    let mut logs = Logs::new(&[7], 9);
+    let log = logs.0.get_mut(&10).unwrap();
+    log.trim(5);
+    log.removed = RemovedTail { hidden_from: 2, locks_from: 3, end: 5 };
+    let gaps = |hidden, holes| {
+        let is_gap = |from: &u64| {
+            let plan = LogPlan { hidden, holes, ..plan(&[LogFrom::Offset(*from)], false) };
+            let items = read(plan, &logs);
+            assert!(items.iter().any(|item| item.contains("[5 6]")), "{items:?}");
+            items[0].contains("gap")
+        };
+        (0..=5).filter(is_gap).collect::<Vec<u64>>()
+    };
+    assert_eq!(gaps(false, false), [0, 1]);
+    assert_eq!(gaps(true, false), [0, 1, 2]);
+    assert_eq!(gaps(true, true), [0, 1, 2, 3, 4], "a backup needs the locks");
 }
 
 /// Otherwise the cursor of the first event would not notice what expires in other partitions.

@@ -18,9 +18,8 @@ mod window;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use starling_event::Marks;
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::Logged;
+use starling_storage::{Audience, EventCount, Logged};
 use starling_wire::codec::Blob;
 use starling_wire::{LogEvent, QueueProgress, QueueSettings, Verdict};
 use xxhash_rust::xxh3::xxh3_64;
@@ -52,10 +51,18 @@ pub(super) type Settled = (u64, Vec<bool>);
 #[derive(Debug)]
 pub(super) struct Page {
     pub(super) from: u64,
-    /// The log has lost the offsets before this one.
+    /// The log no longer has the offsets before this one.
     pub(super) first: u64,
+    /// Of those, the offsets from this one on had no jobs.
+    pub(super) lost_before: u64,
     pub(super) events: Vec<Logged>,
     pub(super) end: u64,
+}
+
+/// The events that are jobs. The last job of a key must have the key's value, unless the queue has
+/// no order in which a job could be the last.
+pub(super) fn audience(settings: &QueueSettings) -> Audience {
+    if settings.is_unordered { Audience::Writes } else { Audience::WritesAndValues }
 }
 
 /// See the module documentation.
@@ -142,9 +149,9 @@ impl Partition {
 
     /// Takes a page of the log: adds its jobs as far as there is room, and keeps their events.
     pub(super) fn handle_page(&mut self, page: Page, settings: &QueueSettings, now: Times) {
-        let Page { from, first, events, end } = page;
+        let Page { from, first, lost_before, events, end } = page;
         self.handle_grew(Some(end));
-        self.lose(from..first);
+        self.pass_without_jobs(from..first, lost_before);
         if EVENT_BYTES_MAX <= self.event_bytes {
             self.forget_events();
         }
@@ -158,7 +165,7 @@ impl Partition {
                 self.pass_hole(offsets, is_next);
                 continue;
             }
-            if is_next && logged.marks.has(Marks::AGAIN) {
+            if is_next && !audience(settings).gets(&logged) {
                 self.scanned = offsets.end;
                 self.push(Step::Skip(offsets));
                 continue;
@@ -204,8 +211,19 @@ impl Partition {
         }
     }
 
+    /// The log has no jobs at these offsets. Those before `lost_before` may have had some.
+    pub(super) fn pass_without_jobs(&mut self, offsets: Range<u64>, lost_before: u64) {
+        self.lose(offsets.start..lost_before);
+        let empty = offsets.start.max(lost_before)..offsets.end;
+        if !empty.is_empty() {
+            self.skip_known();
+            let is_next = empty.contains(&self.scanned);
+            self.pass_hole(empty, is_next);
+        }
+    }
+
     /// The log no longer has these offsets.
-    pub(super) fn lose(&mut self, offsets: Range<u64>) {
+    fn lose(&mut self, offsets: Range<u64>) {
         if self.stored.finished.next_absent(offsets.start) < offsets.end {
             self.skip_known();
             if offsets.contains(&self.scanned) {
@@ -428,15 +446,36 @@ impl Partition {
         self.stored.finished.next_absent(0)
     }
 
-    /// How far the queue is, but for the partition's number and the time of its oldest job.
-    pub(super) fn progress(&self, settings: &QueueSettings) -> QueueProgress {
+    /// The offsets whose jobs storage has to count for [`Self::progress`]: the first run of
+    /// unfinished offsets, and all offsets that may not have been read.
+    pub(super) fn ranges_to_count(&self) -> [Range<u64>; 2] {
+        let finished = &self.stored.finished;
+        let oldest = self.oldest();
+        let unread = finished.end().max(self.window.end());
+        [oldest..finished.next_present(oldest).unwrap_or(u64::MAX), unread..u64::MAX]
+    }
+
+    /// Takes the count of the unfinished offsets from `from` on, and finishes those that come before
+    /// the first job. So a queue without workers gets past the locks at the end of its log.
+    pub(super) fn handle_oldest(&mut self, from: u64, count: EventCount) {
+        self.handle_grew(Some(count.end));
+        self.pass_without_jobs(from..count.next, from + count.lost);
+    }
+
+    /// How far the queue is, but for the partition's number and the time of its oldest job. `unread`
+    /// is the count of the offsets that may not have been read. Each unfinished offset before those
+    /// is a job.
+    pub(super) fn progress(&self, settings: &QueueSettings, unread: EventCount) -> QueueProgress {
         let State { finished, failed, counts, .. } = &self.stored;
-        let end = self.end.unwrap_or(0).max(self.oldest());
+        let unfinished_before = |end| end - finished.count_before(end);
+        let end = unread.end.max(self.oldest());
+        let backlog = unfinished_before(unread.first.min(end)) + unread.events;
         QueueProgress {
             partition: 0,
             offset: self.oldest(),
             end,
-            backlog: end - finished.count_before(end),
+            // Workers may have finished jobs since they were counted.
+            backlog: backlog.min(unfinished_before(end)),
             leased: self.leased() as u64,
             retrying: failed.len() as u64,
             dead: counts.dead,

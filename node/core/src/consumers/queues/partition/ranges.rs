@@ -25,6 +25,17 @@ impl Ranges {
         self.ends.range(..=offset).next_back().map_or(offset, |(_, end)| offset.max(*end))
     }
 
+    /// The first offset from this one on that is in the set.
+    pub(crate) fn next_present(&self, offset: u64) -> Option<u64> {
+        let next_start = || self.ends.range(offset..).next().map(|(start, _)| *start);
+        if self.contains(offset) { Some(offset) } else { next_start() }
+    }
+
+    /// The offset after the last one in the set.
+    pub(crate) fn end(&self) -> u64 {
+        self.ends.last_key_value().map_or(0, |(_, end)| *end)
+    }
+
     /// How many of the offsets before `end` are in the set.
     pub(crate) fn count_before(&self, end: u64) -> u64 {
         self.ends.range(..end).map(|(start, stop)| end.min(*stop) - start).sum()
@@ -103,9 +114,11 @@ mod tests {
                 }
                 for offset in 0..50 {
                     prop_assert_eq!(ranges.contains(offset), model.contains(&offset));
+                    prop_assert_eq!(ranges.next_present(offset), model.range(offset..).next().copied());
                     prop_assert!(!model.contains(&ranges.next_absent(offset)));
                     prop_assert_eq!(ranges.count_before(offset), model.range(..offset).count() as u64);
                 }
+                prop_assert_eq!(ranges.end(), model.last().map_or(0, |last| last + 1));
                 prop_assert_eq!(Ranges::from_steps(&ranges.to_steps()), Some(ranges.clone()));
             }
         }

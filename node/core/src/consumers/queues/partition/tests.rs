@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use proptest::prelude::*;
 use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_event::{Marks, lock_key};
 use starling_storage::LogId;
 use starling_wire::QueueSetting;
 
@@ -12,8 +13,10 @@ const LEASE_MS: u64 = 1000;
 
 /// A log, the stored state, and a node that serves them.
 struct Rig {
-    /// The key of each event.
+    /// The key of each event, with `-` for a lock.
     log: Vec<u8>,
+    /// The marks of the events that have some.
+    marks: BTreeMap<u64, Marks>,
     first: u64,
     stored: State,
     partition: Partition,
@@ -24,8 +27,9 @@ struct Rig {
 impl Rig {
     fn new(log: &[u8], changes: &[QueueSetting]) -> Self {
         let settings = QueueSettings::default().with(changes);
-        let (stored, partition) = Default::default();
-        let mut rig = Self { log: log.to_vec(), first: 0, stored, partition, settings, ms: 1 };
+        let (marks, stored, partition) = Default::default();
+        let mut rig =
+            Self { log: log.to_vec(), marks, first: 0, stored, partition, settings, ms: 1 };
         rig.partition.push(Step::Begin(0));
         rig.write(true);
         rig
@@ -38,10 +42,11 @@ impl Rig {
     fn logged(&self, offset: u64) -> Logged {
         let mut logged = Logged::hole(LogId::default(), offset, 1);
         let event = &mut logged.change.event;
-        event.key = vec![self.log[usize::try_from(offset).unwrap()]].into();
+        let key = [self.log[usize::try_from(offset).unwrap()]];
+        event.key = if key == *b"-" { lock_key(&key).unwrap() } else { key.to_vec().into() };
         event.attributes = Bytes::new();
         event.stamp = Stamp::new(HybridTime::new(offset + 1, 0), NodeId(1));
-        Logged { marks: Marks::NONE, ..logged }
+        Logged { marks: self.marks.get(&offset).copied().unwrap_or(Marks::NONE), ..logged }
     }
 
     /// Leases a job, and returns its offset and attempt.
@@ -50,7 +55,7 @@ impl Rig {
             let (first, end) = (from.max(self.first), self.log.len() as u64);
             let events = (first..end.min(first + 3)).map(|it| self.logged(it)).collect();
             self.partition.handle_page(
-                Page { from, first, events, end },
+                Page { from, first, lost_before: self.lost_before(), events, end },
                 &self.settings,
                 self.now(),
             );
@@ -86,6 +91,29 @@ impl Rig {
         dying.into_iter().map(|(offset, _)| offset).collect()
     }
 
+    /// The offset after the last event that retention has removed.
+    fn lost_before(&self) -> u64 {
+        (0..self.first).rfind(|it| self.logged(*it).change.event.is_shown()).map_or(0, |it| it + 1)
+    }
+
+    /// Counts as storage does.
+    fn count(&self, offsets: Range<u64>) -> EventCount {
+        let end = self.log.len() as u64;
+        let first = offsets.start.max(self.first);
+        let to = offsets.end.min(end).max(first);
+        let mut jobs = (first..to).filter(|it| audience(&self.settings).gets(&self.logged(*it)));
+        let events = jobs.clone().count() as u64;
+        let lost = self.lost_before().saturating_sub(offsets.start);
+        EventCount { first, lost, next: jobs.next().unwrap_or(to), events, end }
+    }
+
+    fn progress(&mut self) -> QueueProgress {
+        let [oldest, unread] = self.partition.ranges_to_count();
+        self.partition.handle_oldest(oldest.start, self.count(oldest));
+        self.write(true);
+        self.partition.progress(&self.settings, self.count(unread))
+    }
+
     fn wait(&mut self, ms: u64) {
         self.ms += ms;
         self.partition.handle_timeout(self.now().mono, true);
@@ -115,8 +143,43 @@ fn other_keys_pass_a_key_whose_event_is_unfinished() {
 }
 
 #[test]
+fn only_an_ordered_queue_hands_out_the_repeat_that_gives_a_key_its_value() {
+    let jobs = |changes: &[QueueSetting]| {
+        let mut rig = Rig::new(b"aaaa", changes);
+        rig.marks = [(2, Marks::AGAIN), (3, Marks::AGAIN.with(Marks::HIDDEN))].into();
+        let mut offsets = Vec::new();
+        while let Some(job) = rig.take() {
+            offsets.push(job.0);
+            rig.judge(job, Verdict::Done);
+            rig.write(true);
+        }
+        offsets
+    };
+    assert_eq!(jobs(&[]), [0, 1, 2]);
+    assert_eq!(jobs(&[QueueSetting::Unordered(true)]), [0, 1]);
+}
+
+#[test]
+fn the_backlog_has_only_jobs_whatever_the_server_has_read() {
+    let mut rig = Rig::new(b"--a--b-bc--", &[QueueSetting::UnfinishedMax(2)]);
+    rig.marks = [(7, Marks::AGAIN.with(Marks::HIDDEN))].into();
+    for (backlog, offset) in [(3, 2), (2, 5), (1, 8)] {
+        let is_expected = |it: QueueProgress| (it.backlog, it.offset) == (backlog, offset);
+        assert!(is_expected(rig.progress()));
+        let job = rig.take().unwrap();
+        assert!(is_expected(rig.progress()));
+        rig.fail_over();
+        assert!(is_expected(rig.progress()));
+        rig.judge(job, Verdict::Done);
+        rig.write(true);
+    }
+    let progress = rig.progress();
+    assert_eq!((progress.backlog, progress.offset, progress.lost), (0, 11, 0));
+}
+
+#[test]
 fn a_long_pause_takes_one_place_and_the_state_stays_small() {
-    let keys: Vec<u8> = (0..=255).collect();
+    let keys: Vec<u8> = (0..=255).filter(|key| *key != b'-').collect();
     let mut rig = Rig::new(&keys, &[QueueSetting::UnfinishedMax(2)]);
     let first = rig.take().unwrap();
     rig.judge(first, retry(60_000));
@@ -124,7 +187,7 @@ fn a_long_pause_takes_one_place_and_the_state_stays_small() {
         rig.judge(job, Verdict::Done);
         rig.write(true);
     }
-    assert_eq!(rig.partition.progress(&rig.settings).backlog, 1);
+    assert_eq!(rig.progress().backlog, 1);
     assert!(rig.stored.encode().len() < 32);
     rig.fail_over();
     assert_eq!(rig.take(), None);
@@ -194,6 +257,20 @@ fn what_retention_has_taken_is_counted_unless_a_worker_has_it() {
     rig.judge(job, Verdict::Done);
     rig.write(true);
     assert_eq!(rig.stored.counts.lost, 5);
+}
+
+#[test]
+fn locks_that_retention_has_taken_after_the_last_job_are_no_lost_jobs() {
+    for is_described in [false, true] {
+        let mut rig = Rig::new(b"a---b", &[]);
+        rig.first = 4;
+        if is_described {
+            assert_eq!(rig.progress().backlog, 1);
+        }
+        assert_eq!(rig.take(), Some((4, 1)));
+        rig.write(true);
+        assert_eq!((rig.stored.counts.lost, rig.partition.oldest()), (1, 4));
+    }
 }
 
 proptest! {

@@ -80,6 +80,11 @@ impl Window {
         self.jobs.contains_key(&offset)
     }
 
+    /// The offset after the last job.
+    pub(crate) fn end(&self) -> u64 {
+        self.jobs.last_key_value().map_or(0, |(offset, _)| offset + 1)
+    }
+
     /// The attempt and the stage of a job.
     pub(crate) fn get(&self, offset: u64) -> Option<(u32, Stage)> {
         self.jobs.get(&offset).map(|job| (job.attempt, job.stage))

@@ -57,7 +57,9 @@ pub(crate) enum Purpose {
 pub(crate) enum ReadKind {
     /// Finding the offset at which a new queue begins.
     Begin,
-    /// Finding the end of the log, and the age of the oldest job.
+    /// Finding the oldest job, and counting the jobs up to the end of the log.
+    Count,
+    /// Finding the age of the oldest job.
     Look,
     /// Getting events.
     Page,

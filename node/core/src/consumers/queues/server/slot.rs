@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_storage::LogId;
+use starling_storage::{EventCount, LogId};
 use starling_wire::{Condition, DeadJob, QueueProgress, Response, Verdict, Version};
 
 use super::io::{Context, Purpose, ReadKind, Waiter};
 use crate::base::error::Refusal;
 use crate::clock::instant::{Instant, Times, earlier};
-use crate::consumers::queues::partition::{Page, Partition, State, Step};
+use crate::consumers::queues::partition::{Page, Partition, State, Step, audience};
 use crate::consumers::queues::{PAUSE_MS, records};
 use crate::consumers::state_table;
 use crate::local::storage::{StorageAnswer, StorageRequest};
@@ -42,8 +42,17 @@ struct Unserved {
 enum Then {
     /// Their outcomes, as soon as the dead letters at these offsets are written or deleted too.
     Outcomes(Vec<u64>),
-    /// How far the partition is, with this time of its oldest job.
-    Progress(Option<u64>),
+    /// How far the partition is, with this count of its unread jobs and this time of its oldest one.
+    Progress(EventCount, Option<u64>),
+}
+
+/// A description of the partition that lacks only the time of the oldest job.
+#[derive(Debug)]
+struct Counted {
+    waiters: Vec<Waiter>,
+    /// The offset of the oldest job.
+    oldest: u64,
+    unread: EventCount,
 }
 
 /// The write or the delete of the dead letter at an offset.
@@ -70,8 +79,9 @@ pub(super) struct Slot {
     /// The letters that are under way, or whose next step is being stored.
     letters: BTreeSet<Letter>,
     unserved: Vec<Unserved>,
-    /// Those who want the partition described, and wait for a look at the log.
+    /// Those who want the partition described, and wait for a count of its jobs.
     describing: Vec<Waiter>,
+    counted: Option<Counted>,
     storing: BTreeMap<u64, (Waiter, Then)>,
     last_ticket: u64,
     /// Outcomes that wait for the dead letters at some offsets.
@@ -98,6 +108,7 @@ impl Slot {
             letters: BTreeSet::new(),
             unserved: Vec::new(),
             describing: Vec::new(),
+            counted: None,
             storing: BTreeMap::new(),
             last_ticket: 0,
             burying: Vec::new(),
@@ -108,7 +119,12 @@ impl Slot {
     }
 
     fn waiting(&self) -> usize {
-        self.unserved.len() + self.describing.len() + self.storing.len() + self.burying.len()
+        let counted = self.counted.as_ref().map_or(0, |it| it.waiters.len());
+        self.unserved.len()
+            + self.describing.len()
+            + counted
+            + self.storing.len()
+            + self.burying.len()
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -130,7 +146,8 @@ impl Slot {
         let unserved = self.unserved.into_iter().map(|it| it.waiter);
         let storing = self.storing.into_values().map(|(waiter, _)| waiter);
         let burying = self.burying.into_iter().map(|(waiter, ..)| waiter);
-        unserved.chain(self.describing).chain(storing).chain(burying)
+        let counted = self.counted.into_iter().flat_map(|it| it.waiters);
+        unserved.chain(self.describing).chain(counted).chain(storing).chain(burying)
     }
 
     /// Whether a question can be served without reading the state first. A verdict on a current
@@ -207,11 +224,15 @@ impl Slot {
     ) {
         self.is_reading = false;
         let Some(answer) = answer else { return };
-        let StorageAnswer::Log { first, events, end } = answer else {
+        if let StorageAnswer::Counts(counts) = &answer {
+            return self.handle_counts(from, counts[0], counts[1]);
+        }
+        let StorageAnswer::Log { first, removed, events, end } = answer else {
             self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
             return;
         };
         let record = context.record;
+        let lost_before = removed.lost_before(first, true);
         self.partition.handle_grew(Some(end.next));
         match kind {
             ReadKind::Begin => {
@@ -221,22 +242,39 @@ impl Slot {
                 self.is_beginning = true;
             }
             ReadKind::Look => {
-                self.partition.lose(from..first);
+                self.partition.pass_without_jobs(from..first, lost_before);
                 let oldest = events.first().map(|it| &it.change.event).filter(|it| it.is_shown());
                 let oldest_ms = oldest.map(|event| event.stamp.time.physical_ms());
-                for waiter in std::mem::take(&mut self.describing) {
-                    // This step changes nothing, but ends only after the loss is stored.
-                    self.submit(waiter, vec![Step::Skip(0..0)], Then::Progress(oldest_ms));
-                }
+                self.describe(oldest_ms);
             }
+            ReadKind::Count => unreachable!("it is answered with counts"),
             ReadKind::Page => {
-                let page = Page { from, first, events, end: end.next };
+                let page = Page { from, first, lost_before, events, end: end.next };
                 self.partition.handle_page(page, &record.settings, context.now);
                 // This replica is behind, or a loss is not stored yet.
                 if self.wanted_page(context) == Some(from) {
                     self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
                 }
             }
+        }
+    }
+
+    /// Takes the counts of [`Partition::ranges_to_count`], the first of which began at `from`.
+    fn handle_counts(&mut self, from: u64, oldest: EventCount, unread: EventCount) {
+        self.partition.handle_oldest(from, oldest);
+        let waiters = std::mem::take(&mut self.describing);
+        self.counted = Some(Counted { waiters, oldest: oldest.next, unread });
+        if oldest.end <= oldest.next {
+            self.describe(None);
+        }
+    }
+
+    /// Answers those whose jobs are counted, once what the reads have found is stored.
+    fn describe(&mut self, oldest_ms: Option<u64>) {
+        let Some(Counted { waiters, unread, .. }) = self.counted.take() else { return };
+        for waiter in waiters {
+            // This step changes nothing, but ends only after the earlier ones are stored.
+            self.submit(waiter, vec![Step::Skip(0..0)], Then::Progress(unread, oldest_ms));
         }
     }
 
@@ -362,8 +400,8 @@ impl Slot {
                 Some((waiter, Then::Outcomes(offsets))) => {
                     self.burying.push((waiter, outcomes, offsets));
                 }
-                Some((waiter, Then::Progress(oldest_ms))) => {
-                    let progress = self.partition.progress(&context.record.settings);
+                Some((waiter, Then::Progress(unread, oldest_ms))) => {
+                    let progress = self.partition.progress(&context.record.settings, unread);
                     let oldest_ms = oldest_ms.filter(|_| 0 < progress.backlog);
                     let progress = QueueProgress { partition: self.number, oldest_ms, ..progress };
                     context.io.answer(waiter, QueueAnswer::Progress(progress));
@@ -406,9 +444,14 @@ impl Slot {
                 return;
             }
             (ReadKind::Begin, 0, one(0))
+        } else if let Some(Counted { oldest, .. }) = self.counted {
+            (ReadKind::Look, oldest, one(oldest))
         } else if !self.describing.is_empty() {
-            let from = self.partition.oldest();
-            (ReadKind::Look, from, one(from))
+            let ranges = self.partition.ranges_to_count().map(|offsets| (log, offsets)).to_vec();
+            let audience = audience(&context.record.settings);
+            let is_plain = context.keyspace.has_plain_logs();
+            let request = StorageRequest::Count { ranges, audience, is_plain };
+            (ReadKind::Count, self.partition.oldest(), request)
         } else if let Some(from) = self.wanted_page(context) {
             (ReadKind::Page, from, StorageRequest::Records { log, from })
         } else {
