@@ -68,6 +68,8 @@ pub(super) struct Form {
     pub(super) format: Format,
     /// Whether the version of its request allows that compression.
     pub(super) takes_zstd: bool,
+    /// Whether that version is new enough for a placeholder in the place of locks and hidden events.
+    pub(super) skips_placeholders: bool,
 }
 
 /// The first events of a partition as batches.

@@ -5,10 +5,18 @@ use starling_client::{KeyspaceSetting, LogRetention, Stamp, Start};
 use starling_storage::batch::placeholder;
 
 use super::Rig;
-use super::broker::number;
+use super::broker::{Broker, number};
 use super::records::records;
 use crate::harness::until;
 use crate::readers::{check_order, create_shop, end_of, order};
+
+/// The answer to a fetch of version 11, which ends with the batches.
+async fn answer_to_new_client(broker: &mut Broker, from: u64) -> Vec<u8> {
+    let part = json!({ "Partition": 0, "FetchOffset": from, "PartitionMaxBytes": 1 << 20 });
+    let topics = json!([{ "Topic": "orders", "Partitions": [part] }]);
+    broker.send("Fetch", 11, &json!({ "Topics": topics })).await;
+    broker.take_frame().await.unwrap()
+}
 
 #[tokio::test]
 async fn a_consumer_is_taken_past_the_locks_at_the_end_of_a_log() {
@@ -20,13 +28,13 @@ async fn a_consumer_is_taken_past_the_locks_at_the_end_of_a_log() {
     let end = end_of(&orders).await;
     let marker = placeholder(end - 1);
 
-    let all = broker.fetch("orders", 0, 0).await.unwrap();
-    assert!(all.ends_with(&marker));
-    let [record] = &records(all.slice(..all.len() - marker.len()))[..] else { panic!() };
-    for from in record.offset + 1..end {
-        assert_eq!(broker.fetch("orders", 0, from).await.unwrap(), marker, "from {from}");
+    let [record] = &records(broker.fetch("orders", 0, 0).await.unwrap())[..] else { panic!() };
+    for from in 0..end {
+        assert!(answer_to_new_client(&mut broker, from).await.ends_with(&marker), "from {from}");
     }
-    assert!(broker.fetch("orders", 0, end).await.unwrap().is_empty());
+    assert!(!answer_to_new_client(&mut broker, end).await.ends_with(&marker));
+    let for_old_client = broker.fetch("orders", 0, record.offset + 1).await.unwrap();
+    assert!(for_old_client.is_empty(), "it may not understand a placeholder");
 
     // A program that reads until it has the record before this offset must not wait for ever.
     let latest =
@@ -58,5 +66,9 @@ async fn a_consumer_that_has_stopped_before_locks_goes_on_after_retention_has_re
     keep_ms(3_600_000).await;
 
     assert_eq!(broker.fetch("orders", 0, committed - 1).await, Err(1), "it has lost a record");
-    assert_eq!(broker.fetch("orders", 0, committed).await.unwrap(), placeholder(end - 1));
+    assert_eq!(broker.fetch("orders", 0, committed).await.map(|it| it.len()), Ok(0));
+    order(&client, 1).await;
+    end_of(&orders).await;
+    let next = records(broker.fetch("orders", 0, committed).await.unwrap());
+    assert_eq!(next[0].key.as_deref(), Some("order/1"));
 }

@@ -3,7 +3,8 @@
 //! Invariants:
 //!
 //! - An answer has every event from the requested offset on, up to a size limit, except for hidden
-//!   events. If the last offsets that were read have no record, a placeholder takes the consumer past them.
+//!   events. If the last offsets that were read have no record, a placeholder takes the consumer past
+//!   them, unless its client may not understand that.
 //! - A consumer that is ahead of this replica waits. It is told that its offset is out of range
 //!   only if the log has lost that offset or never had it, because many consumers react to that
 //!   error by skipping to the end.
@@ -50,6 +51,9 @@ const FORMAT_KNOWN_MS: u64 = 10_000;
 const FORMATS_AT_ONCE: usize = 256;
 /// The first version of Fetch whose clients understand zstd.
 const TAKES_ZSTD: i16 = 10;
+/// The first version of Fetch whose clients all skip a placeholder. Of the others, some fail at it
+/// (rskafka), or may pass it on as a record.
+const SKIPS_PLACEHOLDERS: i16 = 11;
 
 /// What a connection remembers from its earlier fetches.
 #[derive(Debug, Default)]
@@ -127,7 +131,11 @@ async fn answer(
             for part in parts.iter_mut().filter(|part| part.error == Code::None) {
                 size += part.encode(form, size, size_max);
             }
-            FetchedTopic { name, id, partitions: parts.into_iter().map(Part::finish).collect() }
+            FetchedTopic {
+                name,
+                id,
+                partitions: parts.into_iter().map(|it| it.finish(form)).collect(),
+            }
         };
         let topics: Vec<_> = topics.into_iter().map(finish).collect();
         (topics, size)
@@ -177,7 +185,8 @@ pub(super) async fn fetch(
     let bytes_min = usize::try_from(request.bytes_min).unwrap_or_default();
     let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default();
     let format = if kafka.config.add_headers { Format::Stamped } else { Format::Original };
-    let form = Form { format, takes_zstd: TAKES_ZSTD <= version };
+    let takes_zstd = TAKES_ZSTD <= version;
+    let form = Form { format, takes_zstd, skips_placeholders: SKIPS_PLACEHOLDERS <= version };
     // Some clients list the same topic twice, with different partitions.
     let mut topics = Vec::new();
     let mut named = BTreeMap::<_, BTreeSet<_>>::new();

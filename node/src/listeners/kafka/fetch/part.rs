@@ -115,8 +115,9 @@ impl Part {
                 // A consumer advances only by what it gets, so its commits would stay before the
                 // locks, hidden events or events without an envelope that were read last.
                 let after_records = self.events.last().map_or(self.from, offset_after);
-                if is_whole && after_records < self.next {
-                    self.records.extend([placeholder(self.next - 1)]);
+                let passed = self.passed(form);
+                if is_whole && after_records < passed {
+                    self.records.extend([placeholder(passed - 1)]);
                 }
             }
             Err(_) => self.error = Code::StorageError,
@@ -124,7 +125,12 @@ impl Part {
         self.records.size()
     }
 
-    pub(super) fn finish(self) -> FetchedPartition {
+    /// The offset at which the consumer continues.
+    fn passed(&self, form: Form) -> u64 {
+        if form.skips_placeholders { self.next } else { self.visible }
+    }
+
+    pub(super) fn finish(self, form: Form) -> FetchedPartition {
         let end = match self.end {
             // The partition was not read, because the answer had no room for it.
             None => self.offsets.end.max(self.from),
@@ -133,7 +139,7 @@ impl Part {
             // the last one before this offset.
             Some(_) if self.from < self.visible => self.visible,
             // librdkafka would ignore a placeholder if this were the offset that it has asked for.
-            Some(_) => self.next,
+            Some(_) => self.passed(form),
         };
         let has_start = matches!(self.error, Code::None | Code::OffsetOutOfRange);
         let end = if self.error == Code::None { end.cast_signed() } else { -1 };
