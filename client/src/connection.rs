@@ -28,8 +28,8 @@ use crate::transport::{
 use starling_wire::codec;
 use starling_wire::codec::bincode::Encode;
 use starling_wire::{
-    CLIENT_PROTOCOLS, ErrorCode, Header, PROTOCOL_VERSION, Request, Response, WireError,
-    protocol_version,
+    CLIENT_PROTOCOLS, ErrorCode, Header, NODE_TOO_OLD, PROTOCOL_VERSION, Request, Response,
+    WireError, protocol_version,
 };
 
 /// Bytes of requests that wait for the network; further requests wait for room.
@@ -272,7 +272,7 @@ impl NodeConnection {
         let (node, protocol, needed) = (self.node, self.protocol, request.protocol());
         if protocol < needed {
             let text = format!(
-                "node {node} is too old for this request, which needs protocol {needed}: it speaks {protocol}. Upgrade all nodes"
+                "node {node} {NODE_TOO_OLD}, which needs protocol {needed}: it speaks {protocol}. Upgrade all nodes"
             );
             return Ok(Response::Error(WireError::new(ErrorCode::Malformed, text)));
         }

@@ -229,3 +229,24 @@ def test_a_scan_of_a_past_time_shows_whole_transfers_on_all_its_pages(client, ta
         rows = list(accounts.scan(at=at, page_size=2))
         assert sorted(it.key for it in rows) == names
         assert sum(it.json()["balance"] for it in rows) == 60
+
+
+@pytest.mark.parametrize("logs", [1, 2])
+def test_a_repetition_is_refused_if_any_event_of_its_append_differs(client, tables, logs):
+    def steps(first):
+        append = step("append", tables[0], "cart", [Event(first), Event("paid")])
+        return [append, step("put", tables[1], "7", "")][:logs]
+
+    transact(client, *steps("lamp"), request_id="cart")
+    with pytest.raises(Refused):
+        transact(client, *steps("desk"), request_id="cart")
+
+
+def test_a_repetition_that_reads_more_still_gets_a_bounded_answer(client, create):
+    table = create(conditional_only=True, partitions=1)
+    for key in "abc":
+        table.put(key, "x" * 500_000, if_absent=True)
+    write = step("put", table, "done", "")
+    transact(client, write, request_id="job")
+    results = transact(client, write, *(step("read", table, key) for key in "abc"), request_id="job")
+    assert sum(isinstance(it, starling.Version) for it in results) == 2

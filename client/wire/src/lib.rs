@@ -78,8 +78,8 @@ pub use queue::{
     QueueRequest, QueueResponse, QueueSetting, QueueSettings, Verdict,
 };
 pub use release::{
-    ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,
-    protocol_version,
+    ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, NODE_TOO_OLD, PEER_PROTOCOLS, PROTOCOL_VERSION,
+    ReleaseInfo, protocol_version,
 };
 pub use repetition::{FirstAnswer, Variation};
 pub use request::{

@@ -17,6 +17,9 @@ pub const CLIENT_PROTOCOLS: [&[u8]; PROTOCOL_VERSION as usize] =
 pub const PEER_PROTOCOLS: [&[u8]; PROTOCOL_VERSION as usize] =
     [b"starling-peer/5", b"starling-peer/4", b"starling-peer/3", b"starling-peer/2", ALPN_PEER];
 
+/// Part of the error for a request that needs a newer protocol than its node speaks.
+pub const NODE_TOO_OLD: &str = "is too old for this request";
+
 /// The version of the protocol with this ALPN name, if it is among `protocols`.
 pub fn protocol_version(protocols: &[&[u8]], name: &[u8]) -> Option<u16> {
     protocols.iter().rev().zip(1..).find_map(|(known, version)| (*known == name).then_some(version))

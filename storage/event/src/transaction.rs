@@ -67,8 +67,12 @@ impl Event {
     /// The request id that data format 5 would have given this event of a transaction, which is at
     /// `place` among the events of its key.
     pub fn request_in_format_5(&self, place: u16) -> Option<RequestId> {
-        let transaction = Attributes::decode(&self.attributes).ok()?.transaction()?;
-        Some(transaction.of_key(self.keyspace, &self.key).of_part(place))
+        Some(self.transaction()?.of_key(self.keyspace, &self.key).of_part(place))
+    }
+
+    /// The id in the header [`TRANSACTION_HEADER`].
+    pub fn transaction(&self) -> Option<RequestId> {
+        Attributes::decode(&self.attributes).ok()?.transaction()
     }
 
     /// The stamp of the decision that has committed this event, if the event has it.
@@ -134,7 +138,7 @@ mod tests {
 
     #[test]
     fn the_ids_of_steps_never_change() {
-        assert_eq!(ID.of_step("accounts", b"ada").to_text(), "PINNED");
+        assert_eq!(ID.of_step("accounts", b"ada").to_text(), "2d8d18ec09c16f14-2");
         assert_ne!(ID.of_step("accounts", b"ada"), ID.of_step("orders", b"ada"));
     }
 

@@ -149,7 +149,7 @@ impl CutBuilder<'_> {
             }
         }
         form_append(write.stamp_at(new.len()), &mut held.iter_mut().collect::<Vec<_>>());
-        // Nodes of data format 5 would pass the header on to updated values.
+        // Only from data format 6 on: an update by an older node would copy the header to its value.
         if has_holder && !mutation::is(Mutation::PastByOwnStamp) {
             held.iter_mut().flatten().for_each(|event| event.set_decision(decision));
         }

@@ -1,7 +1,7 @@
 //! Recognizes a transaction that has happened before, by the events that it has written to the keys of
 //! one log, and finds the results of its steps again.
 //!
-//! Invariant: a request counts as different from the earlier one under its id only if that is certain.
+//! Invariant: a request is refused for reusing an id only on evidence that the first one was different.
 
 use starling_clock::Stamp;
 use starling_event::known_to_differ;
@@ -47,20 +47,29 @@ impl CutBuilder<'_> {
         }
         let Some(written) = written else { return Ok(Remembered::Nothing) };
         let mut decision = None;
+        let (mut lacks_event, mut has_other_label) = (false, false);
         for step in writing() {
-            if READ_BYTES_MAX < taken.updated_bytes {
-                break;
-            }
-            let Some((_, found)) = self.find_last_event(write, step, taken, made)? else {
-                if self.may_have_dropped(&step.key, written)? {
-                    continue;
+            for (place, asked) in step.operation.events().iter().enumerate() {
+                if READ_BYTES_MAX < taken.updated_bytes {
+                    break;
                 }
-                return Ok(Remembered::Reused);
-            };
-            if found.as_ref().is_some_and(|it| differs(step, it)) {
-                return Ok(Remembered::Reused);
+                match self.find_written(write, step, place, taken, made)? {
+                    None if self.may_have_dropped(&step.key, written)? => lacks_event = true,
+                    None => return Ok(Remembered::Reused),
+                    Some((_, None)) => {}
+                    Some((_, Some(found))) if differs(step, asked, &found) => {
+                        return Ok(Remembered::Reused);
+                    }
+                    Some((_, Some(found))) => {
+                        has_other_label |= found.transaction() != asked.transaction();
+                        decision = decision.or(found.decision());
+                    }
+                }
             }
-            decision = decision.or(found.and_then(|it| it.decision()));
+        }
+        // The label of a transaction over HTTP depends on its keys, so the first one had other keys.
+        if lacks_event && has_other_label {
+            return Ok(Remembered::Reused);
         }
         Ok(Remembered::Happened { written, decision })
     }
@@ -82,7 +91,8 @@ impl CutBuilder<'_> {
                 (Operation::Read, None) => StepResult::NotKept,
                 (operation, _) => {
                     let is_update = matches!(operation, Operation::Update(_));
-                    let last = self.find_last_event(write, step, taken, made)?;
+                    let place = operation.events().len() - 1;
+                    let last = self.find_written(write, step, place, taken, made)?;
                     last.map_or(StepResult::NotKept, |(stamp, found)| {
                         result_of_written(stamp, found, is_update)
                     })
@@ -114,17 +124,17 @@ impl CutBuilder<'_> {
         }
     }
 
-    /// The stamp with which the last event of a step was written earlier, and that event if the
+    /// The stamp with which the event at `place` of a step was written earlier, and that event if the
     /// replica still has it.
-    fn find_last_event(
+    fn find_written(
         &mut self,
         write: &TransactionWrite,
         step: &Step,
+        place: usize,
         taken: &mut Taken,
         made: &[Event],
     ) -> Result<Option<(Stamp, Option<Event>)>, Error> {
-        let last = step.operation.events().len() - 1;
-        let Some(stamp) = self.find_event(write, step, last, taken)? else { return Ok(None) };
+        let Some(stamp) = self.find_event(write, step, place, taken)? else { return Ok(None) };
         let found = self.made_at(&step.key, stamp, made)?;
         taken.updated_bytes += found.as_ref().map_or(0, Event::data_size);
         Ok(Some((stamp, found)))
@@ -178,9 +188,8 @@ pub(super) fn result_of_written(
     StepResult::Written { stamp, revision, value }
 }
 
-/// Whether the `earlier` event is known not to be the last one that the step would write.
-fn differs(step: &Step, earlier: &Event) -> bool {
-    let asked = step.operation.events().last().expect("the step writes");
+/// Whether the `earlier` event is known to differ from the event of the step that is `asked` for.
+fn differs(step: &Step, asked: &Event, earlier: &Event) -> bool {
     let hash = |event: &Event| match step.operation {
         Operation::Update(_) => Annotation::of(&event.attributes).patch_hash,
         Operation::Check | Operation::Read | Operation::Write(_) => event.step_hash(),

@@ -30,7 +30,8 @@ const STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 /// The same for a log whose expiries are overdue. It gets one write of them at a time, so only larger ones catch up.
 const OVERDUE_STEPS_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 const OVERDUE_MS: u64 = 400;
-/// The most entries that a search for a lock visits.
+/// The most due entries that a search for a lock visits. The sweep removes those, so a later search
+/// gets further.
 const LOCK_SEARCH_STEPS_MAX: usize = 1 << 16;
 
 /// Bytes of keys at which the expiries of one log end.
@@ -107,7 +108,7 @@ impl Storage {
         let mut search = LockSearch::Absent;
         let mut steps = 0;
         view.visit_schedule(log, from, |slot, key| {
-            steps += 1;
+            steps += usize::from(slot.deadline_ms <= now_ms);
             if last_deadline_ms < slot.deadline_ms {
                 return Ok(false);
             }

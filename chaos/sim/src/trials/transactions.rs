@@ -234,7 +234,9 @@ pub(super) fn repeated_without_status(seed: u64) -> History {
     let mut rig = Rig::new(seed, 3);
     let jobs = [rig.order([0, 1], Need::Empty), rig.order([2, 3], Need::Nothing)];
     for node in [rig.first, rig.other] {
-        jobs.iter().for_each(|job| rig.call_finally(node, job));
+        for job in &jobs {
+            rig.call_finally(node, job);
+        }
         rig.script.run_ms(STATUS_AGE_MS + 500);
     }
     rig.finish()

@@ -65,6 +65,15 @@ async fn a_malformed_transaction_is_refused_with_its_cause() {
 }
 
 #[tokio::test]
+async fn a_list_of_the_present_cannot_go_on_in_the_past() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    let list = "GET /v1/keyspaces/default/keys?at=1s&cursor=3";
+    let (status, text) = ask(&node, list, &[], "").await;
+    assert!(status == 400 && text.contains("begin a new list"), "{status} {text}");
+}
+
+#[tokio::test]
 async fn queries_and_groups_catch_up_although_a_log_ends_with_locks() {
     let cluster = Cluster::start(&[]);
     cluster.succeeds("keyspace create users --conditional-only -p 1");

@@ -5,7 +5,8 @@ use starling_storage::{KeyspaceId, LogId, RequestId};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
-/// A message about locks, from data format 6 on. If it is lost, its cause makes the sender repeat it.
+/// A message about locks, from data format 6 on. It may be lost: the sender repeats it
+/// while the lock is still in the way.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum LockNotice {

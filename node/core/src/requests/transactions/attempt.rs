@@ -42,7 +42,7 @@ impl Attempt {
     /// The call that carries out a phase in the log of a part. `waits` says whether it waits for locks.
     pub(super) fn call(&self, part: &Part, phase: Phase, waits: bool, bounds: Bounds) -> Call {
         let mut write = TransactionWrite::new(part.log, self.plan.status, phase);
-        write.holder = self.plan.has_holder.then_some(self.holder);
+        write.holder = self.plan.is_format_6.then_some(self.holder);
         write.waits = waits;
         write.repeated = self.is_repetition && part.writes();
         Call::Write(write, bounds)

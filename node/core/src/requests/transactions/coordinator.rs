@@ -15,12 +15,12 @@
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Phase, TransactionWrite};
-use starling_wire::{Response, StepOutcome, TRANSACTION_BYTES_MAX, TRANSACTION_ID_REUSED};
+use starling_wire::{Response, StepOutcome, TRANSACTION_ID_REUSED};
 
 use super::attempt::Attempt;
 use super::finisher::Finisher;
 use super::locker::{Locked, Locker};
-use super::plan::{Blame, Part};
+use super::plan::{Blame, Part, response_of};
 use super::status::{Commit, Status, StatusKey};
 use super::turn::{Call, Put, Reply, Stored, Turn};
 use crate::base::error::Refusal;
@@ -42,6 +42,8 @@ enum Stage {
     /// The write of this status.
     Deciding(Status),
     Finishing(Finisher),
+    /// The status of steps that have happened, by the decision with this stamp if that is known.
+    Comparing(Option<Stamp>),
     /// The results of steps that have happened.
     Recalling,
 }
@@ -50,9 +52,8 @@ enum Stage {
 #[derive(Debug)]
 enum Intent {
     Commit(Commit),
-    Refuse(Blame),
-    /// It reports that other steps have used the request's id.
-    Reject(Refusal),
+    RefuseStep(Blame),
+    ReportReusedId(Refusal),
 }
 
 /// See the module documentation.
@@ -79,7 +80,7 @@ impl Coordinator {
         match std::mem::take(&mut self.stage) {
             Stage::New if turn.create_table() => self.stage = Stage::Creating,
             // In data format 5, only the status recognizes a repetition.
-            Stage::New if attempt.plan.has_holder || !attempt.is_repetition => {
+            Stage::New if attempt.plan.is_format_6 || !attempt.is_repetition => {
                 self.follow_status(None, attempt, turn);
             }
             // If the keyspace could not be created, the read says so before any key is locked.
@@ -101,6 +102,15 @@ impl Coordinator {
                 Put::Unknown(why) => turn.answer = Some(Err(Refusal::Unconfirmed(why))),
             },
             Stage::Finishing(finisher) => self.end_finish(&finisher, replies, attempt, turn),
+            // The status knows all steps, even those whose events the keys have dropped.
+            Stage::Comparing(decision) => match Reply::only(replies).into_status() {
+                Ok(Some(Stored { status: Status::Committed(commit), .. }))
+                    if commit.digest != attempt.plan.digest =>
+                {
+                    turn.answer = Some(Err(Refusal::Malformed(TRANSACTION_ID_REUSED)));
+                }
+                Ok(_) | Err(_) => self.recall(decision, attempt, turn),
+            },
             Stage::Recalling => self.end_recall(replies, attempt, turn),
         }
     }
@@ -119,17 +129,21 @@ impl Coordinator {
     fn propose(&mut self, locked: Locked, attempt: &Attempt, turn: &mut Turn<'_>) {
         self.intent = Some(match locked {
             Locked::Failed(refusal) => return self.give_up(refusal, attempt, turn),
-            Locked::Found(decision) => return self.recall(decision, attempt, turn),
+            Locked::Found(decision) => {
+                turn.get_status(key_of(attempt));
+                self.stage = Stage::Comparing(decision);
+                return;
+            }
             Locked::Refused(blame) if mutation::is(Mutation::RefusalUnrecorded) => {
                 turn.answer = Some(Ok(blame.into()));
                 return;
             }
             // Another attempt may have committed between the answers of two logs.
             Locked::Reused(refusal) => {
-                self.intent = Some(Intent::Reject(refusal));
+                self.intent = Some(Intent::ReportReusedId(refusal));
                 return self.ask_status(attempt, turn);
             }
-            Locked::Refused(blame) => Intent::Refuse(blame),
+            Locked::Refused(blame) => Intent::RefuseStep(blame),
             Locked::All(outcomes) => {
                 self.outcomes = Some(outcomes);
                 let locks = self.locker.names(attempt).into();
@@ -172,16 +186,16 @@ impl Coordinator {
                 self.locker.begin(attempt, floor.time, turn);
                 self.stage = Stage::Locking;
             }
-            Some(Intent::Reject(refusal)) => turn.answer = Some(Err(refusal.clone())),
-            Some(Intent::Refuse(blame)) if Some(attempt.arrived) <= bar => {
+            Some(Intent::ReportReusedId(refusal)) => turn.answer = Some(Err(refusal.clone())),
+            Some(Intent::RefuseStep(blame)) if bar.is_some_and(|it| attempt.arrived <= it) => {
                 turn.answer = Some(Ok((*blame).into()));
             }
-            Some(Intent::Refuse(blame)) => {
+            Some(Intent::RefuseStep(blame)) => {
                 let status = status_of_refusal(*blame, floor, attempt);
                 self.decide(status, (attempt.seen, attempt.until), attempt, turn);
             }
-            Some(Intent::Commit(_)) if Some(attempt.arrived) < bar => {
-                let why = "a later attempt under its id was refused".to_owned();
+            Some(Intent::Commit(_)) if bar.is_some_and(|it| attempt.arrived < it) => {
+                let why = "another attempt under its id has overtaken it".to_owned();
                 self.give_up(Refusal::Undecided(why), attempt, turn);
             }
             Some(Intent::Commit(commit)) if lock_times(commit).0 <= floor.time => {
@@ -258,7 +272,7 @@ impl Coordinator {
         let lacks_stamps = attempt.plan.steps().any(|(_, step, place)| {
             !step.operation.events().is_empty() && outcomes[place] == StepOutcome::NotKept
         });
-        if lacks_stamps && attempt.plan.has_holder {
+        if lacks_stamps && attempt.plan.is_format_6 {
             self.recall(None, attempt, turn);
         } else {
             self.answer(turn);
@@ -314,17 +328,8 @@ impl Coordinator {
     }
 
     fn answer(&mut self, turn: &mut Turn<'_>) {
-        let mut steps = self.outcomes.take().expect("the logs have answered");
-        // A repetition may read other keys than the first attempt, whose values were bounded.
-        let mut size = 0;
-        for outcome in &mut steps {
-            size += outcome.size();
-            if TRANSACTION_BYTES_MAX < size {
-                size -= outcome.size();
-                *outcome = StepOutcome::NotKept;
-            }
-        }
-        turn.answer = Some(Ok(Response::Transacted { steps: steps.into() }));
+        let steps = self.outcomes.take().expect("the logs have answered");
+        turn.answer = Some(Ok(response_of(steps)));
     }
 }
 
@@ -347,7 +352,7 @@ fn lock_times(commit: &Commit) -> (HybridTime, HybridTime) {
 
 /// The status that has to be stored before a refusal is answered. `floor` is that of the old status.
 fn status_of_refusal(blame: Blame, floor: Stamp, attempt: &Attempt) -> Status {
-    if attempt.plan.has_holder && !mutation::is(Mutation::RefusalSticks) {
+    if attempt.plan.is_format_6 && !mutation::is(Mutation::RefusalSticks) {
         return Status::Barred { floor: floor.max(Stamp::new(attempt.arrived, NodeId(0))).into() };
     }
     let blamed = attempt.plan.steps().find(|(.., place)| *place == blame.step);

@@ -44,9 +44,9 @@ const _: () = assert!(HOLD_MS_IN_FORMAT_5 << DOUBLINGS_MAX <= LockTerms::HOLD_MS
 /// What a log has answered to the request for its locks.
 #[derive(Clone, Debug, Default)]
 enum Answer {
-    /// Nothing yet, or its locks were released since.
+    /// The log has not answered yet, or its locks were released and must be asked for again.
     #[default]
-    Open,
+    Pending,
     /// The locks are held. The first step's lock has this stamp.
     Held(Stamp, Vec<StepOutcome>),
     Refused(Blame),
@@ -75,7 +75,7 @@ pub(super) enum Locked {
 pub(super) struct Locker {
     /// By part.
     answers: Vec<Answer>,
-    /// By part, the first stamp of the locks that it has given up last.
+    /// For each part, the first stamp of the locks that were released most recently.
     given_up: Vec<Option<Stamp>>,
     /// The parts that were asked for locks in this round. Empty in a round of releases.
     asked: Vec<usize>,
@@ -100,10 +100,10 @@ impl Locker {
     /// Asks all logs at once, for locks that are stamped after `floor`.
     pub(super) fn begin(&mut self, attempt: &Attempt, floor: HybridTime, turn: &mut Turn<'_>) {
         let parts = attempt.plan.parts.len();
-        self.answers = vec![Answer::Open; parts];
+        self.answers = vec![Answer::Pending; parts];
         self.given_up.resize(parts, None);
         self.floor = floor;
-        self.ask((0..parts).collect(), attempt.plan.has_holder, attempt, turn);
+        self.ask((0..parts).collect(), attempt.plan.is_format_6, attempt, turn);
     }
 
     /// Releases the locks, and takes them again for a longer time, with stamps after `floor`.
@@ -124,7 +124,7 @@ impl Locker {
         attempt: &Attempt,
         turn: &mut Turn<'_>,
     ) -> Option<Locked> {
-        let was_waiting = attempt.plan.has_holder || self.asked.len() == 1;
+        let was_waiting = attempt.plan.is_format_6 || self.asked.len() == 1;
         for (at, reply) in std::mem::take(&mut self.asked).into_iter().zip(replies) {
             self.answers[at] = answer_of(&attempt.plan.parts[at], reply, was_waiting);
         }
@@ -142,7 +142,7 @@ impl Locker {
         let mut failure = None;
         for answer in &self.answers {
             match answer {
-                Answer::Open | Answer::Held(..) => {}
+                Answer::Pending | Answer::Held(..) => {}
                 Answer::Refused(blame) => blames.push(*blame),
                 Answer::Found(decision) => found.push(*decision),
                 Answer::Reused(refusal) => return Some(Locked::Reused(refusal.clone())),
@@ -163,12 +163,12 @@ impl Locker {
             Answer::Held(_, outcomes) => Some(outcomes.clone()),
             _ => None,
         };
-        let Some(missing) = self.answers.iter().position(|it| matches!(it, Answer::Open)) else {
+        let Some(missing) = self.answers.iter().position(|it| matches!(it, Answer::Pending)) else {
             let by_part = self.answers.iter().filter_map(outcomes).collect();
             return Some(attempt.plan.in_order(by_part).map_or_else(Locked::Refused, Locked::All));
         };
         turn.awaited.extend(self.release_from(missing, attempt));
-        if turn.awaited.is_empty() && attempt.plan.has_holder {
+        if turn.awaited.is_empty() && attempt.plan.is_format_6 {
             self.begin(attempt, self.floor, turn);
         } else if turn.awaited.is_empty() {
             self.ask(vec![missing], true, attempt, turn);
@@ -183,7 +183,7 @@ impl Locker {
     }
 
     fn lock_part(&self, at: usize, waits: bool, attempt: &Attempt, kernel: &Kernel) -> Call {
-        let hold_ms = if attempt.plan.has_holder { HOLD_MS } else { HOLD_MS_IN_FORMAT_5 };
+        let hold_ms = if attempt.plan.is_format_6 { HOLD_MS } else { HOLD_MS_IN_FORMAT_5 };
         let terms = LockTerms {
             hold_ms: hold_ms << self.restarts.min(DOUBLINGS_MAX),
             payload_size_max: kernel.limits.payload_size_max.try_into().unwrap_or(u32::MAX),
@@ -195,8 +195,8 @@ impl Locker {
         attempt.call(part, Phase::Lock(part.steps.clone(), terms), waits, bounds)
     }
 
-    /// Where the reply that has brought `lock` is among the `replies` of a round of requests for locks,
-    /// and the first stamp of that log's locks.
+    /// Finds the reply that has granted `lock` in the current round. Returns its index in `replies`, and
+    /// the stamp of the first lock that it has granted.
     fn find_reply(
         &self,
         lock: &Lock,
@@ -213,7 +213,7 @@ impl Locker {
     }
 
     /// Whether the attempt holds `lock`, or is releasing it. `replies` are those of the current round.
-    pub(super) fn answers_for(
+    pub(super) fn holds_or_releases(
         &self,
         lock: &Lock,
         attempt: &Attempt,
@@ -311,7 +311,7 @@ fn answer_of(part: &Part, reply: Reply, was_waiting: bool) -> Answer {
         }
         Ok(TransactionAnswer::Found { decision }) => Answer::Found(decision.map(|it| it.0)),
         Ok(_) => Answer::Failed(undecided(LOST)),
-        Err(Refusal::KeyLocked) if !was_waiting => Answer::Open,
+        Err(Refusal::KeyLocked) if !was_waiting => Answer::Pending,
         Err(refusal @ Refusal::Malformed(_)) => Answer::Reused(refusal),
         Err(refusal) => Answer::Failed(undecided(refusal)),
     }

@@ -11,7 +11,7 @@
 //! resolver      ends the locks that a coordinator has left
 //! locker        takes locks, for a coordinator or a snapshot
 //! notices       asks the holders of locks to give way, and whether they are gone
-//! places        keeps the age of a waiting transaction for its next attempt
+//! ages          keeps the age of a waiting transaction for its next attempt
 //! finisher      writes what locks hold, for a coordinator or a resolver
 //! cleanup       finds the statuses that were left unfinished
 //! status        the stored decision
@@ -23,8 +23,10 @@
 //! Invariants:
 //!
 //! - A client is answered exactly once, at its deadline at the latest. Its machine may go on after that.
-//! - Transactions leave room for the requests that read and write their statuses.
+//! - Transactions take at most half of a node's requests in flight. Reading and writing their statuses
+//!   needs the rest.
 
+mod ages;
 mod attempt;
 mod cleanup;
 mod coordinator;
@@ -32,7 +34,6 @@ mod finisher;
 mod locker;
 mod notices;
 mod past;
-mod places;
 mod plan;
 mod resolver;
 mod snapshot;
@@ -55,12 +56,12 @@ use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::{self, Origin};
 use crate::requests::writes::{self, Writes};
 use crate::runtime::kernel::Kernel;
+use ages::Ages;
 use attempt::Attempt;
 use cleanup::Cleanup;
 use coordinator::Coordinator;
 use locker::Locker;
 use past::PastRead;
-use places::Places;
 use plan::Plan;
 use resolver::Resolver;
 use snapshot::Snapshot;
@@ -69,7 +70,7 @@ use turn::{Call, Reply, Turn};
 
 /// The most transactions whose locks are resolved at a time. The others are found again.
 const RESOLVERS_MAX: usize = 1024;
-/// After this long, an attempt tells other nodes its place in the queues for locks, in milliseconds.
+/// After this long, an attempt tells other nodes the age of its transaction, in milliseconds.
 /// Clients allow their attempts longer than that.
 const ANNOUNCE_MS: u64 = 250;
 
@@ -111,11 +112,11 @@ pub(crate) struct Transactions {
     ready: VecDeque<u64>,
     /// The deadlines of the tasks that have clients.
     deadlines: BTreeSet<(Instant, u64)>,
-    /// When tasks announce their places, if they are still running by then.
+    /// When tasks announce their ages, if they are still running by then.
     announcements: VecDeque<(Instant, u64)>,
-    places: Places,
-    /// The tasks that have just ended after taking locks, and until when that counts as recent. Their
-    /// releases may still be on the way, and so may reports of locks that are gone by now.
+    ages: Ages,
+    /// The tasks that have just ended after taking locks, each with the time at which it is forgotten.
+    /// Until then their releases may be in flight, so their locks do not count as abandoned.
     just_ended: VecDeque<(Instant, u64)>,
     /// The ordered writes in flight, by number.
     writes: BTreeMap<u64, Recipient>,
@@ -136,7 +137,7 @@ impl Transactions {
             ready: VecDeque::new(),
             deadlines: BTreeSet::new(),
             announcements: VecDeque::new(),
-            places: Places::default(),
+            ages: Ages::default(),
             just_ended: VecDeque::new(),
             writes: BTreeMap::new(),
             table: StateTable::new(OWN_TRANSACTIONS, seed.rotate_left(21) ^ OWN_TRANSACTIONS.0),
@@ -159,7 +160,7 @@ impl Transactions {
         let plan = Plan::check(kernel, header, steps, label)?;
         kernel.check_disk()?;
         let now_ms = kernel.time.known_ms(kernel.now);
-        let began_ms = self.places.began_ms(plan.status, now_ms);
+        let began_ms = self.ages.began_ms(plan.status, now_ms);
         let attempt = Attempt {
             is_repetition: 0 < header.attempt,
             seen: writes::seen(header.observed)?,
@@ -176,7 +177,7 @@ impl Transactions {
         }
         let client = self.admit(kernel, client, header)?;
         self.bytes += size;
-        if attempt.plan.has_holder {
+        if attempt.plan.is_format_6 {
             let at = kernel.now.mono.plus_ms(ANNOUNCE_MS);
             self.announcements.push_back((at, attempt.holder.task));
         }
@@ -284,7 +285,7 @@ impl Transactions {
         }
         while let Some((_, id)) = self.announcements.pop_front_if(|(at, _)| *at <= kernel.now.mono)
         {
-            self.announce_place(id, kernel);
+            self.announce_age(id, kernel);
         }
         if let Some(request) = self.cleanup.handle_timeout(kernel) {
             self.table.ask(Recipient::Cleanup, request);
@@ -447,7 +448,7 @@ fn advance_single(attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
         return;
     }
     turn.answer = Some(match snapshot::outcomes_of(replies, attempt) {
-        Ok(steps) => Ok(Response::Transacted { steps: steps.into() }),
+        Ok(steps) => Ok(plan::response_of(steps)),
         Err(answer) => *answer,
     });
 }

@@ -25,9 +25,11 @@ const RELEASE_ROUND_TRIPS: u64 = 6;
 /// The locks of one transaction's status, by their holder's node if that can be asked.
 type Suspects = BTreeMap<(StatusKey, Option<NodeId>), Vec<Lock>>;
 
-/// Which status decides about a lock. `None` if its keyspace is gone.
+/// Which status decides about a lock. `None` if its keyspace is gone, or if a peer has named a log
+/// that does not have the key.
 fn status_of(kernel: &Kernel, lock: &Lock) -> Option<StatusKey> {
     let keyspace = kernel.keyspaces.get_id(lock.log.keyspace)?;
+    kernel.place(keyspace.id, &lock.key).filter(|it| *it == lock.log.partition)?;
     let restored = (lock.stamp < keyspace.created).then_some(keyspace.id);
     Some(StatusKey { transaction: lock.transaction, restored })
 }
@@ -74,11 +76,11 @@ impl Transactions {
 
     /// Tells the nodes that may get a transaction's next attempt how long it has waited. Libraries send
     /// a transaction to the home replicas of its first key.
-    pub(super) fn announce_place(&mut self, id: u64, kernel: &mut Kernel) {
+    pub(super) fn announce_age(&mut self, id: u64, kernel: &mut Kernel) {
         let Some(attempt) = self.tasks.get(&id).and_then(|it| it.machine.attempt()) else { return };
         let status = attempt.plan.status;
         let began_ms = attempt.holder.began_ms;
-        self.places.keep(status, began_ms);
+        self.ages.keep(status, began_ms);
         let first = attempt.plan.steps().find(|(.., place)| *place == 0);
         let Some(homes) = first.and_then(|(log, ..)| kernel.homes_of(log)) else { return };
         for node in homes.iter() {
@@ -108,8 +110,9 @@ impl Transactions {
             LockNotice::GiveWay(lock) => self.give_way(&lock.into(), kernel, writes),
             LockNotice::Overdue(locks) => {
                 let locks = locks.0.into_iter().take(TRANSACTION_STEPS_MAX);
-                let abandoned: Vec<_> =
-                    locks.filter(|it| !self.sees_to(&it.clone().into(), kernel, writes)).collect();
+                let abandoned: Vec<_> = locks
+                    .filter(|it| !self.will_end_lock(&it.clone().into(), kernel, writes))
+                    .collect();
                 if !abandoned.is_empty() {
                     self.notify(kernel, writes, from, LockNotice::Abandoned(abandoned.into()));
                 }
@@ -123,7 +126,7 @@ impl Transactions {
                 locks.truncate(TRANSACTION_STEPS_MAX);
                 self.resolve(status, locks);
             }
-            LockNotice::KeepPlace { status, began_ms } => self.places.keep(status, began_ms),
+            LockNotice::KeepPlace { status, began_ms } => self.ages.keep(status, began_ms),
         }
     }
 
@@ -151,7 +154,7 @@ impl Transactions {
     }
 
     /// Whether an attempt at this node is going to end the lock.
-    fn sees_to(&mut self, lock: &Lock, kernel: &Kernel, writes: &mut Writes) -> bool {
+    fn will_end_lock(&mut self, lock: &Lock, kernel: &Kernel, writes: &mut Writes) -> bool {
         // A node that is cut off would keep the lock until its attempt times out.
         let Some(holder) = lock.holder.filter(|_| !kernel.is_cut_off) else { return false };
         let Some(task) = self.tasks.get_mut(&holder.task) else {
@@ -159,7 +162,7 @@ impl Transactions {
             return self.just_ended.iter().any(|&(until, id)| id == holder.task && now < until);
         };
         let Some((attempt, locker)) = task.machine.locker() else { return false };
-        let is_own = locker.answers_for(lock, attempt, &task.replies);
+        let is_own = locker.holds_or_releases(lock, attempt, &task.replies);
         if let Some(release) = locker.release_again(lock, attempt) {
             self.make(release, Recipient::Nobody, kernel, writes);
         }

@@ -86,9 +86,7 @@ fn is_future(kernel: &Kernel, at: Stamp) -> bool {
 
 /// Whether the keyspace may have events of transactions that name their decisions.
 fn takes_transactions(kernel: &Kernel, keyspace: &Keyspace) -> bool {
-    keyspace.settings.conditional_only
-        && !keyspace.is_topic()
-        && kernel.features().has_lock_holders()
+    keyspace.settings.conditional_only && !keyspace.is_topic() && kernel.features().has_past_scans()
 }
 
 /// Whether a read has to wait for locks. Below a majority it must work without one, and may miss
@@ -119,7 +117,7 @@ impl PastRead {
                 (keyspace, at.0, level, Subject::Key(key))
             }
             Request::ScanAt { keyspace, scan } => {
-                kernel.require(Features::has_lock_holders)?;
+                kernel.require(Features::has_past_scans)?;
                 (keyspace, scan.at.0, scan.level, Subject::Page(Page::new(scan)))
             }
             _ => unreachable!("not a read of a past time"),
@@ -250,8 +248,8 @@ impl PastRead {
         self.stage = Stage::LookingAhead(keys);
     }
 
-    /// The stamp at which to get a key, given the page of its history that follows the time. A page
-    /// extends to the end of an append.
+    /// The stamp at which to get a key. `history` has the key's first write after the time, with all
+    /// its events if that is an append.
     fn stamp_to_read(&self, history: Response) -> Result<Stamp, Answer> {
         match history {
             Response::History { versions, .. } => {
@@ -266,7 +264,7 @@ impl PastRead {
     }
 }
 
-/// What the client is told.
+/// What the client is told. Functions return it as their error to end the read early, also on success.
 type Answer = Box<Result<Response, Refusal>>;
 
 fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Answer> {
@@ -281,8 +279,8 @@ fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Answer> {
     }
 }
 
-/// Whether a key may have had another version at the time. The tombstone of an expiry has the time of
-/// the value that has expired.
+/// Whether a key may have had another version at the time `at`. An expiry's tombstone is stamped like
+/// its value, so its stamp does not tell when the key expired.
 fn has_changed(row: &Row, at: Stamp) -> bool {
     at < row.version.stamp.0 || Annotation::of(&row.version.attributes.0).role.is_expiry()
 }

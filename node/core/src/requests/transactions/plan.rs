@@ -32,7 +32,7 @@ pub(super) struct Plan {
     /// belongs to no other user, and to no later keyspace of the same name.
     pub(super) status: RequestId,
     /// Whether it follows the rules of data format 6, or else those of format 5.
-    pub(super) has_holder: bool,
+    pub(super) is_format_6: bool,
     /// A hash of the steps that does not depend on their order.
     pub(super) digest: u64,
     /// In the order of their logs.
@@ -78,8 +78,8 @@ impl Plan {
     ) -> Result<Self, Refusal> {
         check_request(header, steps)?;
         kernel.require(Features::has_transactions)?;
-        let has_holder = kernel.features().has_lock_holders();
-        let id = if has_holder { header.request } else { label };
+        let is_format_6 = kernel.features().has_lock_holders();
+        let id = if is_format_6 { header.request } else { label };
         let events = steps.iter().map(TransactionStep::events).sum();
         let mut parts = BTreeMap::new();
         let mut keys = BTreeSet::new();
@@ -97,8 +97,11 @@ impl Plan {
             let log = LogId { keyspace: keyspace.id, partition };
             let maker = EventMaker { kernel, keyspace: &keyspace, log, id, label, events };
             let step = maker.step(asked).map_err(in_step)?;
-            let of_step =
-                if has_holder { digest_of(asked, &step) } else { digest_in_format_5(asked, &step) };
+            let of_step = if is_format_6 {
+                digest_of(asked, &step)
+            } else {
+                digest_in_format_5(asked, &step)
+            };
             digest = digest.wrapping_add(of_step);
             let is_by_name = mutation::is(Mutation::StatusOutlivesKeyspace);
             let owner = if is_by_name { xxh3_64(asked.keyspace.as_bytes()) } else { keyspace.id.0 };
@@ -111,8 +114,8 @@ impl Plan {
         }
         let parts = parts.into_values().collect();
         Ok(Self {
-            status: if has_holder { status_id(id, key_hashes) } else { id },
-            has_holder,
+            status: if is_format_6 { status_id(id, key_hashes) } else { id },
+            is_format_6,
             digest,
             parts,
             count: steps.len(),
@@ -169,6 +172,19 @@ impl Part {
         let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
         Blame { step, reason }
     }
+}
+
+/// The answer to a transaction that has happened. A repetition may read other keys than the first
+/// attempt, so the values that exceed the limit are left out.
+pub(super) fn response_of(mut steps: Vec<StepOutcome>) -> Response {
+    let mut size = 0;
+    for outcome in &mut steps {
+        if TRANSACTION_BYTES_MAX < size + outcome.size() {
+            *outcome = StepOutcome::NotKept;
+        }
+        size += outcome.size();
+    }
+    Response::Transacted { steps: steps.into() }
 }
 
 fn check_request(header: &Header, steps: &[TransactionStep]) -> Result<(), Refusal> {

@@ -48,7 +48,7 @@ impl Resolver {
         self.key
     }
 
-    /// Returns whether it has resolved locks, and ends with that.
+    /// Returns `true` in its last turn if it has resolved locks.
     pub(super) fn advance(&mut self, replies: Vec<Reply>, turn: &mut Turn<'_>) -> bool {
         match std::mem::take(&mut self.stage) {
             Stage::New if turn.create_table() => self.stage = Stage::Creating,

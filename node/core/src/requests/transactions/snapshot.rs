@@ -42,7 +42,7 @@ impl Snapshot {
             Stage::New => self.read(None, attempt, turn),
             Stage::Reading(before) => match outcomes_of(replies, attempt) {
                 Err(answer) if !matches!(*answer, Err(Refusal::KeyLocked)) => {
-                    turn.answer = Some(*answer)
+                    turn.answer = Some(*answer);
                 }
                 Ok(read) if is_unchanged(before.as_deref(), &read) => turn.answer = done(read),
                 Ok(read) if before.is_none() => self.read(Some(read), attempt, turn),
@@ -55,7 +55,7 @@ impl Snapshot {
                 None => self.stage = Stage::Locking,
                 Some(Locked::Refused(blame)) => turn.answer = Some(Ok(blame.into())),
                 Some(Locked::Failed(refusal) | Locked::Reused(refusal)) => {
-                    turn.answer = Some(Err(refusal))
+                    turn.answer = Some(Err(refusal));
                 }
                 Some(Locked::Found(_)) => turn.answer = Some(Err(undecided(LOST))),
                 Some(Locked::All(read)) => {
@@ -81,7 +81,7 @@ impl Snapshot {
     fn read(&mut self, before: Option<Vec<StepOutcome>>, attempt: &Attempt, turn: &mut Turn<'_>) {
         let bounds = attempt.bounds(turn.kernel);
         // In data format 5, locks are taken log after log, which takes longer than waiting here.
-        let waits = !attempt.plan.has_holder;
+        let waits = !attempt.plan.is_format_6;
         for part in &attempt.plan.parts {
             let phase = Phase::Apply(part.steps.clone());
             turn.awaited.push(attempt.call(part, phase, waits, bounds));

@@ -50,7 +50,7 @@ pub enum Status {
     /// From data format 6 on: there is no decision yet, and an attempt was refused. Later attempts are
     /// evaluated anew.
     Barred {
-        /// As in `Open`. Also, no attempt that has arrived before this stamp may commit.
+        /// As in `Open`. Also, attempts that arrived before the floor cannot commit.
         floor: WireStamp,
     },
 }

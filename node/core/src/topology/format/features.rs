@@ -206,6 +206,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// Reads of a past time show whole transactions, and scans may name such a time.
+    pub const fn has_past_scans(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's repetitions.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format

@@ -253,8 +253,13 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
     let mut at = query.take::<When>("at")?.map(When::last);
     if let Some(ListCursor(cursor, at_first_page)) = query.take("cursor")? {
         scan = scan.resume(cursor);
+        if at.is_some() && at_first_page.is_none() {
+            return Err(Problem::malformed(
+                "the cursor is of a list without `at`: begin a new list",
+            ));
+        }
         // An age would name a later time for each page.
-        at = at_first_page.or(at);
+        at = at_first_page;
     }
     if let Some(at) = at {
         scan = scan.at(at);

@@ -117,6 +117,12 @@ impl Problem {
         Self { status: StatusCode::GATEWAY_TIMEOUT, unknown: Some(Box::new(write)), ..self }
     }
 
+    /// If the outcome is unknown, tells the client to repeat the write under this id.
+    pub(super) fn of_request(self, write: Option<RequestId>) -> Self {
+        let unknown = self.unknown.map(|reported| write.map_or(reported, Box::new));
+        Self { unknown, ..self }
+    }
+
     /// With the newest version of the key.
     pub(super) fn newest(self, newest: Option<Stamp>) -> Self {
         Self { newest: newest.map(|stamp| Box::new((stamp, None))), ..self }

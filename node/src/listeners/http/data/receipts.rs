@@ -88,7 +88,7 @@ impl Receipt {
         let (head, body) = work.await.into_parts();
         let body = to_bytes(body, usize::MAX).await.expect("it is in memory");
         if head.status.is_success() {
-            // A copy, which takes up none of the room.
+            // The original counts against the listener's memory budget for as long as it lives.
             let answer = (head.status, head.headers.clone(), Bytes::copy_from_slice(&body));
             stored_receipts::store(&data, self.name, success.insert(Success { content, answer }))
                 .await;
@@ -137,7 +137,7 @@ fn name_of(
     let path = head.uri.path();
     let (keyspace, rest) =
         path.strip_prefix("/v1/keyspaces/").and_then(|it| it.split_once('/')).unwrap_or_default();
-    // What is inside a keyspace goes with it, so a later keyspace of that name is another one.
+    // A new keyspace of the same name must not inherit the receipts of its predecessor's contents.
     let is_inside = ["erase", "indexes/", "queues/"].iter().any(|it| rest.starts_with(it));
     let snapshot = data.handle().snapshot();
     let id = snapshot.keyspaces.get(keyspace).filter(|_| is_inside).map_or(0, |it| it.id.0);

@@ -78,7 +78,9 @@ pub(super) async fn store(data: &Data, name: u128, success: &Success) {
 async fn put(data: &Data, name: u128, success: &Success) -> Result<(), ClientError> {
     let client = data.try_client().await.ok_or(ClientError::Closed)?;
     if data.handle().snapshot().keyspaces.get(GROUPS).is_none() {
-        client.create_keyspace(records::keyspace()).await?;
+        let creation = client.create_keyspace(records::keyspace());
+        // If the creation takes longer, the put fails and says why.
+        tokio::time::timeout(TIMEOUT, creation).await.ok().transpose()?;
     }
     let (status, headers, body) = &success.answer;
     let mut put = client.keyspace(GROUPS).put(key_of(name), body.clone());

@@ -33,23 +33,33 @@ pub(super) async fn run(
     }
     // The body holds the room for the steps until the answer.
     let body = data.0.room.read(body, TEXT_SIZE_MAX).await?;
-    let Parsed { mut transaction, keys } =
-        transactions::parse(&data.client().await?, &body).map_err(Problem::malformed)?;
-    let mut request = None;
-    if let Some(name) = IdempotencyKey::of(&headers) {
-        let label = name.transaction_label(&keys);
-        transaction = if data.handle().snapshot().features().has_lock_holders() {
-            transaction.repeating(*request.insert(name.transaction_id())).labeled(label)
-        } else {
-            transaction.repeating(label)
-        };
-    }
-    let transacted = transaction.await.map_err(problem)?;
+    let client = data.client().await?;
+    let parse = || transactions::parse(&client, &body).map_err(Problem::malformed);
+    let Parsed { transaction, keys } = parse()?;
+    let ids =
+        IdempotencyKey::of(&headers).map(|it| (it.transaction_id(), it.transaction_label(&keys)));
+    // The node that coordinates chooses between the two ids, because the data format may rise meanwhile.
+    let outcome = match ids {
+        None => transaction.await,
+        Some((id, label)) => match transaction.repeating(id).labeled(label).await {
+            Err(error) if is_from_old_node(&error) => parse()?.transaction.repeating(label).await,
+            outcome => outcome,
+        },
+    };
+    let is_format_6 = data.handle().snapshot().features().has_lock_holders();
+    let request = ids.map(|(id, label)| if is_format_6 { id } else { label });
+    let transacted = outcome.map_err(|error| problem(error).of_request(request))?;
     drop(body);
     let answer = transactions::transacted(&transacted, &keys).to_string();
     let held = data.0.room.hold_value(answer.into()).await;
     let request = request.unwrap_or(transacted.request);
     Ok(json_response(held.map_err(|problem| problem.after(request))?))
+}
+
+/// Whether a node of release 0.5 was to get the request. Such a node knows no labels.
+fn is_from_old_node(error: &TransactionError) -> bool {
+    let TransactionError::Client(error) = error else { return false };
+    error.wire().is_some_and(|it| it.message.contains(starling_wire::NODE_TOO_OLD))
 }
 
 fn problem(error: TransactionError) -> Problem {

@@ -165,11 +165,11 @@ fn is_overdue(kernel: &Kernel, lock: &Lock, write: &OrderedWrite) -> bool {
     lock.deadline_ms <= kernel.time.ttl_ms(kernel.now) || (is_own && lock.holder.is_none())
 }
 
-/// Whether a transaction's steps were planned before the data format rose to 6. Such steps would not
-/// recognize another attempt that was planned afterwards.
-fn is_outdated(kernel: &Kernel, write: &TransactionWrite) -> bool {
+/// Whether a transaction's steps were planned for another data format than this node's. Steps of format
+/// 5 would not recognize an attempt of format 6, and the reverse would store locks too early.
+fn is_of_other_format(kernel: &Kernel, write: &TransactionWrite) -> bool {
     let has_steps = matches!(write.phase, Phase::Apply(_) | Phase::Lock(..));
-    has_steps && write.holder.is_none() && kernel.features().has_lock_holders()
+    has_steps && write.holder.is_some() != kernel.features().has_lock_holders()
 }
 
 /// Whether the write frees its keys.
@@ -209,7 +209,8 @@ fn drive(
             asker.ask_peer(to, Purpose::Logs, |op| {
                 encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
             });
-        } else if machine.write.transaction().is_some_and(|it| is_outdated(asker.kernel, it)) {
+        } else if machine.write.transaction().is_some_and(|it| is_of_other_format(asker.kernel, it))
+        {
             machine.give_up(Refusal::NotAsked);
         } else if writes.waiters.is_behind_others(asker.id, &machine.write) {
             machine.handle_locked(now);
