@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::Value;
-use starling_client::{Client, KeyspaceSettings, Start, StepResult};
+use starling_client::{Client, KeyspaceSettings, Level, Start, StepResult};
 use starling_node::io::time::utc;
 use starling_wire::KeyspaceStep;
 
@@ -183,10 +183,12 @@ async fn an_export_that_may_lack_statuses_calls_no_keyspace_with_locks_complete(
     let dir = tempfile::tempdir().unwrap();
     let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
     let admin = client_of_founders(dir.path(), &nodes).await;
-    for name in ["shop", "sales", "unlocked"] {
+    // Conditional writes wait only for a majority, so one of three directories may lack some of `copied`.
+    for (name, replication) in [("shop", 1), ("sales", 1), ("unlocked", 1), ("copied", 3)] {
         let settings = KeyspaceSettings {
             name: name.into(),
-            replication: 1,
+            replication,
+            write_level: Level::All,
             partitions: 1,
             conditional_only: true,
             ..KeyspaceSettings::default()

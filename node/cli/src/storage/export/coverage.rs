@@ -71,7 +71,12 @@ impl<'a> Coverage<'a> {
             return self.has_everything();
         }
         let absent = self.absent_homes(keyspace).unwrap_or_else(|| self.absent_nodes());
-        absent < usize::from(needed(settings.write_level, settings.replication))
+        let mut copies = needed(settings.write_level, settings.replication);
+        if settings.conditional_only {
+            // A conditional write waits for a majority, even if the keyspace's level is higher.
+            copies = copies.min(needed(Level::Quorum, settings.replication));
+        }
+        absent < usize::from(copies)
     }
 
     /// Why writes may be missing, in words.
