@@ -351,11 +351,11 @@ mutations! {
         "a page of a log is refused if a purge has left a hole in it";
     WriteIgnoresLock: "transactions", "transactions",
         "a write of a single key does not wait for the key's lock";
-    DecisionByName: "transactions", "stalled_coordinators",
+    DecisionByName: "transactions", "stalled_in_format_5",
         "a decision commits every lock of its request, whatever the lock's stamp";
     ReleaseWithoutFloor: "transactions", "stalled_coordinators",
         "an overdue lock is released although its transaction can still commit";
-    FinishWithoutCondition: "transactions", "transactions",
+    FinishWithoutCondition: "transactions", "stalled_in_format_5",
         "a finish or a release ends whichever lock the key has";
     RefusalUnrecorded: "transactions", "refused_beside_open_attempt",
         "a transaction is refused without a look at its status";
@@ -365,7 +365,7 @@ mutations! {
         "a status expires although its transaction still holds locks";
     DecideAfterLimit: "transactions", "forgotten_statuses",
         "a coordinator commits after the floor in its status has expired";
-    ReadOnce: "transactions", "transactions",
+    ReadOnce: "transactions", "write_amid_snapshot",
         "a snapshot reads each log only once";
     ReadIgnoresLocks: "transactions", "forgotten_statuses",
         "a snapshot does not wait for locks";

@@ -300,6 +300,8 @@ struct Tuning {
     lists: Option<ListLoad>,
     /// Replaces the time for which the statuses of transactions stay.
     status_age_ms: Option<u64>,
+    /// The cluster keeps this earlier data format.
+    format: Option<u32>,
 }
 
 fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &Tuning) -> Run {
@@ -407,7 +409,7 @@ fn draw_world(
         limits: Limits { move_poll_ms: settings.move_poll_ms(), ..limits },
         gossip: node::gossip(),
         storage,
-        formats: node::FORMATS,
+        formats: tuning.format.map_or(node::FORMATS, starling_core::format::NodeFormats::at),
     };
     let mix = Mix::draw(random);
     let workload = Workload::new(random.next_u64(), mix);

@@ -14,7 +14,7 @@ pub const TRANSACTION_ID_REUSED: &str =
     "the request id was used for a transaction with other steps: use a new id";
 /// The message of the error for a transaction of whose keys only some have an event of its request.
 pub const TRANSACTION_ID_PARTLY_USED: &str = "only some of the keys were written under this request id before, \
-by a transaction with other keys or in a keyspace that was restored alone since: nothing was changed";
+by a transaction with other keys or in a keyspace that was restored or created anew since: nothing was changed";
 
 /// What a transaction does to one key.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]

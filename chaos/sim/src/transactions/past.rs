@@ -16,7 +16,12 @@ const LEVEL: Option<Level> = Some(Level::Quorum);
 impl World {
     /// Now and then, reads all lists at a stamp that an answer has just named.
     pub(super) fn maybe_read_past(&mut self, at: Stamp) {
-        if self.transactions.load != ListLoad::Transactions || !self.random.random_ratio(1, 3) {
+        // Earlier data formats do not promise whole transactions in the past.
+        let is_promised = 6 <= self.settings.formats.cluster;
+        if self.transactions.load != ListLoad::Transactions
+            || !is_promised
+            || !self.random.random_ratio(1, 3)
+        {
             return;
         }
         for (index, (name, _)) in KEYSPACES.into_iter().enumerate() {

@@ -151,7 +151,18 @@ pub(super) fn transactions(seed: u64) -> History {
 
 /// Coordinators pause until their locks are overdue, and then go on.
 pub(super) fn stalled_coordinators(seed: u64) -> History {
-    with_transactions(seed, 5, 10)
+    stall_coordinators(with_transactions(seed, 5, 10))
+}
+
+/// The same in data format 5, where a late attempt can lock keys that its transaction has written.
+pub(super) fn stalled_in_format_5(seed: u64) -> History {
+    let mut storm = with_transactions(seed, 5, 10);
+    storm.tuning.format = Some(5);
+    stall_coordinators(storm)
+}
+
+fn stall_coordinators(storm: Storm) -> History {
+    storm
         .always(SLOW_PHASES)
         .repeat(2_200..2_600, 1_300..1_800, |_, node| FaultKind::Pause(node))
         .run()

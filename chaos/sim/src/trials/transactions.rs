@@ -95,6 +95,13 @@ impl Rig {
         self.record(steps, request)
     }
 
+    /// Records a transaction that reads all lists.
+    fn snapshot(&mut self) -> Order {
+        let steps = (0..LISTS).map(|list| ListStep { list, ..ListStep::default() }).collect();
+        let reads = (0..LISTS).map(|list| step_of(list, StepOperation::Read)).collect();
+        self.record(steps, Request::Transaction { steps: reads })
+    }
+
     fn record(&mut self, steps: Vec<ListStep>, request: Request) -> Order {
         let index = self.lists.transactions.len();
         let from_us = self.script.now_us();
@@ -182,9 +189,7 @@ impl Rig {
     fn finish(mut self) -> History {
         self.script.deliver_stalled();
         self.script.run_ms(2_000);
-        let steps = (0..LISTS).map(|list| ListStep { list, ..ListStep::default() }).collect();
-        let reads = (0..LISTS).map(|list| step_of(list, StepOperation::Read)).collect();
-        let last = self.record(steps, Request::Transaction { steps: reads });
+        let last = self.snapshot();
         self.call(self.other, &last);
         self.lists.last = Some(last.index);
         History { lists: self.lists, ..super::progress::history_of(&self.script, self.waits) }
@@ -251,6 +256,20 @@ pub(super) fn repeated_while_finishing(seed: u64) -> History {
     rig.script.run_ms(150);
     rig.call_finally(rig.other, &job);
     rig.get_all();
+    rig.finish()
+}
+
+/// A whole transaction happens after a snapshot has read some of its logs, and before it reads the others.
+pub(super) fn write_amid_snapshot(seed: u64) -> History {
+    let mut rig = Rig::new(seed, 3);
+    let snapshot = rig.snapshot();
+    rig.stall_phases(|phase| matches!(phase, WirePhase::ApplyFor { .. }));
+    let reading = rig.send(rig.first, &snapshot, 0);
+    rig.script.run_ms(20);
+    let write = rig.order(0..LISTS, Need::Nothing);
+    rig.call_finally(rig.other, &write);
+    rig.script.deliver_stalled();
+    rig.take(&snapshot, reading);
     rig.finish()
 }
 

@@ -32,7 +32,9 @@ fn forget_statuses(world: &mut Script) {
         world.crash(id);
         world.skew(id, 2 * HOUR_MS);
     }
-    nodes.into_iter().for_each(|id| world.start(id));
+    for id in nodes {
+        world.start(id);
+    }
     world.run_ms(4_000);
 }
 
