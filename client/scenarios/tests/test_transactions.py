@@ -226,7 +226,7 @@ def test_a_scan_of_a_past_time_shows_whole_transfers_on_all_its_pages(client, ta
     stamps = [it.stamp for name in names[1:] for it in transact(client, *transfer(accounts, name, "a", 1))]
     transact(client, step("delete", accounts, "b"), step("put", accounts, "z", {"balance": 1}))
     for at in stamps:
-        rows = list(accounts.scan(at=at, page_size=2))
+        rows = list(accounts.scan("", at=at, page_size=2))
         assert sorted(it.key for it in rows) == names
         assert sum(it.json()["balance"] for it in rows) == 60
 
@@ -243,7 +243,7 @@ def test_a_repetition_is_refused_if_any_event_of_its_append_differs(client, tabl
 
 
 def test_a_repetition_that_reads_more_still_gets_a_bounded_answer(client, create):
-    table = create(conditional_only=True, partitions=1)
+    table = create(client, conditional_only=True, partitions=1)
     for key in "abc":
         table.put(key, "x" * 500_000, if_absent=True)
     write = step("put", table, "done", "")

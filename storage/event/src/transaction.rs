@@ -12,7 +12,7 @@ pub const TRANSACTION_HEADER: &str = "starling.transaction";
 pub const TRANSACTION_EVENTS_HEADER: &str = "starling.transaction.events";
 /// The header that has the stamp of the transaction's decision, a space, and the event's own stamp.
 /// The own stamp makes the header void on any other event to which a program copies it.
-const DECIDED_HEADER: &str = "starling.transaction.decided";
+const DECIDED_HEADER: &str = "starling.decided";
 
 /// Whether a header says which transaction has written its event. A value that is derived from that
 /// event must not inherit the header.

@@ -101,7 +101,10 @@ fn a_transaction_of_data_format_5_is_recognized_after_the_upgrade() {
     let within_one_log =
         Request::Transaction { steps: vec![step(BOOKS[0], b"a", add_one())].into() };
     let mut sent = Vec::new();
-    for request in [in_both(&add_one()), within_one_log] {
+    let read_and_write =
+        vec![step(BOOKS[0], b"k", StepOperation::Read), step(BOOKS[1], b"b", add_one())];
+    let with_read = Request::Transaction { steps: read_and_write.into() };
+    for request in [in_both(&add_one()), within_one_log, with_read] {
         let header = world.header(5_000);
         let first = settle(&mut world, 1, header, &request);
         assert_eq!(settle(&mut world, 2, repeated(header), &request), first);

@@ -42,8 +42,10 @@ enum Stage {
     /// The write of this status.
     Deciding(Status),
     Finishing(Finisher),
-    /// The status of steps that have happened, by the decision with this stamp if that is known.
-    Comparing(Option<Stamp>),
+    /// The status of steps that have happened by the decision with this stamp.
+    Comparing(Stamp),
+    /// The status of steps that have happened in data format 5, whose events name no decision.
+    Dating,
     /// The results of steps that have happened.
     Recalling,
 }
@@ -109,7 +111,14 @@ impl Coordinator {
                 {
                     turn.answer = Some(Err(Refusal::Malformed(TRANSACTION_ID_REUSED)));
                 }
-                Ok(_) | Err(_) => self.recall(decision, attempt, turn),
+                Ok(_) | Err(_) => self.recall(Some(decision), attempt, turn),
+            },
+            Stage::Dating => match Reply::only(replies).into_status() {
+                Ok(stored) => {
+                    let locked = stored.and_then(|it| last_lock_of(&it.status, attempt));
+                    self.recall(locked, attempt, turn);
+                }
+                Err(_) => turn.answer = Some(Err(unanswered())),
             },
             Stage::Recalling => self.end_recall(replies, attempt, turn),
         }
@@ -129,7 +138,12 @@ impl Coordinator {
     fn propose(&mut self, locked: Locked, attempt: &Attempt, turn: &mut Turn<'_>) {
         self.intent = Some(match locked {
             Locked::Failed(refusal) => return self.give_up(refusal, attempt, turn),
-            Locked::Found(decision) => {
+            Locked::Found(None) => {
+                turn.get_status(StatusKey { transaction: attempt.plan.label, restored: None });
+                self.stage = Stage::Dating;
+                return;
+            }
+            Locked::Found(Some(decision)) => {
                 turn.get_status(key_of(attempt));
                 self.stage = Stage::Comparing(decision);
                 return;
@@ -348,6 +362,14 @@ fn unanswered() -> Refusal {
 fn lock_times(commit: &Commit) -> (HybridTime, HybridTime) {
     let times = commit.locks.iter().map(|it| it.stamp.0.time);
     times.clone().min().zip(times.max()).expect("a transaction has a step")
+}
+
+/// A stamp at which all keys were locked, if the status has committed a transaction on the attempt's keys.
+fn last_lock_of(status: &Status, attempt: &Attempt) -> Option<Stamp> {
+    let Status::Committed(commit) = status else { return None };
+    let is_own =
+        commit.locks.iter().all(|it| attempt.plan.place_of(it.keyspace, &it.key).is_some());
+    commit.locks.iter().map(|it| it.stamp.0).max().filter(|_| is_own)
 }
 
 /// The status that has to be stored before a refusal is answered. `floor` is that of the old status.

@@ -31,6 +31,8 @@ pub(super) struct Plan {
     /// The id of its status. It depends on the keys and on the ids of their keyspaces, so the status
     /// belongs to no other user, and to no later keyspace of the same name.
     pub(super) status: RequestId,
+    /// The id that its events show. In data format 5, that is also the id of its status.
+    pub(super) label: RequestId,
     /// Whether it follows the rules of data format 6, or else those of format 5.
     pub(super) is_format_6: bool,
     /// A hash of the steps that does not depend on their order.
@@ -115,6 +117,7 @@ impl Plan {
         let parts = parts.into_values().collect();
         Ok(Self {
             status: if is_format_6 { status_id(id, key_hashes) } else { id },
+            label,
             is_format_6,
             digest,
             parts,

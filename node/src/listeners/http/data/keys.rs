@@ -252,14 +252,15 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
     }
     let mut at = query.take::<When>("at")?.map(When::last);
     if let Some(ListCursor(cursor, at_first_page)) = query.take("cursor")? {
-        scan = scan.resume(cursor);
-        if at.is_some() && at_first_page.is_none() {
+        let has_begun = 0 < cursor.partition || cursor.after.is_some();
+        if has_begun && at.is_some() && at_first_page.is_none() {
             return Err(Problem::malformed(
                 "the cursor is of a list without `at`: begin a new list",
             ));
         }
         // An age would name a later time for each page.
-        at = at_first_page;
+        at = at_first_page.or(at);
+        scan = scan.resume(cursor);
     }
     if let Some(at) = at {
         scan = scan.at(at);
