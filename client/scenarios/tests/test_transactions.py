@@ -248,5 +248,7 @@ def test_a_repetition_that_reads_more_still_gets_a_bounded_answer(client, create
         table.put(key, "x" * 500_000, if_absent=True)
     write = step("put", table, "done", "")
     transact(client, write, request_id="job")
-    results = transact(client, write, *(step("read", table, key) for key in "abc"), request_id="job")
-    assert sum(isinstance(it, starling.Version) for it in results) == 2
+    reads = [step("read", table, key) for key in "abc"]
+    assert len(transact(client, write, *reads[:2], request_id="job")) == 3
+    with pytest.raises(Refused, match="has happened, but its result is no longer kept"):
+        transact(client, write, *reads, request_id="job")

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use starling_client::transport::TlsFiles;
 use starling_clock::{DiskId, NodeId};
 use starling_core::CoreConfig;
+use starling_core::format::Features;
 use starling_ring::{Epoch, Partitions};
 
 use crate::access::Access;
@@ -88,8 +89,13 @@ pub(super) fn core_config(
 ) -> Result<CoreConfig, NodeError> {
     let identity = data_dir.identity();
     let node = identity.node;
-    // An even placement belongs to the newest format, even before the directory has risen to that.
-    let format_max = config.cluster.format_max.filter(|_| !data_dir.is_even());
+    // An even placement needs its format, even before the directory has risen to that.
+    let needed = if data_dir.is_even() {
+        Features::first_format_with(Features::has_even_placement)
+    } else {
+        0
+    };
+    let format_max = config.cluster.format_max.map(|format| format.max(needed));
     let formats = data_dir.identity_file().formats(format_max);
     if config.cluster.format_max.is_some_and(|format_max| format_max < formats.directory) {
         let format = formats.directory;

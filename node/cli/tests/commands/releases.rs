@@ -25,6 +25,13 @@ fn the_program_and_its_nodes_tell_their_release() {
 }
 
 #[test]
+fn a_cluster_with_an_even_placement_can_be_held_at_format_5() {
+    let held = SingleNode::start_with(&["--set", "cluster.format_max=5"]);
+    let status = held.run(&["status", "--wait-format", "5"]).succeeds();
+    assert!(status.contains("cluster.format_max holds it back on node 1"), "{status}");
+}
+
+#[test]
 fn an_import_keeps_stamps_request_ids_and_settings() {
     let node = SingleNode::start();
     let rows = [

@@ -42,10 +42,10 @@ enum Stage {
     /// The write of this status.
     Deciding(Status),
     Finishing(Finisher),
-    /// The status of steps that have happened by the decision with this stamp.
-    Comparing(Stamp),
-    /// The status of steps that have happened in data format 5, whose events name no decision.
-    Dating,
+    /// The status of steps that have happened, by the decision with this stamp if their events name it.
+    Comparing(Option<Stamp>),
+    /// The status that data format 5 would have given those steps.
+    AskingFormat5,
     /// The results of steps that have happened.
     Recalling,
 }
@@ -104,16 +104,10 @@ impl Coordinator {
                 Put::Unknown(why) => turn.answer = Some(Err(Refusal::Unconfirmed(why))),
             },
             Stage::Finishing(finisher) => self.end_finish(&finisher, replies, attempt, turn),
-            // The status knows all steps, even those whose events the keys have dropped.
-            Stage::Comparing(decision) => match Reply::only(replies).into_status() {
-                Ok(Some(Stored { status: Status::Committed(commit), .. }))
-                    if commit.digest != attempt.plan.digest =>
-                {
-                    turn.answer = Some(Err(Refusal::Malformed(TRANSACTION_ID_REUSED)));
-                }
-                Ok(_) | Err(_) => self.recall(Some(decision), attempt, turn),
-            },
-            Stage::Dating => match Reply::only(replies).into_status() {
+            Stage::Comparing(decision) => {
+                self.compare(Reply::only(replies).into_status(), decision, attempt, turn);
+            }
+            Stage::AskingFormat5 => match Reply::only(replies).into_status() {
                 Ok(stored) => {
                     let locked = stored.and_then(|it| last_lock_of(&it.status, attempt));
                     self.recall(locked, attempt, turn);
@@ -138,12 +132,7 @@ impl Coordinator {
     fn propose(&mut self, locked: Locked, attempt: &Attempt, turn: &mut Turn<'_>) {
         self.intent = Some(match locked {
             Locked::Failed(refusal) => return self.give_up(refusal, attempt, turn),
-            Locked::Found(None) => {
-                turn.get_status(StatusKey { transaction: attempt.plan.label, restored: None });
-                self.stage = Stage::Dating;
-                return;
-            }
-            Locked::Found(Some(decision)) => {
+            Locked::Found(decision) => {
                 turn.get_status(key_of(attempt));
                 self.stage = Stage::Comparing(decision);
                 return;
@@ -165,6 +154,26 @@ impl Coordinator {
             }
         });
         self.follow_status(self.undecided.clone(), attempt, turn);
+    }
+
+    /// Goes on with steps whose events were found. Their status knows all steps, and when they happened,
+    /// even if the keys have dropped the events since.
+    fn compare(
+        &mut self,
+        stored: Result<Option<Stored>, String>,
+        decision: Option<Stamp>,
+        attempt: &Attempt,
+        turn: &mut Turn<'_>,
+    ) {
+        let status = stored.ok().flatten().map(|it| it.status);
+        if matches!(&status, Some(Status::Committed(it)) if it.digest != attempt.plan.digest) {
+            turn.answer = Some(Err(Refusal::Malformed(TRANSACTION_ID_REUSED)));
+        } else if let Some(at) = decision.or_else(|| last_lock_of(status.as_ref()?, attempt)) {
+            self.recall(Some(at), attempt, turn);
+        } else {
+            turn.get_status(StatusKey { transaction: attempt.plan.label, restored: None });
+            self.stage = Stage::AskingFormat5;
+        }
     }
 
     /// Does what the status calls for.
