@@ -29,7 +29,7 @@ async function work(): Promise<void> {
 
 async function ordersIn(city: string): Promise<string[]> {
   const keys = [];
-  for await (const order of orders.query("by-city", city)) keys.push(order.key);
+  for await (const order of orders.query("by-city", { equalTo: city })) keys.push(order.key);
   return keys;
 }
 

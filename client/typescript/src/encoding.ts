@@ -100,6 +100,8 @@ export function queryString(query: Query = {}): string {
   for (const name in query) {
     const values = query[name];
     if (values === undefined) continue;
+    // These may come from a request's JSON. An empty array would drop its parameter, and so lift a restriction.
+    if (Array.isArray(values) ? values.length === 0 : values?.constructor === Object) throw new TypeError(`expected a single value for "${name}"`);
     for (const value of Array.isArray(values) ? values : [values]) {
       const it = value instanceof Date ? value.toISOString() : ArrayBuffer.isView(value) ? value : String(value);
       pairs.push(`${name}=${typeof it === "string" && !LONE_SURROGATE.test(it) ? encodeURIComponent(it) : hex(keyBytes(it), "%")}`);

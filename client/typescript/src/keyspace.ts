@@ -21,7 +21,10 @@ import { now, pause } from "./waiting.js";
 /** The longest wait for a group in one request. */
 const POLL_MS = 10_000;
 
-const amounts = (all: options.Amounts = {}): string[] => Object.entries(all).map(([field, number]) => `${field}=${number}`);
+function amounts(all: options.Amounts = {}): string[] | undefined {
+  const pairs = Object.entries(all).map(([field, number]) => `${field}=${number}`);
+  return pairs.length > 0 ? pairs : undefined;
+}
 
 /** Reads and writes the keys of one keyspace. Get one from `Client.keyspace`. All durations are in milliseconds. */
 export class Keyspace {
@@ -99,7 +102,8 @@ export class Keyspace {
 
   /**
    * Permanently erases keys together with all their earlier values, and tells how many of them existed. Any number of
-   * keys may be given. They are erased some hundred at a time, and `timeout` applies to each part.
+   * keys may be given. They are erased some hundred at a time, and `timeout` applies to each part. Put a key from outside
+   * in an array, so that it cannot be taken for a list of keys.
    */
   async eraseKeys(keys: Key | Key[], rest: options.WriteOptions = {}): Promise<Erased> {
     return eraseKeys(this.#cluster, this.#path, [keys].flat(), rest);
@@ -139,8 +143,11 @@ export class Keyspace {
   }
 
   /**
-   * Yields the rows whose indexed field equals a value or lies within bounds, in the order of that field. In an index of
-   * several fields, give an array with the values of the first fields, and bounds for the next one in `more`.
+   * Yields the rows whose indexed field equals a value or lies within bounds, in the order of that field. Call it as
+   * `query(index, { equalTo })` or `query(index, { gte, lte })`.
+   *
+   * The value may also come in the place of the options, which then follow as `more`. Never pass a value from outside
+   * that way: if it is an object, it is taken for options, and can select every row.
    */
   query(index: string, wanted: options.Scalar | readonly options.Scalar[] | options.QueryOptions, more?: options.QueryOptions): AsyncGenerator<Row> {
     return pages.rows(this.#cluster, this.#path, pages.query(index, wanted, more));

@@ -117,6 +117,11 @@ export interface ScanOptions extends PageOptions {
 }
 
 export interface QueryOptions extends PageOptions {
+  /**
+   * The value to look for. In an index of several fields, the value of the first field or an array with those of the
+   * first fields; the bounds are then about the next one. Anything else throws a `TypeError`, even `undefined`.
+   */
+  equalTo?: Scalar | readonly Scalar[];
   gte?: Scalar;
   gt?: Scalar;
   lte?: Scalar;

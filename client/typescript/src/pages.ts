@@ -3,7 +3,7 @@
 import type { RequestOptions } from "./call.js";
 import type { Cluster } from "./cluster.js";
 import { type Key, type Query, checkOptions, checkedKey, segment, toJson } from "./encoding.js";
-import { Unavailable } from "./errors.js";
+import { Refused, Unavailable } from "./errors.js";
 import { Decimal, stringify } from "./numbers.js";
 import type { HistoryOptions, PageOptions, QueryOptions, Scalar, ScanOptions } from "./options.js";
 import { type Fields, type Index, type Page, Row } from "./rows.js";
@@ -18,9 +18,17 @@ export interface Listing {
   /** The fields that all rows have, and that the node therefore leaves out. */
   shared?: Partial<Fields>;
   index?: string;
+  /** The query to send instead, if the node refuses this one and the index turns out to have only one field. */
+  forOneField?: Query;
 }
 
-const scalar = (value?: Scalar): string | undefined => (value === undefined || typeof value === "bigint" ? value?.toString() : stringify(value));
+function scalar(value?: Scalar): string | undefined {
+  if (value === undefined) return undefined;
+  const json = stringify(value);
+  // A node would take an object or an array for its JSON text.
+  if (/^[[{]/.test(json)) throw new TypeError("expected a string, a number or a boolean as a bound");
+  return json;
+}
 
 export function history(key: Key, { after, since, until, fromRevision, descending, level, ...options }: HistoryOptions = {}): Listing {
   const query = { key: checkedKey(key), after, from: since, to: until, from_revision: fromRevision, reverse: descending, level };
@@ -34,15 +42,34 @@ export function scan(prefix: Key, { gte, lt, at, descending, level, ...options }
 const isBounds = (wanted: unknown): wanted is QueryOptions =>
   typeof wanted === "object" && wanted !== null && ![Array, Date, Decimal].some((kind) => wanted instanceof kind);
 
+const isScalar = (value: unknown): boolean => value instanceof Decimal || (value !== undefined && typeof value !== "object");
+const bounds = ({ gte, gt, lte, lt }: QueryOptions): Query => ({ from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt) });
+
+/** Encodes the values to look for. One that is missing or is an object by mistake must not select everything. */
+function valuesOf(wanted: QueryOptions["equalTo"]): string[] {
+  const values = [wanted].flat();
+  if (values.length === 0 || !values.every(isScalar)) throw new TypeError("expected a value to look for: a string, a number or a boolean");
+  return values.map((value) => String(scalar(value)));
+}
+
 export function query(index: string, wanted: Scalar | readonly Scalar[] | QueryOptions, more?: QueryOptions): Listing {
-  const values = isBounds(wanted) ? [] : [wanted].flat();
-  // A value that is undefined by mistake must not select everything.
-  const isScalar = (it: unknown): boolean => it instanceof Decimal || (it !== undefined && typeof it !== "object");
-  if (!isBounds(wanted) && !(values.length > 0 && values.every(isScalar))) throw new TypeError("expected a value to look for, or bounds");
-  const { gte, gt, lte, lt, descending, wait, ...options } = { ...(isBounds(wanted) ? wanted : {}), ...more };
-  const bounds = { from: scalar(gte), after: scalar(gt), to: scalar(lte), before: scalar(lt) };
-  const value = values.map((it) => String(scalar(it)));
-  return { path: `indexes/${segment(index)}/keys`, query: { value, ...bounds, descending, wait }, options, index };
+  // Options follow a value, so an empty object before them was meant as one.
+  const isValue = !isBounds(wanted) || (more !== undefined && Object.keys(wanted).length === 0);
+  const all: QueryOptions = isValue ? { ...more } : { ...wanted, ...more };
+  if (isValue && "equalTo" in all) throw new TypeError("expected either a value or equalTo");
+  const { equalTo, gte, gt, lte, lt, descending, wait, ...options } = all;
+  const value = isValue ? valuesOf(wanted as Scalar) : "equalTo" in all ? valuesOf(equalTo) : undefined;
+  const listing: Listing = { path: `indexes/${segment(index)}/keys`, query: { value, ...bounds(all), descending, wait }, options, index };
+  // In an index of one field, a single value is the range from itself to itself, and a bound replaces one end of that.
+  if (isScalar(wanted) && [gte, gt, lte, lt].some((bound) => bound !== undefined)) {
+    listing.forOneField = { ...bounds({ gte: wanted as Scalar, lte: wanted as Scalar, ...more }), descending, wait };
+  }
+  return listing;
+}
+
+async function hasOneField(cluster: Cluster, keyspace: string, { index = "", options: { timeout, signal } }: Listing): Promise<boolean> {
+  const { fields } = await cluster.json<Index>({ path: `${keyspace}/indexes/${segment(index)}`, timeout, signal });
+  return !fields || fields.length === 1;
 }
 
 /** A node says nothing while a query waits for its index, so this asks whether the index was the cause. */
@@ -57,6 +84,18 @@ async function explain(cluster: Cluster, keyspace: string, { index, query }: Lis
 
 /** Reads the first page from `cursor` on that has rows, or else the last one. */
 export async function page(cluster: Cluster, keyspace: string, listing: Listing, cursor = listing.options.cursor): Promise<Page> {
+  try {
+    return await readPage(cluster, keyspace, listing, cursor);
+  } catch (error) {
+    if (!(error instanceof Refused && listing.forOneField && (await hasOneField(cluster, keyspace, listing)))) throw error;
+    // Later pages of this listing need not be refused first.
+    listing.query = listing.forOneField;
+    listing.forOneField = undefined;
+    return readPage(cluster, keyspace, listing, cursor);
+  }
+}
+
+async function readPage(cluster: Cluster, keyspace: string, listing: Listing, cursor?: string): Promise<Page> {
   const { pageSize, timeout, signal, ...rest } = listing.options;
   checkOptions(rest, "cursor");
   for (;;) {

@@ -83,6 +83,10 @@ def milliseconds(seconds: float) -> int:
     return math.ceil(seconds * 1000)
 
 
+def time_text(time: datetime) -> str:
+    return time.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
 def ttl_text(ttl: Ttl | None) -> str | None:
     if ttl is None or isinstance(ttl, str):
         return ttl
@@ -102,9 +106,12 @@ def query_string(query: Mapping[str, object]) -> str:
     for name, values in query.items():
         if values is None:
             continue
+        # These may come from a request's JSON. An empty list would drop its parameter, and so lift a restriction.
+        if values == [] or isinstance(values, dict):
+            raise TypeError(f"expected a single value for {name!r}, not {type(values).__name__}")
         for value in values if isinstance(values, list) else [values]:
             if isinstance(value, datetime):
-                value = value.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+                value = time_text(value)
             if value is not None:
                 pairs.append(f"{name}={quote(value if isinstance(value, bytes) else key_bytes(str(value)), safe='')}")
     return "&".join(pairs)

@@ -174,7 +174,7 @@ class AsyncKeyspace:
             raise TypeError("expected either if_exists or if_version")
         query: Json = {"key": key_bytes(key)}
         for name, amounts in [("add", add), ("min", min), ("max", max)]:
-            query[name] = [f"{field}={number}" for field, number in (amounts or {}).items()]
+            query[name] = [f"{field}={number}" for field, number in (amounts or {}).items()] or None
         head = {"if-match": "*" if if_exists else tag(if_version), "starling-ttl": ttl_text(ttl)}
         body = b"" if merge is None else dumps(merge)
         if changes_of(options):

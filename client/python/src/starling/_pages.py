@@ -138,11 +138,11 @@ def query(
     cursor: str | None = None,
     timeout: float | None = None,
 ) -> Listing:
-    # A value that is None by mistake must not select everything.
-    if None in equal_to:
+    # A value that is None by mistake must not select everything, and a node would take an object for its JSON text.
+    if None in equal_to or any(isinstance(value, dict | list) for value in (*equal_to, gte, gt, lte, lt)):
         raise TypeError("expected a text, a number or a boolean to look for")
     bounds = {"from": gte, "after": gt, "to": lte, "before": lt}
     wanted: Json = {name: dumps(it) for name, it in bounds.items() if it is not None}
-    wanted["value"] = [dumps(it) for it in equal_to]
+    wanted["value"] = [dumps(value) for value in equal_to] or None
     wanted |= {"descending": descending, "wait": wait, "limit": page_size, "cursor": cursor}
     return Listing(f"indexes/{segment(index)}/keys", wanted, timeout, index=index)
