@@ -17,6 +17,7 @@ export function serve(starling, send) {
     if (!it.$) return Object.fromEntries(Object.entries(it).map(([name, value]) => [name, decode(value)]));
     if (it.$ === "integer") return BigInt(it.digits);
     if (it.$ === "decimal") return new starling.Decimal(it.digits);
+    if (it.$ === "time") return new Date(it.text);
     if (it.$ === "bytes") return Uint8Array.from(atob(it.data), (letter) => letter.charCodeAt(0));
     if (it.$ === "handle") return handles[it.id];
     if (it.$ === "callback") return (...args) => send({ callback: it.id, args: encode(args) });

@@ -5,6 +5,7 @@ import pytest
 import starling
 
 from awaited import Awaited
+from mock_node import MockNode
 from relay import Relay
 from remote import Host
 from support import Cluster, for_all
@@ -43,6 +44,12 @@ def relay(cluster):
     """Makes relays that last for one scenario. By default they lead to the first node."""
     with ExitStack() as stack:
         yield lambda target=None: stack.enter_context(closing(Relay(target or cluster.url())))
+
+
+@pytest.fixture
+def mock_node():
+    with closing(MockNode()) as node:
+        yield node
 
 
 @pytest.fixture

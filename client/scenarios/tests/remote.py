@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 from concurrent.futures import Future
+from datetime import datetime
 from decimal import Decimal
 
 import starling
@@ -83,6 +84,8 @@ class Host:
             return {"$": "bytes", "data": base64.b64encode(it).decode()}
         if isinstance(it, Decimal):
             return {"$": "decimal", "digits": str(it)}
+        if isinstance(it, datetime):
+            return {"$": "time", "text": it.isoformat()}
         if isinstance(it, Handler):
             return {"$": "handler", "id": self.register(it.function)}
         if isinstance(it, Remote):

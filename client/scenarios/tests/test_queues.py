@@ -1,6 +1,7 @@
 """Work queues on a healthy cluster. test_faults.py has their workers when nodes fail."""
 
 import threading
+from datetime import datetime
 
 import pytest
 from starling import Refused
@@ -117,3 +118,23 @@ def test_a_queue_is_paused_and_stays_dropped(client, create):
     queue.drop()
     assert worker.exception(60).code == "QueueUnknown"
     assert table.queues() == []
+
+
+def test_a_queue_is_told_to_retry_for_a_time(connect, mock_node):
+    queue = connect(mock_node.url, discover=False).keyspace().queue("work")
+    assert queue.create(retry_for_ms=86_400_000)["retry_for_ms"] == 86_400_000
+    assert queue.alter(retry_for_ms=0)["retry_for_ms"] == queue.describe()["settings"]["retry_for_ms"] == 0
+    bodies = [body for method, _, body in mock_node.requests if method == "PUT"]
+    assert bodies == [{"retry_for_ms": 86_400_000}, {"retry_for_ms": 0}]
+
+
+def test_a_queue_is_rewound_to_a_time(connect, mock_node):
+    queue = connect(mock_node.url, discover=False).keyspace("orders").queue("work")
+    mock_node.settings = {"lease_ms": 5}
+    assert queue.rewind(to="5m") == {"settings": {"lease_ms": 5}, "backlog": 7}
+    queue.rewind(to=datetime.fromisoformat("2027-01-02T03:04:05.678+01:00"))
+    with pytest.raises(TypeError):
+        queue.rewind(to=None)
+    path = "/v1/keyspaces/orders/queues/work/rewind"
+    changes = [request for request in mock_node.requests if request[0] == "POST"]
+    assert changes == [("POST", path, {"to": "5m"}), ("POST", path, {"to": "2027-01-02T02:04:05.678Z"})]

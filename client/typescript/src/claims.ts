@@ -4,7 +4,8 @@ import type { Call } from "./call.js";
 import type { Cluster } from "./cluster.js";
 import { LeaseLost, Refused } from "./errors.js";
 import { stringify } from "./numbers.js";
-import { later, now } from "./waiting.js";
+import { Stalls } from "./stalls.js";
+import { type later, now } from "./waiting.js";
 
 /** The most jobs, verdicts or dead letters in one request. */
 export const BATCH_MAX = 1000;
@@ -13,6 +14,11 @@ const ERROR_LENGTH_MAX = 1024;
 const EXTENSIONS_PER_LEASE = 3;
 /** A worker trusts this fraction of a lease, since the lease began before the answer arrived. */
 const TRUSTED = 0.9;
+/** A keeper wakes this many times within a lease, and at least at this interval, to notice stalls. */
+const TICKS_PER_LEASE = 10;
+const TICK_MS_MAX = 1000;
+/** If the event loop has stalled for this fraction of a lease, a failed extension is put down to that. */
+const STALLED = 0.25;
 
 export interface Verdict {
   verdict: "ack" | "retry" | "give_up" | "extend" | "release";
@@ -42,14 +48,42 @@ export class Claim {
   /** Whether the program or its handler has ended the attempt. The verdict may still be on its way. */
   hasVerdict = false;
   readonly lost = new AbortController();
+  /**
+   * Whether the lease ran out because the event loop was too busy to extend it. The handler then goes on: the next
+   * attempt would be just as busy, and a late acknowledgement still counts.
+   */
+  hasLapsed = false;
+  /** The keeper's total of stalls when the lease last began. */
+  stallsBefore = 0;
 
-  constructor(readonly keeper: Keeper, readonly receipt: string, jobTimeout: number) {
+  constructor(readonly keeper: Keeper, public receipt: string, jobTimeout: number) {
     this.until = now() + TRUSTED * keeper.lease;
     this.limit = now() + jobTimeout;
   }
 
   isOpen(): boolean {
     return !this.hasVerdict && !this.lost.signal.aborted;
+  }
+
+  /** Goes on under the lease of a later attempt at the same job, so that the job does not run twice at once. */
+  takeOver(next: Claim): void {
+    next.lose();
+    this.receipt = next.receipt;
+    this.until = next.until;
+    this.stallsBefore = this.keeper.stalls.total();
+    this.hasLapsed = false;
+  }
+
+  handleRefusedExtension(): void {
+    const { verdicts, stalls, lease } = this.keeper;
+    const job = `the job ${this.receipt} of ${verdicts.path}`;
+    if (this.isBegun && stalls.total() - this.stallsBefore > STALLED * lease) {
+      this.hasLapsed = true;
+      verdicts.cluster.warn(`${job} goes on without a lease, because this process was too busy to extend it: do not block the event loop, or give the queue a longer lease`);
+    } else {
+      verdicts.cluster.warn(`${job} has lost its lease`);
+      this.lose();
+    }
   }
 
   lose(): void {
@@ -64,14 +98,18 @@ export class Verdicts {
 
   async extend(claims: readonly Claim[], lease: number): Promise<boolean[]> {
     const sentAt = now();
+    const receipts = claims.map((claim) => claim.receipt);
+    const stalls = claims.map((claim) => claim.keeper.stalls.total());
     const { text } = await this.cluster.requestNow(this.#call(claims, { verdict: "extend", lease_ms: Math.ceil(lease) }));
     const counted: boolean[] = JSON.parse(text).counted;
     for (const [at, claim] of claims.entries()) {
+      // The claim may have taken over a later attempt meanwhile.
+      if (claim.receipt !== receipts[at]) continue;
       if (counted[at]) {
         claim.until = sentAt + TRUSTED * lease;
-      } else if (claim.isOpen()) {
-        this.cluster.warn(`the job ${claim.receipt} of ${this.path} has lost its lease`);
-        claim.lose();
+        claim.stallsBefore = stalls[at];
+      } else if (claim.isOpen() && !claim.hasLapsed) {
+        claim.handleRefusedExtension();
       }
     }
     return counted;
@@ -124,8 +162,10 @@ export class Verdicts {
 /** Extends the leases of the jobs of one answer in the background, until each has a verdict or reaches its limit. */
 export class Keeper {
   readonly claims: Claim[];
+  readonly stalls = new Stalls();
   readonly #kept: Set<Claim>;
   #due: number;
+  #isExtending = false;
   #timer?: ReturnType<typeof later>;
 
   constructor(readonly verdicts: Verdicts, receipts: string[], readonly lease: number, jobTimeout: number) {
@@ -145,28 +185,38 @@ export class Keeper {
 
   #schedule(): void {
     if (!this.#kept.size) return;
-    this.#timer = later(() => this.#look().finally(() => this.#schedule()), Math.min(this.#due, ...this.#open().map((it) => it.limit)) - now());
+    const wakeAt = Math.min(this.#isExtending ? Infinity : this.#due, ...this.#open().map((claim) => claim.limit));
+    this.#timer = this.stalls.later(() => this.#look(), Math.min(wakeAt - now(), this.lease / TICKS_PER_LEASE, TICK_MS_MAX));
     // A job that the program has forgotten must not keep Node.js running.
     (this.#timer as { unref?(): void }).unref?.();
   }
 
-  async #look(): Promise<void> {
+  /** Does not wait for its requests, or the wait for a node would look like a stall. */
+  #look(): void {
     const { cluster, path } = this.verdicts;
     const time = now();
     const overdue = this.#open().filter((it) => it.limit <= time);
     if (overdue.length > 0) {
       cluster.warn(`a job of ${path} has taken longer than its jobTimeout`);
-      await this.verdicts.abandon(overdue, failure("retry", "it took longer than its jobTimeout"));
+      void this.verdicts.abandon(overdue, failure("retry", "it took longer than its jobTimeout"));
     }
-    if (time < this.#due) return;
-    this.#due = time + this.lease / EXTENSIONS_PER_LEASE;
+    if (this.#due <= time && !this.#isExtending) {
+      this.#due = time + this.lease / EXTENSIONS_PER_LEASE;
+      this.#isExtending = true;
+      void this.#extend(time).finally(() => (this.#isExtending = false));
+    }
+    this.#schedule();
+  }
+
+  async #extend(time: number): Promise<void> {
+    const { cluster, path } = this.verdicts;
     const isSkipped = (claim: Claim): boolean => claim.isPassed && !claim.isBegun;
     for (const claim of this.#open().filter((it) => isSkipped(it) && it.until <= time)) {
       cluster.warn(`a loop over ${path} has skipped a job without a verdict`);
       claim.lose();
     }
     // The program may have asked for a longer lease, which this must not shorten.
-    const wanted = this.#open().filter((it) => !isSkipped(it) && it.until < time + this.lease);
+    const wanted = this.#open().filter((claim) => !isSkipped(claim) && !claim.hasLapsed && claim.until < time + this.lease);
     try {
       if (wanted.length > 0) await this.verdicts.extend(wanted, this.lease);
     } catch (error) {

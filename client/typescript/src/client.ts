@@ -7,6 +7,7 @@ import { Conflict, OutcomeUnknown, Refused } from "./errors.js";
 import { Keyspace } from "./keyspace.js";
 import { stringify } from "./numbers.js";
 import type { WriteOptions } from "./options.js";
+import { Worker } from "./serving.js";
 import { type Step, type Transacted, transact } from "./transaction.js";
 
 /** The settings of a keyspace, as /v1/openapi.json describes them. */
@@ -58,6 +59,15 @@ export class Client {
    */
   async transaction<const T extends readonly Step[]>(steps: T, options: WriteOptions = {}): Promise<Transacted<T>> {
     return transact(this.#cluster, steps, options);
+  }
+
+  /**
+   * Runs workers of queues and groups until SIGTERM or SIGINT, and returns once their running jobs have ended. A second
+   * signal has its usual effect. If a worker fails, the others stop in the same way, and its error is thrown. This also
+   * returns once every worker's queue or member was stopped.
+   */
+  serve(workers: readonly Worker[]): Promise<void> {
+    return Worker.serve(workers);
   }
 
   /** Returns the settings of all keyspaces, by name. */

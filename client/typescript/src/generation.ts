@@ -49,6 +49,8 @@ export class Generation {
   #busySince?: number;
   longest = 0;
   #heardAt = now();
+  /** How long the group had not heard from this member when it turned out to have removed it. */
+  silence = 0;
   readonly #who: { member: string; generation: number };
   readonly #openAppends = new Set<number | undefined>();
   readonly #ended = new AbortController();
@@ -74,11 +76,16 @@ export class Generation {
       } catch (error) {
         if (isOutage(error) || error instanceof OutcomeUnknown) cluster.warn(`waiting for ${path}: ${error.message}`);
         if (!(error instanceof Refused)) continue;
-        this.refusal = error;
+        this.#refuse(error);
         if (error.code !== "Rebalancing") return;
         this.#heardAt = sentAt;
       }
     }
+  }
+
+  #refuse(refusal: Refused): void {
+    this.refusal = refusal;
+    this.silence = now() - this.#heardAt;
   }
 
   async #giveUp(): Promise<void> {
@@ -107,7 +114,7 @@ export class Generation {
     } catch (error) {
       this.group.cluster.warn(`${this.group.path} will get some events again, because a commit failed: ${error}`);
       if (error instanceof StarlingError && error.code === "NoMember" && !this.isOut()) {
-        this.refusal = new Refused(error.message, error.code);
+        this.#refuse(new Refused(error.message, error.code));
       }
     }
   }

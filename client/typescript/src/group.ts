@@ -6,10 +6,12 @@ import { checkOptions, segment } from "./encoding.js";
 import { isOutage } from "./errors.js";
 import { type Assignment, Generation, type Group, leave, post } from "./generation.js";
 import { Change } from "./rows.js";
+import { Worker } from "./serving.js";
 import { now, pause } from "./waiting.js";
 
-/** The longest rebalance time that a node accepts. */
+/** The longest rebalance time and the longest session that a node accepts. */
 const REBALANCE_MS_MAX = 1_800_000;
+const SESSION_MS_MAX = 1_800_000;
 
 export interface GroupOptions {
   /** Where to start in partitions in which the group has no committed offset. Default: "earliest". */
@@ -93,6 +95,16 @@ export class Member implements AsyncIterable<Change> {
     }
   }
 
+  /** Returns a worker for `Client.serve`, which then does what `run` does. */
+  worker(handler: (change: Change) => unknown): Worker {
+    return new Worker(() => this.run(handler), () => this.stop());
+  }
+
+  /** Returns a worker for `Client.serve`, which then does what `runBatches` does. */
+  batchWorker(handler: (changes: Change[]) => unknown, options?: { size?: number }): Worker {
+    return new Worker(() => this.runBatches(handler, options), () => this.stop());
+  }
+
   /** Makes the member leave after the current append. */
   stop(): void {
     this.#isStopping = true;
@@ -154,10 +166,13 @@ export class Member implements AsyncIterable<Change> {
   }
 
   /** Prepares the next join, or throws the refusal that rules it out. */
-  async #recover({ refusal, longest }: Generation): Promise<void> {
+  async #recover({ refusal, longest, silence }: Generation): Promise<void> {
     if (!refusal || refusal.code === "Rebalancing") return;
     if (refusal.code === "EventTimeout") return void (this.#id = undefined);
     if (refusal.code !== "NoMember") throw refusal;
+    // A handler that blocks the event loop, and so the heartbeats, would otherwise get the member removed every time.
+    const blocked = Math.min(longest, silence);
+    if (blocked > this.#group.session / 2) this.#group.session = Math.min(Math.ceil(2 * blocked), SESSION_MS_MAX);
     // Another member is repeating the event that took too long. The join must not evict that member in turn, and the
     // group waits for the greatest rebalance time among its members.
     const needed = Math.ceil(2 * longest);

@@ -17,4 +17,5 @@ export type * from "./options.js";
 export type { Queue, QueueOptions, RunOptions } from "./queue.js";
 export type { DeadLetter, QueueCounts, QueueInfo, QueuePartition, QueueSettings } from "./rows.js";
 export { type Appended, Change, type Committed, type Erased, type Index, type Page, Row, Updated, type Written } from "./rows.js";
+export type { Worker } from "./serving.js";
 export type { Step, Transacted } from "./transaction.js";

@@ -10,6 +10,7 @@ export interface JobFields extends Omit<ChangeFields, "cursor"> {
   receipt: string;
   attempt: number;
   lease_ms: number;
+  alone?: boolean;
 }
 
 const claims = new WeakMap<Job, Claim>();
@@ -29,11 +30,14 @@ export class Job extends Change {
   readonly attempt: number;
   /** Names this attempt for verdicts over HTTP and on the command line. */
   readonly receipt: string;
+  /** Whether the job should run with no other beside it, as in `Queue.run`: it may have killed its last worker. */
+  readonly alone: boolean;
 
   constructor(fields: JobFields, claim: Claim) {
     super({ ...fields, cursor: "" });
     this.attempt = fields.attempt;
     this.receipt = fields.receipt;
+    this.alone = fields.alone === true;
     claims.set(this, claim);
   }
 
@@ -54,10 +58,13 @@ export class Job extends Change {
    */
   get held(): boolean {
     const claim = claimOf(this);
-    return claim.isOpen() && now() < claim.until;
+    return claim.isOpen() && !claim.hasLapsed && now() < claim.until;
   }
 
-  /** Is aborted with `LeaseLost` when the lease is known to be lost, or the job has taken longer than `jobTimeout`. */
+  /**
+   * Is aborted with `LeaseLost` when the lease is known to be lost, or the job has taken longer than `jobTimeout`. But a
+   * running handler goes on if the lease has run out because the event loop was blocked.
+   */
   get signal(): AbortSignal {
     return claimOf(this).lost.signal;
   }
@@ -108,7 +115,7 @@ export class Job extends Change {
   async extend({ lease, ...rest }: { lease?: number } = {}): Promise<boolean> {
     checkOptions(rest);
     const claim = claimOf(this);
-    if (!claim.isOpen()) return false;
+    if (!claim.isOpen() || claim.hasLapsed) return false;
     const [isCounted] = await claim.keeper.verdicts.extend([claim], lease ?? claim.keeper.lease);
     claim.limit = Math.max(claim.limit, claim.until);
     return isCounted;

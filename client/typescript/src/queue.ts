@@ -1,14 +1,17 @@
 // A work queue: what its workers and its operators call.
 
 import { type Call, type RequestOptions, named } from "./call.js";
-import { ACK, BATCH_MAX, type Claim, Keeper, RELEASE, Verdicts, batches, failure } from "./claims.js";
+import { ACK, Keeper, RELEASE, Verdicts, batches, failure } from "./claims.js";
 import type { Cluster } from "./cluster.js";
-import { type JsonBytes, camelCased, checkOptions, keyText, segment, snakeCased } from "./encoding.js";
+import { type JsonBytes, type When, camelCased, checkOptions, keyText, segment, snakeCased } from "./encoding.js";
 import { OutcomeUnknown, isOutage } from "./errors.js";
+import { Gate } from "./gate.js";
 import { Job, type JobFields, claimOf } from "./job.js";
 import { stringify } from "./numbers.js";
 import { type DeadLetter, type Fields, type QueueInfo, type QueueSettings, Row } from "./rows.js";
-import { now, onAbort } from "./waiting.js";
+import { Runner } from "./runner.js";
+import { Worker } from "./serving.js";
+import { now } from "./waiting.js";
 
 /**
  * The longest wait of one request. It is short, so that the answer itself shows that the node is alive, and so that a
@@ -37,6 +40,12 @@ export interface RunOptions {
 type Place = Pick<DeadLetter, "partition" | "offset">;
 type LetterFields = Omit<DeadLetter, "key" | "died" | "inLog" | "event"> & { key: JsonBytes; died: string; in_log: boolean; event: Fields | null };
 
+function checkConcurrency(concurrency: number): void {
+  if (!(concurrency >= 1)) throw new TypeError("concurrency must be at least 1");
+}
+
+const described = (info: QueueInfo): QueueInfo => ({ ...info, settings: camelCased(info.settings) });
+
 /**
  * A work queue, which hands out each write of its keyspace as a job. Get one from `Keyspace.queue`.
  *
@@ -64,9 +73,9 @@ export class Queue implements AsyncIterable<Job> {
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Job> {
-    for (;;) {
-      const [job] = await this.#nextJobs(1, false);
-      if (!job) return;
+    while (!this.#isStopping) {
+      const [job] = (await this.#tryJobs(1, false)) ?? [];
+      if (!job) continue;
       const claim = claimOf(job);
       try {
         yield job;
@@ -80,29 +89,19 @@ export class Queue implements AsyncIterable<Job> {
   /**
    * Passes `handler` to the `run` of each job, for `concurrency` jobs at a time. Returns after `stop`, once the running
    * jobs have ended. A handler whose job is lost or takes too long no longer counts, and its job's `signal` is aborted.
+   * A job that is marked `alone` runs by itself.
    */
   async run(handler: (job: Job) => unknown, { concurrency = 1, untilEmpty = false, ...rest }: RunOptions = {}): Promise<void> {
     checkOptions(rest);
-    if (!(concurrency >= 1)) throw new TypeError("concurrency must be at least 1");
-    const running = new Set<Claim>();
-    let wake = (): void => {};
-    let released: Promise<void> | undefined;
-    const fewerThan = async (count: number): Promise<void> => {
-      while (running.size >= count) await new Promise<void>((resolve) => (wake = resolve));
-    };
-    const forget = onAbort(this.#signal, () => (released = this.#verdicts.abandon([...running], RELEASE)));
-    try {
-      for (let jobs; (jobs = await this.#nextJobs(Math.min(Math.ceil(concurrency) - running.size, BATCH_MAX), untilEmpty)).length > 0; ) {
-        for (const job of jobs) running.add(claimOf(job));
-        for (const job of jobs) void job.run(handler).finally(() => running.delete(claimOf(job)) && wake());
-        await fewerThan(concurrency);
-      }
-    } finally {
-      await fewerThan(1);
-      forget();
-      await released;
-    }
-    this.#signal?.throwIfAborted();
+    checkConcurrency(concurrency);
+    await this.#runner(handler, untilEmpty, new Gate()).run(concurrency);
+  }
+
+  /** Returns a worker for `Client.serve`, which then does what `run` does. */
+  worker(handler: (job: Job) => unknown, { concurrency = 1, ...rest }: Pick<RunOptions, "concurrency"> = {}): Worker {
+    checkOptions(rest);
+    checkConcurrency(concurrency);
+    return new Worker((gate) => this.#runner(handler, false, gate).run(concurrency), () => this.stop());
   }
 
   /** Makes this handle's loops and runners take no more jobs. */
@@ -146,8 +145,13 @@ export class Queue implements AsyncIterable<Job> {
 
   /** Returns the settings of the queue, and how far it is. */
   async describe(options?: RequestOptions): Promise<QueueInfo> {
-    const info = await this.#json<QueueInfo>(this.#call("", options));
-    return { ...info, settings: camelCased(info.settings) };
+    return described(await this.#json(this.#call("", options)));
+  }
+
+  /** Makes all jobs that were written at or after the time `to` run again, and returns what `describe` does. */
+  async rewind({ to, ...options }: { to: When } & RequestOptions): Promise<QueueInfo> {
+    if (typeof to !== "string" && !(to instanceof Date)) throw new TypeError("expected { to }, with a time to rewind to");
+    return described(await this.#change("POST", "/rewind", { to: to instanceof Date ? to.toISOString() : to }, options));
   }
 
   /** Drops the queue with its dead letters, which ends its workers with `Refused`. The events stay. */
@@ -181,18 +185,28 @@ export class Queue implements AsyncIterable<Job> {
     return this.#changeLetters("drop", letters, options);
   }
 
-  /** Waits for jobs, also through outages. Returns none only if the worker has to end. */
-  async #nextJobs(size: number, untilEmpty: boolean): Promise<Job[]> {
-    while (!this.#isStopping) {
-      try {
-        const jobs = await this.#poll(size, untilEmpty ? EMPTY_POLL_MS : POLL_MS);
-        if (this.#isStopping || this.#signal?.aborted) await this.#verdicts.tryEnd(jobs.map(claimOf), RELEASE);
-        else if (jobs.length > 0 || (untilEmpty && !(await this.describe({ signal: this.#signal })).backlog)) return jobs;
-      } catch (error) {
-        this.#signal?.throwIfAborted();
-        if (!isOutage(error) || !this.#cluster.link.hasConnected) throw error;
-        this.#cluster.warn(`waiting for ${this.#path}: ${error.message}`);
-      }
+  #runner(handler: (job: Job) => unknown, untilEmpty: boolean, gate: Gate): Runner {
+    const source = {
+      verdicts: this.#verdicts,
+      jobTimeout: this.#jobTimeout,
+      signal: this.#signal,
+      isStopping: () => this.#isStopping,
+      tryJobs: (size: number) => this.#tryJobs(size, untilEmpty),
+    };
+    return new Runner(source, handler, gate);
+  }
+
+  /** Asks for jobs once. Returns an empty array during an outage, and with `untilEmpty` undefined if the queue is empty. */
+  async #tryJobs(size: number, untilEmpty: boolean): Promise<Job[] | undefined> {
+    try {
+      const jobs = await this.#poll(size, untilEmpty ? EMPTY_POLL_MS : POLL_MS);
+      if (this.#isStopping || this.#signal?.aborted) await this.#verdicts.tryEnd(jobs.map(claimOf), RELEASE);
+      else if (jobs.length > 0) return jobs;
+      else if (untilEmpty && !(await this.describe({ signal: this.#signal })).backlog) return undefined;
+    } catch (error) {
+      this.#signal?.throwIfAborted();
+      if (!isOutage(error) || !this.#cluster.link.hasConnected) throw error;
+      this.#cluster.warn(`waiting for ${this.#path}: ${error.message}`);
     }
     return [];
   }

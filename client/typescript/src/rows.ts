@@ -232,6 +232,8 @@ export interface QueueSettings {
   attempts?: number;
   backoffMs?: number;
   backoffMsMax?: number;
+  /** A job is retried until this long after its first failure, even if it has used its attempts. 0 is off. */
+  retryForMs?: number;
   unfinishedMax?: number;
   paused?: boolean;
 }

@@ -36,6 +36,7 @@ from ._records import (
     Updated,
     Written,
 )
+from ._serving import Worker
 from ._transaction import AsyncTransaction, Step
 from ._writes import Delete, Event, Get, Part, Put, Tombstone
 
@@ -85,5 +86,6 @@ __all__ = [
     "Unavailable",
     "Unreachable",
     "Updated",
+    "Worker",
     "Written",
 ]

@@ -14,6 +14,7 @@ from ._lease import AsyncLease
 from ._queue import AsyncQueue
 from ._records import Change, QueueSettings, Settings
 from ._runtime import Threads, complete
+from ._serving import Worker
 from ._transaction import BaseTransaction
 
 Inner = TypeVar("Inner")
@@ -74,6 +75,8 @@ class Member(Wrapper[AsyncMember]):
 
     run = blocking(AsyncMember.run)
     run_batches = blocking(AsyncMember.run_batches)
+    worker = adapted(AsyncMember.worker, lambda worker: worker)
+    batch_worker = adapted(AsyncMember.batch_worker, lambda worker: worker)
     commit = blocking(AsyncMember.commit)
     stop = adapted(AsyncMember.stop, lambda _: None)
 
@@ -160,6 +163,7 @@ class Queue(Wrapper[AsyncQueue]):
     describe = blocking(AsyncQueue.describe)
     pause = blocking(AsyncQueue.pause)
     resume = blocking(AsyncQueue.resume)
+    rewind = blocking(AsyncQueue.rewind)
     drop = blocking(AsyncQueue.drop)
     dead_letters = iterating(AsyncQueue.dead_letters)
     retry_dead = blocking(AsyncQueue.retry_dead)
@@ -175,9 +179,13 @@ class Queue(Wrapper[AsyncQueue]):
 
         Returns after `stop`, once the running jobs have ended. With `until_empty`, it also returns once all jobs of the
         queue are done or dead. A handler whose job is lost or takes too long is left running, and no longer counts.
-        `KeyboardInterrupt` releases the running jobs.
+        A job that is marked `alone` runs by itself. `KeyboardInterrupt` releases the running jobs.
         """
         complete(self._inner.run(lambda job: handler(Job(job)), concurrency=concurrency, until_empty=until_empty))
+
+    def worker(self, handler: Callable[[Job], object], *, concurrency: int = 1) -> Worker:
+        """Returns a worker for the client's `serve`, which then does what `run` does."""
+        return self._inner.worker(lambda job: handler(Job(job)), concurrency=concurrency)
 
     def create(self, **settings: Unpack[QueueSettings]) -> QueueSettings:
         """Creates the queue, and returns all its settings. If it already exists, these settings are applied to it."""
@@ -256,6 +264,7 @@ class Client(Wrapper[AsyncClient]):
     drop_keyspace = blocking(AsyncClient.drop_keyspace)
     undrop_keyspace = blocking(AsyncClient.undrop_keyspace)
     protect_keyspace = blocking(AsyncClient.protect_keyspace)
+    serve = blocking(AsyncClient.serve)
     close = blocking(AsyncClient.close)
     transaction = adapted(AsyncClient.transaction, lambda it: Transaction(it._cluster, it._request_id, it._timeout))
 

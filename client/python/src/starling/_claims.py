@@ -1,5 +1,6 @@
 """The attempts at jobs that this process has: extends their leases, and sends their verdicts."""
 
+import math
 import os
 from collections.abc import Callable, Sequence
 from time import monotonic
@@ -10,6 +11,7 @@ from ._cluster import Cluster, log
 from ._encoding import Json, dumps, milliseconds
 from ._errors import Error, Refused
 from ._lease import TRUSTED
+from ._stalls import Stalls
 
 T = TypeVar("T")
 
@@ -18,6 +20,12 @@ BATCH_MAX = 1000
 ERROR_LENGTH_MAX = 1024
 # A lease is extended this many times within its length, so that one extension may be late.
 EXTENSIONS_PER_LEASE = 3
+# A keeper wakes this many times within a lease, and at least at this interval in seconds, to notice stalls.
+TICKS_PER_LEASE = 10
+TICK_MAX = 1
+# If the process has stalled for this fraction of a lease, a failed extension is put down to that.
+STALLED = 0.25
+RELEASE: Json = {"verdict": "release"}
 
 
 def batches(items: Sequence[T]) -> list[Sequence[T]]:
@@ -47,12 +55,39 @@ class Claim:
         self.has_verdict = False
         self.is_lost = False
         self.on_lost: Callable[[], object] | None = None
+        # Whether the lease ran out because this process was too busy to extend it. The handler then goes on: the next
+        # attempt would be just as busy, and a late acknowledgement still counts.
+        self.has_lapsed = False
+        # The keeper's total of stalls when the lease last began.
+        self.stalls_before = 0.0
 
     def is_inherited(self) -> bool:
         return self.keeper.pid != os.getpid()
 
     def is_open(self) -> bool:
         return not (self.has_verdict or self.is_lost or self.is_inherited())
+
+    def take_over(self, later: "Claim") -> None:
+        """Goes on under the lease of a later attempt at the same job, so that the job does not run twice at once."""
+        later.lose()
+        self.receipt = later.receipt
+        self.until = later.until
+        self.stalls_before = self.keeper.stalls.total()
+        self.has_lapsed = False
+
+    def handle_refused_extension(self) -> None:
+        path = self.keeper.verdicts.path
+        if self.is_begun and self.keeper.stalls.total() - self.stalls_before > STALLED * self.lease:
+            self.has_lapsed = True
+            log.warning(
+                "the job %s of %s goes on without a lease, because this process was too busy to extend it: "
+                "do not block the event loop, or give the queue a longer lease",
+                self.receipt,
+                path,
+            )
+        else:
+            log.warning("the job %s of %s has lost its lease", self.receipt, path)
+            self.lose()
 
     def lose(self) -> None:
         self.is_lost = True
@@ -74,14 +109,19 @@ class Verdicts:
 
     async def extend(self, claims: Sequence[Claim], lease: float) -> list[bool]:
         sent_at = monotonic()
+        receipts = [claim.receipt for claim in claims]
+        stalls = [claim.keeper.stalls.total() for claim in claims]
         call = self.call(claims, {"verdict": "extend", "lease_ms": milliseconds(lease)})
         counted: list[bool] = (await self.cluster.request_now(call)).json()["counted"]
-        for claim, is_counted in zip(claims, counted, strict=True):
+        for claim, receipt, stalls_before, is_counted in zip(claims, receipts, stalls, counted, strict=True):
+            if claim.receipt != receipt:
+                # The claim has taken over a later attempt meanwhile.
+                continue
             if is_counted:
                 claim.until = sent_at + TRUSTED * lease
-            elif claim.is_open():
-                log.warning("the job %s of %s has lost its lease", claim.receipt, self.path)
-                claim.lose()
+                claim.stalls_before = stalls_before
+            elif claim.is_open() and not claim.has_lapsed:
+                claim.handle_refused_extension()
         return counted
 
     async def end(self, claims: Sequence[Claim], verdict: Json) -> None:
@@ -134,6 +174,10 @@ class Keeper:
         self.claims = [Claim(self, it["receipt"], self.lease, job_timeout) for it in jobs]
         self.kept = set(self.claims)
         self.ended = verdicts.cluster.runtime.Flag()
+        self.tick = min(self.lease / TICKS_PER_LEASE, TICK_MAX)
+        self.stalls = Stalls(self.tick)
+        self.due = monotonic() + self.lease / EXTENSIONS_PER_LEASE
+        self.is_extending = False
 
     def forget(self, claim: Claim) -> None:
         self.kept.discard(claim)
@@ -144,15 +188,25 @@ class Keeper:
         return [it for it in self.claims if it in self.kept and it.is_open()]
 
     async def keep(self) -> None:
-        due = monotonic() + self.lease / EXTENSIONS_PER_LEASE
-        while not await self.ended.within(min([due, *(it.limit for it in self.open_claims())]) - monotonic()):
+        # Requests get tasks of their own, or the wait for a node would look like a stall.
+        runtime = self.verdicts.cluster.runtime
+        while not await self.stalls.wait(self.ended, self.next_wait()):
             now = monotonic()
-            if overdue := [it for it in self.open_claims() if it.limit <= now]:
+            if overdue := [claim for claim in self.open_claims() if claim.limit <= now]:
                 log.warning("a job of %s has taken longer than its job_timeout", self.verdicts.path)
-                await self.verdicts.abandon(overdue, failure("retry", "it took longer than its job_timeout"))
-            if due <= now:
-                due = now + self.lease / EXTENSIONS_PER_LEASE
-                await self.extend(now)
+                runtime.spawn(self.verdicts.try_send(overdue, failure("retry", "it took longer than its job_timeout")))
+                for claim in overdue:
+                    claim.lose()
+            if self.due <= now and not self.is_extending:
+                self.due = now + self.lease / EXTENSIONS_PER_LEASE
+                self.is_extending = True
+                runtime.spawn(self.extend(now))
+
+    def next_wait(self) -> float:
+        times = [claim.limit for claim in self.open_claims()]
+        if not self.is_extending:
+            times.append(self.due)
+        return min(self.tick, min(times, default=math.inf) - monotonic())
 
     async def extend(self, now: float) -> None:
         wanted = []
@@ -162,7 +216,7 @@ class Keeper:
                     log.warning("a loop over %s has skipped a job without a verdict", self.verdicts.path)
                     claim.lose()
             # The program may have asked for a longer lease, which this must not shorten.
-            elif claim.until < now + self.lease:
+            elif claim.until < now + self.lease and not claim.has_lapsed:
                 wanted.append(claim)
         try:
             if wanted:
@@ -173,3 +227,5 @@ class Keeper:
             if isinstance(error, Refused):
                 for claim in self.open_claims():
                     claim.lose()
+        finally:
+            self.is_extending = False

@@ -16,6 +16,7 @@ from ._keyspace import AsyncKeyspace
 from ._nodes import Nodes
 from ._records import Settings
 from ._runtime import Asyncio, Runtime
+from ._serving import Worker, serve
 from ._transaction import AsyncTransaction
 
 DEFAULT_ADDRESS = "http://127.0.0.1:7400"
@@ -124,6 +125,14 @@ class AsyncClient:
     async def protect_keyspace(self, name: str, protected: bool = True) -> None:
         """Protects a keyspace from being dropped. With `protected=False`, removes the protection."""
         await self._change("PUT" if protected else "DELETE", f"{segment(name)}/protection")
+
+    async def serve(self, *workers: Worker) -> None:
+        """Runs workers of queues and groups until SIGTERM or SIGINT, and returns once their running jobs have ended.
+
+        A second signal has its usual effect. If a worker fails, the others stop in the same way, and its error is
+        raised. `serve` also returns once every worker's queue or member was stopped. Call it in the main thread.
+        """
+        await serve(self._cluster.runtime, workers)
 
     async def close(self) -> None:
         """Closes the client. Its consumer group members first commit what they have processed, and leave.

@@ -43,6 +43,8 @@ class Generation:
         self.busy_since: float | None = None
         self.longest = 0.0
         self.heard_at = monotonic()
+        # How long the group had not heard from this member when it turned out to have removed it.
+        self.silence = 0.0
         self.refusal: Refused | None = None
         self.ended = cluster.runtime.Flag()
         self.committing = cluster.runtime.Semaphore(1)
@@ -58,12 +60,16 @@ class Generation:
                 self.heard_at = sent_at
                 await self.commit()
             except Refused as refusal:
-                self.refusal = refusal
+                self.refuse(refusal)
                 if refusal.code != "Rebalancing":
                     return
                 self.heard_at = sent_at
             except Error as error:
                 log.warning("waiting for %s: %s", self.path, error)
+
+    def refuse(self, refusal: Refused) -> None:
+        self.refusal = refusal
+        self.silence = monotonic() - self.heard_at
 
     async def give_up(self) -> None:
         self.refusal = Refused("an event has taken longer than event_timeout", "EventTimeout")
@@ -91,7 +97,7 @@ class Generation:
         except Error as error:
             log.warning("%s will get some events again, because a commit failed: %s", self.path, error)
             if error.code == "NoMember" and not self.is_out():
-                self.refusal = Refused(str(error), error.code)
+                self.refuse(Refused(str(error), error.code))
 
     def deliver(self, line: Json) -> None:
         self.delivered = line.get("cursor", self.delivered)

@@ -16,11 +16,13 @@ from ._encoding import Json, milliseconds, segment
 from ._errors import Unavailable, Unreachable
 from ._generation import Generation, leave
 from ._records import Change
+from ._serving import Worker
 
 T = TypeVar("T")
 
-# The longest rebalance time that a node accepts, in seconds.
+# The longest rebalance time and the longest session that a node accepts, in seconds.
 REBALANCE_MAX = 1800
+SESSION_MAX = 1800
 
 
 @dataclass(frozen=True)
@@ -83,6 +85,14 @@ class AsyncMember:
                     await _changes.notify(handler, batch)
         finally:
             self._has_handler = self._wants_commit = False
+
+    def worker(self, handler: Callable[[Change], object]) -> Worker:
+        """Returns a worker for the client's `serve`, which then does what `run` does."""
+        return Worker(self._cluster.runtime, lambda _: self.run(handler), self.stop)
+
+    def batch_worker(self, handler: Callable[[list[Change]], object], *, size: int = 100) -> Worker:
+        """Returns a worker for the client's `serve`, which then does what `run_batches` does."""
+        return Worker(self._cluster.runtime, lambda _: self.run_batches(handler, size=size), self.stop)
 
     def stop(self) -> None:
         """Makes the member leave after the current append. Safe to call from any thread or signal handler."""
@@ -170,6 +180,10 @@ class AsyncMember:
             return
         if refusal.code != "NoMember":
             raise refusal
+        # A handler that keeps this process from sending heartbeats would otherwise get the member removed every time.
+        blocked = min(generation.longest, generation.silence)
+        if blocked > generation.session / 2:
+            self._settings["session_ms"] = milliseconds(min(2 * blocked, SESSION_MAX))
         # Another member is repeating the event that took too long. The join must not evict that member in turn, and the
         # group waits for the greatest rebalance time among its members.
         needed = 2 * generation.longest

@@ -39,6 +39,11 @@ class BaseJob(Change):
         return int(self._fields["attempt"])
 
     @property
+    def alone(self) -> bool:
+        """Whether the job should run with no other beside it, as `run` does: it may have killed its last worker."""
+        return bool(self._fields.get("alone"))
+
+    @property
     def receipt(self) -> str:
         """Names this attempt for verdicts over HTTP and on the command line."""
         return self._claim.receipt
@@ -49,7 +54,8 @@ class BaseJob(Change):
 
         It is also false while an outage keeps the lease from being extended, and after a verdict.
         """
-        return self._claim.is_open() and monotonic() < self._claim.until
+        claim = self._claim
+        return claim.is_open() and not claim.has_lapsed and monotonic() < claim.until
 
 
 class AsyncJob(BaseJob):
@@ -82,7 +88,7 @@ class AsyncJob(BaseJob):
     async def extend(self, lease: float | None = None) -> bool:
         """Renews the lease for `lease` seconds, even beyond `job_timeout`. Returns False if the lease is lost."""
         claim = self._claim
-        if claim.has_verdict or claim.is_lost:
+        if claim.has_verdict or claim.is_lost or claim.has_lapsed:
             return False
         (is_counted,) = await claim.keeper.verdicts.extend([claim], claim.lease if lease is None else lease)
         claim.limit = max(claim.limit, claim.until)

@@ -1,17 +1,21 @@
 """A work queue: what its workers and its operators call."""
 
 from collections.abc import AsyncGenerator, Callable, Iterable
+from datetime import datetime
 from time import monotonic
 from typing import Any, Unpack, cast
 
 from ._call import Call
 from ._claims import Verdicts, batches
 from ._cluster import Cluster
-from ._encoding import Json, dumps, segment
+from ._encoding import Json, When, dumps, segment, time_text
 from ._errors import OutcomeUnknown
+from ._gate import Gate
 from ._job import AsyncJob, BaseJob
 from ._records import DeadLetter, QueueInfo, QueueSettings
-from ._worker import Intake, Runner, Source
+from ._runner import Runner
+from ._serving import Worker
+from ._worker import Intake, Source
 
 
 class AsyncQueue:
@@ -29,9 +33,9 @@ class AsyncQueue:
 
     async def __aiter__(self) -> AsyncGenerator[AsyncJob, None]:
         async with Intake(self._source) as intake:
-            while jobs := await intake.next_jobs(1):
-                claim = intake.current = jobs[0]._claim
-                yield jobs[0]
+            while job := await intake.next_job():
+                claim = intake.current = job._claim
+                yield job
                 intake.current = None
                 claim.is_passed = True
 
@@ -41,13 +45,26 @@ class AsyncQueue:
         """Calls `handler` as if in each job's `async with` block, for `concurrency` jobs at a time.
 
         Returns after `stop`, once the running jobs have ended. With `until_empty`, it also returns once all jobs of the
-        queue are done or dead. A handler is cancelled if its job is lost or takes too long. Cancelling `run` releases
-        the running jobs.
+        queue are done or dead. A job that is marked `alone` runs by itself. Cancelling `run` releases the running jobs.
+
+        A handler is cancelled if its job is lost or takes too long. But it goes on if the lease has run out because the
+        event loop was blocked.
         """
+        await self._worker(handler, concurrency, until_empty)._run(Gate())
+
+    def worker(self, handler: Callable[[AsyncJob], object], *, concurrency: int = 1) -> Worker:
+        """Returns a worker for the client's `serve`, which then does what `run` does."""
+        return self._worker(handler, concurrency, until_empty=False)
+
+    def _worker(self, handler: Callable[[AsyncJob], object], concurrency: int, until_empty: bool) -> Worker:
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
-        async with Intake(self._source) as intake:
-            await Runner(intake, handler).run(concurrency, self._is_empty if until_empty else None)
+
+        async def run(gate: Gate) -> None:
+            async with Intake(self._source) as intake:
+                await Runner(intake, handler, gate).run(concurrency, self._is_empty if until_empty else None)
+
+        return Worker(self._cluster.runtime, run, self.stop)
 
     def stop(self) -> None:
         """Makes this handle's loops and runners take no more jobs. Safe to call from any thread or signal handler."""
@@ -85,6 +102,13 @@ class AsyncQueue:
     async def describe(self) -> QueueInfo:
         """Returns the settings of the queue, and how far it is."""
         return cast(QueueInfo, await self._json(Call("GET", self._path, answer="slow")))
+
+    async def rewind(self, *, to: When) -> QueueInfo:
+        """Makes all jobs that were written at or after a time run again, and returns what `describe` does."""
+        if not isinstance(to, str | datetime):
+            raise TypeError(f"expected a time to rewind to, not {type(to).__name__}")
+        body = {"to": time_text(to) if isinstance(to, datetime) else to}
+        return cast(QueueInfo, await self._change("POST", "/rewind", body))
 
     async def drop(self) -> None:
         """Drops the queue with its dead letters, which ends its workers with `Refused`. The events stay."""

@@ -120,10 +120,16 @@ class Asyncio:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    def spawn(self, job: Job) -> None:
+    def spawn(self, job: Job) -> object:
         tasks = self.local().tasks
         tasks.add(task := asyncio.create_task(job))
         task.add_done_callback(tasks.discard)
+        return task
+
+    async def cancel_and_wait(self, tasks: list[object]) -> None:
+        for task in tasks:
+            self.cancel(task)
+        await asyncio.gather(*(task for task in tasks if isinstance(task, asyncio.Task)), return_exceptions=True)
 
     def cancel(self, task: object) -> None:
         if isinstance(task, asyncio.Task):
@@ -215,8 +221,13 @@ class Threads:
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - this runtime blocks
 
-    def spawn(self, job: Job) -> None:
-        threading.Thread(target=complete, args=(job,), name="starling", daemon=True).start()
+    def spawn(self, job: Job) -> object:
+        thread = threading.Thread(target=complete, args=(job,), name="starling", daemon=True)
+        thread.start()
+        return thread
+
+    async def cancel_and_wait(self, tasks: list[object]) -> None:
+        """Does nothing, because a thread cannot be interrupted."""
 
     def cancel(self, task: object) -> None:
         """Does nothing, because a thread cannot be interrupted."""

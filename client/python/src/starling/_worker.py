@@ -1,4 +1,4 @@
-"""Takes jobs from a queue, and runs a handler for several of them at a time."""
+"""Takes jobs from a queue."""
 
 import os
 from collections.abc import Awaitable, Callable, Iterator
@@ -6,10 +6,9 @@ from contextlib import contextmanager
 from typing import Self
 
 from ._call import Call
-from ._changes import notify
-from ._claims import BATCH_MAX, Claim, Keeper, Verdicts, failure
+from ._claims import RELEASE, Claim, Keeper, Verdicts, failure
 from ._cluster import log
-from ._encoding import Json, milliseconds
+from ._encoding import milliseconds
 from ._errors import Error, Unavailable, Unreachable
 from ._job import AsyncJob
 
@@ -20,7 +19,6 @@ POLL = 1
 POLL_MARGIN = 2
 # How long a worker that ends with the backlog waits for jobs, before it looks at the backlog.
 EMPTY_POLL = 0.25
-RELEASE: Json = {"verdict": "release"}
 
 
 class Source:
@@ -100,80 +98,22 @@ class Intake:
         self.cluster.runtime.spawn(keeper.keep())
         return [AsyncJob(*it) for it in zip(jobs, keeper.claims, strict=True)]
 
-    async def next_jobs(self, size: int, is_empty: Callable[[], Awaitable[bool]] | None = None) -> list[AsyncJob]:
-        """Waits for jobs, also through outages. Returns none only if the worker has to end."""
+    async def next_job(self) -> AsyncJob | None:
+        """Waits for a job, also through outages. Returns None only if the worker has to end."""
         while not self.is_over():
-            try:
-                jobs = await self.poll(size, EMPTY_POLL if is_empty else POLL, self.is_over)
-                if jobs or (is_empty and await is_empty()):
-                    return jobs
-            except Error as error:
-                if self.is_over():
-                    break
-                if not (isinstance(error, Unavailable | Unreachable) and self.cluster.link.has_connected):
-                    raise
-                log.warning("waiting for %s: %s", self.verdicts.path, error)
-        return []
+            if jobs := await self.try_jobs(1, None):
+                return jobs[0]
+        return None
 
-
-class Runner:
-    """Runs each job in a task or a thread of its own. It takes only as many jobs as it can begin at once."""
-
-    def __init__(self, intake: Intake, handler: Callable[[AsyncJob], object]) -> None:
-        self.intake = intake
-        self.runtime = intake.cluster.runtime
-        self.handler = handler
-        self.running: set[Claim] = set()
-        self.changed = self.runtime.Flag()
-        # A handler's request to end the program, which only the caller of `run` can carry out.
-        self.exit: BaseException | None = None
-
-    async def run(self, concurrency: int, is_empty: Callable[[], Awaitable[bool]] | None) -> None:
+    async def try_jobs(self, size: int, is_empty: Callable[[], Awaitable[bool]] | None) -> list[AsyncJob] | None:
+        """Asks for jobs once. Returns an empty list during an outage, and None if `is_empty` says so."""
         try:
-            try:
-                await self.start_jobs(concurrency, is_empty)
-            except Error:
-                await self.wait_for_fewer(1)
+            jobs = await self.poll(size, EMPTY_POLL if is_empty else POLL, self.is_over)
+            return None if not jobs and is_empty and await is_empty() else jobs
+        except Error as error:
+            if self.is_over():
+                return []
+            if not (isinstance(error, Unavailable | Unreachable) and self.cluster.link.has_connected):
                 raise
-            await self.wait_for_fewer(1)
-        finally:
-            # Jobs are left only if the runner itself was interrupted, which is not their fault.
-            await self.intake.verdicts.abandon(list(self.running), RELEASE)
-        if self.exit:
-            raise self.exit
-
-    async def start_jobs(self, concurrency: int, is_empty: Callable[[], Awaitable[bool]] | None) -> None:
-        while jobs := await self.intake.next_jobs(min(concurrency - len(self.running), BATCH_MAX), is_empty):
-            self.running.update(job._claim for job in jobs)
-            for job in jobs:
-                self.runtime.spawn(self.work(job))
-            await self.wait_for_fewer(concurrency)
-
-    async def wait_for_fewer(self, count: int) -> None:
-        while len(self.running) >= count and not self.runtime.is_closed:
-            await self.changed.within(POLL)
-            self.changed.clear()
-
-    def free(self, claim: Claim) -> None:
-        self.running.discard(claim)
-        self.changed.set()
-
-    async def work(self, job: AsyncJob) -> None:
-        claim = job._claim
-        task = self.runtime.current_task()
-
-        def interrupt() -> None:
-            self.runtime.cancel(task)
-            self.free(claim)
-
-        claim.on_lost = interrupt
-        try:
-            if not claim.is_lost:
-                async with job:
-                    await notify(self.handler, job)
-        except (SystemExit, KeyboardInterrupt) as error:
-            self.exit = error
-            self.intake.has_left = True
-        finally:
-            claim.on_lost = None
-            self.free(claim)
+            log.warning("waiting for %s: %s", self.verdicts.path, error)
+            return []
