@@ -3,6 +3,7 @@
 import json
 import time
 from collections import defaultdict, deque
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -70,8 +71,10 @@ class Handler(BaseHTTPRequestHandler):
         for name in ("allow-origin", "allow-methods", "allow-headers", "expose-headers"):
             self.send_header(f"access-control-{name}", "*")
         self.send_header("content-length", str(len(content)))
-        self.end_headers()
-        self.wfile.write(content)
+        # A test may have killed the client by now.
+        with suppress(ConnectionError):
+            self.end_headers()
+            self.wfile.write(content)
 
     do_GET = do_HEAD = do_PUT = do_POST = do_OPTIONS = respond
 
