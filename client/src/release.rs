@@ -35,6 +35,19 @@ pub struct Release {
 }
 
 impl Client {
+    /// The data format that the cluster uses, as any of its nodes tells.
+    pub(crate) async fn format(&self) -> Result<u32, ClientError> {
+        let mut call = self.inner.call(&Request::Release, Target::Any);
+        match call.run().await {
+            Ok(Response::Release(info)) => Ok(info.format),
+            Ok(other) => Err(call.unexpected_response(&other)),
+            Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => {
+                Ok(FORMAT_OF_PROTOCOL_1)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the release that `node` runs.
     ///
     /// # Errors

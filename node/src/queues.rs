@@ -17,6 +17,7 @@ pub fn settings_json(settings: &QueueSettings) -> Value {
         "attempts": settings.attempts,
         "backoff_ms": settings.backoff_ms,
         "backoff_ms_max": settings.backoff_ms_max,
+        "retry_for_ms": settings.retry_for_ms,
         "unfinished_max": settings.unfinished_max,
         "paused": settings.is_paused,
     })
@@ -47,6 +48,8 @@ fn with_counts(mut object: Value, partitions: &[QueuePartition]) -> Value {
     object["dead"] = sum(|it| it.dead).into();
     object["failures"] = sum(|it| it.failures).into();
     object["lost"] = sum(|it| it.lost).into();
+    object["missed"] = sum(|partition| partition.missed).into();
+    object["log_losses"] = sum(|partition| partition.log_losses).into();
     object["oldest"] = partitions.iter().filter_map(|it| it.oldest_ms).min().map(utc).into();
     object["full"] = partitions.iter().any(|it| it.is_full).into();
     object
@@ -76,6 +79,7 @@ pub fn job_json(job: &Job) -> Value {
     shown["id"] = format!("{:032x}", job.change().id()).into();
     shown["receipt"] = job.receipt().to_string().into();
     shown["attempt"] = job.attempt().into();
+    shown["alone"] = job.runs_alone().into();
     shown["lease_ms"] = json::milliseconds(job.lease()).into();
     shown
 }

@@ -25,6 +25,11 @@ impl When {
         }
     }
 
+    /// The millisecond that it is in.
+    pub fn time(self) -> std::time::SystemTime {
+        std::time::UNIX_EPOCH + std::time::Duration::from_millis(self.first().time.physical_ms())
+    }
+
     /// The last stamp that it covers, for the end of a range.
     pub fn last(self) -> Stamp {
         match self {

@@ -4,14 +4,15 @@
 //!
 //! - Every event that storage returns or accepts passes through [`Erasures::redact`]. So an erasure
 //!   takes effect at once, and no file written afterwards contains the erased values.
+//! - A value that [quotes](Quote) an event is erased with that event, whenever it was written.
 //! - On a node without erasures, the check costs one atomic load per event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use starling_clock::Stamp;
-use starling_event::without_lock_prefix;
+use starling_event::{Quote, without_lock_prefix};
 
 use crate::{Erasure, Event, KeyspaceId, LogId, Scope, batch};
 
@@ -76,6 +77,8 @@ impl KeyspaceErasures {
 struct Shared {
     has_any: AtomicBool,
     keyspaces: RwLock<ByKeyspace>,
+    /// The keyspaces whose keys may be quotes.
+    quoting: RwLock<Vec<KeyspaceId>>,
 }
 
 /// See the module documentation. Clones share the erasures.
@@ -83,6 +86,35 @@ struct Shared {
 pub(crate) struct Erasures(Arc<Shared>);
 
 impl Erasures {
+    /// Sets the keyspaces whose keys may be [quotes](Quote).
+    pub(crate) fn set_quoting(&self, keyspaces: Vec<KeyspaceId>) {
+        *self.0.quoting.write().unwrap_or_else(PoisonError::into_inner) = keyspaces;
+    }
+
+    pub(crate) fn quoting(&self) -> RwLockReadGuard<'_, Vec<KeyspaceId>> {
+        self.0.quoting.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether any value of the keyspace may quote an erased event, whatever its own stamp.
+    #[inline]
+    fn may_quote_erased(&self, keyspace: KeyspaceId) -> bool {
+        self.0.has_any.load(Ordering::Acquire) && self.quoting().contains(&keyspace)
+    }
+
+    /// Whether this is the key of a value that quotes an erased event.
+    #[inline]
+    pub(crate) fn is_erased_quote(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        let Some(quote) = Quote::of_key(key).filter(|_| self.may_quote_erased(keyspace)) else {
+            return false;
+        };
+        // Without the quoted key, any later erasure may have been about it.
+        if quote.key.is_empty() {
+            quote.stamp < self.latest(quote.keyspace)
+        } else {
+            quote.stamp < self.before(quote.keyspace, quote.key)
+        }
+    }
+
     /// Adds erasures that the writer has taken, and will purge.
     pub(crate) fn add(&self, erasures: &[Erasure]) {
         self.insert(erasures, |known, before| {
@@ -160,11 +192,17 @@ impl Erasures {
 
     /// From this stamp on, no event of the keyspace is erased.
     pub(crate) fn latest(&self, keyspace: KeyspaceId) -> Stamp {
+        if self.may_quote_erased(keyspace) {
+            return Stamp::MAX;
+        }
         self.look(keyspace, |known, _| known.latest)
     }
 
     /// From this stamp on, no event of the keyspace on this disk has an erased value.
     pub(crate) fn unpurged(&self, keyspace: KeyspaceId) -> Stamp {
+        if self.may_quote_erased(keyspace) {
+            return Stamp::MAX;
+        }
         self.look(keyspace, KeyspaceErasures::unpurged)
     }
 
@@ -176,6 +214,9 @@ impl Erasures {
     /// Removes erased values from an event; returns whether it had any.
     #[inline]
     pub(crate) fn redact(&self, event: &mut Event) -> bool {
+        if self.is_erased_quote(event.keyspace, &event.key) {
+            return event.redact();
+        }
         self.look(event.keyspace, |known, all| {
             if event.is_batch() {
                 event.first_stamp() < known.latest
@@ -234,6 +275,14 @@ impl Extent {
             *stamp = erasure.before.max(*stamp);
         }
         extent
+    }
+
+    /// Adds the keyspaces that have [quotes](Quote), which may be younger than the erasures.
+    pub(crate) fn with_quotes(mut self, quoting: &[KeyspaceId]) -> Self {
+        if !self.stamps.is_empty() {
+            self.stamps.extend(quoting.iter().map(|&keyspace| ((keyspace, None), Stamp::MAX)));
+        }
+        self
     }
 
     /// The stamp before which the log's events may have to be redacted.

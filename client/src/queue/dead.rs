@@ -8,10 +8,11 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_wire::{DeadJob, List, QueueRequest, QueueResponse};
+use starling_wire::{DeadJob, List, QUEUE_BATCH_MAX, QueueRequest, QueueResponse};
 
 use super::{BATCH_MAX, Queue, Shared};
 use crate::changes::{Change, ChangeStream, ChangesEvent, LogCursor};
+use crate::client::Client;
 use crate::error::ClientError;
 use crate::event::Version;
 use crate::keyspace::Keyspace;
@@ -20,6 +21,9 @@ use crate::keyspace::Keyspace;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Passing this many events of a log costs about as much as a new subscription.
 const SKIPPED_MAX: u64 = 256;
+
+/// The first data format in which a job's event can come from the history of its key.
+const REVIVAL_FORMAT: u32 = 6;
 
 /// A page of dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +55,7 @@ pub struct DeadLetter {
     pub died: SystemTime,
     /// The event; `None` if neither the log nor the key's history has it any more.
     pub version: Option<Version>,
-    /// Whether the log still has the event. Only then can the letter be retried.
+    /// Whether the log still has the event. Otherwise it was read from the key's history.
     pub is_in_log: bool,
 }
 
@@ -89,7 +93,9 @@ impl Queue {
     }
 
     /// Makes jobs of the dead letters at these partitions and offsets again, with all their
-    /// attempts. Returns how many it has found. A letter whose event is no longer in the log stays.
+    /// attempts. Returns how many it has found. A letter stays if its
+    /// [event](DeadLetter::version) is no longer kept. A partition takes a few thousand jobs at a time
+    /// whose events only the histories of their keys have.
     ///
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out. Some letters may be retried then.
@@ -97,14 +103,47 @@ impl Queue {
         let partitions = self.describe().await?.partitions;
         let mut events = Box::pin(Events::open(&self.shared)).await?;
         let in_order: BTreeSet<(u32, u64)> = places.iter().copied().collect();
-        let mut kept = Vec::new();
-        for (partition, offset) in in_order {
-            let is_written = partitions.get(partition as usize).is_some_and(|it| offset < it.end);
-            if is_written && Box::pin(events.in_log(partition, offset)).await?.is_some() {
-                kept.push((partition, offset));
+        let mut in_log = Vec::new();
+        let mut beyond_log = BTreeSet::new();
+        for place @ (partition, offset) in in_order {
+            if partitions.get(partition as usize).is_none_or(|known| known.end <= offset) {
+                continue;
+            }
+            if Box::pin(events.in_log(partition, offset)).await?.is_some() {
+                in_log.push(place);
+            } else {
+                beyond_log.insert(place);
             }
         }
-        self.remove_letters(&kept, QueueRequest::RetryDead).await
+        let retried = self.remove_letters(&in_log, QueueRequest::RetryDead).await?;
+        let client = Client { inner: self.shared.client.clone() };
+        if beyond_log.is_empty() || client.format().await? < REVIVAL_FORMAT {
+            return Ok(retried);
+        }
+        let in_history = Box::pin(self.with_events(beyond_log)).await?;
+        let revived = self.remove_letters(&in_history, QueueRequest::ReviveDead).await?;
+        Ok(retried.saturating_add(revived))
+    }
+
+    /// Those of the places that have a letter whose event can be shown.
+    async fn with_events(
+        &self,
+        mut places: BTreeSet<(u32, u64)>,
+    ) -> Result<Vec<(u32, u64)>, ClientError> {
+        let mut found = Vec::new();
+        while let Some(&(partition, offset)) = places.first() {
+            let after = match offset.checked_sub(1) {
+                Some(before) => Some((partition, before)),
+                None => partition.checked_sub(1).map(|before| (before, u64::MAX)),
+            };
+            let limit = u32::try_from(places.len()).unwrap_or(u32::MAX).min(QUEUE_BATCH_MAX);
+            let page = self.dead_letters(after, limit).await?;
+            let shown = page.letters.iter().filter(|letter| letter.version.is_some());
+            let shown = shown.map(|letter| (letter.partition, letter.offset));
+            found.extend(shown.filter(|place| places.contains(place)));
+            places.retain(|place| page.next.is_some_and(|last| last < *place));
+        }
+        Ok(found)
     }
 
     /// Forgets the dead letters at these partitions and offsets. Returns how many it has found.

@@ -1,6 +1,6 @@
 //! [`QueueInfo`]: the settings of a queue, and how far it is.
 
-use starling_wire::{QueueProgress, QueueSettings};
+use starling_wire::{QueueGaps, QueueProgress, QueueSettings};
 
 /// What [`Queue::describe`](super::Queue::describe) returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct QueuePartition {
     pub offset: u64,
     /// The end of the log.
     pub end: u64,
-    /// The number of offsets that are neither done nor dead.
+    /// The number of jobs that are neither done nor dead.
     pub backlog: u64,
     /// How many of those are leased.
     pub leased: u64,
@@ -45,10 +45,15 @@ pub struct QueuePartition {
     pub oldest_ms: Option<u64>,
     /// The partition has as many unfinished jobs as the queue allows, so later events wait.
     pub is_full: bool,
+    /// The number of offsets that retention had removed before the queue began with the oldest event.
+    pub missed: u64,
+    /// How often the end of the log was lost with its disks. The queue then went back to the first
+    /// new event.
+    pub log_losses: u64,
 }
 
 impl QueuePartition {
-    pub(super) fn of(progress: &QueueProgress) -> Self {
+    pub(super) fn of(progress: &QueueProgress, gaps: QueueGaps) -> Self {
         Self {
             partition: progress.partition,
             offset: progress.offset,
@@ -61,6 +66,8 @@ impl QueuePartition {
             lost: progress.lost,
             oldest_ms: progress.oldest_ms,
             is_full: progress.is_full,
+            missed: gaps.missed,
+            log_losses: gaps.log_losses,
         }
     }
 }

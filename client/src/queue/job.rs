@@ -27,17 +27,19 @@ struct Leased {
     info: EventInfo,
     receipt: JobReceipt,
     lease: Duration,
+    runs_alone: bool,
     /// Whether a verdict that ends the attempt was sent. A worker then adds none of its own.
     is_concluded: AtomicBool,
 }
 
 impl Job {
-    pub(super) fn new(queue: Queue, job: LeasedJob, lease: Duration) -> Self {
+    pub(super) fn new(queue: Queue, job: LeasedJob, lease: Duration, runs_alone: bool) -> Self {
         let LeasedJob { receipt, event } = job;
         let info = EventInfo::of(&event.version);
         let change = Change::new(receipt.partition, event);
         let is_concluded = AtomicBool::new(false);
-        Self { leased: Arc::new(Leased { queue, change, info, receipt, lease, is_concluded }) }
+        let leased = Leased { queue, change, info, receipt, lease, runs_alone, is_concluded };
+        Self { leased: Arc::new(leased) }
     }
 
     /// The event, with its key and its value. Deletes are jobs too.
@@ -68,6 +70,12 @@ impl Job {
     /// The length of the lease with which the job was handed out.
     pub fn lease(&self) -> Duration {
         self.leased.lease
+    }
+
+    /// Whether the job's last lease has run out. The job may have killed its process, so no other
+    /// job should run beside it. A [worker](Queue::worker) sees to that.
+    pub fn runs_alone(&self) -> bool {
+        self.leased.runs_alone
     }
 
     /// Marks the job as done, even if its lease has run out. Once this has succeeded, the job never

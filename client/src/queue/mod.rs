@@ -13,7 +13,7 @@ mod worker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use starling_wire::{
     ErrorCode, JOB_ERROR_SIZE_MAX, JobReceipt, QUEUE_BATCH_MAX, QueueRequest, QueueResponse,
@@ -94,13 +94,33 @@ impl Queue {
     /// # Errors
     /// A [`ClientError`] if the request is refused or times out.
     pub async fn describe(&self) -> Result<QueueInfo, ClientError> {
-        match self.ask(QueueRequest::Describe).await? {
-            QueueResponse::Described { settings, partitions } => Ok(QueueInfo {
-                settings: QueueSettings::default().with(&settings),
-                partitions: partitions.iter().map(QueuePartition::of).collect(),
-            }),
-            _ => Err(ClientError::unexpected()),
-        }
+        let (settings, partitions, gaps) = match self.ask(QueueRequest::Describe).await? {
+            QueueResponse::Described { settings, partitions } => (settings, partitions, Vec::new()),
+            QueueResponse::DescribedWithGaps { settings, partitions, gaps } => {
+                (settings, partitions, gaps.0)
+            }
+            _ => return Err(ClientError::unexpected()),
+        };
+        let partition = |(index, progress)| {
+            QueuePartition::of(progress, gaps.get(index).copied().unwrap_or_default())
+        };
+        Ok(QueueInfo {
+            settings: QueueSettings::default().with(&settings),
+            partitions: partitions.iter().enumerate().map(partition).collect(),
+        })
+    }
+
+    /// Makes jobs of all events from a time on again, as far as the log has them, and drops their dead
+    /// letters. Pause the queue first. The request waits for the jobs that workers still have. It needs
+    /// data format 6.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `OutOfBounds` if the queue is not paused; another
+    /// [`ClientError`] if the request times out. Some partitions may be rewound then, so repeat it.
+    pub async fn rewind(&self, to: SystemTime) -> Result<(), ClientError> {
+        let since_epoch = to.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let to_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
+        self.ask(QueueRequest::Rewind { to_ms }).await.map(drop)
     }
 
     /// Drops the queue with its dead letters. The events stay in the keyspace. Returns `false` if

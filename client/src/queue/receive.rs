@@ -89,7 +89,9 @@ impl Receive {
         let mut patience = Deadline::after(timeout);
         loop {
             let wait_ms = timeout_ms(end.remaining().min(POLL_MAX));
-            let failure = match queue.poll(QueueRequest::Receive { max: self.max, wait_ms }).await {
+            let polled = queue.poll(QueueRequest::Receive { max: self.max, wait_ms }).await;
+            let runs_alone = matches!(polled, Ok(QueueResponse::LoneJob { .. }));
+            let failure = match polled.map(QueueResponse::for_protocol_4) {
                 Ok(QueueResponse::Jobs { jobs, lease_ms }) => {
                     queue.shared.is_seen.store(true, Ordering::Relaxed);
                     if jobs.is_empty() && !end.remaining().is_zero() {
@@ -97,7 +99,7 @@ impl Receive {
                         continue;
                     }
                     let lease = Duration::from_millis(lease_ms);
-                    let job = |leased| Job::new(queue.clone(), leased, lease);
+                    let job = |leased| Job::new(queue.clone(), leased, lease, runs_alone);
                     return Ok(jobs.0.into_iter().map(job).collect());
                 }
                 Ok(QueueResponse::Missing) => {
@@ -207,6 +209,7 @@ impl Queue {
         let outcome = response_to(call).await;
         let receipts = match &outcome {
             Ok(QueueResponse::Jobs { jobs, .. }) => jobs.iter().map(|job| job.receipt).collect(),
+            Ok(QueueResponse::LoneJob { job, .. }) => vec![job.receipt],
             _ => Vec::new(),
         };
         let (claim, claimed) = oneshot::channel();

@@ -4,7 +4,7 @@
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use starling_wire::{ErrorKind, JobReceipt, Verdict};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedRwLockReadGuard, mpsc, oneshot};
 
 use super::{BATCH_MAX, Queue};
 
@@ -19,6 +19,8 @@ pub(super) struct Unsent {
     pub(super) verdict: (JobReceipt, Verdict),
     /// Is told whether the verdict has counted, or is dropped if no node has confirmed that.
     pub(super) counted: Option<oneshot::Sender<bool>>,
+    /// Is released once the verdict has been sent, or given up.
+    pub(super) _sending: Option<OwnedRwLockReadGuard<()>>,
 }
 
 /// Sends verdicts until all senders are gone. Returns how many of the verdicts were not confirmed.

@@ -3,22 +3,23 @@
 //! Invariants:
 //!
 //! - A job is leased only if its handler can begin at once, so no job waits here while other
-//!   workers are idle.
+//!   workers are idle. The exception is a job that has to run alone.
 //! - A handler has ended or was dropped before the worker gives its verdict.
 //! - Extensions never wait behind other verdicts.
 
 use std::any::Any;
 use std::fmt::Display;
 use std::future::pending;
+use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join3};
 use starling_wire::{ErrorCode, ErrorKind, QUEUE_BATCH_MAX, Text, Verdict};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{RwLock, mpsc, oneshot};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::sleep;
 
@@ -101,6 +102,7 @@ impl Worker {
     ///   verdict itself, such as [`Job::give_up`], the worker adds none.
     /// - The lease is extended while the handler runs, so the handler must not block its thread. The
     ///   handler is cancelled after the [time limit](Self::job_timeout), or if the lease is lost.
+    /// - A job whose last lease has run out runs [alone](Job::runs_alone).
     /// - The worker goes on at another node if its node fails, and waits if no node answers.
     ///
     /// Dropping the future cancels all handlers. [`Self::run_until`] lets them end.
@@ -142,7 +144,13 @@ impl Worker {
         let (verdicts, unsent_verdicts) = mpsc::channel(BATCH_MAX);
         let (extensions, unsent_extensions) = mpsc::channel(BATCH_MAX);
         let timeout = self.job_timeout;
-        let runner = Runner { handler: Box::new(handler), timeout, verdicts, extensions };
+        let runner = Runner {
+            handler: Box::new(handler),
+            timeout,
+            verdicts,
+            extensions,
+            sending: Arc::default(),
+        };
         let (worked, unconfirmed, _) = Box::pin(join3(
             self.work(stop, Arc::new(runner)),
             verdicts::send_all(&self.queue, unsent_verdicts),
@@ -198,7 +206,15 @@ impl Worker {
                 Some(Ok(Some(jobs))) => {
                     left = left.saturating_sub(jobs.len() as u64);
                     for job in jobs {
-                        running.tasks.spawn(Arc::clone(runner).run(job));
+                        if !job.runs_alone() {
+                            running.tasks.spawn(Arc::clone(runner).run(job));
+                        } else if self
+                            .run_alone(stop.as_mut(), runner, running, job)
+                            .await
+                            .is_break()
+                        {
+                            return Ok(());
+                        }
                     }
                 }
                 Some(Err(error)) if error.kind() == ErrorKind::ChangeRequest => return Err(error),
@@ -209,6 +225,33 @@ impl Worker {
             }
         }
         Ok(())
+    }
+
+    /// Runs a job once all others have ended, and waits for it. Breaks if `stop` has completed.
+    async fn run_alone(
+        &self,
+        stop: Pin<&mut impl Future<Output = ()>>,
+        runner: &Arc<Runner>,
+        running: &mut Running,
+        job: Job,
+    ) -> ControlFlow<()> {
+        let others_end = async {
+            running.room(1).await;
+            // If this job kills the process, the verdicts on the others must not die with it.
+            drop(runner.sending.write().await);
+        };
+        tokio::select! {
+            biased;
+            () = stop => {
+                self.queue.release(vec![job.receipt()]).await;
+                return ControlFlow::Break(());
+            }
+            () = runner.keep_lease(&job) => return ControlFlow::Continue(()),
+            () = others_end => {}
+        }
+        running.tasks.spawn(Arc::clone(runner).run(job));
+        running.room(1).await;
+        ControlFlow::Continue(())
     }
 
     /// Waits a short while for jobs. Returns `None` if the worker has to end because no job is left.
@@ -266,6 +309,8 @@ struct Runner {
     timeout: Duration,
     verdicts: mpsc::Sender<Unsent>,
     extensions: mpsc::Sender<Unsent>,
+    /// Each verdict holds a read lock until it has been sent.
+    sending: Arc<RwLock<()>>,
 }
 
 impl Runner {
@@ -287,8 +332,9 @@ impl Runner {
                 Ok(()) => Verdict::Done,
                 Err(error) => Verdict::Retry { delay_ms: None, error: Text(error) },
             });
+            let sending = Some(Arc::clone(&self.sending).read_owned().await);
             // This fails only if the worker was dropped.
-            let _ = self.verdicts.send(Unsent { verdict, counted: None }).await;
+            let _ = self.verdicts.send(Unsent { verdict, counted: None, _sending: sending }).await;
         }
         has_succeeded
     }
@@ -304,7 +350,10 @@ impl Runner {
             let verdict = (job.receipt(), Verdict::Extend { lease_ms });
             let (sender, counted) = oneshot::channel();
             // If this fails, `sender` is dropped.
-            let _ = self.extensions.send(Unsent { verdict, counted: Some(sender) }).await;
+            let _ = self
+                .extensions
+                .send(Unsent { verdict, counted: Some(sender), _sending: None })
+                .await;
             // Without an answer the handler goes on, because its acknowledgement would still count.
             if counted.await == Ok(false) && !job.is_concluded() {
                 return;

@@ -74,8 +74,8 @@ pub use past::{PastScan, ScanOrder};
 pub use process::NodeProcess;
 pub use queue::{
     DeadJob, JOB_ERROR_SIZE_MAX, JobReceipt, LeasedJob, ParseReceiptError, QUEUE_BATCH_MAX,
-    QUEUE_DELAY_MS_MAX, QUEUE_LEASE_MS_MIN, QUEUE_NAME_SIZE_MAX, QUEUE_WAIT_MS_MAX, QueueProgress,
-    QueueRequest, QueueResponse, QueueSetting, QueueSettings, Verdict,
+    QUEUE_DELAY_MS_MAX, QUEUE_LEASE_MS_MIN, QUEUE_NAME_SIZE_MAX, QUEUE_WAIT_MS_MAX, QueueGaps,
+    QueueProgress, QueueRequest, QueueResponse, QueueSetting, QueueSettings, Verdict,
 };
 pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, NODE_TOO_OLD, PEER_PROTOCOLS, PROTOCOL_VERSION,

@@ -88,6 +88,9 @@ impl Response {
     /// stamps for an append whose keys come in another order, so that is refused.
     #[must_use]
     pub fn for_protocol(self, protocol: u16) -> Self {
+        if let Self::Queue(response) = self {
+            return Self::Queue(if protocol < 5 { response.for_protocol_4() } else { response });
+        }
         if REPEATED_FROM <= protocol {
             return self;
         }

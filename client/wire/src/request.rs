@@ -579,13 +579,13 @@ impl Request {
                 2
             }
             Self::LabeledTransaction { .. } | Self::ScanAt { .. } | Self::CountEvents { .. } => 5,
+            Self::Queue { request, .. } => request.protocol(),
             Self::AppendWithAliases { .. }
             | Self::Health
             | Self::KeyspaceFacts { .. }
             | Self::RequireLogins(_)
             | Self::KeyspaceDefine { .. }
             | Self::KeyspaceDefinitions
-            | Self::Queue { .. }
             | Self::Transaction { .. }
             | Self::Ring(
                 RingRequest::History | RingRequest::Change { edit: crate::RingEdit::Rebalance, .. },

@@ -136,7 +136,9 @@ impl<'a> Need<'a> {
             | QueueRequest::DeadLetters { .. } => Right::Read,
             QueueRequest::Alter(_)
             | QueueRequest::Drop
+            | QueueRequest::Rewind { .. }
             | QueueRequest::RetryDead(_)
+            | QueueRequest::ReviveDead(_)
             | QueueRequest::DropDead(_) => Right::Admin,
         };
         Self::InQueue { right, keyspace, queue }

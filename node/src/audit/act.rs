@@ -191,7 +191,8 @@ fn of_queue(keyspace: &str, queue: &str, request: &QueueRequest) -> Option<Act> 
         QueueRequest::Create(settings) => act("create queue").with(&shown(settings)),
         QueueRequest::Alter(settings) => act("alter queue").with(&shown(settings)),
         QueueRequest::Drop => act("drop queue"),
-        QueueRequest::RetryDead(places) => {
+        QueueRequest::Rewind { to_ms } => act("rewind queue").with(&crate::io::time::utc(*to_ms)),
+        QueueRequest::RetryDead(places) | QueueRequest::ReviveDead(places) => {
             act("retry dead letters").with(&format!("letters: {}", places.len()))
         }
         QueueRequest::DropDead(places) => {

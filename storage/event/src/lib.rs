@@ -20,6 +20,7 @@ mod expiry;
 mod kind;
 mod lock;
 mod partitioning;
+mod quote;
 mod reader;
 mod role;
 mod transaction;
@@ -45,6 +46,7 @@ pub use lock::{
     Holder, LOCK_PREFIX, LOCKED_KEY_SIZE_MAX, Lock, is_lock_key, lock_key, without_lock_prefix,
 };
 pub use partitioning::Partitioning;
+pub use quote::{QUOTE_PREFIX, Quote};
 pub use reader::Reader;
 pub use role::Role;
 pub use transaction::{TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header};

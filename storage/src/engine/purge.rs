@@ -23,7 +23,9 @@ use super::commit::FROZEN_MAX;
 use crate::erasure_file::ErasureFile;
 use crate::erasures::{Erasures, Extent};
 use crate::state::HintMark;
-use crate::{Erasure, ErasureReport, Error, Event, LogId, Lsn, PurgeStage, Scope, Sync, Write};
+use crate::{
+    Erasure, ErasureReport, Error, Event, KeyspaceId, LogId, Lsn, PurgeStage, Scope, Sync, Write,
+};
 
 /// The name of the named value that stores the progress of purges.
 const META_PURGED: &str = "purged-erasures";
@@ -177,6 +179,12 @@ impl Storage {
         self.erasure_report()
     }
 
+    /// Sets the keyspaces whose keys may be [quotes](starling_event::Quote). Must be called after each
+    /// start, before [`Self::set_keyspaces`].
+    pub fn set_quoting_keyspaces(&mut self, keyspaces: Vec<KeyspaceId>) {
+        self.retentions.erasures.set_quoting(keyspaces);
+    }
+
     /// All erasures that this node knows. Each keeps its index in the list until storage is
     /// reopened.
     pub fn erasures(&self) -> &[Erasure] {
@@ -277,7 +285,7 @@ impl Storage {
         self.rotate_tree()?;
         self.changes.begin_segment(now_ms)?;
         let (earlier, new) = self.erasures().split_at(self.purges.swept());
-        let extent = Extent::of(earlier, new);
+        let extent = Extent::of(earlier, new).with_quotes(&self.retentions.erasures.quoting());
         self.purges.pass = Some(Pass {
             goal: Coverage { count: self.erasures().len(), changes: self.changes.next() },
             has_floors: self.has_floors(&extent),

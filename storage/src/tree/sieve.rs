@@ -198,7 +198,12 @@ impl Sieve {
             floors.of(parts.partition, parts.keyspace)
         };
         self.is_dropped = self.rules.retentions.is_dropped(parts.keyspace);
-        self.erased_before = self.rules.retentions.erasures.before(parts.keyspace, &parts.key);
+        let erasures = &self.rules.retentions.erasures;
+        self.erased_before = if erasures.is_erased_quote(parts.keyspace, &parts.key) {
+            Stamp::MAX
+        } else {
+            erasures.before(parts.keyspace, &parts.key)
+        };
         self.history.next_key();
         Ok(())
     }

@@ -32,7 +32,7 @@ impl World {
         let mut least = u64::MAX;
         let mut fell_us = self.now_us;
         loop {
-            let answer = self.call_queue(queue, &QueueRequest::Describe)?;
+            let answer = self.call_queue(queue, &QueueRequest::Describe)?.for_protocol_4();
             let QueueResponse::Described { partitions, .. } = &answer else {
                 return Err(format!("{answer:?}"));
             };

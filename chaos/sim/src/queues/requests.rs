@@ -156,6 +156,7 @@ impl World {
             (Awaited::Jobs(receiving), response) => {
                 let jobs = match response {
                     Response::Queue(QueueResponse::Jobs { jobs, .. }) => jobs.0,
+                    Response::Queue(QueueResponse::LoneJob { job, .. }) => vec![job],
                     _ => Vec::new(),
                 };
                 self.note_handouts(receiving, &jobs);

@@ -358,6 +358,15 @@ impl Script {
         self.world.crash(node);
     }
 
+    /// Stops a node gracefully, and runs until it has ended.
+    pub fn stop(&mut self, id: u64) {
+        self.running(id);
+        let node = self.index(id);
+        self.world.nodes[node].down_until_us = FOREVER_US;
+        self.world.at_life(0, node, Event::Input(Box::new(Input::Stop)));
+        self.run_until(|script| !script.is_up(id));
+    }
+
     /// Starts a node that is down.
     pub fn start(&mut self, id: u64) {
         let node = self.index(id);

@@ -37,6 +37,7 @@ impl Script {
         let asked = self.world.receive_jobs(node, QUEUE, None, (1, 300));
         match self.world.await_queuing(asked)? {
             Response::Queue(QueueResponse::Jobs { jobs, .. }) => jobs.first().map(|it| it.receipt),
+            Response::Queue(QueueResponse::LoneJob { job, .. }) => Some(job.receipt),
             _ => None,
         }
     }

@@ -15,6 +15,7 @@ mod machines;
 mod past;
 mod producers;
 mod progress;
+mod queue_jobs;
 mod queues;
 mod repetitions;
 mod replication;

@@ -12,7 +12,7 @@ use starling_wire::{
 use crate::support::{code, settings, write, written};
 
 /// All nodes know of a keyspace, and have a write in their logs, after this long, in milliseconds.
-const KNOWN_MS: u64 = 500;
+pub(crate) const KNOWN_MS: u64 = 500;
 
 /// Three nodes with the keyspace `orders`.
 fn with_orders(seed: u64) -> Script {
@@ -23,51 +23,52 @@ fn with_orders(seed: u64) -> Script {
     world
 }
 
-fn order(world: &mut Script, key: &[u8]) {
+pub(crate) fn order(world: &mut Script, key: &[u8]) {
     written(world.ask(1, write("orders", key, Some(b"v"), Level::Quorum)));
 }
 
-fn of_queue(request: QueueRequest) -> Request {
+pub(crate) fn of_queue(request: QueueRequest) -> Request {
     Request::Queue { keyspace: "orders".into(), queue: "shipping".into(), request }
 }
 
-fn ask(world: &mut Script, id: u64, request: QueueRequest) -> QueueResponse {
+pub(crate) fn ask(world: &mut Script, id: u64, request: QueueRequest) -> QueueResponse {
     match world.ask(id, of_queue(request)) {
         Response::Queue(answer) => answer,
         other => panic!("{other:?} about a queue"),
     }
 }
 
-fn create(world: &mut Script, settings: &[QueueSetting]) {
+pub(crate) fn create(world: &mut Script, settings: &[QueueSetting]) {
     let answer = ask(world, 1, QueueRequest::Create(settings.to_vec().into()));
     assert!(matches!(answer, QueueResponse::Settings(_)), "{answer:?}");
     world.run_ms(KNOWN_MS);
 }
 
-fn receive(wait_ms: u32) -> QueueRequest {
+pub(crate) fn receive(wait_ms: u32) -> QueueRequest {
     QueueRequest::Receive { max: 100, wait_ms }
 }
 
-fn jobs(answer: Response) -> Vec<LeasedJob> {
+pub(crate) fn jobs(answer: Response) -> Vec<LeasedJob> {
     match answer {
         Response::Queue(QueueResponse::Jobs { jobs, .. }) => jobs.0,
+        Response::Queue(QueueResponse::LoneJob { job, .. }) => vec![job],
         other => panic!("{other:?} to a request for jobs"),
     }
 }
 
 /// Leases the only job that is ready.
-fn only_job(world: &mut Script, id: u64) -> LeasedJob {
+pub(crate) fn only_job(world: &mut Script, id: u64) -> LeasedJob {
     let first = jobs(world.ask(id, of_queue(receive(900))));
     let later = jobs(world.ask(id, of_queue(receive(200))));
     assert_eq!((first.len(), later.len()), (1, 0), "{first:?}, then {later:?}");
     first[0].clone()
 }
 
-fn settle(job: &LeasedJob, verdict: Verdict) -> QueueRequest {
+pub(crate) fn settle(job: &LeasedJob, verdict: Verdict) -> QueueRequest {
     QueueRequest::Settle(vec![(job.receipt, verdict)].into())
 }
 
-fn counted() -> QueueResponse {
+pub(crate) fn counted() -> QueueResponse {
     QueueResponse::Settled(vec![true].into())
 }
 
@@ -198,7 +199,7 @@ fn a_queue_keeps_its_state_while_its_keyspace_is_dropped_and_loses_it_with_a_pur
     };
     let id = world.core(1).keyspaces().get("orders").unwrap().id.0;
     world.ask(1, Request::KeyspaceDrop { name: "orders".into(), id: Some(id) });
-    assert_eq!(stored_keys(&mut world), 1 + 8 + LETTERS);
+    assert_eq!(stored_keys(&mut world), 1 + 8 + 2 * LETTERS, "each letter has an error");
     world.ask(1, Request::KeyspaceStep { name: "orders".into(), id, step: KeyspaceStep::Purge });
     assert_eq!(stored_keys(&mut world), 0);
 }

@@ -63,6 +63,15 @@ pub enum QueueRequest {
     RetryDead(List<(u32, u64)>),
     /// Forget the dead letters at these partitions and offsets. Answer: `Changed`.
     DropDead(List<(u32, u64)>),
+    /// As `RetryDead`, for letters whose events are no longer in the log. They are read from the
+    /// histories of their keys.
+    ReviveDead(List<(u32, u64)>),
+    /// Make jobs of all events from a time on again, and drop their dead letters. The queue must be
+    /// paused. Answer: `Changed`, once no job is leased.
+    Rewind {
+        /// The time, in milliseconds since the Unix epoch.
+        to_ms: u64,
+    },
 }
 
 /// What a worker says about a job.
@@ -84,7 +93,7 @@ pub enum Verdict {
     },
     /// The worker needs more time.
     Extend {
-        /// The lease from now on; `None`: that of the queue.
+        /// The length of the new lease. `None` uses the queue's setting.
         lease_ms: Option<u64>,
     },
     /// The worker has not begun the job, so the attempt does not count.
@@ -147,6 +156,15 @@ pub struct QueueProgress {
     pub is_full: bool,
 }
 
+/// The writes of a partition that a queue could not hand out in the ordinary way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct QueueGaps {
+    /// The number of offsets that retention had removed before the queue began with the oldest event.
+    pub missed: u64,
+    /// How often the end of the log was lost with its disks, and given to other events.
+    pub log_losses: u64,
+}
+
 /// The answer to a [`QueueRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum QueueResponse {
@@ -182,6 +200,62 @@ pub enum QueueResponse {
     },
     /// How many queues or dead letters were found and changed.
     Changed(u32),
+    /// In place of `Jobs`: a job whose last lease has run out. It may have killed its worker, so no
+    /// other job should run beside it.
+    LoneJob {
+        /// The job.
+        job: LeasedJob,
+        /// How long its lease lasts, in milliseconds.
+        lease_ms: u64,
+    },
+    /// In place of `Described`, if a partition has gaps.
+    DescribedWithGaps {
+        /// All settings of the queue.
+        settings: List<QueueSetting>,
+        /// One for each partition, in order.
+        partitions: List<QueueProgress>,
+        /// Likewise.
+        gaps: List<QueueGaps>,
+    },
+}
+
+impl QueueRequest {
+    /// The first version of the protocol that has it.
+    pub fn protocol(&self) -> u16 {
+        match self {
+            Self::Create(settings) | Self::Alter(settings) => {
+                settings.iter().map(|setting| setting.protocol()).max().unwrap_or(4)
+            }
+            Self::ReviveDead(_) | Self::Rewind { .. } => 5,
+            Self::Describe
+            | Self::Drop
+            | Self::List
+            | Self::Receive { .. }
+            | Self::Settle(_)
+            | Self::DeadLetters { .. }
+            | Self::RetryDead(_)
+            | Self::DropDead(_) => 4,
+        }
+    }
+}
+
+impl QueueResponse {
+    /// The answer without what version 5 of the protocol has added.
+    #[must_use]
+    pub fn for_protocol_4(self) -> Self {
+        let known = |settings: List<QueueSetting>| {
+            settings.0.into_iter().filter(|setting| setting.protocol() <= 4).collect()
+        };
+        match self {
+            Self::Settings(settings) => Self::Settings(known(settings)),
+            Self::Described { settings, partitions }
+            | Self::DescribedWithGaps { settings, partitions, .. } => {
+                Self::Described { settings: known(settings), partitions }
+            }
+            Self::LoneJob { job, lease_ms } => Self::Jobs { jobs: vec![job].into(), lease_ms },
+            other => other,
+        }
+    }
 }
 
 impl Verdict {

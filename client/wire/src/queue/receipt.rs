@@ -19,8 +19,8 @@ pub struct JobReceipt {
     /// A part of the queue's id, which differs once the queue is dropped and created again.
     #[doc(hidden)]
     pub queue: u32,
-    /// A checksum of the other fields, the keyspace's id and the queue's name. It catches mistakes,
-    /// and is no secret.
+    /// A checksum of the other fields, the keyspace's id and the queue's name, mixed with the number
+    /// of the lease. It catches mistakes, and is no secret.
     #[doc(hidden)]
     pub check: u32,
 }

@@ -6,6 +6,9 @@ use bincode::{BorrowDecode, Encode};
 
 use super::{QUEUE_DELAY_MS_MAX, QUEUE_LEASE_MS_MIN};
 
+/// The longest [`QueueSettings::retry_for_ms`].
+const RETRY_FOR_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1000;
+
 /// One of the [`QueueSettings`], which explain them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
@@ -26,6 +29,8 @@ pub enum QueueSetting {
     UnfinishedMax(u32),
     /// [`QueueSettings::is_paused`].
     Paused(bool),
+    /// [`QueueSettings::retry_for_ms`].
+    RetryForMs(u64),
 }
 
 /// The settings of a queue.
@@ -50,6 +55,9 @@ pub struct QueueSettings {
     pub unfinished_max: u32,
     /// Whether the queue hands out no jobs for now.
     pub is_paused: bool,
+    /// A job that has used its attempts is still retried until this many milliseconds after its
+    /// first failure. Anything but 0 needs data format 6.
+    pub retry_for_ms: u64,
 }
 
 impl Default for QueueSettings {
@@ -63,6 +71,7 @@ impl Default for QueueSettings {
             backoff_ms_max: 300_000,
             unfinished_max: 2000,
             is_paused: false,
+            retry_for_ms: 0,
         }
     }
 }
@@ -81,6 +90,7 @@ impl fmt::Display for QueueSetting {
             Self::UnfinishedMax(count) => write!(f, "at most {count} unfinished jobs"),
             Self::Paused(true) => f.write_str("its jobs paused"),
             Self::Paused(false) => f.write_str("its jobs running"),
+            Self::RetryForMs(ms) => write!(f, "retries for {ms} ms"),
         }
     }
 }
@@ -103,9 +113,15 @@ impl QueueSetting {
             Self::UnfinishedMax(count) => {
                 ((1..=10_000).contains(&count), "a partition has 1 to 10,000 unfinished jobs")
             }
+            Self::RetryForMs(ms) => (ms <= RETRY_FOR_MS_MAX, "a job is retried for at most a year"),
             Self::FromLatest(_) | Self::Unordered(_) | Self::Paused(_) => return Ok(()),
         };
         if holds { Ok(()) } else { Err(rule) }
+    }
+
+    /// The first version of the protocol that has it.
+    pub fn protocol(self) -> u16 {
+        if matches!(self, Self::RetryForMs(_)) { 5 } else { 4 }
     }
 }
 
@@ -124,14 +140,23 @@ impl QueueSettings {
                 QueueSetting::BackoffMsMax(ms) => self.backoff_ms_max = ms,
                 QueueSetting::UnfinishedMax(count) => self.unfinished_max = count,
                 QueueSetting::Paused(is_set) => self.is_paused = is_set,
+                QueueSetting::RetryForMs(ms) => self.retry_for_ms = ms,
             }
         }
         self
     }
 
-    /// All settings, as they are sent and stored.
+    /// The settings, as they are sent and stored. One that release 0.5 does not know is left out
+    /// while it is off.
     pub fn to_list(&self) -> Vec<QueueSetting> {
-        vec![
+        let mut all = self.all().to_vec();
+        all.retain(|setting| *setting != QueueSetting::RetryForMs(0));
+        all
+    }
+
+    /// All settings, always in the same order.
+    pub fn all(&self) -> [QueueSetting; 9] {
+        [
             QueueSetting::FromLatest(self.from_latest),
             QueueSetting::Unordered(self.is_unordered),
             QueueSetting::LeaseMs(self.lease_ms),
@@ -140,12 +165,40 @@ impl QueueSettings {
             QueueSetting::BackoffMsMax(self.backoff_ms_max),
             QueueSetting::UnfinishedMax(self.unfinished_max),
             QueueSetting::Paused(self.is_paused),
+            QueueSetting::RetryForMs(self.retry_for_ms),
         ]
     }
 
-    /// The pause after this attempt has failed, in milliseconds.
+    /// The pause after this attempt has failed, in milliseconds, without jitter.
     pub fn pause_ms(&self, attempt: u32) -> u64 {
         let factor = 1_u64 << attempt.saturating_sub(1).min(32);
         self.backoff_ms.saturating_mul(factor).min(self.backoff_ms_max.max(self.backoff_ms))
+    }
+
+    /// [`Self::pause_ms`], changed by up to a quarter, so that jobs which have failed together do not
+    /// come again together. The result stays between the shortest and the longest pause.
+    pub fn jittered_pause_ms(&self, attempt: u32, random: u64) -> u64 {
+        let pause_ms = self.pause_ms(attempt);
+        let longest_ms = (pause_ms + pause_ms / 4).min(self.backoff_ms_max.max(self.backoff_ms));
+        let shortest_ms = (longest_ms - pause_ms / 4).max(self.backoff_ms);
+        shortest_ms + random % (longest_ms - shortest_ms + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jitter_spreads_every_pause_within_the_bounds_of_the_backoff() {
+        let changes = [QueueSetting::BackoffMs(100), QueueSetting::BackoffMsMax(800)];
+        let settings = QueueSettings::default().with(&changes);
+        let spread = |attempt| {
+            let pauses = (0..1000).map(|random| settings.jittered_pause_ms(attempt, random));
+            (pauses.clone().min().unwrap(), pauses.max().unwrap())
+        };
+        assert_eq!([1, 3, 4, 40].map(spread), [(100, 125), (400, 500), (600, 800), (600, 800)]);
+        let at_once = settings.with(&[QueueSetting::BackoffMs(0)]);
+        assert_eq!(at_once.jittered_pause_ms(3, 77), 0);
     }
 }

@@ -3,15 +3,16 @@
 use starling_clock::Stamp;
 use starling_event::Marks;
 use starling_wire::{
-    Action, DeadJob, JobReceipt, LeasedJob, LogEvent, QueueProgress, QueueRequest, QueueResponse,
-    QueueSettings, Request, RequestId, Response, Verdict, Version, WireAttributes,
+    Action, DeadJob, JobReceipt, LeasedJob, LogEvent, QueueGaps, QueueProgress, QueueRequest,
+    QueueResponse, QueueSetting, QueueSettings, Request, RequestId, Response, Verdict, Version,
+    WireAttributes,
 };
 
 fn receipt() -> JobReceipt {
     JobReceipt::new(3, 70_000, 2, 300, 301)
 }
 
-pub(crate) fn requests() -> [Request; 10] {
+pub(crate) fn requests() -> [Request; 13] {
     let settings = || QueueSettings::default().to_list().into();
     let verdicts = [
         Verdict::Done,
@@ -31,6 +32,9 @@ pub(crate) fn requests() -> [Request; 10] {
         QueueRequest::DeadLetters { after: Some((3, 300)), limit: 300 },
         QueueRequest::RetryDead(vec![(3, 300)].into()),
         QueueRequest::DropDead(vec![(3, 300)].into()),
+        QueueRequest::ReviveDead(vec![(3, 300)].into()),
+        QueueRequest::Rewind { to_ms: 70_000 },
+        QueueRequest::Alter(vec![QueueSetting::RetryForMs(70_000)].into()),
     ];
     requests.map(|request| Request::Queue {
         keyspace: "orders".into(),
@@ -39,7 +43,7 @@ pub(crate) fn requests() -> [Request; 10] {
     })
 }
 
-pub(crate) fn responses() -> [Response; 8] {
+pub(crate) fn responses() -> [Response; 10] {
     let settings = || QueueSettings::default().to_list().into();
     let key = || b"order/7".to_vec().into();
     let version = Version {
@@ -66,12 +70,18 @@ pub(crate) fn responses() -> [Response; 8] {
         QueueResponse::Described { settings: settings(), partitions: vec![progress].into() },
         QueueResponse::Queues(vec![("orders".into(), "shipping".into())].into()),
         QueueResponse::Jobs {
-            jobs: vec![LeasedJob { receipt: receipt(), event }].into(),
+            jobs: vec![LeasedJob { receipt: receipt(), event: event.clone() }].into(),
             lease_ms: 30_000,
         },
         QueueResponse::Settled(vec![true, false].into()),
         QueueResponse::DeadLetters { letters: vec![letter].into(), next: Some((3, 300)) },
         QueueResponse::Changed(300),
+        QueueResponse::LoneJob { job: LeasedJob { receipt: receipt(), event }, lease_ms: 30_000 },
+        QueueResponse::DescribedWithGaps {
+            settings: settings(),
+            partitions: vec![progress].into(),
+            gaps: vec![QueueGaps { missed: 300, log_losses: 1 }].into(),
+        },
     ];
     responses.map(Response::Queue)
 }

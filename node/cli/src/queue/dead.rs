@@ -30,7 +30,7 @@ pub(crate) enum Command {
     },
     /// Make jobs of dead letters again, with all their attempts.
     ///
-    /// A letter whose event is no longer in the log stays. The exit code is 10 if a letter that is
+    /// A letter whose value is no longer kept stays. The exit code is 10 if a letter that is
     /// named was not retried.
     Retry(Letters),
     /// Forget dead letters.
@@ -123,7 +123,7 @@ async fn remove(client: &Client, out: Out, letters: Letters, fate: Fate) -> Resu
         (places.len() as u64, fate.apply(&queue, &places).await?)
     };
     let (effect, reason) = match fate {
-        Fate::Retry => ("retried", "dead letter with an event in the log"),
+        Fate::Retry => ("retried", "dead letter that can be retried"),
         Fate::Drop => ("dropped", "dead letter"),
     };
     out.value(&json!({ "changed": changed }), || {

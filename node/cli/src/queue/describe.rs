@@ -24,12 +24,16 @@ pub(super) async fn run(client: &Client, out: Out, queue: &QueueArg) -> Result<(
 pub(super) fn settings_line(title: &str, settings: &QueueSettings) -> String {
     let time = |ms: u64| duration_text(Duration::from_millis(ms));
     format!(
-        "{title}{}: {}, from the {} event, lease {}, {}, backoff {} to {}, at most {} unfinished in a partition\n",
+        "{title}{}: {}, from the {} event, lease {}, {}{}, backoff {} to {}, at most {} unfinished in a partition\n",
         if settings.is_paused { " (paused)" } else { "" },
         if settings.is_unordered { "unordered" } else { "ordered by key" },
         if settings.from_latest { "latest" } else { "earliest" },
         time(settings.lease_ms),
         count(settings.attempts.into(), "attempt"),
+        match settings.retry_for_ms {
+            0 => String::new(),
+            ms => format!(" and more for {}", time(ms)),
+        },
         time(settings.backoff_ms),
         time(settings.backoff_ms_max.max(settings.backoff_ms)),
         settings.unfinished_max,
@@ -73,6 +77,19 @@ fn warnings(partitions: &[QueuePartition]) -> String {
         text += &format!(
             "Retention or compaction has removed {} from the log. Add workers, or keep the log longer: see `starling keyspace alter`.\n",
             count(lost, "unfinished job")
+        );
+    }
+    let missed: u64 = partitions.iter().map(|partition| partition.missed).sum();
+    if missed > 0 {
+        text += &format!(
+            "The queue began on a log from which retention had removed {}, so some keys may never have had a job.\n",
+            count(missed, "offset")
+        );
+    }
+    for partition in partitions.iter().filter(|partition| partition.log_losses > 0) {
+        text += &format!(
+            "Partition {} has lost the end of its log with its disks. The jobs and dead letters of the lost events are gone, and the queue has gone on with the first new event.\n",
+            partition.partition
         );
     }
     text

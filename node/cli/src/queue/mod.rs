@@ -11,6 +11,7 @@ use serde_json::json;
 use starling_client::{Client, Queue, QueueSetting, QueueSettings};
 use starling_node::queues::settings_json;
 use starling_node::units;
+use starling_node::when::When;
 
 use crate::Failure;
 use crate::client::KeyspaceArg;
@@ -42,6 +43,17 @@ pub(crate) enum Command {
     Pause(QueueArg),
     /// Hand out jobs again.
     Resume(QueueArg),
+    /// Make jobs of all writes from a time on again, and drop their dead letters.
+    ///
+    /// Pause the queue first, and resume it afterwards. The command waits for the jobs that workers
+    /// still have. It goes back at most to the oldest event in the log.
+    Rewind {
+        #[command(flatten)]
+        queue: QueueArg,
+        /// A stamp, a time (2026-12-17T15:19:47Z), or an age (5m).
+        #[arg(long, value_name = "WHEN")]
+        to: When,
+    },
     /// Drop a queue with its dead letters. The events stay in the keyspace.
     Drop(QueueArg),
     /// Run a program for each job.
@@ -123,6 +135,10 @@ pub(crate) struct SettingArgs {
     /// The longest such pause [default: 5m].
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
     backoff_max: Option<u64>,
+    /// Go on retrying a job that has used its attempts, until this long after its first failure, such
+    /// as 1d [default: 0s].
+    #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
+    retry_for: Option<u64>,
     /// The most jobs of a partition that are leased, wait for a retry, or wait for an earlier job of
     /// their key: 1 to 10000 [default: 2000].
     #[arg(long, value_name = "NUMBER")]
@@ -137,6 +153,7 @@ impl SettingArgs {
             self.attempts.map(QueueSetting::Attempts),
             self.backoff.map(QueueSetting::BackoffMs),
             self.backoff_max.map(QueueSetting::BackoffMsMax),
+            self.retry_for.map(QueueSetting::RetryForMs),
             self.unfinished_max.map(QueueSetting::UnfinishedMax),
         ];
         all.into_iter().flatten().collect()
@@ -152,6 +169,10 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
         Command::List { keyspace } => list(client, out, keyspace).await,
         Command::Pause(queue) => alter(client, out, &queue, &[QueueSetting::Paused(true)]).await,
         Command::Resume(queue) => alter(client, out, &queue, &[QueueSetting::Paused(false)]).await,
+        Command::Rewind { queue, to } => {
+            queue.of(client).rewind(to.time()).await?;
+            describe::run(client, out, &queue).await
+        }
         Command::Drop(queue) => remove(client, out, &queue).await,
         Command::Work(args) => Box::pin(work::run(client, out, args)).await,
         Command::Receive(args) => jobs::receive(client, out, &args).await,

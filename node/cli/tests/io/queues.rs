@@ -24,7 +24,7 @@ use crate::harness::founders::{Founders, wait_until_complete};
 use crate::harness::{DEADLINE, Process, exit_code, free_ports, in_time, signal, until};
 
 /// Creates a keyspace with one partition, and puts a value for each key: its position in `keys`.
-async fn keyspace_with(client: &Client, name: &str, keys: &[&str]) -> Keyspace {
+pub(crate) async fn keyspace_with(client: &Client, name: &str, keys: &[&str]) -> Keyspace {
     let settings = KeyspaceSettings { name: name.into(), partitions: 1, ..Default::default() };
     client.create_keyspace(settings).await.unwrap();
     let keyspace = client.keyspace(name);
@@ -35,7 +35,7 @@ async fn keyspace_with(client: &Client, name: &str, keys: &[&str]) -> Keyspace {
 }
 
 /// Waits for exactly `count` jobs.
-async fn take(queue: &Queue, count: usize) -> Vec<Job> {
+pub(crate) async fn take(queue: &Queue, count: usize) -> Vec<Job> {
     let mut jobs: Vec<Job> = Vec::new();
     while jobs.len() < count {
         let max = u32::try_from(count - jobs.len()).unwrap();
@@ -44,7 +44,7 @@ async fn take(queue: &Queue, count: usize) -> Vec<Job> {
     jobs
 }
 
-async fn next(queue: &Queue) -> Job {
+pub(crate) async fn next(queue: &Queue) -> Job {
     take(queue, 1).await.remove(0)
 }
 
@@ -52,7 +52,7 @@ async fn has_no_job(queue: &Queue) -> bool {
     queue.receive().await.unwrap().is_empty()
 }
 
-fn key_of(job: &Job) -> String {
+pub(crate) fn key_of(job: &Job) -> String {
     String::from_utf8_lossy(&job.change().key).into_owned()
 }
 
@@ -64,7 +64,7 @@ fn refused<T: Debug>(outcome: Result<T, ClientError>, code: ErrorCode, text: &st
 }
 
 /// The errors of all dead letters, in order.
-async fn errors(queue: &Queue) -> Vec<String> {
+pub(crate) async fn errors(queue: &Queue) -> Vec<String> {
     let page = queue.dead_letters(None, 100).await.unwrap();
     page.letters.into_iter().map(|letter| letter.error).collect()
 }
@@ -205,7 +205,7 @@ async fn a_worker_gets_through_jobs_that_fail_hang_or_outlast_their_lease() {
     assert_eq!(slow.describe().await.unwrap().partitions[0].failures, 0);
 }
 
-fn json(cluster: &Cluster, arguments: &str) -> Value {
+pub(crate) fn json(cluster: &Cluster, arguments: &str) -> Value {
     serde_json::from_str(&cluster.succeeds(&format!("--json {arguments}"))).unwrap()
 }
 

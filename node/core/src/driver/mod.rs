@@ -161,6 +161,20 @@ impl Core {
     }
 
     fn handle_stop(&mut self) {
+        self.queues.begin_handover(self.kernel.now.mono);
+        self.stop_if_handed_over();
+    }
+
+    /// Begins to stop once the queues have stored their leases. Returns whether that was now.
+    fn stop_if_handed_over(&mut self) -> bool {
+        let is_due = self.queues.poll_handed_over(self.kernel.now.mono);
+        if is_due {
+            self.begin_stop();
+        }
+        is_due
+    }
+
+    fn begin_stop(&mut self) {
         let kernel = &mut self.kernel;
         if kernel.phase == Phase::Serving {
             let now = kernel.now.mono;
@@ -179,7 +193,8 @@ impl Core {
         }
 
         // Requests about logs wait until all else is done, so that they share messages.
-        while self.work() || self.link.flush() || self.begin_epoch() {}
+        while self.work() || self.link.flush() || self.begin_epoch() || self.stop_if_handed_over() {
+        }
         self.drain_formats();
         let kernel = &mut self.kernel;
         if kernel.phase == Phase::Serving {

@@ -26,6 +26,8 @@ pub struct Retention {
     pub floor_start: Option<Stamp>,
     /// What its logs lose otherwise, by partition of the ring.
     pub trims: Vec<(u32, LogTrim)>,
+    /// Whether its values may [quote](starling_event::Quote) events, and are erased with them.
+    pub has_quotes: bool,
 }
 
 /// How much each keyspace keeps.
@@ -117,6 +119,7 @@ impl Keyspaces {
             log: keyspace.log_policy(),
             floor_start: keyspace.floor_start(),
             trims: keyspace.trims(ring, node_ms),
+            has_quotes: keyspace.settings.name.as_str() == super::GROUPS,
         };
         self.by_id.iter().map(|(&id, keyspace)| (id, retention(keyspace))).collect()
     }

@@ -348,6 +348,8 @@ impl Writer {
     }
 
     fn set_keyspaces(&mut self, keyspaces: &Retentions) -> Result<(), Error> {
+        let quoting = keyspaces.iter().filter(|(_, retention)| retention.has_quotes);
+        self.storage.set_quoting_keyspaces(quoting.map(|(&id, _)| id).collect());
         let logs = keyspaces.iter().map(|(&id, it)| (id, it.log));
         self.storage.set_log_retentions(logs.collect());
         let trims = keyspaces.iter().flat_map(|(&keyspace, it)| {

@@ -32,7 +32,7 @@ pub use hello::{Hello, HelloError};
 pub use locks::{LockNotice, WireLock};
 use logs::{LogQuery, LogReply};
 pub use ordered::OrderedKind;
-pub use queues::{QueueAnswer, QueueAsk, QueueName};
+pub use queues::{EventName, QueueAnswer, QueueAsk, QueueName};
 pub use range::{GetAcross, KeyRange, RangeAcross, RangeQuery};
 pub use read::{ReadAnswer, ReadQuery};
 pub use ring::{Duty, MemberReport, RingMessage, Standing};

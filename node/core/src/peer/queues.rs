@@ -2,8 +2,8 @@
 //! queue's partitions. From data format 5 on.
 
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
-use starling_wire::codec::{List, Text, WireStamp};
-use starling_wire::{JobReceipt, LeasedJob, QueueProgress, Verdict, WireError};
+use starling_wire::codec::{Blob, List, Text, WireStamp};
+use starling_wire::{JobReceipt, LeasedJob, QueueGaps, QueueProgress, Verdict, WireError};
 
 /// Names a queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, BorrowDecode)]
@@ -52,6 +52,33 @@ pub enum QueueAsk {
     Describe(u32),
     /// The queue's settings have changed, or it was dropped. No answer.
     Reload,
+    /// From data format 6 on: make jobs of dead letters whose events the log no longer has. Answer:
+    /// `Settled`.
+    Revive {
+        /// The partition.
+        partition: u32,
+        /// The offset of each letter, the stamp of its stored record, and its event.
+        letters: List<(u64, WireStamp, EventName)>,
+    },
+    /// From data format 6 on: make jobs of the events from a time on again. Answer: `Settled`.
+    Rewind {
+        /// The partition.
+        partition: u32,
+        /// The time, in milliseconds since the Unix epoch.
+        to_ms: u64,
+        /// Tells a repetition from another rewind.
+        id: u64,
+    },
+}
+
+/// Names an event in the history of its key.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct EventName {
+    /// Its key.
+    pub key: Blob,
+    /// Its stamp.
+    pub stamp: WireStamp,
 }
 
 /// The answer to a [`QueueAsk`].
@@ -79,6 +106,17 @@ pub enum QueueAnswer {
     Settled(List<bool>),
     /// How far the partition is.
     Progress(QueueProgress),
+    /// From data format 6 on, in place of `Jobs`: a job that should run alone.
+    LoneJob {
+        /// The queue, as in `Jobs`.
+        queue: QueueName,
+        /// The job.
+        job: Box<LeasedJob>,
+        /// How long its lease lasts.
+        lease_ms: u64,
+    },
+    /// From data format 6 on, in place of `Progress`, if the partition has gaps.
+    ProgressWithGaps(QueueProgress, QueueGaps),
 }
 
 impl QueueAsk {
@@ -97,15 +135,27 @@ impl QueueAsk {
             Self::Settle(verdicts) => verdicts.iter().map(size).sum(),
             Self::Remove { letters, .. } => letters.len() * ITEM_SIZE,
             Self::Take { partitions, .. } | Self::Watch { partitions, .. } => 3 * partitions.len(),
-            Self::Cancel | Self::Describe(_) | Self::Reload => 0,
+            Self::Revive { letters, .. } => {
+                letters.iter().map(|(.., event)| ITEM_SIZE + event.key.len()).sum()
+            }
+            Self::Cancel | Self::Describe(_) | Self::Reload | Self::Rewind { .. } => 0,
         }
     }
 }
 
 impl QueueAnswer {
+    /// The jobs that it has leased, with their queue.
+    pub(crate) fn jobs(&self) -> Option<(&QueueName, &[LeasedJob])> {
+        match self {
+            Self::Jobs { queue, jobs, .. } => Some((queue, jobs)),
+            Self::LoneJob { queue, job, .. } => Some((queue, std::slice::from_ref(job))),
+            _ => None,
+        }
+    }
+
     /// Its approximate size, in bytes.
     pub(super) fn size(&self) -> usize {
-        let Self::Jobs { jobs, .. } = self else { return 0 };
+        let Some((_, jobs)) = self.jobs() else { return 0 };
         jobs.iter().map(|job| 2 * ITEM_SIZE + job.size()).sum()
     }
 }

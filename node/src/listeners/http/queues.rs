@@ -134,7 +134,9 @@ impl QueueMetrics {
     async fn describe(&self, name: Name) {
         let asked_at = self.handle.mono();
         let answer = self.ask(&name.1, &name.0, QueueRequest::Describe).await;
-        if let Some(QueueResponse::Described { settings, partitions }) = answer {
+        if let Some(QueueResponse::Described { settings, partitions }) =
+            answer.map(QueueResponse::for_protocol_4)
+        {
             let is_paused = QueueSettings::default().with(&settings).is_paused;
             let report = Report { asked_at, is_paused, partitions: partitions.0 };
             self.known().reports.insert(name, Arc::new(report));

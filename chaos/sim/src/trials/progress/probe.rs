@@ -170,6 +170,7 @@ fn outcome_of(script: &Script, attempt: &mut Attempt) -> Option<Result<Vec<JobRe
             Response::Queue(QueueResponse::Jobs { jobs, .. }) => {
                 Ok(jobs.iter().map(|it| it.receipt).collect())
             }
+            Response::Queue(QueueResponse::LoneJob { job, .. }) => Ok(vec![job.receipt]),
             _ => Ok(Vec::new()),
         }),
         Attempt::Batch(pending) => {

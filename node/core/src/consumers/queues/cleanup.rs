@@ -29,6 +29,11 @@ pub(super) fn begin(table: &mut StateTable<Asker>, prefix: String) {
     list(table, prefix, None);
 }
 
+/// Deletes one key.
+pub(super) fn delete(table: &mut StateTable<Asker>, key: Bytes) {
+    table.ask(Asker::Cleanup(Purpose::Delete), state_table::write(key, None, Bytes::new(), None));
+}
+
 fn list(table: &mut StateTable<Asker>, prefix: String, after: Option<&[u8]>) {
     let request = state_table::range(&prefix, after, PAGE_ROWS);
     table.ask(Asker::Cleanup(Purpose::List(prefix)), request);

@@ -11,13 +11,15 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::KeyspaceId;
-use starling_wire::codec::{List, Text, WireStamp};
+use starling_wire::codec::{List, Text};
 use starling_wire::{
-    Condition, Cursor, DeadJob, ErrorCode, Header, JobReceipt, QueueRequest, QueueResponse,
-    QueueSetting, QueueSettings, Request, Response, Row, Verdict, Version, WireError,
+    Condition, Cursor, ErrorCode, Header, JobReceipt, QueueGaps, QueueProgress, QueueRequest,
+    QueueResponse, QueueSetting, QueueSettings, Request, Response, Row, Verdict, Version,
+    WireError,
 };
 
 use super::calls::Calls;
+use super::dead_letters::{FoundLetters, LetterPage};
 use super::records::{self, QueueRecord};
 use super::{Asker as TableAsker, Link, cleanup, server_of};
 use crate::base::error::Refusal;
@@ -45,11 +47,10 @@ enum Stage {
     Writing(Option<QueueRecord>),
     /// A page of dead letters.
     Listing,
-    /// This many of the dead letters that the request names, after those that were found.
-    Finding {
-        open: usize,
-        found: BTreeMap<u32, Vec<(u64, WireStamp)>>,
-    },
+    /// The errors of those letters.
+    Explaining(LetterPage),
+    /// This many of the dead letters that the request names.
+    Finding(usize),
     /// The nodes that serve the partitions.
     Calling,
     Done,
@@ -67,12 +68,13 @@ pub(crate) struct Errand {
     stage: Stage,
     record: Option<QueueRecord>,
     listed: Vec<(Text, Text)>,
+    found: FoundLetters,
     calls: Calls,
     /// The database's answers that are not handled yet.
     pub(super) inbox: VecDeque<Response>,
 }
 
-/// What an errand acts through, while it is driven.
+/// The connections that a queue request uses.
 struct Means<'a, 'b> {
     asker: &'a mut Asker<'b>,
     link: &'a mut Link,
@@ -104,6 +106,7 @@ impl Errand {
             stage: Stage::New,
             record: None,
             listed: Vec::new(),
+            found: FoundLetters::default(),
             calls: Calls::default(),
             inbox: VecDeque::new(),
         }
@@ -169,7 +172,7 @@ impl Errand {
         let keyspace = means.asker.kernel.keyspace_with(KeyspaceId(self.queue.keyspace))?;
         let again_at = self.calls.send(means.asker, means.link, &keyspace, &self.queue);
         if again_at.is_none() {
-            let response = self.conclude()?;
+            let response = self.conclude(means)?;
             self.answer(means, response);
         }
         Ok(again_at)
@@ -216,21 +219,30 @@ impl Errand {
             }
             (&mut Stage::Writing(record), _) => self.handle_written(means, record)?,
             (Stage::Listing, Response::Page { rows, cursor }) => {
-                let letters = rows.iter().filter_map(|row| records::decode(&row.version.payload));
-                let next = cursor.and_then(|it| records::dead_place(&it.after?));
-                self.answer(means, QueueResponse::DeadLetters { letters: letters.collect(), next });
+                let queue = (self.queue.keyspace, self.record.map_or(0, |record| record.id));
+                let mut page = LetterPage::new(queue, &rows, cursor);
+                if let Some(request) = page.first_errors() {
+                    means.ask(request);
+                    self.stage = Stage::Explaining(page);
+                } else {
+                    self.answer(means, page.take_response());
+                }
             }
-            (Stage::Finding { open, found }, Response::Value { version }) => {
+            (Stage::Explaining(page), Response::Page { rows, cursor }) => {
+                if let Some(request) = page.handle_errors(&rows, cursor) {
+                    means.ask(request);
+                } else {
+                    let response = page.take_response();
+                    self.answer(means, response);
+                }
+            }
+            (Stage::Finding(open), Response::Value { version }) => {
                 *open -= 1;
-                if let Some(version) = version
-                    && let Some(DeadJob { partition, offset, .. }) =
-                        records::decode(&version.payload)
-                {
-                    found.entry(partition).or_default().push((offset, version.stamp));
+                if let Some(record) = version {
+                    self.found.add(&record);
                 }
                 if *open == 0 {
-                    let found = std::mem::take(found);
-                    self.remove_letters(found);
+                    self.remove_letters();
                 }
             }
             _ => {
@@ -293,12 +305,20 @@ impl Errand {
                 means.ask(state_table::range(&prefix, after.map(dead_key).as_deref(), *limit));
                 self.stage = Stage::Listing;
             }
-            QueueRequest::RetryDead(places) | QueueRequest::DropDead(places) => {
+            QueueRequest::RetryDead(places)
+            | QueueRequest::ReviveDead(places)
+            | QueueRequest::DropDead(places) => {
                 places.iter().for_each(|place| means.ask(state_table::get(dead_key(*place))));
-                self.stage = Stage::Finding { open: places.len(), found: BTreeMap::new() };
+                self.stage = Stage::Finding(places.len());
                 if places.is_empty() {
-                    self.remove_letters(BTreeMap::new());
+                    self.remove_letters();
                 }
+            }
+            &QueueRequest::Rewind { to_ms } => {
+                let id = self.header.request.hash().max(1);
+                let ask = |partition| (partition, QueueAsk::Rewind { partition, to_ms, id });
+                self.calls = Calls::new((0..keyspace.partitions()).map(ask));
+                self.stage = Stage::Calling;
             }
             _ => self.describe(&keyspace),
         }
@@ -346,6 +366,7 @@ impl Errand {
         } else if let Some(QueueRecord { id, .. }) = before {
             self.answer(means, QueueResponse::Changed(1));
             cleanup::begin(means.table, records::dead_prefix(keyspace.id.0, id));
+            cleanup::begin(means.table, records::errors_prefix(keyspace.id.0, id));
             cleanup::begin(means.table, records::jobs_prefix(keyspace.id.0, id));
         }
         Ok(())
@@ -356,33 +377,44 @@ impl Errand {
         self.stage = Stage::Calling;
     }
 
-    fn remove_letters(&mut self, found: BTreeMap<u32, Vec<(u64, WireStamp)>>) {
-        let retry = matches!(self.request, QueueRequest::RetryDead(_));
-        let ask = |(partition, letters): (u32, Vec<_>)| {
-            (partition, QueueAsk::Remove { partition, letters: letters.into(), retry })
-        };
-        self.calls = Calls::new(found.into_iter().map(ask));
+    fn remove_letters(&mut self) {
+        self.calls = Calls::new(self.found.asks(&self.request));
         self.stage = Stage::Calling;
     }
 
+    /// Deletes the errors of the letters that have been removed.
+    fn delete_errors(&self, means: &mut Means<'_, '_>, outcomes: &[bool]) {
+        let has_errors = means.asker.kernel.features().has_extended_queues();
+        let Some(record) = self.record.filter(|_| has_errors) else { return };
+        for (letter, _) in self.found.letters().zip(outcomes).filter(|(_, is_removed)| **is_removed)
+        {
+            cleanup::delete(
+                means.table,
+                records::error_key(self.queue.keyspace, record.id, letter),
+            );
+        }
+    }
+
     /// The response that follows from the answers of all nodes.
-    fn conclude(&mut self) -> Result<QueueResponse, WireError> {
+    fn conclude(&mut self, means: &mut Means<'_, '_>) -> Result<QueueResponse, WireError> {
         let mut outcomes = Vec::new();
         let mut partitions = Vec::new();
         for answer in self.calls.take_answers() {
             match answer {
                 QueueAnswer::Settled(some) => outcomes.extend(some.0),
-                QueueAnswer::Progress(progress) => partitions.push(progress),
+                QueueAnswer::Progress(progress) => {
+                    partitions.push((progress, QueueGaps::default()))
+                }
+                QueueAnswer::ProgressWithGaps(progress, gaps) => partitions.push((progress, gaps)),
                 QueueAnswer::Refused(error) => return Err(error),
                 _ => return Ok(QueueResponse::Missing),
             }
         }
+        self.delete_errors(means, &outcomes);
         let settings = self.record.map(|it| it.settings.to_list()).unwrap_or_default().into();
         Ok(match &self.request {
             QueueRequest::Create(_) => QueueResponse::Settings(settings),
-            QueueRequest::Describe => {
-                QueueResponse::Described { settings, partitions: partitions.into() }
-            }
+            QueueRequest::Describe => described(settings, partitions),
             QueueRequest::Settle(verdicts) => {
                 // The outcomes came by partition.
                 let mut order: Vec<usize> = (0..verdicts.len()).collect();
@@ -396,6 +428,19 @@ impl Errand {
             }
             _ => QueueResponse::Changed(outcomes.into_iter().map(u32::from).sum()),
         })
+    }
+}
+
+fn described(
+    settings: List<QueueSetting>,
+    partitions: Vec<(QueueProgress, QueueGaps)>,
+) -> QueueResponse {
+    let (partitions, gaps): (Vec<_>, Vec<_>) = partitions.into_iter().unzip();
+    let partitions = partitions.into();
+    if gaps.iter().all(|gaps| *gaps == QueueGaps::default()) {
+        QueueResponse::Described { settings, partitions }
+    } else {
+        QueueResponse::DescribedWithGaps { settings, partitions, gaps: gaps.into() }
     }
 }
 
@@ -415,7 +460,7 @@ fn check_same(
     known: QueueSettings,
     wanted: &[QueueSetting],
 ) -> Result<(), WireError> {
-    let pairs = known.to_list().into_iter().zip(known.with(wanted).to_list());
+    let pairs = known.all().into_iter().zip(known.with(wanted).all());
     let mut differences = pairs.filter(|(known, wanted)| known != wanted);
     let Some((known, wanted)) = differences.next() else { return Ok(()) };
     let name = queue.name.as_str();

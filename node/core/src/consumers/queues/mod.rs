@@ -2,11 +2,12 @@
 //!
 //! Any node takes a client's request (`requests`), and carries it out as a `Receive` or an `Errand`.
 //! Those ask the nodes that serve the queue's partitions. At such a node, a `Server` keeps a
-//! `Partition` for each: the stored state, and the leases, which are only in memory.
+//! `Partition` for each: the stored state, and the newest leases, which are only in memory.
 //! `docs/internals/queues.md` explains why that is right while several nodes serve one partition.
 
 mod calls;
 mod cleanup;
+mod dead_letters;
 mod errand;
 mod partition;
 mod receive;
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use starling_clock::NodeId;
 use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{Action, Response, Verdict};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::error::Refusal;
 use crate::base::types::{ConnectionId, Instant, OWN_QUEUES};
@@ -38,6 +40,8 @@ use server::{Io, LogRead, Server, ServerId, Waiter};
 const PAUSE_MS: u64 = 50;
 /// The longest time for which a node watches partitions on one question, in milliseconds.
 const WATCH_MS: u64 = 5000;
+/// The longest time for which storing the leases delays a stop, in milliseconds.
+const HANDOVER_MS: u64 = 1000;
 /// Most queues that a node serves at a time.
 const SERVERS_MAX: usize = 10_000;
 /// About how many bytes of events all queues of a node keep in memory.
@@ -95,6 +99,7 @@ pub(crate) struct Queues {
     turn: usize,
     servers: BTreeMap<QueueName, Server>,
     last_serial: u64,
+    seed: u64,
     /// The servers that have news.
     due: BTreeSet<QueueName>,
     /// The servers at which workers wait for new events.
@@ -113,11 +118,18 @@ impl Queues {
             receives: Flights::new(ids),
             errands: Flights::new(ids),
             reads: Flights::new(ids),
-            io: Io { table, reads: VecDeque::new(), answers: VecDeque::new(), erasures: 0 },
+            io: Io {
+                table,
+                reads: VecDeque::new(),
+                answers: VecDeque::new(),
+                erasures: 0,
+                stops_at: None,
+            },
             link: Link::default(),
             turn: 0,
             servers: BTreeMap::new(),
             last_serial: 0,
+            seed,
             due: BTreeSet::new(),
             watched: BTreeSet::new(),
             wake_at: None,
@@ -143,7 +155,11 @@ impl Queues {
                 return self.io.refuse(waiter, kernel.overloaded());
             }
             self.last_serial += 1;
-            self.servers.insert(queue.clone(), Server::new(queue.clone(), self.last_serial));
+            let [low, high, ..] =
+                xxh3_64_with_seed(&self.last_serial.to_le_bytes(), self.seed).to_le_bytes();
+            let server =
+                Server::new(queue.clone(), self.last_serial, u16::from_le_bytes([low, high]));
+            self.servers.insert(queue.clone(), server);
         }
         let server = self.servers.get_mut(&queue).expect("it is there");
         if let Err(refusal) = server.handle(kernel, waiter, ask) {
@@ -162,11 +178,11 @@ impl Queues {
     ) {
         let delivered = if self.receives.is_open(op, from) {
             self.receives.deliver(kernel, op, from, Reply::Queue(answer))
-        } else if let QueueAnswer::Jobs { queue, jobs, .. } = answer {
+        } else if let Some((queue, jobs)) = answer.jobs() {
             // The client is gone or has its answer, so other workers get these jobs at once.
             for same in jobs.chunk_by(|one, next| one.receipt.partition == next.receipt.partition) {
                 let verdicts = same.iter().map(|job| (job.receipt, Verdict::Release)).collect();
-                self.link.send(kernel, from, 0, &queue, QueueAsk::Settle(verdicts));
+                self.link.send(kernel, from, 0, queue, QueueAsk::Settle(verdicts));
             }
             Ok(())
         } else if self.errands.owns(flight_of(op)) {
@@ -179,13 +195,15 @@ impl Queues {
 
     /// Takes the database's answer to a request of [`Io::table`]. A deleted record counts as absent.
     pub(crate) fn handle_stored(&mut self, kernel: &Kernel, number: u64, response: Response) {
+        let asker = self.io.table.answered(number);
+        let is_job = matches!(asker, Asker::Server(_, server::Purpose::ReadRevived { .. }));
         let response = match response {
-            Response::Value { version } => {
+            Response::Value { version } if !is_job => {
                 Response::Value { version: version.filter(|it| it.action == Action::Put) }
             }
             other => other,
         };
-        match self.io.table.answered(number) {
+        match asker {
             Asker::Errand(flight) => {
                 if let Some(errand) = self.errands.tell(flight) {
                     errand.inbox.push_back(response);
@@ -251,6 +269,19 @@ impl Queues {
             }
             ends
         });
+    }
+
+    /// The node has been told to stop. Its servers store their leases, and hand out no more jobs.
+    pub(crate) fn begin_handover(&mut self, now: Instant) {
+        self.io.stops_at.get_or_insert(now.plus_ms(HANDOVER_MS));
+        self.due.extend(self.servers.keys().cloned());
+    }
+
+    /// Returns `true` once, when the node may tell its peers that it stops. They then take over its
+    /// partitions at once.
+    pub(crate) fn poll_handed_over(&mut self, now: Instant) -> bool {
+        let is_stored = || !self.servers.values().any(Server::has_unstored_work);
+        self.io.stops_at.take_if(|at| *at <= now || is_stored()).is_some()
     }
 
     /// Whether a worker waits for the next event of any log.
@@ -329,7 +360,7 @@ impl Queues {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.wake_at
+        earlier(self.wake_at, self.io.stops_at)
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {

@@ -233,6 +233,10 @@ impl Work for Receive {
             Reply::Queue(QueueAnswer::Jobs { jobs, lease_ms, .. }) if !jobs.is_empty() => {
                 self.response = Some(Response::Queue(QueueResponse::Jobs { jobs, lease_ms }));
             }
+            Reply::Queue(QueueAnswer::LoneJob { job, lease_ms, .. }) => {
+                let lone = QueueResponse::LoneJob { job: *job, lease_ms };
+                self.response = Some(Response::Queue(lone));
+            }
             Reply::Queue(answer @ (QueueAnswer::Jobs { .. } | QueueAnswer::Idle)) => {
                 self.has_answers = true;
                 self.set(node, if now < self.until { Stage::Due(now) } else { Stage::Over });

@@ -5,19 +5,22 @@
 //! | `queue/KEYSPACE/NAME` | the queue's id and settings | by the node that takes an operator's request |
 //! | `jobs/KEYSPACE/ID/PARTITION` | the state of a partition | by the node that serves the partition |
 //! | `dead/KEYSPACE/ID/PARTITION/OFFSET` | a dead letter | likewise |
+//! | `quote/KEYSPACE/ID/PARTITION/OFFSET/TIME:`, and the event | the letter's error, as plain text | likewise |
 //!
-//! Numbers in keys have 16 hexadecimal digits, and `KEYSPACE` is the keyspace's id. Values have the
+//! Numbers in keys have 16 hexadecimal digits, and `KEYSPACE` is the keyspace's id. Other values have the
 //! encoding of messages, after a byte with the version of their layout. No value names the keyspace,
 //! so a restore changes only the keys.
 //!
-//! Invariant: every write is conditional, except the deletes of a cleanup.
+//! Invariant: every write is conditional, except those of errors and the deletes of a cleanup.
 
 use bytes::Bytes;
+use starling_event::{KeyspaceId, QUOTE_PREFIX, Quote};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{self, List};
-use starling_wire::{JobReceipt, QueueSetting, QueueSettings};
+use starling_wire::{DeadJob, JobReceipt, QueueSetting, QueueSettings};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::partition::{Attempt, LeaseId};
 use crate::base::fields::Writer;
 use crate::peer::QueueName;
 
@@ -27,8 +30,7 @@ const VERSION: u8 = 1;
 const QUEUE: &str = "queue/";
 const JOBS: &str = "jobs/";
 const DEAD: &str = "dead/";
-/// The digits of a number in a key.
-const DIGITS: usize = 16;
+const KINDS: [&str; 4] = [QUEUE, JOBS, DEAD, QUOTE_PREFIX];
 
 /// A queue's id and settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +70,8 @@ pub(super) fn queues_prefix(keyspace: Option<u64>) -> String {
 }
 
 /// What all keys of a keyspace's queues begin with.
-pub(super) fn prefixes_of(keyspace: u64) -> [String; 3] {
-    [QUEUE, JOBS, DEAD].map(|kind| format!("{kind}{keyspace:016x}/"))
+pub(super) fn prefixes_of(keyspace: u64) -> [String; 4] {
+    KINDS.map(|kind| format!("{kind}{keyspace:016x}/"))
 }
 
 pub(super) fn queue_key(queue: &QueueName) -> Bytes {
@@ -98,6 +100,18 @@ pub(super) fn dead_key(keyspace: u64, id: u64, (partition, offset): (u32, u64)) 
     format!("{}{partition:016x}/{offset:016x}", dead_prefix(keyspace, id)).into()
 }
 
+pub(super) fn errors_prefix(keyspace: u64, id: u64) -> String {
+    format!("{QUOTE_PREFIX}{keyspace:016x}/{id:016x}/")
+}
+
+/// The key of a dead letter's error. An error often quotes the job's value, so this key makes
+/// storage erase the error together with the job's event.
+pub(super) fn error_key(keyspace: u64, id: u64, letter: &DeadJob) -> Bytes {
+    let DeadJob { partition, offset, died_ms, .. } = letter;
+    let quote = Quote { keyspace: KeyspaceId(keyspace), stamp: letter.stamp.0, key: &letter.key };
+    quote.to_key(&format!("{id:016x}/{partition:016x}/{offset:016x}/{died_ms:016x}"))
+}
+
 /// The partition and the offset in a [`dead_key`].
 pub(super) fn dead_place(key: &[u8]) -> Option<(u32, u64)> {
     let mut numbers = str::from_utf8(key).ok()?.rsplit('/');
@@ -108,10 +122,10 @@ pub(super) fn dead_place(key: &[u8]) -> Option<(u32, u64)> {
 /// If this is a key of a queue of the keyspace with the id `from`: the key that it has once that
 /// keyspace is restored with the id `to`.
 pub fn restored_key(key: &[u8], from: u64, to: u64) -> Option<Bytes> {
-    let key = str::from_utf8(key).ok()?;
-    let kind = [QUEUE, JOBS, DEAD].into_iter().find(|kind| key.starts_with(kind))?;
-    let (keyspace, rest) = key[kind.len()..].split_at_checked(DIGITS)?;
-    (u64::from_str_radix(keyspace, 16) == Ok(from)).then(|| format!("{kind}{to:016x}{rest}").into())
+    KINDS.into_iter().find_map(|kind| {
+        let rest = key.strip_prefix(format!("{kind}{from:016x}").as_bytes())?;
+        Some([format!("{kind}{to:016x}").as_bytes(), rest].concat().into())
+    })
 }
 
 /// Whether a key holds a queue's settings. A restore writes those keys last, so that nobody uses a
@@ -126,18 +140,22 @@ pub(super) fn short(id: u64) -> u32 {
     id as u32
 }
 
-/// The receipt for an attempt at the job at `place`, in the queue whose [`short`] id is `id`.
-pub(super) fn receipt(queue: &QueueName, id: u32, place: (u32, u64), attempt: u32) -> JobReceipt {
-    let (partition, offset) = place;
+/// The receipt for an attempt at a job, in the queue whose [`short`] id is `id`. The upper half of
+/// the checksum also carries the lease.
+pub(super) fn receipt(queue: &QueueName, id: u32, partition: u32, attempt: Attempt) -> JobReceipt {
+    let Attempt { offset, number, lease } = attempt;
     let mut fields = Writer::default();
-    fields.u32(partition).u64(offset).u32(attempt).u32(id).bytes(queue.name.as_bytes());
+    fields.u32(partition).u64(offset).u32(number).u32(id).bytes(queue.name.as_bytes());
     let check = short(xxh3_64_with_seed(&fields.0, queue.keyspace));
-    JobReceipt::new(partition, offset, attempt, id, check)
+    JobReceipt::new(partition, offset, number, id, check ^ (u32::from(lease.0) << 16))
 }
 
-/// Whether a queue of this name and keyspace has issued the receipt.
-pub(super) fn is_receipt_of(queue: &QueueName, given: &JobReceipt) -> bool {
-    *given == receipt(queue, given.queue, (given.partition, given.offset), given.attempt)
+/// Reverses [`receipt`]; `None` unless a queue of this name and keyspace has issued the receipt.
+pub(super) fn attempt_of(queue: &QueueName, given: &JobReceipt) -> Option<Attempt> {
+    let plain = Attempt { offset: given.offset, number: given.attempt, lease: LeaseId::UNNAMED };
+    let difference = given.check ^ receipt(queue, given.queue, given.partition, plain).check;
+    let lease = u16::try_from(difference.rotate_right(16)).ok()?;
+    Some(Attempt { lease: LeaseId(lease), ..plain })
 }
 
 #[cfg(test)]
@@ -169,10 +187,12 @@ mod tests {
 
     #[test]
     fn a_receipt_fits_only_its_queue() {
-        let mut given = receipt(&queue(7, "a"), 1, (2, 3), 4);
-        assert!(is_receipt_of(&queue(7, "a"), &given));
-        assert!(!is_receipt_of(&queue(7, "b"), &given) && !is_receipt_of(&queue(8, "a"), &given));
+        let attempt = Attempt { offset: 3, number: 4, lease: LeaseId(500) };
+        let mut given = receipt(&queue(7, "a"), 1, 2, attempt);
+        assert_eq!(attempt_of(&queue(7, "a"), &given), Some(attempt));
+        assert_eq!(attempt_of(&queue(7, "b"), &given), None);
+        assert_eq!(attempt_of(&queue(8, "a"), &given), None);
         given.offset += 1;
-        assert!(!is_receipt_of(&queue(7, "a"), &given));
+        assert_eq!(attempt_of(&queue(7, "a"), &given), None);
     }
 }

@@ -34,6 +34,9 @@ impl Queues {
         mut request: QueueRequest,
     ) -> Result<(), Refusal> {
         kernel.require(Features::has_queues)?;
+        if request.protocol() > 4 {
+            kernel.require(Features::has_extended_queues)?;
+        }
         check_entry(kernel)?;
         Limit::admit(kernel, &header)?;
         let queue = if request == QueueRequest::List {
@@ -94,7 +97,7 @@ fn check(
         QueueRequest::Settle(verdicts) => {
             require(is_batch(verdicts.len()), "a request has at most 1,000 verdicts")?;
             for (receipt, verdict) in &mut verdicts.0 {
-                let fits = records::is_receipt_of(queue, receipt)
+                let fits = records::attempt_of(queue, receipt).is_some()
                     && receipt.partition < keyspace.partitions();
                 require(
                     fits,
@@ -110,9 +113,14 @@ fn check(
         QueueRequest::DeadLetters { limit, .. } => {
             require((1..=QUEUE_BATCH_MAX).contains(limit), "a page has 1 to 1,000 dead letters")
         }
-        QueueRequest::RetryDead(places) | QueueRequest::DropDead(places) => {
+        QueueRequest::RetryDead(places)
+        | QueueRequest::ReviveDead(places)
+        | QueueRequest::DropDead(places) => {
             require(is_batch(places.len()), "a request names at most 1,000 dead letters")
         }
-        QueueRequest::Describe | QueueRequest::Drop | QueueRequest::List => Ok(()),
+        QueueRequest::Describe
+        | QueueRequest::Drop
+        | QueueRequest::List
+        | QueueRequest::Rewind { .. } => Ok(()),
     }
 }

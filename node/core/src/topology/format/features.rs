@@ -211,6 +211,12 @@ impl Features {
         6 <= self.format
     }
 
+    /// The state of a queue can have leases, rewinds and gaps, and the errors of its dead letters are
+    /// stored where erasures reach them.
+    pub const fn has_extended_queues(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's repetitions.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format

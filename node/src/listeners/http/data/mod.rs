@@ -228,6 +228,7 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/undrop", post(catalog::undrop))
         .route("/v1/keyspaces/{keyspace}/purge", post(catalog::purge))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}", queue)
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/rewind", post(queues::rewind))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead/retry", post(dead_letters::retry))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead/drop", post(dead_letters::drop))
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))

@@ -3,6 +3,7 @@
 //! Logs are read with the node's rights (`local.rs`), so [`QueueTarget`] checks those of the user.
 
 use std::str::FromStr;
+use std::time::SystemTime;
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts, State};
@@ -20,6 +21,7 @@ use super::{Data, content};
 use crate::access::{Need, Right};
 use crate::json::bounded::NoText;
 use crate::queues::{info_json, settings_json};
+use crate::when::When;
 
 /// Longest settings, in bytes.
 const SETTINGS_SIZE_MAX: usize = 4 << 10;
@@ -134,6 +136,7 @@ struct NewSettings {
     attempts: Option<NoText<u32>>,
     backoff_ms: Option<NoText<u64>>,
     backoff_ms_max: Option<NoText<u64>>,
+    retry_for_ms: Option<NoText<u64>>,
     unfinished_max: Option<NoText<u32>>,
     paused: Option<NoText<bool>>,
 }
@@ -153,6 +156,7 @@ fn parse_settings(body: &[u8]) -> Result<Vec<QueueSetting>, Problem> {
         named.backoff_ms_max.map(|it| QueueSetting::BackoffMsMax(it.0)),
         named.unfinished_max.map(|it| QueueSetting::UnfinishedMax(it.0)),
         named.paused.map(|it| QueueSetting::Paused(it.0)),
+        named.retry_for_ms.map(|ms| QueueSetting::RetryForMs(ms.0)),
     ];
     Ok(settings.into_iter().flatten().collect())
 }
@@ -199,6 +203,35 @@ pub(super) async fn set(
     target.data.json(settings_json(&altered))
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rewind {
+    to: String,
+}
+
+fn parse_rewind(body: &[u8]) -> Result<SystemTime, Problem> {
+    let NoText(Rewind { to }) = serde_json::from_slice(body)
+        .map_err(|error| Problem::malformed(format!("expected the time to rewind to: {error}")))?;
+    let when: When = to.parse().map_err(|error| Problem::malformed(format!("to: {error}")))?;
+    Ok(when.time())
+}
+
+/// Makes jobs of the events from a time on again, and describes the queue.
+pub(super) async fn rewind(
+    target: QueueTarget,
+    query: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    target.check(Right::Admin)?;
+    query.end()?;
+    check_headers(&headers)?;
+    let to = parse_rewind(&target.data.0.room.read(body, SETTINGS_SIZE_MAX).await?)?;
+    target.queue.rewind(to).await.map_err(problem)?;
+    let info = target.queue.describe().await.map_err(problem)?;
+    target.data.json(info_json(&target.keyspace, &target.name, &info))
+}
+
 pub(super) async fn drop(
     target: QueueTarget,
     query: Parameters,
@@ -228,7 +261,7 @@ mod tests {
             QueueSetting::Attempts(9),
         ]);
         let shown = settings_json(&settings).to_string();
-        assert_eq!(parse_settings(shown.as_bytes()).unwrap(), settings.to_list());
+        assert_eq!(parse_settings(shown.as_bytes()).unwrap(), settings.all());
         assert!(parse_settings(b"").unwrap().is_empty());
         for wrong in [r#"{"lease":1}"#, r#"{"attempts":-1}"#, r#"{"paused":"yes"}"#, "[]"] {
             assert!(parse_settings(wrong.as_bytes()).is_err(), "{wrong}");

@@ -1,5 +1,6 @@
 //! [`Partition`]: one partition of one queue, at the node that serves it. It is a value: its owner
-//! reads the log and the stored state for it, and writes that state.
+//! reads the log and the stored state for it, and writes that state. `workers.rs` has the methods
+//! about leases and verdicts.
 //!
 //! Invariants:
 //!
@@ -9,33 +10,37 @@
 //!   applied again to the state that is read next.
 //! - The memory of a partition is bounded by its unfinished jobs, whatever the backlog.
 
+mod encoding;
+mod lease;
 mod ranges;
 mod state;
 #[cfg(test)]
 mod tests;
 mod window;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use starling_event::Marks;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Audience, EventCount, Logged};
-use starling_wire::codec::Blob;
-use starling_wire::{LogEvent, QueueProgress, QueueSettings, Verdict};
+use starling_wire::codec::{Blob, Text};
+use starling_wire::{LogEvent, QueueProgress, QueueSettings, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::instant::{Instant, Times};
 use crate::requests::reads::answer::version_of;
-use state::AfterFailure;
-pub(super) use state::{State, Step, shortened};
+pub(super) use encoding::Layout;
+pub(super) use lease::{Attempt, LeaseId};
+pub(super) use ranges::Ranges;
+pub(super) use state::{LogMark, Reopening, State, Step, shortened};
 use window::{Stage, Window};
 
 /// The events in memory are dropped before more are read, if they have this many bytes.
 const EVENT_BYTES_MAX: usize = 1 << 20;
 /// The log is not read further while this many steps wait to be stored.
 const STEPS_MAX: usize = 20_000;
-/// Most leases that are extended before their jobs have been read.
-const EARLY_LEASES_MAX: usize = 10_000;
 
 /// Steps that are stored together. `ticket` names who waits for their outcomes.
 #[derive(Debug)]
@@ -68,6 +73,7 @@ pub(super) fn audience(settings: &QueueSettings) -> Audience {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Partition {
+    layout: Layout,
     stored: State,
     window: Window,
     /// Each offset before this one is finished, in the window, or in a step.
@@ -78,7 +84,14 @@ pub(super) struct Partition {
     events: BTreeMap<u64, LogEvent>,
     event_bytes: usize,
     /// Leases that another node has given, with their attempts, until their jobs are read.
-    early_leases: BTreeMap<u64, (u32, Instant)>,
+    early_leases: BTreeMap<u64, (Attempt, Instant)>,
+    last_lease: LeaseId,
+    /// When the oldest lease was given that may be only in memory.
+    unstored_since: Option<Instant>,
+    /// The workers' errors of jobs that are dying or may be, until their letters are written.
+    errors: BTreeMap<u64, Text>,
+    /// How far this node has read the log. The next write stores that.
+    mark: LogMark,
     batches: Vec<Batch>,
     /// The state that is being written, and the outcomes of the first batches, which it contains.
     writing: Option<(State, Vec<Vec<bool>>)>,
@@ -86,6 +99,20 @@ pub(super) struct Partition {
 }
 
 impl Partition {
+    /// `random` makes it unlikely that two nodes give their leases the same ids.
+    pub(super) fn new(random: u16) -> Self {
+        Self { last_lease: LeaseId(random), ..Self::default() }
+    }
+
+    pub(super) fn layout(&self) -> Layout {
+        self.layout
+    }
+
+    /// The cluster's data format allows [`Layout::Extended`] from now on.
+    pub(super) fn extend_layout(&mut self) {
+        self.layout = Layout::Extended;
+    }
+
     pub(super) fn stored(&self) -> &State {
         &self.stored
     }
@@ -105,14 +132,29 @@ impl Partition {
         if !is_next || !self.stored.leaving.is_empty() {
             self.scanned = 0;
         }
+        if state.last_reopening != self.stored.last_reopening {
+            // The window takes jobs only in the order of the log, so it begins anew.
+            self.scanned = 0;
+            self.window = Window::default();
+            self.early_leases.clear();
+            self.mark = LogMark::default();
+            self.end = None;
+            self.forget_events();
+        }
         self.stored = state;
         self.follow(now);
     }
 
     fn follow(&mut self, now: Times) {
-        for offset in self.window.follow(&self.stored, !self.batches.is_empty(), now) {
+        let mut settling = Ranges::default();
+        for step in self.batches.iter().flat_map(|batch| &batch.steps) {
+            settling.insert(step.offsets());
+        }
+        for offset in self.window.follow(&self.stored, &settling, now) {
             self.event_bytes -= self.events.remove(&offset).as_ref().map_or(0, size_of);
         }
+        let dying = &self.stored.dying;
+        self.errors.retain(|offset, _| dying.contains_key(offset) || settling.contains(*offset));
     }
 
     /// Notes that the log has grown to `end`, or with `None` that it may have.
@@ -120,13 +162,28 @@ impl Partition {
         self.end = end.map(|end| end.max(self.end.unwrap_or(0)));
     }
 
+    /// Notes how far the log has been read. The caller has checked the log against the stored mark.
+    pub(super) fn note_mark(&mut self, mark: LogMark) {
+        if self.layout == Layout::Extended && self.mark.end < mark.end {
+            let stamp = mark.stamp.0.max(self.mark.stamp.0).max(self.stored.mark.stamp.0);
+            self.mark = LogMark { end: mark.end, stamp: stamp.into() };
+        }
+    }
+
     /// How many jobs can be handed out.
     pub(super) fn ready(&self) -> usize {
         self.window.ready().len()
     }
 
-    /// The offset from which the log has to be read, so that more jobs can be handed out.
+    /// The offset from which the log has to be read, so that more jobs can be handed out. If it is
+    /// that of a revived job, the event is in the history of its key.
     pub(super) fn wanted_page(&mut self, settings: &QueueSettings) -> Option<u64> {
+        let is_new = |offset: &u64| {
+            !self.window.contains(*offset) && !self.stored.finished.contains(*offset)
+        };
+        if let Some(revived) = self.stored.revived.keys().copied().find(is_new) {
+            return Some(revived);
+        }
         if let Some(&first) = self.window.ready().first() {
             return (!self.events.contains_key(&first)).then_some(first);
         }
@@ -179,20 +236,53 @@ impl Partition {
             if is_unfinished && is_needed {
                 let key = Blob(event.key.clone());
                 let Logged { offset, marks, .. } = logged;
-                let kept =
-                    LogEvent { offset, key, version: version_of(event), marks: marks.into() };
-                self.event_bytes += size_of(&kept);
-                self.event_bytes -= self.events.insert(offset, kept).as_ref().map_or(0, size_of);
+                self.keep(LogEvent {
+                    offset,
+                    key,
+                    version: version_of(event),
+                    marks: marks.into(),
+                });
             }
         }
+    }
+
+    /// Takes the event of a revived job; `None` if the history of its key no longer has it.
+    pub(super) fn handle_revived(
+        &mut self,
+        offset: u64,
+        version: Option<Version>,
+        settings: &QueueSettings,
+        now: Times,
+    ) {
+        let Some(key) = self.stored.revived.get(&offset).map(|event| event.key.clone()) else {
+            return;
+        };
+        if !self.window.contains(offset) {
+            self.add(offset, (!settings.is_unordered).then(|| xxh3_64(&key)), now);
+        }
+        if let Some(version) = version {
+            if EVENT_BYTES_MAX <= self.event_bytes {
+                self.forget_events();
+            }
+            self.keep(LogEvent { offset, key, version, marks: Marks::NONE.into() });
+        } else {
+            self.window.set(offset, Stage::Settling);
+            self.push(Step::LoseRevived(offset));
+        }
+    }
+
+    fn keep(&mut self, event: LogEvent) {
+        self.event_bytes += size_of(&event);
+        self.event_bytes -= self.events.insert(event.offset, event).as_ref().map_or(0, size_of);
     }
 
     fn add(&mut self, offset: u64, key: Option<u64>, now: Times) {
         self.window.add(offset, key, &self.stored, now);
         if let Some((attempt, until)) = self.early_leases.remove(&offset)
-            && self.stored.attempt(offset) == Some(attempt)
+            && self.stored.attempt(offset) == Some(attempt.number)
+            && !self.stored.leased.contains_key(&offset)
         {
-            self.window.set(offset, Stage::Leased(until));
+            self.window.set(offset, Stage::Leased(attempt.lease, until));
         }
     }
 
@@ -233,13 +323,15 @@ impl Partition {
         }
     }
 
-    /// Finishes offsets by a step, except the jobs that workers have: those may still succeed.
+    /// Finishes offsets by a step, except revived jobs and those that workers have: they may still
+    /// succeed.
     fn end_without_workers(&mut self, offsets: Range<u64>, step: fn(Range<u64>) -> Step) {
         let Range { mut start, end } = offsets;
         let jobs: Vec<_> =
             self.window.stages(start).take_while(|(offset, _)| *offset < end).collect();
         for (offset, stage) in jobs {
-            if matches!(stage, Stage::Leased(_) | Stage::Settling) {
+            let is_revived = self.stored.revived.contains_key(&offset);
+            if is_revived || matches!(stage, Stage::Leased(..) | Stage::Settling) {
                 self.push(step(start..offset));
                 start = offset + 1;
             } else {
@@ -262,79 +354,6 @@ impl Partition {
     /// The event at an offset, if it is in memory.
     pub(super) fn event(&self, offset: u64) -> Option<&LogEvent> {
         self.events.get(&offset)
-    }
-
-    /// Leases the oldest job that is ready, if its event is in memory. Returns its attempt.
-    pub(super) fn lease(&mut self, until: Instant) -> Option<(u32, LogEvent)> {
-        let offset = *self.window.ready().first()?;
-        let event = self.events.get(&offset)?.clone();
-        let (attempt, _) = self.window.get(offset)?;
-        self.window.set(offset, Stage::Leased(until));
-        Some((attempt, event))
-    }
-
-    /// Moves the end of a lease. Returns `false` if the attempt is no longer leased.
-    pub(super) fn renew(&mut self, offset: u64, attempt: u32, until: Instant) -> bool {
-        let is_leased =
-            matches!(self.window.get(offset), Some((it, Stage::Leased(_))) if it == attempt);
-        if is_leased {
-            self.window.set(offset, Stage::Leased(until));
-        }
-        is_leased
-    }
-
-    /// Ends a lease whose job no worker has begun.
-    pub(super) fn release(&mut self, offset: u64, attempt: u32) -> bool {
-        let is_leased = self.renew(offset, attempt, Instant::default());
-        if is_leased {
-            self.window.set(offset, Stage::Waiting);
-        }
-        is_leased
-    }
-
-    /// The step for a worker's verdict on an attempt. Leases change at once.
-    pub(super) fn judge(
-        &mut self,
-        (offset, attempt): (u64, u32),
-        verdict: Verdict,
-        settings: &QueueSettings,
-        now: Instant,
-    ) -> Step {
-        let is_current = self.stored.attempt(offset) == Some(attempt);
-        let (then, error) = match verdict {
-            Verdict::Release => return Step::Decided(self.release(offset, attempt)),
-            Verdict::Extend { lease_ms } => {
-                let until = now.plus_ms(lease_ms.unwrap_or(settings.lease_ms));
-                return Step::Decided(is_current && self.extend(offset, attempt, until));
-            }
-            Verdict::Done => {
-                if self.stored.attempt(offset).is_some() {
-                    self.window.set(offset, Stage::Settling);
-                }
-                return Step::Acknowledge(offset);
-            }
-            Verdict::Retry { delay_ms, error } => (AfterFailure::Retry(delay_ms), error),
-            Verdict::GiveUp { error } => (AfterFailure::GiveUp, error),
-        };
-        if is_current {
-            self.window.set(offset, Stage::Settling);
-        }
-        Step::Fail { offset, attempt, then, error }
-    }
-
-    /// Extends the lease of the current attempt, which another node may have given.
-    fn extend(&mut self, offset: u64, attempt: u32, until: Instant) -> bool {
-        match self.window.get(offset) {
-            Some((_, Stage::Settling | Stage::Dying)) => return false,
-            Some(_) => self.window.set(offset, Stage::Leased(until)),
-            None => {
-                if EARLY_LEASES_MAX <= self.early_leases.len() {
-                    self.early_leases.pop_first();
-                }
-                self.early_leases.insert(offset, (attempt, until));
-            }
-        }
-        true
     }
 
     /// Queues a step that nobody waits for.
@@ -362,6 +381,15 @@ impl Partition {
         }
     }
 
+    /// Whether a dead letter at one of these offsets is being taken off the list.
+    pub(super) fn is_removing(&self, offsets: &Ranges) -> bool {
+        let mut steps = self.batches.iter().flat_map(|batch| &batch.steps);
+        self.stored.leaving.keys().any(|offset| offsets.contains(*offset))
+            || steps.any(
+                |step| matches!(step, Step::Remove { offset, .. } if offsets.contains(*offset)),
+            )
+    }
+
     /// The number of steps that wait to be stored.
     pub(super) fn unstored(&self) -> usize {
         self.batches.iter().map(|batch| batch.steps.len()).sum()
@@ -370,7 +398,7 @@ impl Partition {
     /// The next state to write, on condition that the stored one is unchanged. Only one write is
     /// under way at a time: report its end to [`Self::handle_written`] or [`Self::handle_unwritten`].
     pub(super) fn poll_write(&mut self, settings: &QueueSettings, now: Times) -> Option<&State> {
-        let is_begin = |batch: &Batch| matches!(batch.steps[..], [Step::Begin(_)]);
+        let is_begin = |batch: &Batch| matches!(batch.steps[..], [Step::Begin { .. }]);
         let may_write = self.has_begun() || self.batches.iter().any(is_begin);
         if self.writing.is_some() || self.batches.is_empty() || !may_write {
             return None;
@@ -385,6 +413,9 @@ impl Partition {
             self.settle(outcomes);
             self.follow(now);
             return None;
+        }
+        if next.mark.end < self.mark.end && next.last_reopening == self.stored.last_reopening {
+            next.mark = self.mark;
         }
         next.advance(now.cluster_ms);
         Some(&self.writing.insert((next, outcomes)).0)
@@ -416,29 +447,9 @@ impl Partition {
         std::mem::take(&mut self.settled)
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.window.poll_timeout()
-    }
-
-    /// Ends pauses and leases. A lease that has run out counts as a failed attempt, unless another
-    /// node has taken over the partition: the worker may be extending its lease there.
-    pub(super) fn handle_timeout(&mut self, now: Instant, is_on_duty: bool) {
-        for (offset, attempt) in self.window.handle_timeout(now) {
-            if is_on_duty && !mutation::is(Mutation::ExpiryUncounted) {
-                self.window.set(offset, Stage::Settling);
-                let then = AfterFailure::Retry(Some(0));
-                self.push(Step::Fail { offset, attempt, then, error: "its lease ran out".into() });
-            }
-        }
-    }
-
-    fn leased(&self) -> usize {
-        self.window.stages(0).filter(|(_, stage)| matches!(stage, Stage::Leased(_))).count()
-    }
-
     /// Whether forgetting the partition would lose nothing.
     pub(super) fn is_idle(&self) -> bool {
-        self.batches.is_empty() && self.leased() == 0
+        self.batches.is_empty() && self.window.leases().next().is_none()
     }
 
     /// The offset of the oldest unfinished job, or else of the next one.
@@ -476,7 +487,7 @@ impl Partition {
             end,
             // Workers may have finished jobs since they were counted.
             backlog: backlog.min(unfinished_before(end)),
-            leased: self.leased() as u64,
+            leased: self.leased().len() as u64,
             retrying: failed.len() as u64,
             dead: counts.dead,
             failures: counts.failures,

@@ -69,6 +69,14 @@ impl Ranges {
         }
     }
 
+    /// Removes all offsets from this one on.
+    pub(crate) fn truncate(&mut self, end: u64) {
+        self.ends.split_off(&end);
+        if let Some(mut last) = self.ends.last_entry() {
+            last.insert(end.min(*last.get()));
+        }
+    }
+
     /// The distance of each range from the one before, and its length. Those are small numbers.
     pub(crate) fn to_steps(&self) -> Vec<(u64, u64)> {
         let mut before = 0;

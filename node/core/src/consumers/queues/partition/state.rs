@@ -3,23 +3,25 @@
 //! Invariants:
 //!
 //! - A step can be applied twice, and to a state that another node has written meanwhile.
-//! - A finished offset stays finished, unless an operator retries its dead letter.
+//! - A finished offset stays finished, unless an operator retries its dead letter or rewinds the
+//!   queue, or the log has lost the offset and given it to another event.
 //! - Dead letters are stored apart. A job is first marked as dying, then its letter is written, and
 //!   only then is it finished. A letter is first marked as leaving, then deleted, and only then is
 //!   it forgotten or its job reopened. So a crash neither loses nor doubles a letter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
-use starling_wire::codec::{List, Text, WireStamp};
-use starling_wire::{JOB_ERROR_SIZE_MAX, QueueSettings};
+use starling_wire::codec::{Text, WireStamp};
+use starling_wire::{JOB_ERROR_SIZE_MAX, QueueGaps, QueueSettings};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::lease::{Attempt, StoredLease};
 use super::ranges::Ranges;
-use crate::consumers::queues::records;
+use crate::peer::EventName;
 
 /// A state has to fit into a conditional write. So while this many jobs are dying, further ones keep
 /// only [`SHORT_ERROR_SIZE`] bytes of their errors.
@@ -34,6 +36,12 @@ const REMOVED_MS: u64 = 120_000;
 /// about as many ranges as there are unfinished jobs.
 const RANGES_MAX: usize = 30_000;
 
+/// Likewise, no queue has more leases in a partition.
+const LEASES_MAX: usize = 12_000;
+/// The most bytes of revived jobs, each of which counts its key and [`REVIVED_OVERHEAD`].
+const REVIVED_BYTES_MAX: usize = 128 << 10;
+const REVIVED_OVERHEAD: usize = 32;
+
 /// The stored state of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
@@ -47,8 +55,30 @@ pub(crate) struct State {
     pub(crate) leaving: BTreeMap<u64, Leaving>,
     /// The letters that were removed lately, by the time of that: each with its offset and the stamp
     /// of its record. A repeated removal must not reopen a job that is done by now.
-    removed: Vec<(u64, u64, WireStamp)>,
+    pub(super) removed: Vec<(u64, u64, WireStamp)>,
     pub(crate) counts: Counts,
+    /// The leases that other nodes need to know. A node has its newest leases only in memory.
+    pub(crate) leased: BTreeMap<u64, StoredLease>,
+    /// The failed jobs whose last lease has run out. Their next attempt runs alone.
+    pub(crate) lone: BTreeSet<u64>,
+    /// The cluster time of each job's first failure, if the queue retries for a time.
+    pub(super) failing_since: BTreeMap<u64, u64>,
+    /// The retried dead letters whose events are no longer in the log.
+    pub(crate) revived: BTreeMap<u64, EventName>,
+    /// How far the log was read.
+    pub(crate) mark: LogMark,
+    pub(crate) gaps: QueueGaps,
+    /// The id of the last [`Step::Reopen`].
+    pub(crate) last_reopening: u64,
+}
+
+/// No event before the offset `end` is stamped after `stamp`, unless it is marked as late. A log that
+/// has such an event has lost the original one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub(crate) struct LogMark {
+    pub(crate) end: u64,
+    pub(crate) stamp: WireStamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -66,6 +96,7 @@ pub(crate) struct Failed {
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub(crate) struct Dying {
     pub(crate) attempts: u32,
+    /// From data format 6 on, a worker's error is not stored here, where no erasure would reach it.
     pub(crate) error: Text,
     pub(crate) died_ms: u64,
 }
@@ -92,19 +123,33 @@ pub(crate) struct Counts {
 /// A change of a [`State`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The queue begins at this offset, unless a state is stored already.
-    Begin(u64),
+    /// The queue begins at this offset, unless a state is stored already. It has `missed` as many
+    /// earlier offsets that it should have had.
+    Begin {
+        offset: u64,
+        missed: u64,
+    },
     /// These offsets have no jobs.
     Skip(Range<u64>),
     /// The log no longer has these offsets.
     Lose(Range<u64>),
+    /// The history of its key no longer has the event of this revived job.
+    LoseRevived(u64),
     Acknowledge(u64),
+    /// A worker has the job for this many milliseconds from now.
+    Lease(Attempt, u64),
+    /// A lease ends, and its attempt does not count.
+    Release(Attempt),
     /// An attempt has failed.
     Fail {
-        offset: u64,
-        attempt: u32,
+        attempt: Attempt,
         then: AfterFailure,
         error: Text,
+    },
+    /// A lease has run out, unless its stored form has changed from `stored` by an extension.
+    RunOut {
+        attempt: Attempt,
+        stored: Option<StoredLease>,
     },
     /// The dead letter of this job is written.
     Bury {
@@ -117,13 +162,57 @@ pub(crate) enum Step {
         stamp: Stamp,
         retry: bool,
     },
+    /// As a `Remove` that retries, with the event that the log no longer has.
+    Revive {
+        offset: u64,
+        stamp: Stamp,
+        event: EventName,
+    },
     /// That letter is deleted.
     Removed {
         offset: u64,
         stamp: Stamp,
     },
+    /// All offsets from this one on are new jobs.
+    Reopen {
+        offset: u64,
+        cause: Reopening,
+    },
     /// Nothing changes, and the outcome is this one.
     Decided(bool),
+}
+
+/// Why offsets become jobs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reopening {
+    /// An operator's request with this id.
+    Rewind(u64),
+    /// The log contradicts this mark.
+    LogLost(LogMark),
+}
+
+impl Step {
+    /// The offsets of the jobs whose attempts it may end.
+    pub(crate) fn offsets(&self) -> Range<u64> {
+        match *self {
+            Self::Skip(ref offsets) | Self::Lose(ref offsets) => offsets.clone(),
+            Self::Acknowledge(offset)
+            | Self::LoseRevived(offset)
+            | Self::Release(Attempt { offset, .. })
+            | Self::Fail { attempt: Attempt { offset, .. }, .. }
+            | Self::RunOut { attempt: Attempt { offset, .. }, .. } => {
+                offset..offset.saturating_add(1)
+            }
+            Self::Begin { .. }
+            | Self::Lease(..)
+            | Self::Bury { .. }
+            | Self::Remove { .. }
+            | Self::Revive { .. }
+            | Self::Removed { .. }
+            | Self::Reopen { .. }
+            | Self::Decided(_) => 0..0,
+        }
+    }
 }
 
 /// What follows a failed attempt.
@@ -134,17 +223,6 @@ pub(crate) enum AfterFailure {
     GiveUp,
 }
 
-/// A [`State`] as it is encoded.
-type Stored = (
-    u64,
-    List<(u64, u64)>,
-    List<(u64, Failed)>,
-    List<(u64, Dying)>,
-    List<(u64, Leaving)>,
-    List<(u64, u64, WireStamp)>,
-    Counts,
-);
-
 impl State {
     /// The number of the current attempt at a job; `None` if the job is finished or dying.
     pub(crate) fn attempt(&self, offset: u64) -> Option<u32> {
@@ -152,30 +230,51 @@ impl State {
         is_open.then(|| self.failed.get(&offset).map_or(1, |it| it.attempts.saturating_add(1)))
     }
 
+    /// Whether this attempt is the job's current one, and no other lease is stored for it.
+    fn allows(&self, attempt: Attempt) -> bool {
+        self.attempt(attempt.offset) == Some(attempt.number)
+            && self.leased.get(&attempt.offset).is_none_or(|lease| lease.id == attempt.lease)
+    }
+
     /// Applies a step at the cluster time `now_ms`, and returns whether it has counted.
     pub(crate) fn apply(&mut self, step: &Step, settings: &QueueSettings, now_ms: u64) -> bool {
         match *step {
-            Step::Begin(offset) if self.version == 0 => _ = self.finish(0..offset),
-            Step::Begin(_) => return false,
-            Step::Skip(ref offsets) => _ = self.finish(offsets.clone()),
-            Step::Lose(ref offsets) => self.counts.lost += self.finish(offsets.clone()),
+            Step::Begin { offset, missed } if self.version == 0 => {
+                self.finish(0..offset);
+                self.gaps.missed = missed;
+            }
+            Step::Begin { .. } => return false,
+            Step::Skip(ref offsets) => _ = self.finish_unless_revived(offsets.clone()),
+            Step::Lose(ref offsets) => {
+                self.counts.lost += self.finish_unless_revived(offsets.clone());
+            }
+            Step::LoseRevived(offset) => self.counts.lost += self.finish(offset..offset + 1),
             Step::Acknowledge(_) if RANGES_MAX <= self.finished.len() => return false,
             // The letter of a dying job may be written already, so the job stays dead.
             Step::Acknowledge(offset) if self.dying.contains_key(&offset) => {}
             Step::Acknowledge(offset) => _ = self.finish(offset..offset.saturating_add(1)),
-            Step::Fail { offset, attempt, then, ref error } => {
-                if self.attempt(offset) != Some(attempt) || RANGES_MAX <= self.failed.len() {
+            Step::Lease(attempt, length_ms) => return self.lease(attempt, length_ms, now_ms),
+            Step::Release(attempt) if self.allows(attempt) => {
+                _ = self.leased.remove(&attempt.offset)
+            }
+            Step::Release(_) => return false,
+            Step::Fail { attempt, then, ref error } => {
+                if !self.count_failure(attempt, settings, now_ms) {
                     return false;
                 }
-                self.counts.failures += 1;
+                self.lone.remove(&attempt.offset);
                 match then {
-                    AfterFailure::Retry(delay_ms) if attempt < settings.attempts => {
-                        let delay_ms = delay_ms.unwrap_or_else(|| settings.pause_ms(attempt));
-                        let due_ms = now_ms.saturating_add(delay_ms);
-                        self.failed.insert(offset, Failed { attempts: attempt, due_ms, delay_ms });
+                    AfterFailure::Retry(delay_ms) if self.may_retry(attempt, settings, now_ms) => {
+                        let random = xxh3_64_with_seed(&attempt.offset.to_le_bytes(), now_ms);
+                        let backoff_ms = settings.jittered_pause_ms(attempt.number, random);
+                        self.pause(attempt, delay_ms.unwrap_or(backoff_ms), now_ms);
                     }
-                    _ => self.kill(offset, attempt, error, now_ms),
+                    _ => self.kill(attempt, error, now_ms),
                 }
+            }
+            Step::RunOut { attempt, stored } => {
+                return self.leased.get(&attempt.offset) == stored.as_ref()
+                    && self.run_out(attempt, settings, now_ms);
             }
             Step::Bury { offset, died_ms } => {
                 if self.dying.get(&offset).is_none_or(|it| it.died_ms != died_ms) {
@@ -184,6 +283,7 @@ impl State {
                 self.counts.dead += self.finish(offset..offset + 1);
             }
             Step::Remove { offset, stamp, retry } => return self.remove(offset, stamp, retry),
+            Step::Revive { offset, stamp, ref event } => return self.revive(offset, stamp, event),
             Step::Removed { offset, stamp } => {
                 let leaving = self.leaving.get(&offset).filter(|it| it.stamp.0 == stamp);
                 let Some(&Leaving { retry, .. }) = leaving else { return false };
@@ -194,9 +294,86 @@ impl State {
                     self.finished.remove(offset);
                 }
             }
+            Step::Reopen { offset, cause } => self.reopen(offset, cause),
             Step::Decided(outcome) => return outcome,
         }
         true
+    }
+
+    fn lease(&mut self, attempt: Attempt, length_ms: u64, now_ms: u64) -> bool {
+        let has_room = self.leased.len() < LEASES_MAX || self.leased.contains_key(&attempt.offset);
+        let counts = has_room && self.allows(attempt);
+        if counts {
+            let until_ms = now_ms.saturating_add(length_ms);
+            self.leased
+                .insert(attempt.offset, StoredLease { id: attempt.lease, until_ms, length_ms });
+        }
+        counts
+    }
+
+    /// Ends an attempt as failed; returns `false` if it is over already.
+    fn count_failure(&mut self, attempt: Attempt, settings: &QueueSettings, now_ms: u64) -> bool {
+        if !self.allows(attempt) || RANGES_MAX <= self.failed.len() {
+            return false;
+        }
+        self.counts.failures += 1;
+        self.leased.remove(&attempt.offset);
+        if settings.retry_for_ms > 0 {
+            self.failing_since.entry(attempt.offset).or_insert(now_ms);
+        }
+        true
+    }
+
+    fn may_retry(&self, attempt: Attempt, settings: &QueueSettings, now_ms: u64) -> bool {
+        let has_time = |since_ms: &u64| now_ms.saturating_sub(*since_ms) < settings.retry_for_ms;
+        attempt.number < settings.attempts
+            || self.failing_since.get(&attempt.offset).is_some_and(has_time)
+    }
+
+    fn run_out(&mut self, attempt: Attempt, settings: &QueueSettings, now_ms: u64) -> bool {
+        if !self.count_failure(attempt, settings, now_ms) {
+            return false;
+        }
+        // A job that kills its worker even when it runs alone must not go on doing so for a day.
+        let has_run_alone = !self.lone.insert(attempt.offset);
+        let is_hopeless = has_run_alone && settings.attempts <= attempt.number;
+        if !is_hopeless && self.may_retry(attempt, settings, now_ms) {
+            self.pause(attempt, 0, now_ms);
+        } else {
+            self.kill(attempt, "its lease ran out", now_ms);
+        }
+        true
+    }
+
+    fn pause(&mut self, attempt: Attempt, delay_ms: u64, now_ms: u64) {
+        let due_ms = now_ms.saturating_add(delay_ms);
+        self.failed.insert(attempt.offset, Failed { attempts: attempt.number, due_ms, delay_ms });
+    }
+
+    fn revive(&mut self, offset: u64, stamp: Stamp, event: &EventName) -> bool {
+        let size = |event: &EventName| REVIVED_OVERHEAD + event.key.len();
+        let is_known = self.revived.contains_key(&offset);
+        let bytes = self.revived.values().map(size).sum::<usize>() + size(event);
+        let counts = (is_known || bytes <= REVIVED_BYTES_MAX) && self.remove(offset, stamp, true);
+        if counts && self.leaving.get(&offset).is_some_and(|letter| letter.retry) {
+            self.revived.insert(offset, event.clone());
+        }
+        counts
+    }
+
+    fn reopen(&mut self, offset: u64, cause: Reopening) {
+        match cause {
+            Reopening::Rewind(id) if id != self.last_reopening => self.last_reopening = id,
+            Reopening::LogLost(mark) if mark == self.mark => {
+                self.last_reopening = self.last_reopening.wrapping_add(1);
+                self.gaps.log_losses += 1;
+                self.mark.end = offset;
+            }
+            // The step has been applied before.
+            Reopening::Rewind(_) | Reopening::LogLost(_) => return,
+        }
+        self.forget_jobs(offset..u64::MAX);
+        self.finished.truncate(offset);
     }
 
     fn remove(&mut self, offset: u64, stamp: Stamp, retry: bool) -> bool {
@@ -220,7 +397,8 @@ impl State {
         self.removed.drain(..self.removed.len().saturating_sub(LEAVING_MAX));
     }
 
-    fn kill(&mut self, offset: u64, attempts: u32, error: &str, died_ms: u64) {
+    fn kill(&mut self, attempt: Attempt, error: &str, died_ms: u64) {
+        let Attempt { offset, number: attempts, .. } = attempt;
         if mutation::is(Mutation::DeadWithoutLetter) {
             self.finish(offset..offset + 1);
             return;
@@ -236,36 +414,35 @@ impl State {
         if offsets.is_empty() {
             return 0;
         }
-        self.failed.extract_if(offsets.clone(), |_, _| true).for_each(drop);
-        self.dying.extract_if(offsets.clone(), |_, _| true).for_each(drop);
+        self.forget_jobs(offsets.clone());
         self.finished.insert(offsets)
     }
 
-    pub(crate) fn encode(&self) -> Bytes {
-        let stored: Stored = (
-            self.version,
-            self.finished.to_steps().into(),
-            self.failed.iter().map(|(offset, it)| (*offset, *it)).collect(),
-            self.dying.iter().map(|(offset, it)| (*offset, it.clone())).collect(),
-            self.leaving.iter().map(|(offset, it)| (*offset, *it)).collect(),
-            self.removed.clone().into(),
-            self.counts,
-        );
-        records::encode(&stored)
+    /// As [`Self::finish`], but leaves out revived jobs, for which the log says nothing.
+    fn finish_unless_revived(&mut self, offsets: Range<u64>) -> u64 {
+        if offsets.is_empty() {
+            return 0;
+        }
+        let revived: Vec<u64> = self.revived.range(offsets.clone()).map(|(at, _)| *at).collect();
+        let mut start = offsets.start;
+        let mut count = 0;
+        for end in revived.into_iter().chain([offsets.end]) {
+            count += self.finish(start..end);
+            start = end.saturating_add(1);
+        }
+        count
     }
 
-    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
-        let (version, finished, failed, dying, leaving, removed, counts): Stored =
-            records::decode(value)?;
-        Some(Self {
-            version,
-            finished: Ranges::from_steps(&finished)?,
-            failed: failed.0.into_iter().collect(),
-            dying: dying.0.into_iter().collect(),
-            leaving: leaving.0.into_iter().collect(),
-            removed: removed.0,
-            counts,
-        })
+    fn forget_jobs(&mut self, offsets: Range<u64>) {
+        fn remove<T>(map: &mut BTreeMap<u64, T>, offsets: &Range<u64>) {
+            map.extract_if(offsets.clone(), |_, _| true).for_each(drop);
+        }
+        remove(&mut self.failed, &offsets);
+        remove(&mut self.dying, &offsets);
+        remove(&mut self.leased, &offsets);
+        remove(&mut self.failing_since, &offsets);
+        remove(&mut self.revived, &offsets);
+        self.lone.extract_if(offsets, |_| true).for_each(drop);
     }
 }
 

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{Marks, lock_key};
 use starling_storage::LogId;
-use starling_wire::QueueSetting;
+use starling_wire::{QueueSetting, Verdict};
 
 use super::*;
 
@@ -22,15 +22,18 @@ struct Rig {
     partition: Partition,
     settings: QueueSettings,
     ms: u64,
+    /// The last lease of each attempt.
+    leases: BTreeMap<(u64, u32), LeaseId>,
 }
 
 impl Rig {
     fn new(log: &[u8], changes: &[QueueSetting]) -> Self {
         let settings = QueueSettings::default().with(changes);
-        let (marks, stored, partition) = Default::default();
-        let mut rig =
-            Self { log: log.to_vec(), marks, first: 0, stored, partition, settings, ms: 1 };
-        rig.partition.push(Step::Begin(0));
+        let (marks, stored, partition, leases) = Default::default();
+        let log = log.to_vec();
+        let mut rig = Self { log, marks, first: 0, stored, partition, settings, ms: 1, leases };
+        rig.partition.extend_layout();
+        rig.partition.push(Step::Begin { offset: 0, missed: 0 });
         rig.write(true);
         rig
     }
@@ -60,12 +63,14 @@ impl Rig {
                 self.now(),
             );
         }
-        let (attempt, event) = self.partition.lease(self.now().mono.plus_ms(LEASE_MS))?;
-        Some((event.offset, attempt))
+        let (attempt, event) = self.partition.lease(self.now().mono, LEASE_MS)?;
+        self.leases.insert((event.offset, attempt.number), attempt.lease);
+        Some((event.offset, attempt.number))
     }
 
     fn judge(&mut self, job: (u64, u32), verdict: Verdict) {
-        let step = self.partition.judge(job, verdict, &self.settings, self.now().mono);
+        let attempt = Attempt { offset: job.0, number: job.1, lease: self.leases[&job] };
+        let step = self.partition.judge(attempt, verdict, &self.settings, self.now().mono);
         self.partition.submit(job.0, vec![step]);
     }
 
@@ -73,7 +78,7 @@ impl Rig {
     fn write(&mut self, is_confirmed: bool) {
         let now = self.now();
         let Some(state) = self.partition.poll_write(&self.settings, now) else { return };
-        self.stored = State::decode(&state.encode()).unwrap();
+        self.stored = State::decode(&state.encode(Layout::Extended)).unwrap().0;
         if is_confirmed {
             self.partition.handle_written(now);
         } else {
@@ -120,7 +125,8 @@ impl Rig {
     }
 
     fn fail_over(&mut self) {
-        self.partition = Partition::default();
+        self.partition = Partition::new(self.partition.last_lease.0);
+        self.partition.extend_layout();
         self.partition.adopt(self.stored.clone(), self.now());
     }
 }
@@ -188,7 +194,7 @@ fn a_long_pause_takes_one_place_and_the_state_stays_small() {
         rig.write(true);
     }
     assert_eq!(rig.progress().backlog, 1);
-    assert!(rig.stored.encode().len() < 32);
+    assert!(rig.stored.encode(Layout::Extended).len() < 32);
     rig.fail_over();
     assert_eq!(rig.take(), None);
     rig.wait(60_000);
@@ -220,6 +226,42 @@ fn an_event_that_kills_its_workers_dies_and_can_be_retried() {
     rig.partition.push(Step::Remove { offset: 0, stamp: Stamp::ZERO, retry: true });
     rig.write(true);
     assert!(rig.stored.leaving.is_empty(), "a repeated retry does not reopen the job");
+}
+
+#[test]
+fn a_job_is_retried_for_a_time_after_its_attempts() {
+    let mut rig = Rig::new(b"a", &[QueueSetting::Attempts(2), QueueSetting::RetryForMs(10_000)]);
+    for attempt in 1..=6 {
+        assert_eq!(rig.take(), Some((0, attempt)));
+        rig.judge((0, attempt), retry(2000));
+        rig.write(true);
+        rig.fail_over();
+        rig.wait(2000);
+    }
+    assert_eq!((rig.take(), rig.bury()), (None, vec![0]));
+}
+
+#[test]
+fn a_job_that_kills_its_worker_even_alone_is_not_retried_for_a_time() {
+    let mut rig = Rig::new(b"a", &[QueueSetting::Attempts(1), QueueSetting::RetryForMs(1 << 30)]);
+    for (attempt, is_lone) in [(1, false), (2, true)] {
+        assert_eq!(rig.partition.is_next_lone(), is_lone);
+        assert_eq!(rig.take(), Some((0, attempt)));
+        rig.wait(LEASE_MS);
+        rig.write(true);
+    }
+    assert_eq!(rig.bury(), [0]);
+}
+
+#[test]
+fn jobs_that_fail_together_come_again_at_different_times() {
+    let mut rig = Rig::new(b"abcdefgh", &[]);
+    while let Some(job) = rig.take() {
+        rig.judge(job, Verdict::Retry { delay_ms: None, error: "down".into() });
+    }
+    rig.write(true);
+    let pauses: BTreeSet<u64> = rig.stored.failed.values().map(|job| job.delay_ms).collect();
+    assert!(pauses.len() > 4 && pauses.iter().all(|ms| (1000..=1250).contains(ms)), "{pauses:?}");
 }
 
 #[test]

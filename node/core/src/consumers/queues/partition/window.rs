@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_mutation::{self as mutation, Mutation};
 
+use super::lease::{Attempt, LeaseId, StoredLease};
+use super::ranges::Ranges;
 use super::state::State;
 use crate::clock::instant::{Instant, Times};
 
@@ -20,8 +22,8 @@ pub(crate) enum Stage {
     Waiting,
     /// It has failed, and waits until then.
     Pausing(Instant),
-    /// A worker has it until then.
-    Leased(Instant),
+    /// A worker has it under this lease, until then.
+    Leased(LeaseId, Instant),
     /// A step that ends its attempt is being stored.
     Settling,
     /// Its dead letter is being written.
@@ -34,6 +36,8 @@ struct Job {
     key: Option<u64>,
     attempt: u32,
     stage: Stage,
+    /// Its stored lease, as of the last state that was followed.
+    stored_lease: Option<StoredLease>,
 }
 
 /// See the module documentation.
@@ -52,15 +56,18 @@ pub(crate) struct Window {
 
 impl Stage {
     fn is_out(self) -> bool {
-        matches!(self, Self::Leased(_) | Self::Settling)
+        matches!(self, Self::Leased(..) | Self::Settling)
     }
 
     fn timer(self) -> Option<Instant> {
-        if let Self::Pausing(at) | Self::Leased(at) = self { Some(at) } else { None }
+        if let Self::Pausing(at) | Self::Leased(_, at) = self { Some(at) } else { None }
     }
 
-    /// The stage of a job that no worker has, by the stored state.
-    fn at_rest(state: &State, offset: u64, now: Times) -> Self {
+    /// The stage of a job by the stored state alone.
+    fn stored(state: &State, offset: u64, now: Times) -> Self {
+        if let Some(lease) = state.leased.get(&offset) {
+            return Self::Leased(lease.id, lease.end(now));
+        }
         match state.failed.get(&offset) {
             _ if state.dying.contains_key(&offset) => Self::Dying,
             Some(failed) if 0 < now.cluster_ms && now.cluster_ms < failed.due_ms => {
@@ -100,10 +107,23 @@ impl Window {
         self.jobs.range(from..).map(|(offset, job)| (*offset, job.stage))
     }
 
+    /// The attempts that workers have, each with the end of its lease.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = (Attempt, Instant)> {
+        self.timers.iter().filter_map(|&(_, offset)| {
+            let Job { attempt: number, stage: Stage::Leased(lease, until), .. } =
+                self.jobs[&offset]
+            else {
+                return None;
+            };
+            Some((Attempt { offset, number, lease }, until))
+        })
+    }
+
     /// Adds a job that is unfinished in `state`.
     pub(crate) fn add(&mut self, offset: u64, key: Option<u64>, state: &State, now: Times) {
         let attempt = state.attempt(offset).unwrap_or(0);
-        self.jobs.insert(offset, Job { key, attempt, stage: Stage::Dying });
+        let stored_lease = state.leased.get(&offset).copied();
+        self.jobs.insert(offset, Job { key, attempt, stage: Stage::Dying, stored_lease });
         if let Some(key) = key {
             // A retried dead letter comes before the later events of its key.
             if let Some((_, next)) = self.by_key.range((key, offset)..=(key, u64::MAX)).next() {
@@ -111,7 +131,7 @@ impl Window {
             }
             self.by_key.insert((key, offset));
         }
-        self.set(offset, Stage::at_rest(state, offset, now));
+        self.set(offset, Stage::stored(state, offset, now));
     }
 
     /// Moves a job to another stage.
@@ -154,40 +174,60 @@ impl Window {
         }
     }
 
-    /// Follows a state that is stored, and returns the offsets of the jobs that have left. Unless
-    /// `has_steps`, no step is waiting to be stored.
-    pub(crate) fn follow(&mut self, state: &State, has_steps: bool, now: Times) -> Vec<u64> {
-        let is_outdated = |(offset, job): (&u64, &Job)| {
-            let is_stuck = job.stage == Stage::Settling && !has_steps;
-            let has_changed = state.attempt(*offset).unwrap_or(0) != job.attempt;
-            let has_left = job.stage == Stage::Dying && !state.dying.contains_key(offset);
-            (is_stuck || has_changed || has_left).then_some(*offset)
-        };
-        let mut outdated: Vec<u64> = self.jobs.iter().filter_map(is_outdated).collect();
-        outdated.retain(|&offset| {
-            let is_finished = state.finished.contains(offset);
-            if is_finished {
-                self.remove(offset);
-            } else if let Some(job) = self.jobs.get_mut(&offset) {
-                job.attempt = state.attempt(offset).unwrap_or(0);
-                self.set(offset, Stage::at_rest(state, offset, now));
+    /// Follows a state that is stored, and returns the offsets of the jobs that have left. The jobs
+    /// in `settling` have steps that are not stored yet.
+    pub(crate) fn follow(&mut self, state: &State, settling: &Ranges, now: Times) -> Vec<u64> {
+        let mut finished = Vec::new();
+        let mut changed = Vec::new();
+        for (&offset, job) in &mut self.jobs {
+            if state.finished.contains(offset) {
+                finished.push(offset);
+                continue;
             }
-            is_finished
-        });
-        outdated
+            let attempt = state.attempt(offset).unwrap_or(0);
+            let lease = state.leased.get(&offset).copied();
+            let is_same_attempt = std::mem::replace(&mut job.attempt, attempt) == attempt;
+            let lease_before = std::mem::replace(&mut job.stored_lease, lease);
+            let is_outdated = match job.stage {
+                _ if !is_same_attempt => true,
+                Stage::Settling => !settling.contains(offset),
+                Stage::Dying => !state.dying.contains_key(&offset),
+                // The end of an earlier lease does not concern a lease that is only in memory.
+                Stage::Leased(id, _) if lease.is_none() => {
+                    lease_before.is_some_and(|before| before.id == id)
+                }
+                Stage::Leased(..) | Stage::Waiting | Stage::Pausing(_) => lease != lease_before,
+            };
+            if is_outdated {
+                let stage = match (job.stage, Stage::stored(state, offset, now)) {
+                    (Stage::Leased(id, until), Stage::Leased(stored_id, end))
+                        if id == stored_id =>
+                    {
+                        Stage::Leased(id, until.max(end))
+                    }
+                    (_, stored) => stored,
+                };
+                changed.push((offset, stage));
+            }
+        }
+        changed.into_iter().for_each(|(offset, stage)| self.set(offset, stage));
+        finished.iter().for_each(|&offset| self.remove(offset));
+        finished
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Ends the pauses and leases that are over. Returns the offset and the attempt of each job whose
-    /// lease has run out. Those jobs are waiting again.
-    pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<(u64, u32)> {
+    /// Ends the pauses and leases that are over. Returns the attempts whose leases have run out.
+    /// Their jobs are waiting again.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Attempt> {
         let mut expired = Vec::new();
         while let Some(&(_, offset)) = self.timers.first().filter(|(at, _)| *at <= now) {
-            let Job { attempt, stage, .. } = self.jobs[&offset];
-            expired.extend(stage.is_out().then_some((offset, attempt)));
+            if let Job { attempt: number, stage: Stage::Leased(lease, _), .. } = self.jobs[&offset]
+            {
+                expired.push(Attempt { offset, number, lease });
+            }
             self.set(offset, Stage::Waiting);
         }
         expired

@@ -4,17 +4,20 @@
 //!
 //! - Jobs leave only after a check that began after they were chosen. So a job that another node has
 //!   stored as finished is not handed out again, and a paused or dropped queue hands out nothing.
+//! - A node that expects a successor also waits until the jobs' leases are stored.
+//! - A job whose last lease has run out is the only one in its answer.
 //! - Partitions take turns, and those who watch are woken in the order of their arrival.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
-use starling_wire::{LeasedJob, QUEUE_DELAY_MS_MAX};
+use starling_wire::{LeasedJob, LogEvent};
 
 use super::io::{Context, Waiter};
 use super::slot::Slot;
 use crate::clock::instant::{Instant, earlier};
+use crate::consumers::queues::partition::{Attempt, Layout, Step};
 use crate::consumers::queues::records;
 use crate::peer::QueueAnswer;
 
@@ -40,9 +43,28 @@ pub(super) struct Demand {
 #[derive(Debug)]
 struct Chosen {
     waiter: Waiter,
-    jobs: Vec<LeasedJob>,
+    jobs: Vec<ChosenJob>,
+    is_lone: bool,
     check: u64,
     until: Instant,
+}
+
+#[derive(Debug)]
+struct ChosenJob {
+    partition: u32,
+    attempt: Attempt,
+    event: LogEvent,
+    /// Whether it waits for its lease to be stored.
+    awaits_storage: bool,
+}
+
+impl ChosenJob {
+    fn is_waiting(&self, slots: &Slots) -> bool {
+        let is_unstored = |Slot { partition, .. }: &Slot| {
+            partition.is_held(self.attempt) && !partition.is_stored(self.attempt)
+        };
+        self.awaits_storage && slots.get(&self.partition).is_some_and(is_unstored)
+    }
 }
 
 /// See the module documentation.
@@ -101,59 +123,76 @@ impl Handouts {
 
     fn take(&mut self, context: &mut Context<'_>, slots: &mut Slots, demand: Demand) {
         let now = context.now.mono;
-        let settings = context.record.settings;
+        // The real lease begins when the job leaves, so this one must not run out before.
+        let lease_ms = CHECK_MS + context.record.settings.lease_ms;
         let mut jobs = Vec::new();
+        let mut is_lone = false;
         let mut check = 0;
         let mut bytes = 0;
+        let hands_out = context.hands_out();
         let (last, first) = demand.partitions.split_at(self.turn % demand.partitions.len().max(1));
-        for &number in first.iter().chain(last).filter(|_| !settings.is_paused) {
+        for &number in first.iter().chain(last).filter(|_| hands_out) {
             let Some(slot) = slots.get_mut(&number) else { continue };
+            let awaits_storage =
+                slot.partition.layout() == Layout::Extended && context.expects_successor(number);
             let before = jobs.len();
-            // The real lease begins when the job leaves, so this one must not run out before.
-            while jobs.len() < demand.max
-                && bytes < BYTES_MAX
-                && let Some((attempt, event)) =
-                    slot.partition.lease(now.plus_ms(QUEUE_DELAY_MS_MAX))
-            {
-                let id = records::short(context.record.id);
-                let receipt = records::receipt(context.name, id, (number, event.offset), attempt);
-                let job = LeasedJob { receipt, event };
-                bytes += job.size();
-                jobs.push(job);
+            while jobs.len() < demand.max && bytes < BYTES_MAX && !is_lone {
+                let is_next_lone = slot.partition.is_next_lone();
+                if is_next_lone && !jobs.is_empty() {
+                    break;
+                }
+                let Some((attempt, event)) = slot.partition.lease(now, lease_ms) else { break };
+                is_lone = is_next_lone;
+                bytes +=
+                    event.key.len() + event.version.attributes.len() + event.version.payload.len();
+                jobs.push(ChosenJob { partition: number, attempt, event, awaits_storage });
             }
             if before < jobs.len() && !mutation::is(Mutation::HandOutUnchecked) {
                 check = context.checks.want(number);
+            }
+            if before < jobs.len() && awaits_storage && !mutation::is(Mutation::HandOutUnchecked) {
+                slot.advance(context);
             }
         }
         if !jobs.is_empty() {
             self.turn += 1;
             let until = now.plus_ms(CHECK_MS);
-            self.chosen.push(Chosen { waiter: demand.waiter, jobs, check, until });
-        } else if now < demand.until && is_loading(context, slots, &demand) {
+            self.chosen.push(Chosen { waiter: demand.waiter, jobs, is_lone, check, until });
+        } else if hands_out && now < demand.until && is_loading(context, slots, &demand) {
             self.takes.push_back(demand);
         } else {
-            send(context, demand.waiter, jobs);
+            send(context, demand.waiter, Vec::new(), false);
         }
     }
 
     fn send_checked(&mut self, context: &mut Context<'_>, slots: &mut Slots) {
         let now = context.now.mono;
         let ended = context.checks.ended();
-        let settings = context.record.settings;
-        for Chosen { waiter, mut jobs, check, .. } in
-            self.chosen.extract_if(.., |it| it.check <= ended || it.until <= now)
-        {
-            let may_leave = check <= ended && !settings.is_paused;
-            jobs.retain(|LeasedJob { receipt, .. }| {
-                let Some(Slot { partition, .. }) = slots.get_mut(&receipt.partition) else {
-                    return false;
-                };
+        let lease_end = now.plus_ms(context.record.settings.lease_ms);
+        let is_due = |chosen: &mut Chosen| {
+            let is_stored = || {
+                mutation::is(Mutation::HandOutUnchecked)
+                    || !chosen.jobs.iter().any(|job| job.is_waiting(slots))
+            };
+            chosen.until <= now || (chosen.check <= ended && is_stored())
+        };
+        for chosen in self.chosen.extract_if(.., is_due).collect::<Vec<_>>() {
+            let may_leave = chosen.check <= ended && context.hands_out();
+            let mut jobs = Vec::with_capacity(chosen.jobs.len());
+            for ChosenJob { partition, attempt, event, .. } in chosen.jobs {
+                let Some(slot) = slots.get_mut(&partition) else { continue };
                 if !may_leave {
-                    partition.release(receipt.offset, receipt.attempt);
+                    if let step @ Step::Release(_) = slot.partition.release(attempt) {
+                        slot.partition.push(step);
+                        slot.advance(context);
+                    }
+                } else if slot.partition.renew(attempt, lease_end) {
+                    let id = records::short(context.record.id);
+                    let receipt = records::receipt(context.name, id, partition, attempt);
+                    jobs.push(LeasedJob { receipt, event });
                 }
-                partition.renew(receipt.offset, receipt.attempt, now.plus_ms(settings.lease_ms))
-            });
-            send(context, waiter, jobs);
+            }
+            send(context, chosen.waiter, jobs, chosen.is_lone);
         }
     }
 
@@ -162,13 +201,13 @@ impl Handouts {
         if self.promised_until <= now {
             self.promised = 0;
         }
-        let is_paused = context.record.settings.is_paused;
+        let hands_out = context.hands_out();
         let ready: usize = slots.values().map(|slot| slot.partition.ready()).sum();
         self.watches.retain(|watch| {
             let has_ready = |it: &u32| slots.get(it).is_some_and(|slot| 0 < slot.partition.ready());
-            // The promise only spares the others a trip, so it costs no watcher its last chance.
+            // Wake a watcher whose wait is ending, even if the jobs are reserved for others.
             let is_free = self.promised < ready || watch.until <= now;
-            if !is_paused && is_free && watch.partitions.iter().any(has_ready) {
+            if hands_out && is_free && watch.partitions.iter().any(has_ready) {
                 self.promised += watch.max;
                 self.promised_until = now.plus_ms(PROMISE_MS + 2 * context.kernel.round_trip.ms());
                 context.io.answer(watch.waiter, QueueAnswer::Ready);
@@ -202,14 +241,15 @@ fn is_loading(context: &Context<'_>, slots: &mut Slots, demand: &Demand) -> bool
         .any(|it| slots.get_mut(it).is_some_and(|slot| slot.is_loading(context)))
 }
 
-fn send(context: &mut Context<'_>, waiter: Waiter, jobs: Vec<LeasedJob>) {
-    let answer = match &context.checks.error {
-        Some(error) if jobs.is_empty() => QueueAnswer::Refused(error.clone()),
-        _ => QueueAnswer::Jobs {
-            queue: context.name.clone(),
-            jobs: jobs.into(),
-            lease_ms: context.record.settings.lease_ms,
-        },
+fn send(context: &mut Context<'_>, waiter: Waiter, mut jobs: Vec<LeasedJob>, is_lone: bool) {
+    let queue = context.name.clone();
+    let lease_ms = context.record.settings.lease_ms;
+    let answer = if let Some(error) = context.checks.error.as_ref().filter(|_| jobs.is_empty()) {
+        QueueAnswer::Refused(error.clone())
+    } else if let Some(job) = jobs.pop_if(|_| is_lone) {
+        QueueAnswer::LoneJob { queue, job: Box::new(job), lease_ms }
+    } else {
+        QueueAnswer::Jobs { queue, jobs: jobs.into(), lease_ms }
     };
     context.io.answer(waiter, answer);
 }

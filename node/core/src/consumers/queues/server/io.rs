@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use starling_clock::NodeId;
-use starling_wire::Request;
+use starling_wire::{Request, RingPhase};
 
 use super::checks::Checks;
-use super::slot::Letter;
+use super::letters::{LetterWrite, SweepId};
 use crate::base::error::Refusal;
-use crate::clock::instant::Times;
+use crate::clock::instant::{Instant, Times};
 use crate::consumers::queues::records::QueueRecord;
 use crate::consumers::queues::{Asker, server_of};
 use crate::consumers::state_table::StateTable;
@@ -46,9 +46,19 @@ pub(crate) enum Purpose {
         partition: u32,
         version: u64,
     },
-    Letter {
+    WriteLetter {
         partition: u32,
-        letter: Letter,
+        write: LetterWrite,
+    },
+    ListLetters {
+        partition: u32,
+        sweep: SweepId,
+    },
+    /// The event of a revived job. `erasures` is [`Io::erasures`] when the read began.
+    ReadRevived {
+        partition: u32,
+        offset: u64,
+        erasures: u64,
     },
 }
 
@@ -63,6 +73,10 @@ pub(crate) enum ReadKind {
     Look,
     /// Getting events.
     Page,
+    /// Finding the first event from a time on.
+    Seek,
+    /// Getting the events that may show that the log was lost.
+    Compare,
 }
 
 /// A read of this node's replica of a log.
@@ -85,6 +99,8 @@ pub(crate) struct Io {
     pub(crate) answers: VecDeque<(Waiter, QueueAnswer)>,
     /// Counts the times at which this node's storage may have erased values.
     pub(crate) erasures: u64,
+    /// The node is about to stop, and waits until then for its leases to be stored.
+    pub(crate) stops_at: Option<Instant>,
 }
 
 impl Io {
@@ -135,6 +151,20 @@ impl Context<'_> {
         let erasures = self.io.erasures;
         let request = Some(request);
         self.io.reads.push_back(LogRead { server, partition, purpose, erasures, request });
+    }
+
+    /// Whether jobs may be handed out.
+    pub(super) fn hands_out(&self) -> bool {
+        !self.record.settings.is_paused && self.io.stops_at.is_none()
+    }
+
+    /// Whether another node may take over a partition at any moment, although this node does not
+    /// fail: this node stops, stands in for the first home replica, or the ring is changing.
+    pub(super) fn expects_successor(&self, partition: u32) -> bool {
+        let cluster = &self.kernel.cluster;
+        self.io.stops_at.is_some()
+            || cluster.phase() != RingPhase::Stable
+            || cluster.homes_of(self.keyspace, partition).first() != Some(&self.kernel.node())
     }
 
     /// Whether this node would send its own clients' requests for a partition to itself.

@@ -12,6 +12,8 @@
 mod checks;
 mod handouts;
 mod io;
+mod letters;
+mod reopening;
 mod slot;
 
 use std::collections::BTreeMap;
@@ -63,19 +65,22 @@ pub(super) struct Server {
     checks: Checks,
     slots: BTreeMap<u32, Slot>,
     handouts: Handouts,
+    /// Where the ids of its leases begin.
+    random: u16,
     end: Option<End>,
     /// When it has to advance next.
     pub(super) wake_at: Option<Instant>,
 }
 
 impl Server {
-    pub(super) fn new(name: QueueName, serial: u64) -> Self {
+    pub(super) fn new(name: QueueName, serial: u64, random: u16) -> Self {
         Self {
             id: ServerId { name, serial },
             record: None,
             checks: Checks::default(),
             slots: BTreeMap::new(),
             handouts: Handouts::default(),
+            random,
             end: None,
             wake_at: None,
         }
@@ -109,7 +114,10 @@ impl Server {
                 return Ok(());
             }
             QueueAsk::Settle(ref verdicts) => verdicts.first().map_or(0, |(it, _)| it.partition),
-            QueueAsk::Remove { partition, .. } | QueueAsk::Describe(partition) => partition,
+            QueueAsk::Remove { partition, .. }
+            | QueueAsk::Revive { partition, .. }
+            | QueueAsk::Rewind { partition, .. }
+            | QueueAsk::Describe(partition) => partition,
         };
         let keyspace = serving(kernel, &self.id.name)?;
         self.open(kernel, &keyspace, number)?;
@@ -117,7 +125,11 @@ impl Server {
         if !slot.has_room() {
             return Err(kernel.overloaded());
         }
-        let check = if slot.can_serve_unchecked(&ask) { 0 } else { self.checks.want(number) };
+        let check = if slot.can_serve_unchecked(&self.id.name, &ask) {
+            0
+        } else {
+            self.checks.want(number)
+        };
         slot.add(waiter, ask, check);
         Ok(())
     }
@@ -165,7 +177,9 @@ impl Server {
                 check_home(kernel, keyspace, number)?;
                 let partition = kernel.cluster.partitioning(keyspace).ring_partition(number);
                 let log = LogId { keyspace: keyspace.id, partition };
-                place.insert(Slot::new(number, log, self.checks.want(number)))
+                // A partition that is opened again must not repeat the ids of its leases.
+                self.random = self.random.wrapping_mul(31_421).wrapping_add(6927);
+                place.insert(Slot::new(number, log, self.checks.want(number), self.random))
             }
         };
         slot.used_at = kernel.now.mono;
@@ -189,6 +203,21 @@ impl Server {
         work(&mut context, slots, handouts);
     }
 
+    /// As [`Self::with_context`], for a partition that is still open.
+    fn with_slot(
+        &mut self,
+        kernel: &Kernel,
+        io: &mut Io,
+        partition: u32,
+        work: impl FnOnce(&mut Context<'_>, &mut Slot),
+    ) {
+        self.with_context(kernel, io, |context, slots, _| {
+            if let Some(slot) = slots.get_mut(&partition) {
+                work(context, slot);
+            }
+        });
+    }
+
     /// Takes the database's answer to a request.
     pub(super) fn handle_answer(
         &mut self,
@@ -200,17 +229,25 @@ impl Server {
         let now = kernel.now.mono;
         let result = match (purpose, answer) {
             (Purpose::WriteState { partition, version }, answer) => {
-                return self.with_context(kernel, io, |context, slots, _| {
-                    if let Some(slot) = slots.get_mut(&partition) {
-                        slot.handle_write(context, version, &answer);
-                    }
+                return self.with_slot(kernel, io, partition, |context, slot| {
+                    slot.handle_write(context, version, &answer);
                 });
             }
-            (Purpose::Letter { partition, letter }, answer) => {
-                if let Some(slot) = self.slots.get_mut(&partition) {
-                    slot.handle_letter(now, letter, &answer);
-                }
-                return;
+            (Purpose::WriteLetter { partition, write }, answer) => {
+                return self.with_slot(kernel, io, partition, |_, slot| {
+                    slot.letters.handle_write(now, &mut slot.partition, write, &answer);
+                });
+            }
+            (Purpose::ListLetters { partition, sweep }, answer) => {
+                return self.with_slot(kernel, io, partition, |context, slot| {
+                    slot.letters.handle_page(context, &mut slot.partition, sweep, answer);
+                });
+            }
+            (Purpose::ReadRevived { partition, offset, erasures }, answer) => {
+                let answer = (erasures == io.erasures).then_some(answer);
+                return self.with_slot(kernel, io, partition, |context, slot| {
+                    slot.handle_revived(context, offset, answer);
+                });
             }
             (Purpose::ReadSettings, Response::Value { version }) => {
                 self.handle_settings(version.as_ref().map(|it| &it.payload[..]))
@@ -263,10 +300,8 @@ impl Server {
         answer: StorageAnswer,
     ) {
         let answer = (read.erasures == io.erasures).then_some(answer);
-        self.with_context(kernel, io, |context, slots, _| {
-            if let Some(slot) = slots.get_mut(&read.partition) {
-                slot.handle_read(context, read.purpose, answer);
-            }
+        self.with_slot(kernel, io, read.partition, |context, slot| {
+            slot.handle_read(context, read.purpose, answer);
         });
     }
 
@@ -298,6 +333,11 @@ impl Server {
 
     pub(super) fn event_bytes(&self) -> usize {
         self.slots.values().map(|slot| slot.partition.event_bytes()).sum()
+    }
+
+    /// Whether a node that took over now would lack a lease or the error of a dead letter.
+    pub(super) fn has_unstored_work(&self) -> bool {
+        self.slots.values().any(|slot| slot.partition.has_unstored_work())
     }
 
     /// Whether a worker waits for new events.

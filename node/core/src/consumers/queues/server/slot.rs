@@ -7,24 +7,29 @@
 //!   shown that it changes nothing.
 //! - At most one read of the log and one write of the state are under way.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{EventCount, LogId};
-use starling_wire::{Condition, DeadJob, QueueProgress, Response, Verdict, Version};
+use starling_wire::{
+    Condition, ErrorCode, JobReceipt, Level, QueueGaps, QueueProgress, Request, Response, Verdict,
+    Version, WireError,
+};
 
 use super::io::{Context, Purpose, ReadKind, Waiter};
+use super::letters::{Letters, SweepId};
+use super::reopening::Reopener;
 use crate::base::error::Refusal;
-use crate::clock::instant::{Instant, Times, earlier};
-use crate::consumers::queues::partition::{Page, Partition, State, Step, audience};
+use crate::clock::instant::{Instant, Times};
+use crate::consumers::queues::partition::{
+    Layout, LogMark, Page, Partition, Ranges, State, Step, audience,
+};
 use crate::consumers::queues::{PAUSE_MS, records};
 use crate::consumers::state_table;
 use crate::local::storage::{StorageAnswer, StorageRequest};
-use crate::peer::{QueueAnswer, QueueAsk};
+use crate::peer::{QueueAnswer, QueueAsk, QueueName};
 
-/// Most dead letters of a partition that are written or deleted at a time.
-const LETTERS_MAX: usize = 64;
 /// Most questions and verdicts that wait for a partition.
 const WAITING_MAX: usize = 30_000;
 
@@ -40,8 +45,8 @@ struct Unserved {
 /// What a waiter is told once its steps are stored.
 #[derive(Debug)]
 enum Then {
-    /// Their outcomes, as soon as the dead letters at these offsets are written or deleted too.
-    Outcomes(Vec<u64>),
+    /// Their outcomes, as soon as the dead letters are as the steps demand.
+    Outcomes(LetterWait),
     /// How far the partition is, with this count of its unread jobs and this time of its oldest one.
     Progress(EventCount, Option<u64>),
 }
@@ -55,11 +60,22 @@ struct Counted {
     unread: EventCount,
 }
 
-/// The write or the delete of the dead letter at an offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Letter {
-    Write { offset: u64, died_ms: u64 },
-    Delete { offset: u64, stamp: Stamp },
+/// What has to happen to dead letters before an answer is sent.
+#[derive(Debug, Default)]
+struct LetterWait {
+    /// The letters at these offsets must be written or deleted, if that has begun.
+    offsets: Vec<u64>,
+    /// Then the letters of these jobs are dropped, because their acknowledgements came late.
+    acknowledged: Ranges,
+    sweep: Option<SweepId>,
+}
+
+/// The outcomes of steps that are stored.
+#[derive(Debug)]
+struct PendingAnswer {
+    waiter: Waiter,
+    outcomes: Vec<bool>,
+    wait: LetterWait,
 }
 
 /// See the module documentation.
@@ -74,18 +90,17 @@ pub(super) struct Slot {
     writable_from: u64,
     is_reading: bool,
     is_beginning: bool,
-    /// After a failure, the log is not read and no letter is touched before this time.
+    /// After a failure, the log is not read before this time.
     paused_until: Instant,
-    /// The letters that are under way, or whose next step is being stored.
-    letters: BTreeSet<Letter>,
+    pub(super) letters: Letters,
+    reopener: Reopener,
     unserved: Vec<Unserved>,
     /// Those who want the partition described, and wait for a count of its jobs.
     describing: Vec<Waiter>,
     counted: Option<Counted>,
     storing: BTreeMap<u64, (Waiter, Then)>,
     last_ticket: u64,
-    /// Outcomes that wait for the dead letters at some offsets.
-    burying: Vec<(Waiter, Vec<bool>, Vec<u64>)>,
+    awaiting_dead_letters: Vec<PendingAnswer>,
     /// Workers want jobs of it until then.
     pub(super) wanted_until: Instant,
     pub(super) used_at: Instant,
@@ -95,23 +110,24 @@ pub(super) struct Slot {
 
 impl Slot {
     /// A partition whose state is read by the check with this number.
-    pub(super) fn new(number: u32, log: LogId, check: u64) -> Self {
+    pub(super) fn new(number: u32, log: LogId, check: u64, random: u16) -> Self {
         Self {
             number,
             log,
-            partition: Partition::default(),
+            partition: Partition::new(random),
             stamp: None,
             writable_from: check,
             is_reading: false,
             is_beginning: false,
             paused_until: Instant::default(),
-            letters: BTreeSet::new(),
+            letters: Letters::new(number),
+            reopener: Reopener::default(),
             unserved: Vec::new(),
             describing: Vec::new(),
             counted: None,
             storing: BTreeMap::new(),
             last_ticket: 0,
-            burying: Vec::new(),
+            awaiting_dead_letters: Vec::new(),
             wanted_until: Instant::default(),
             used_at: Instant::default(),
             checked_at: Instant::default(),
@@ -124,13 +140,14 @@ impl Slot {
             + self.describing.len()
             + counted
             + self.storing.len()
-            + self.burying.len()
+            + self.awaiting_dead_letters.len()
     }
 
     pub(super) fn has_room(&self) -> bool {
         let size = |it: &Unserved| match &it.ask {
             QueueAsk::Settle(verdicts) => verdicts.len(),
             QueueAsk::Remove { letters, .. } => letters.len(),
+            QueueAsk::Revive { letters, .. } => letters.len(),
             _ => 0,
         };
         let unserved: usize = self.unserved.iter().map(size).sum();
@@ -138,25 +155,38 @@ impl Slot {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting() == 0 && self.letters.is_empty() && self.partition.is_idle()
+        self.waiting() == 0
+            && !self.letters.is_writing()
+            && self.reopener.is_idle()
+            && self.partition.is_idle()
     }
 
     /// Everybody who waits for an answer.
     pub(super) fn into_waiters(self) -> impl Iterator<Item = Waiter> {
         let unserved = self.unserved.into_iter().map(|it| it.waiter);
         let storing = self.storing.into_values().map(|(waiter, _)| waiter);
-        let burying = self.burying.into_iter().map(|(waiter, ..)| waiter);
+        let stored = self.awaiting_dead_letters.into_iter().map(|answer| answer.waiter);
         let counted = self.counted.into_iter().flat_map(|it| it.waiters);
-        unserved.chain(self.describing).chain(counted).chain(storing).chain(burying)
+        unserved
+            .chain(self.describing)
+            .chain(counted)
+            .chain(storing)
+            .chain(stored)
+            .chain(self.reopener.waiter)
     }
 
     /// Whether a question can be served without reading the state first. A verdict on a current
-    /// attempt can, because its write fails if the state is outdated.
-    pub(super) fn can_serve_unchecked(&self, ask: &QueueAsk) -> bool {
+    /// attempt can, because its write fails if the state is outdated. The release of an unknown lease
+    /// writes nothing.
+    pub(super) fn can_serve_unchecked(&self, queue: &QueueName, ask: &QueueAsk) -> bool {
         let QueueAsk::Settle(verdicts) = ask else { return false };
-        let stored = self.partition.stored();
-        self.partition.has_begun()
-            && verdicts.iter().all(|(it, _)| stored.attempt(it.offset) == Some(it.attempt))
+        let is_current = |(receipt, verdict): &(JobReceipt, Verdict)| {
+            records::attempt_of(queue, receipt).is_some_and(|attempt| match verdict {
+                Verdict::Release => self.partition.is_held(attempt),
+                _ => self.partition.may_hold(attempt),
+            })
+        };
+        self.partition.has_begun() && verdicts.iter().all(is_current)
     }
 
     /// Takes a question, to be served once the check with this number has ended.
@@ -171,7 +201,11 @@ impl Slot {
         if self.stamp == Some(read.stamp.0) {
             return Some(known);
         }
-        let state = State::decode(&read.payload)?;
+        let (state, layout) = State::decode(&read.payload)?;
+        // Another node may learn of a new data format before this one does.
+        if layout == Layout::Extended {
+            self.partition.extend_layout();
+        }
         let version = state.version;
         if known <= version {
             self.stamp = Some(read.stamp.0);
@@ -201,17 +235,24 @@ impl Slot {
         }
     }
 
-    pub(super) fn handle_letter(&mut self, now: Instant, letter: Letter, answer: &Response) {
-        // A conflict means that an earlier attempt has done it.
-        if matches!(answer, Response::Written { .. } | Response::Conflict { .. }) {
-            self.partition.push(match letter {
-                Letter::Write { offset, died_ms } => Step::Bury { offset, died_ms },
-                Letter::Delete { offset, stamp } => Step::Removed { offset, stamp },
-            });
-        } else {
-            self.letters.remove(&letter);
-            self.paused_until = now.plus_ms(PAUSE_MS);
-        }
+    /// Takes the answer to the read of a revived job's event; `None` if an erasure has overtaken it.
+    pub(super) fn handle_revived(
+        &mut self,
+        context: &Context<'_>,
+        offset: u64,
+        answer: Option<Response>,
+    ) {
+        self.is_reading = false;
+        let Some(event) = self.partition.stored().revived.get(&offset) else { return };
+        let version = match answer {
+            Some(Response::Value { version }) => version.filter(|found| found.stamp == event.stamp),
+            Some(Response::NotKept { .. }) => None,
+            _ => {
+                self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
+                return;
+            }
+        };
+        self.partition.handle_revived(offset, version, &context.record.settings, context.now);
     }
 
     /// Takes storage's answer to a read of the log from the offset `from`; `None` if an erasure has
@@ -224,11 +265,12 @@ impl Slot {
     ) {
         self.is_reading = false;
         let Some(answer) = answer else { return };
-        if let StorageAnswer::Counts(counts) = &answer {
-            return self.handle_counts(from, counts[0], counts[1]);
-        }
         let StorageAnswer::Log { first, removed, events, end } = answer else {
-            self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
+            match answer {
+                StorageAnswer::Counts(counts) => self.handle_counts(from, counts[0], counts[1]),
+                StorageAnswer::Sequence(at) => self.reopener.handle_offset(&mut self.letters, at),
+                _ => self.paused_until = context.now.mono.plus_ms(PAUSE_MS),
+            }
             return;
         };
         let record = context.record;
@@ -236,9 +278,13 @@ impl Slot {
         self.partition.handle_grew(Some(end.next));
         match kind {
             ReadKind::Begin => {
-                let is_from_end =
-                    record.settings.from_latest && self.number < record.first_partitions;
-                self.partition.push(Step::Begin(if is_from_end { end.next } else { first }));
+                if record.settings.from_latest && self.number < record.first_partitions {
+                    let mark = LogMark { end: end.next, stamp: end.up_to.into() };
+                    self.reopener.note_read(&mut self.partition, mark);
+                    self.partition.push(Step::Begin { offset: end.next, missed: 0 });
+                } else {
+                    self.partition.push(Step::Begin { offset: first, missed: lost_before });
+                }
                 self.is_beginning = true;
             }
             ReadKind::Look => {
@@ -247,8 +293,17 @@ impl Slot {
                 let oldest_ms = oldest.map(|event| event.stamp.time.physical_ms());
                 self.describe(oldest_ms);
             }
-            ReadKind::Count => unreachable!("it is answered with counts"),
+            ReadKind::Count | ReadKind::Seek => unreachable!("it is not answered with events"),
+            ReadKind::Compare => {
+                self.reopener.handle_events(context.now.mono, &mut self.letters, &events, end.next);
+            }
             ReadKind::Page => {
+                if let Some(last) = events.last() {
+                    let stamps = events.iter().map(|logged| logged.change.event.stamp);
+                    let stamp = stamps.fold(end.up_to, Stamp::max).into();
+                    self.reopener
+                        .note_read(&mut self.partition, LogMark { end: last.next(), stamp });
+                }
                 let page = Page { from, first, lost_before, events, end: end.next };
                 self.partition.handle_page(page, &record.settings, context.now);
                 // This replica is behind, or a loss is not stored yet.
@@ -281,6 +336,9 @@ impl Slot {
     /// Does all that is due, except for reading the log.
     pub(super) fn advance(&mut self, context: &mut Context<'_>) {
         let now = context.now.mono;
+        if context.kernel.features().has_extended_queues() {
+            self.partition.extend_layout();
+        }
         if self.partition.poll_timeout().is_some_and(|at| at <= now) {
             self.partition.handle_timeout(now, context.is_on_duty(self.number));
         }
@@ -290,45 +348,108 @@ impl Slot {
                 self.serve(context, it.waiter, it.ask);
             }
         }
-        if self.writable_from <= context.checks.ended() {
-            self.write_state(context);
+        if context.expects_successor(self.number) {
+            self.partition.store_leases(now);
         }
-        self.move_letters(context);
-        self.answer(context);
+        // Each part may give an earlier one more to do.
+        loop {
+            if self.writable_from <= context.checks.ended() {
+                self.write_state(context);
+            }
+            self.letters.advance(context, &self.partition);
+            let has_begun_sweep = self.answer(context);
+            if !self.reopen(now) && !has_begun_sweep {
+                break;
+            }
+        }
+    }
+
+    /// Returns whether a step has been queued.
+    fn reopen(&mut self, now: Instant) -> bool {
+        let Some(step) = self.reopener.advance(now, &self.partition, &self.letters) else {
+            return false;
+        };
+        match self.reopener.waiter.take() {
+            Some(waiter) => self.submit(waiter, vec![step], Then::Outcomes(LetterWait::default())),
+            None => self.partition.push(step),
+        }
+        true
     }
 
     fn serve(&mut self, context: &mut Context<'_>, waiter: Waiter, ask: QueueAsk) {
-        match ask {
-            QueueAsk::Settle(verdicts) => {
-                if verdicts.iter().any(|(it, _)| it.queue != records::short(context.record.id)) {
-                    // This node may have missed that the queue was dropped and created again.
-                    context.checks.want(self.number);
-                    let text = "the receipt is of an earlier queue of this name, which was dropped";
-                    return context.io.refuse(waiter, Refusal::OutOfBounds(text));
-                }
-                let mut given_up = Vec::new();
-                let mut steps = Vec::with_capacity(verdicts.len());
-                for (receipt, verdict) in verdicts.0 {
-                    given_up.extend(
-                        matches!(verdict, Verdict::GiveUp { .. }).then_some(receipt.offset),
-                    );
-                    let job = (receipt.offset, receipt.attempt);
-                    let settings = &context.record.settings;
-                    steps.push(self.partition.judge(job, verdict, settings, context.now.mono));
-                }
-                self.submit(waiter, steps, Then::Outcomes(given_up));
-            }
-            QueueAsk::Remove { letters, retry, .. } => {
-                let steps = letters.iter().map(|&(offset, stamp)| Step::Remove {
-                    offset,
-                    stamp: stamp.0,
-                    retry,
-                });
-                let offsets = letters.iter().map(|(offset, _)| *offset).collect();
-                self.submit(waiter, steps.collect(), Then::Outcomes(offsets));
-            }
-            _ => self.describing.push(waiter),
+        let (offsets, steps): (Vec<u64>, Vec<Step>) = match ask {
+            QueueAsk::Settle(verdicts) => return self.settle(context, waiter, verdicts.0),
+            QueueAsk::Rewind { to_ms, id, .. } => return self.rewind(context, waiter, to_ms, id),
+            QueueAsk::Remove { letters, retry, .. } => letters
+                .iter()
+                .map(|&(offset, stamp)| (offset, Step::Remove { offset, stamp: stamp.0, retry }))
+                .unzip(),
+            QueueAsk::Revive { letters, .. } => (letters.0.into_iter())
+                .map(|(offset, stamp, event)| {
+                    (offset, Step::Revive { offset, stamp: stamp.0, event })
+                })
+                .unzip(),
+            _ => return self.describing.push(waiter),
+        };
+        self.submit(waiter, steps, Then::Outcomes(LetterWait { offsets, ..LetterWait::default() }));
+    }
+
+    fn settle(
+        &mut self,
+        context: &mut Context<'_>,
+        waiter: Waiter,
+        verdicts: Vec<(JobReceipt, Verdict)>,
+    ) {
+        let id = records::short(context.record.id);
+        if verdicts.iter().any(|(receipt, _)| receipt.queue != id) {
+            // This node may have missed that the queue was dropped and created again.
+            context.checks.want(self.number);
+            let text = "the receipt is of an earlier queue of this name, which was dropped";
+            return context.io.refuse(waiter, Refusal::OutOfBounds(text));
         }
+        let mut wait = LetterWait::default();
+        let mut steps = Vec::with_capacity(verdicts.len());
+        for (receipt, verdict) in verdicts {
+            // The node that took the request has checked the receipts.
+            let Some(attempt) = records::attempt_of(context.name, &receipt) else {
+                steps.push(Step::Decided(false));
+                continue;
+            };
+            let offset = attempt.offset;
+            if verdict == Verdict::Done && self.partition.may_be_dead(offset) {
+                wait.offsets.push(offset);
+                wait.acknowledged.insert(offset..offset.saturating_add(1));
+            } else if matches!(verdict, Verdict::GiveUp { .. }) {
+                wait.offsets.push(offset);
+            }
+            let settings = &context.record.settings;
+            steps.push(self.partition.judge(attempt, verdict, settings, context.now.mono));
+        }
+        self.submit(waiter, steps, Then::Outcomes(wait));
+    }
+
+    /// A job that ended during a rewind would overtake the earlier jobs of its key, so none may run.
+    fn rewind(&mut self, context: &mut Context<'_>, waiter: Waiter, to_ms: u64, id: u64) {
+        let partition = &self.partition;
+        if partition.stored().last_reopening == id {
+            return context.io.answer(waiter, QueueAnswer::Settled(vec![true].into()));
+        }
+        if !context.record.settings.is_paused {
+            let text = "a queue is rewound only while it is paused: pause it first";
+            return context.io.refuse(waiter, Refusal::OutOfBounds(text));
+        }
+        let obstacle = if partition.has_workers(context.now.cluster_ms) {
+            "workers still have jobs: let those end, and rewind again"
+        } else if !partition.stored().dying.is_empty()
+            || !self.reopener.is_idle()
+            || !self.reopener.is_verified(partition)
+        {
+            "a partition is not ready yet"
+        } else {
+            return self.reopener.rewind(waiter, to_ms, id);
+        };
+        let error = WireError::new(ErrorCode::Unavailable, obstacle);
+        context.io.answer(waiter, QueueAnswer::Refused(error));
     }
 
     fn submit(&mut self, waiter: Waiter, steps: Vec<Step>, then: Then) {
@@ -338,81 +459,65 @@ impl Slot {
     }
 
     fn write_state(&mut self, context: &mut Context<'_>) {
+        let layout = self.partition.layout();
         let Some(state) = self.partition.poll_write(&context.record.settings, context.now) else {
             return;
         };
         let key = records::jobs_key(context.name.keyspace, context.record.id, self.number);
         let condition = self.stamp.map_or(Condition::Absent, |it| Condition::Version(it.into()));
-        let write = state_table::write(key, Some(state.encode()), Bytes::new(), Some(condition));
+        let value = state.encode(layout);
+        let write = state_table::write(key, Some(value), Bytes::new(), Some(condition));
         context.ask(Purpose::WriteState { partition: self.number, version: state.version }, write);
     }
 
-    /// Writes the letters of dying jobs, and deletes those that are leaving.
-    fn move_letters(&mut self, context: &mut Context<'_>) {
-        let State { dying, leaving, .. } = self.partition.stored();
-        self.letters.retain(|letter| match letter {
-            Letter::Write { offset, died_ms } => {
-                dying.get(offset).is_some_and(|it| it.died_ms == *died_ms)
-            }
-            Letter::Delete { offset, stamp } => {
-                leaving.get(offset).is_some_and(|it| it.stamp.0 == *stamp)
-            }
-        });
-        if context.now.mono < self.paused_until {
-            return;
-        }
-        let partition = self.number;
-        let mut begin = |letter, offset, value: &dyn Fn() -> Option<Bytes>, condition| {
-            if self.letters.len() < LETTERS_MAX && self.letters.insert(letter) {
-                let key = records::dead_key(
-                    context.name.keyspace,
-                    context.record.id,
-                    (partition, offset),
-                );
-                let write = state_table::write(key, value(), Bytes::new(), Some(condition));
-                context.ask(Purpose::Letter { partition, letter }, write);
-            }
-        };
-        for (&offset, it) in leaving {
-            let letter = Letter::Delete { offset, stamp: it.stamp.0 };
-            begin(letter, offset, &|| None, Condition::Version(it.stamp));
-        }
-        for (&offset, it) in dying {
-            let Some(event) = self.partition.event(offset) else { continue };
-            let value = || {
-                Some(records::encode(&DeadJob {
-                    partition,
-                    offset,
-                    key: event.key.clone(),
-                    stamp: event.version.stamp,
-                    attempts: it.attempts,
-                    error: it.error.clone(),
-                    died_ms: it.died_ms,
-                }))
-            };
-            begin(Letter::Write { offset, died_ms: it.died_ms }, offset, &value, Condition::Absent);
-        }
-    }
-
-    fn answer(&mut self, context: &mut Context<'_>) {
+    /// Sends the answers that are due. Returns whether one of the others has begun a sweep.
+    fn answer(&mut self, context: &mut Context<'_>) -> bool {
         for (ticket, outcomes) in self.partition.take_settled() {
             match self.storing.remove(&ticket) {
-                Some((waiter, Then::Outcomes(offsets))) => {
-                    self.burying.push((waiter, outcomes, offsets));
+                Some((waiter, Then::Outcomes(wait))) => {
+                    self.awaiting_dead_letters.push(PendingAnswer { waiter, outcomes, wait });
                 }
                 Some((waiter, Then::Progress(unread, oldest_ms))) => {
-                    let progress = self.partition.progress(&context.record.settings, unread);
-                    let oldest_ms = oldest_ms.filter(|_| 0 < progress.backlog);
-                    let progress = QueueProgress { partition: self.number, oldest_ms, ..progress };
-                    context.io.answer(waiter, QueueAnswer::Progress(progress));
+                    let answer = self.progress(context, unread, oldest_ms);
+                    context.io.answer(waiter, answer);
                 }
                 None => {}
             }
         }
         let State { dying, leaving, .. } = self.partition.stored();
-        let is_over = |offset: &u64| !dying.contains_key(offset) && !leaving.contains_key(offset);
-        for (waiter, outcomes, _) in self.burying.extract_if(.., |it| it.2.iter().all(is_over)) {
-            context.io.answer(waiter, QueueAnswer::Settled(outcomes.into()));
+        let is_moving = |offset: &u64| dying.contains_key(offset) || leaving.contains_key(offset);
+        let mut has_begun_sweep = false;
+        self.awaiting_dead_letters.retain_mut(|PendingAnswer { waiter, outcomes, wait }| {
+            if wait.offsets.iter().any(is_moving) {
+                return true;
+            }
+            if wait.acknowledged.len() > 0 {
+                wait.sweep = Some(self.letters.sweep(std::mem::take(&mut wait.acknowledged)));
+                has_begun_sweep = true;
+            }
+            let is_due = wait.sweep.is_none_or(|sweep| self.letters.is_swept(sweep));
+            if is_due {
+                context.io.answer(*waiter, QueueAnswer::Settled(std::mem::take(outcomes).into()));
+            }
+            !is_due
+        });
+        has_begun_sweep
+    }
+
+    fn progress(
+        &self,
+        context: &Context<'_>,
+        unread: EventCount,
+        oldest_ms: Option<u64>,
+    ) -> QueueAnswer {
+        let progress = self.partition.progress(&context.record.settings, unread);
+        let oldest_ms = oldest_ms.filter(|_| progress.backlog > 0);
+        let progress = QueueProgress { partition: self.number, oldest_ms, ..progress };
+        let gaps = self.partition.stored().gaps;
+        if gaps == QueueGaps::default() || self.partition.layout() == Layout::Basic {
+            QueueAnswer::Progress(progress)
+        } else {
+            QueueAnswer::ProgressWithGaps(progress, gaps)
         }
     }
 
@@ -421,7 +526,7 @@ impl Slot {
         let mut dying = self.partition.stored().dying.keys().copied();
         let unread = dying.find(|offset| self.partition.event(*offset).is_none());
         // A page may push other events out of memory, so the letters that are under way end first.
-        let unread = unread.filter(|_| self.letters.is_empty());
+        let unread = unread.filter(|_| !self.letters.is_writing());
         let settings = &context.record.settings;
         let is_wanted = context.now.mono <= self.wanted_until && !settings.is_paused;
         unread.or_else(|| is_wanted.then(|| self.partition.wanted_page(settings)).flatten())
@@ -429,7 +534,9 @@ impl Slot {
 
     /// Whether it may have jobs as soon as its reads have ended.
     pub(super) fn is_loading(&mut self, context: &Context<'_>) -> bool {
-        !self.partition.has_begun() || self.wanted_page(context).is_some()
+        !self.partition.has_begun()
+            || !self.reopener.is_idle()
+            || self.wanted_page(context).is_some()
     }
 
     /// Begins the most urgent read of the log, if any is needed.
@@ -444,6 +551,9 @@ impl Slot {
                 return;
             }
             (ReadKind::Begin, 0, one(0))
+        } else if !self.reopener.is_idle() {
+            let Some(read) = self.reopener.wanted_read(log) else { return };
+            read
         } else if let Some(Counted { oldest, .. }) = self.counted {
             (ReadKind::Look, oldest, one(oldest))
         } else if !self.describing.is_empty() {
@@ -453,6 +563,9 @@ impl Slot {
             let request = StorageRequest::Count { ranges, audience, is_plain };
             (ReadKind::Count, self.partition.oldest(), request)
         } else if let Some(from) = self.wanted_page(context) {
+            if self.partition.stored().revived.contains_key(&from) {
+                return self.read_revived(context, from);
+            }
             (ReadKind::Page, from, StorageRequest::Records { log, from })
         } else {
             return;
@@ -461,7 +574,24 @@ impl Slot {
         context.read(self.number, (kind, from), request);
     }
 
+    fn read_revived(&mut self, context: &mut Context<'_>, offset: u64) {
+        let event = &self.partition.stored().revived[&offset];
+        let request = Request::Get {
+            keyspace: context.keyspace.settings.name.clone(),
+            key: event.key.clone(),
+            at: Some(event.stamp),
+            level: Some(Level::Quorum),
+        };
+        let erasures = context.io.erasures;
+        self.is_reading = true;
+        context.ask(Purpose::ReadRevived { partition: self.number, offset, erasures }, request);
+    }
+
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
-        earlier(self.partition.poll_timeout(), Some(self.paused_until).filter(|at| now < *at))
+        let pauses = [self.paused_until, self.letters.paused_until];
+        let ends = pauses.into_iter().filter(|at| now < *at);
+        ends.chain(self.partition.poll_timeout())
+            .chain(self.reopener.poll_timeout(&self.partition))
+            .min()
     }
 }

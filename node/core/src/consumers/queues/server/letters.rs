@@ -1,0 +1,222 @@
+//! [`Letters`]: writes and deletes the dead letters of one partition, as its stored state demands.
+//!
+//! A *sweep* finds the letters at some offsets, and takes them off the list.
+//!
+//! Invariant: the error of a letter is stored before the letter, so a letter that is listed has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_wire::{Condition, DeadJob, Response};
+
+use super::io::{Context, Purpose};
+use crate::clock::instant::Instant;
+use crate::consumers::queues::partition::{Partition, Ranges, State, Step};
+use crate::consumers::queues::{PAUSE_MS, cleanup, records};
+use crate::consumers::state_table;
+
+/// Most dead letters of a partition that are written or deleted at a time.
+const WRITES_MAX: usize = 64;
+/// Most letters that a sweep lists at a time.
+const SWEEP_ROWS: u32 = 256;
+
+/// A write about the dead letter at an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LetterWrite {
+    PutError { offset: u64, died_ms: u64 },
+    Put { offset: u64, died_ms: u64 },
+    Delete { offset: u64, stamp: Stamp },
+}
+
+/// Names a sweep.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SweepId(u64);
+
+#[derive(Debug)]
+struct Sweep {
+    offsets: Ranges,
+    /// The offset from which letters are listed next; `None` after the last page.
+    next: Option<u64>,
+    is_listing: bool,
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Letters {
+    /// The number of the partition.
+    number: u32,
+    /// The writes that are under way, or whose next step is being stored.
+    writes: BTreeSet<LetterWrite>,
+    sweeps: BTreeMap<SweepId, Sweep>,
+    last_sweep: SweepId,
+    /// After a failure, nothing is sent before this time.
+    pub(super) paused_until: Instant,
+}
+
+impl Letters {
+    pub(super) fn new(number: u32) -> Self {
+        Self { number, ..Self::default() }
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// Begins to drop the letters at these offsets.
+    pub(super) fn sweep(&mut self, offsets: Ranges) -> SweepId {
+        self.last_sweep.0 += 1;
+        let next = offsets.next_present(0);
+        self.sweeps.insert(self.last_sweep, Sweep { offsets, next, is_listing: false });
+        self.last_sweep
+    }
+
+    pub(super) fn is_swept(&self, id: SweepId) -> bool {
+        !self.sweeps.contains_key(&id)
+    }
+
+    pub(super) fn handle_write(
+        &mut self,
+        now: Instant,
+        partition: &mut Partition,
+        write: LetterWrite,
+        answer: &Response,
+    ) {
+        // A conflict means that an earlier attempt has done it.
+        if !matches!(answer, Response::Written { .. } | Response::Conflict { .. }) {
+            self.writes.remove(&write);
+            self.paused_until = now.plus_ms(PAUSE_MS);
+            return;
+        }
+        match write {
+            LetterWrite::PutError { offset, .. } => {
+                if self.writes.remove(&write) {
+                    partition.forget_error(offset);
+                }
+            }
+            LetterWrite::Put { offset, died_ms } => partition.push(Step::Bury { offset, died_ms }),
+            LetterWrite::Delete { offset, stamp } => {
+                partition.push(Step::Removed { offset, stamp })
+            }
+        }
+    }
+
+    /// Takes a page of letters that a sweep has asked for.
+    pub(super) fn handle_page(
+        &mut self,
+        context: &mut Context<'_>,
+        partition: &mut Partition,
+        id: SweepId,
+        answer: Response,
+    ) {
+        let Some(sweep) = self.sweeps.get_mut(&id) else { return };
+        sweep.is_listing = false;
+        let Response::Page { rows, cursor } = answer else {
+            self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
+            return;
+        };
+        for row in rows.0 {
+            let letter: Option<DeadJob> = records::decode(&row.version.payload);
+            if let Some(letter) = letter.filter(|letter| sweep.offsets.contains(letter.offset)) {
+                let stamp = row.version.stamp.0;
+                partition.push(Step::Remove { offset: letter.offset, stamp, retry: false });
+                if context.kernel.features().has_extended_queues() {
+                    let key = records::error_key(context.name.keyspace, context.record.id, &letter);
+                    cleanup::delete(&mut context.io.table, key);
+                }
+            }
+        }
+        let last = cursor.and_then(|cursor| records::dead_place(&cursor.after?));
+        sweep.next = last.and_then(|(_, offset)| sweep.offsets.next_present(offset + 1));
+    }
+
+    /// Sends the requests that are due.
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, partition: &Partition) {
+        let State { dying, leaving, .. } = partition.stored();
+        self.writes.retain(|write| match *write {
+            LetterWrite::PutError { offset, died_ms } | LetterWrite::Put { offset, died_ms } => {
+                dying.get(&offset).is_some_and(|job| job.died_ms == died_ms)
+            }
+            LetterWrite::Delete { offset, stamp } => {
+                leaving.get(&offset).is_some_and(|letter| letter.stamp.0 == stamp)
+            }
+        });
+        if self.paused_until <= context.now.mono {
+            self.delete_leaving(context, partition);
+            self.write_dying(context, partition);
+            self.advance_sweeps(context, partition);
+        }
+    }
+
+    /// Notes that a write begins, unless it is under way or has to wait.
+    fn may_begin(&mut self, write: LetterWrite) -> bool {
+        self.writes.len() < WRITES_MAX && self.writes.insert(write)
+    }
+
+    fn key(&self, context: &Context<'_>, offset: u64) -> Bytes {
+        records::dead_key(context.name.keyspace, context.record.id, (self.number, offset))
+    }
+
+    fn delete_leaving(&mut self, context: &mut Context<'_>, partition: &Partition) {
+        for (&offset, letter) in &partition.stored().leaving {
+            let write = LetterWrite::Delete { offset, stamp: letter.stamp.0 };
+            if self.may_begin(write) {
+                let condition = Some(Condition::Version(letter.stamp));
+                let request =
+                    state_table::write(self.key(context, offset), None, Bytes::new(), condition);
+                context.ask(Purpose::WriteLetter { partition: self.number, write }, request);
+            }
+        }
+    }
+
+    fn write_dying(&mut self, context: &mut Context<'_>, partition: &Partition) {
+        for (&offset, job) in &partition.stored().dying {
+            let Some(event) = partition.event(offset) else { continue };
+            let died_ms = job.died_ms;
+            let error = partition.error(offset);
+            let write = match error {
+                Some(_) => LetterWrite::PutError { offset, died_ms },
+                None => LetterWrite::Put { offset, died_ms },
+            };
+            if !self.may_begin(write) {
+                continue;
+            }
+            let letter = DeadJob {
+                partition: self.number,
+                offset,
+                key: event.key.clone(),
+                stamp: event.version.stamp,
+                attempts: job.attempts,
+                error: job.error.clone(),
+                died_ms,
+            };
+            let (key, value, condition) = if let Some(error) = error {
+                let key = records::error_key(context.name.keyspace, context.record.id, &letter);
+                (key, Bytes::copy_from_slice(error.as_bytes()), None)
+            } else {
+                (self.key(context, offset), records::encode(&letter), Some(Condition::Absent))
+            };
+            let request = state_table::write(key, Some(value), Bytes::new(), condition);
+            context.ask(Purpose::WriteLetter { partition: self.number, write }, request);
+        }
+    }
+
+    fn advance_sweeps(&mut self, context: &mut Context<'_>, partition: &Partition) {
+        let (keyspace, queue, number) = (context.name.keyspace, context.record.id, self.number);
+        self.sweeps.retain(|&id, sweep| {
+            if sweep.is_listing || partition.is_removing(&sweep.offsets) {
+                return true;
+            }
+            let Some(from) = sweep.next.filter(|_| partition.stored().counts.dead > 0) else {
+                return false;
+            };
+            let prefix = format!("{}{number:016x}/", records::dead_prefix(keyspace, queue));
+            let after =
+                from.checked_sub(1).map(|at| records::dead_key(keyspace, queue, (number, at)));
+            let request = state_table::range(&prefix, after.as_deref(), SWEEP_ROWS);
+            context.ask(Purpose::ListLetters { partition: number, sweep: id }, request);
+            sweep.is_listing = true;
+            true
+        });
+    }
+}

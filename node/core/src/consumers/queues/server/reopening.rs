@@ -1,0 +1,163 @@
+//! [`Reopener`]: makes jobs of a partition's finished offsets again. That has two causes: an operator
+//! rewinds the queue to a time, or the end of the log was lost with its disks, and its offsets were
+//! given to new events.
+//!
+//! Both look for the first event after some time. A loss shows as such an event before the offset of
+//! the stored [`LogMark`].
+//!
+//! Invariant: the dead letters of reopened offsets are dropped first, so a job can die again.
+
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::{LogId, Logged};
+
+use super::io::{ReadKind, Waiter};
+use super::letters::{Letters, SweepId};
+use crate::clock::instant::Instant;
+use crate::consumers::queues::partition::{LogMark, Partition, Ranges, Reopening, Step};
+use crate::local::storage::StorageRequest;
+
+/// While this replica has not reached the mark, it is compared again after this many milliseconds.
+const RECHECK_MS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// Looking for the first event from this stamp on.
+    Seeking(Reopening, Stamp),
+    /// The event at this offset may contradict the mark.
+    Suspecting(LogMark, u64),
+    /// Dropping the letters from this offset on.
+    Sweeping(Reopening, u64, SweepId),
+    /// Waiting until the stored state no longer has this mark.
+    Storing(LogMark),
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Reopener {
+    stage: Stage,
+    /// The node that has asked for the rewind under way.
+    pub(super) waiter: Option<Waiter>,
+    /// Up to this offset, this replica is known to have the events that the queue has read.
+    verified_end: u64,
+    recheck_at: Instant,
+}
+
+impl Reopener {
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.stage, Stage::Idle)
+    }
+
+    pub(super) fn is_verified(&self, partition: &Partition) -> bool {
+        partition.stored().mark.end <= self.verified_end
+    }
+
+    /// Notes how far the log has been read. That must not hide a mark that was not compared yet.
+    pub(super) fn note_read(&mut self, partition: &mut Partition, mark: LogMark) {
+        if self.is_verified(partition) {
+            self.verified_end = self.verified_end.max(mark.end);
+            partition.note_mark(mark);
+        } else if partition.stored().mark.end <= mark.end {
+            self.recheck_at = Instant::default();
+        }
+    }
+
+    pub(super) fn rewind(&mut self, waiter: Waiter, to_ms: u64, id: u64) {
+        let time = HybridTime::new(to_ms.min(HybridTime::PHYSICAL_MS_MAX), 0);
+        self.stage = Stage::Seeking(Reopening::Rewind(id), Stamp::new(time, NodeId(0)));
+        self.waiter = Some(waiter);
+    }
+
+    /// Moves on as far as no read is needed. Returns the step that reopens the offsets, once it is due.
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        partition: &Partition,
+        letters: &Letters,
+    ) -> Option<Step> {
+        let stored = partition.stored().mark;
+        if matches!(self.stage, Stage::Storing(mark) if mark != stored) {
+            self.stage = Stage::Idle;
+        }
+        match self.stage {
+            Stage::Idle if !self.is_verified(partition) && self.recheck_at <= now => {
+                let after = Stamp::new(stored.stamp.0.time.successor(), NodeId(0));
+                self.stage = Stage::Seeking(Reopening::LogLost(stored), after);
+                None
+            }
+            Stage::Sweeping(cause, offset, sweep) if letters.is_swept(sweep) => {
+                self.stage = match cause {
+                    Reopening::LogLost(mark) => Stage::Storing(mark),
+                    Reopening::Rewind(_) => Stage::Idle,
+                };
+                Some(Step::Reopen { offset, cause })
+            }
+            _ => None,
+        }
+    }
+
+    /// The read of the log that it waits for, with the offset at which that begins.
+    pub(super) fn wanted_read(&self, log: LogId) -> Option<(ReadKind, u64, StorageRequest)> {
+        match self.stage {
+            Stage::Seeking(_, stamp) => {
+                Some((ReadKind::Seek, 0, StorageRequest::LogAt { log, stamp }))
+            }
+            Stage::Suspecting(_, from) => {
+                Some((ReadKind::Compare, from, StorageRequest::Records { log, from }))
+            }
+            Stage::Idle | Stage::Sweeping(..) | Stage::Storing(_) => None,
+        }
+    }
+
+    /// Takes the offset that a seek has found.
+    pub(super) fn handle_offset(&mut self, letters: &mut Letters, offset: u64) {
+        match self.stage {
+            Stage::Seeking(Reopening::LogLost(mark), _) if offset < mark.end => {
+                self.stage = Stage::Suspecting(mark, offset);
+            }
+            Stage::Seeking(Reopening::LogLost(mark), _) => self.verify(mark),
+            Stage::Seeking(cause, _) => self.sweep(letters, cause, offset),
+            _ => {}
+        }
+    }
+
+    /// Takes the events from the suspected offset on. This replica's log ends at `end`.
+    pub(super) fn handle_events(
+        &mut self,
+        now: Instant,
+        letters: &mut Letters,
+        events: &[Logged],
+        end: u64,
+    ) {
+        let Stage::Suspecting(mark, _) = self.stage else { return };
+        let contradicts = |logged: &&Logged| {
+            let event = &logged.change.event;
+            logged.offset < mark.end && !event.is_hole() && mark.stamp.0 < event.stamp
+        };
+        if let Some(first_new) = events.iter().find(contradicts) {
+            self.sweep(letters, Reopening::LogLost(mark), first_new.offset);
+        } else if mark.end <= end {
+            self.verify(mark);
+        } else {
+            // The replica is behind, or the lost log has no new event yet.
+            self.stage = Stage::Idle;
+            self.recheck_at = now.plus_ms(RECHECK_MS);
+        }
+    }
+
+    fn verify(&mut self, mark: LogMark) {
+        self.verified_end = mark.end;
+        self.stage = Stage::Idle;
+    }
+
+    fn sweep(&mut self, letters: &mut Letters, cause: Reopening, offset: u64) {
+        let mut offsets = Ranges::default();
+        offsets.insert(offset..u64::MAX);
+        self.stage = Stage::Sweeping(cause, offset, letters.sweep(offsets));
+    }
+
+    pub(super) fn poll_timeout(&self, partition: &Partition) -> Option<Instant> {
+        (self.is_idle() && !self.is_verified(partition)).then_some(self.recheck_at)
+    }
+}
