@@ -25,6 +25,8 @@ use crate::{
 const RESULT_BYTES_MAX: usize = 1 << 20;
 /// A write reads no further value once its cut has read this many bytes.
 pub(super) const READ_BYTES_MAX: usize = 16 << 20;
+/// The same for the bytes that its updates parse: about what the worst single update takes.
+const PARSED_BYTES_MAX: usize = 80 << 20;
 
 /// A step that holds.
 struct Accepted {
@@ -180,7 +182,10 @@ impl CutBuilder<'_> {
                     accepted.push(step);
                 }
             }
-            if RESULT_BYTES_MAX < result_bytes || READ_BYTES_MAX < taken.updated_bytes {
+            if RESULT_BYTES_MAX < result_bytes
+                || READ_BYTES_MAX < taken.updated_bytes
+                || PARSED_BYTES_MAX < taken.parser.bytes()
+            {
                 return Ok(too_large(place));
             }
         }
@@ -220,7 +225,7 @@ impl CutBuilder<'_> {
             Operation::Update(patch) => {
                 let old = self.read(step, followed, now_ms, taken)?;
                 let old = old.filter(|it| it.action == Action::Put);
-                match updates::apply(patch, old.as_ref(), &mut taken.parsed_bytes) {
+                match updates::apply(patch, old.as_ref(), &mut taken.parser) {
                     Ok(new) => (vec![new.clone()], written(Some(new.payload))),
                     Err(rejected) => return Ok(Err(StepFailure::Rejected(rejected))),
                 }

@@ -5,7 +5,7 @@ use starling_event::{Rejected, RejectionReason, SNAPSHOT_HEADER, is_transaction_
 use super::CutBuilder;
 use super::conditions::Verdict;
 use super::writes::{Evaluation, Taken, conflict, repetition};
-use crate::json::Patch;
+use crate::json::{Parser, Patch};
 use crate::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ConditionOutcome, Error, Event, Expected,
     TTL_HEADER,
@@ -21,7 +21,7 @@ const PARSED_BYTES_MAX: usize = 4 << 20;
 impl Taken {
     /// Whether the cut has read or parsed so many values that it takes no further write that needs one.
     pub(super) fn has_read_enough(&self) -> bool {
-        UPDATED_BYTES_MAX <= self.updated_bytes || PARSED_BYTES_MAX <= self.parsed_bytes
+        UPDATED_BYTES_MAX <= self.updated_bytes || PARSED_BYTES_MAX <= self.parser.bytes()
     }
 }
 
@@ -47,7 +47,7 @@ impl CutBuilder<'_> {
         };
         let old = old.filter(|it| it.action == Action::Put && it.expired(now_ms).is_none());
         taken.updated_bytes += old.as_ref().map_or(0, Event::data_size);
-        Ok(match apply(update, old.as_ref(), &mut taken.parsed_bytes) {
+        Ok(match apply(update, old.as_ref(), &mut taken.parser) {
             Ok(new) => (ConditionOutcome::Taken, vec![(new, followed)]),
             Err(rejected) => (ConditionOutcome::Rejected(rejected), Vec::new()),
         })
@@ -60,11 +60,12 @@ impl CutBuilder<'_> {
 pub(super) fn apply(
     update: &Event,
     old: Option<&Event>,
-    parsed: &mut usize,
+    parser: &mut Parser,
 ) -> Result<Event, Rejected> {
     // The coordinator has already validated the patch.
-    let patch = Patch::decode(&update.payload).map_err(|_| RejectionReason::NotJson)?;
-    let payload = patch.apply(old.map(|old| &old.payload[..]), parsed)?.into();
+    let patch =
+        Patch::decode_with(&update.payload, parser).map_err(|_| RejectionReason::NotJson)?;
+    let payload = patch.apply(old.map(|old| &old.payload[..]), parser)?.into();
     let Some(old) = old else { return Ok(Event { payload, ..update.clone() }) };
     let headers_of =
         |event: &Event| Attributes::decode(&event.attributes).unwrap_or_default().headers;

@@ -44,8 +44,8 @@ pub(super) struct Taken {
     pub(super) made: BTreeMap<(RequestId, Bytes), Stamp>,
     /// Total bytes of the values that updates have read.
     pub(super) updated_bytes: usize,
-    /// Total bytes that updates have parsed.
-    pub(super) parsed_bytes: usize,
+    /// Counts the bytes that updates have parsed.
+    pub(super) parser: crate::json::Parser,
     /// Keys of the log may be locked, by this cut or an earlier one.
     pub(super) has_locks: bool,
 }

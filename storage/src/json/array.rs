@@ -1,62 +1,65 @@
 //! [`Array`]: a JSON array that an update changes. Its elements keep their text.
+//!
+//! Invariant: however many steps search the array, each element is compared once.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::identity::{Identity, elements};
+use super::Parser;
+use super::identity::Identity;
 
 /// See the module documentation.
 #[derive(Default)]
-pub(super) struct Array<'a>(Vec<Element<'a>>);
-
-struct Element<'a> {
-    text: &'a str,
-    /// `None` until the element is compared.
-    identity: Option<Identity>,
-}
-
-impl Element<'_> {
-    fn identity(&mut self, parsed: &mut usize) -> Identity {
-        *parsed += 1;
-        *self.identity.get_or_insert_with(|| Identity::of(self.text, parsed))
-    }
+pub(super) struct Array<'a> {
+    /// `None` in place of an element that was removed.
+    elements: Vec<Option<&'a str>>,
+    /// The positions of equal elements, among the first `indexed`.
+    positions: BTreeMap<Identity, Vec<usize>>,
+    indexed: usize,
 }
 
 impl<'a> Array<'a> {
-    /// `None` unless the text is an array.
-    pub(super) fn parse(text: &'a str) -> Option<Self> {
-        let elements = elements(text)?.into_iter();
-        Some(Self(elements.map(|text| Element { text, identity: None }).collect()))
+    pub(super) fn new(elements: Vec<&'a str>) -> Self {
+        Self { elements: elements.into_iter().map(Some).collect(), ..Self::default() }
     }
 
-    pub(super) fn append(&mut self, other: Self) {
-        self.0.extend(other.0);
+    pub(super) fn append(&mut self, elements: Vec<&'a str>) {
+        self.elements.extend(elements.into_iter().map(Some));
     }
 
-    /// Appends each element of `other` unless an equal one is there.
-    pub(super) fn include(&mut self, mut other: Self, parsed: &mut usize) {
-        let mut missing = other.identities(parsed);
-        for element in &mut self.0 {
-            missing.remove(&element.identity(parsed));
+    /// Appends each of the `elements` unless an equal one is there.
+    pub(super) fn include(&mut self, elements: Vec<&'a str>, parser: &mut Parser) {
+        self.index(parser);
+        for element in elements {
+            self.positions.entry(Identity::of(element, parser)).or_insert_with(|| {
+                self.elements.push(Some(element));
+                vec![self.elements.len() - 1]
+            });
         }
-        other.0.retain_mut(|element| missing.remove(&element.identity(parsed)));
-        self.append(other);
+        self.indexed = self.elements.len();
     }
 
-    /// Removes all elements that equal one of `other`.
-    pub(super) fn remove(&mut self, mut other: Self, parsed: &mut usize) {
-        let unwanted = other.identities(parsed);
-        self.0.retain_mut(|element| !unwanted.contains(&element.identity(parsed)));
+    /// Removes all elements that equal one of these.
+    pub(super) fn remove(&mut self, elements: &[&str], parser: &mut Parser) {
+        self.index(parser);
+        for element in elements {
+            let equal = self.positions.remove(&Identity::of(element, parser));
+            equal.into_iter().flatten().for_each(|position| self.elements[position] = None);
+        }
     }
 
-    fn identities(&mut self, parsed: &mut usize) -> BTreeSet<Identity> {
-        self.0.iter_mut().map(|element| element.identity(parsed)).collect()
+    fn index(&mut self, parser: &mut Parser) {
+        let new = (self.indexed..).zip(self.elements[self.indexed..].iter().flatten());
+        for (position, element) in new {
+            self.positions.entry(Identity::of(element, parser)).or_default().push(position);
+        }
+        self.indexed = self.elements.len();
     }
 
     pub(super) fn write(&self, out: &mut String) {
         out.push('[');
-        for (at, element) in self.0.iter().enumerate() {
-            out.extend((0 < at).then_some(','));
-            out.push_str(element.text);
+        for (at, element) in self.elements.iter().flatten().enumerate() {
+            out.extend((at > 0).then_some(','));
+            out.push_str(element);
         }
         out.push(']');
     }

@@ -1,39 +1,87 @@
 //! [`OldValue`]: the value before an update, as the update's conditions read it.
 //!
-//! Invariant: however many conditions name a part of the value, each object around that part is
-//! parsed once.
+//! A condition looks into the value only as deep as its operand goes. Values are equal as their
+//! [`Identity`] says, but that of a whole object is never computed: conditions on the objects within
+//! it would each compute theirs again.
+//!
+//! Invariant: however many conditions name a part of the value, that part is parsed once.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use serde_json::value::RawValue;
-
-use super::Field;
-use super::field::members;
 use super::identity::Identity;
+use super::parser::Members;
+use super::{DEPTH_MAX, Field, Parser};
 
-/// See the module documentation. The maps' keys are the names that lead to a part.
+/// Tells the parts of one text apart: the address and the length of a part.
+type Place = (usize, usize);
+
+/// One level of a JSON value.
+enum Parsed<'a> {
+    Object(Members<'a>),
+    Array(Vec<&'a str>),
+    /// Any other value, or one that cannot be taken apart.
+    Scalar(Identity),
+}
+
+impl<'a> Parsed<'a> {
+    fn of(text: &'a str, parser: &mut Parser) -> Self {
+        let parts = match text.as_bytes().first() {
+            Some(b'{') => parser.members(text).map(Self::Object),
+            Some(b'[') => parser.elements(text).map(Self::Array),
+            _ => None,
+        };
+        parts.unwrap_or_else(|| Self::Scalar(Identity::of(text, parser)))
+    }
+}
+
+/// See the module documentation.
 pub(super) struct OldValue<'a> {
     text: &'a str,
-    /// A part that is no object has no members.
-    objects: BTreeMap<&'a [String], BTreeMap<String, &'a RawValue>>,
-    identities: BTreeMap<&'a [String], Identity>,
+    parts: BTreeMap<Place, Rc<Parsed<'a>>>,
 }
 
 impl<'a> OldValue<'a> {
     pub(super) fn new(text: &'a str) -> Self {
-        Self { text, objects: BTreeMap::new(), identities: BTreeMap::new() }
+        Self { text: text.trim_start(), parts: BTreeMap::new() }
     }
 
-    /// The identity of a field's value. A missing field counts as `null`.
-    pub(super) fn identity(&mut self, field: &'a Field, parsed: &mut usize) -> Identity {
+    /// Whether a field has the value `wanted`. A missing field counts as `null`.
+    pub(super) fn has(&mut self, field: &Field, wanted: &str, parser: &mut Parser) -> bool {
         let mut text = self.text;
-        for (depth, name) in field.0.iter().enumerate() {
-            let object = self.objects.entry(&field.0[..depth]).or_insert_with(|| {
-                *parsed += text.len();
-                members(text).unwrap_or_default()
-            });
-            text = object.get(name).map_or("null", |value| value.get());
+        for name in &field.0 {
+            text = match &*self.parse(text, parser) {
+                Parsed::Object(members) => members.get(name).copied().unwrap_or("null"),
+                Parsed::Array(_) | Parsed::Scalar(_) => "null",
+            };
         }
-        *self.identities.entry(&field.0).or_insert_with(|| Identity::of(text, parsed))
+        self.equals(text, wanted, 0, parser)
+    }
+
+    fn parse(&mut self, part: &'a str, parser: &mut Parser) -> Rc<Parsed<'a>> {
+        let known = self.parts.entry((part.as_ptr().addr(), part.len()));
+        Rc::clone(known.or_insert_with(|| Rc::new(Parsed::of(part, parser))))
+    }
+
+    fn equals(&mut self, part: &'a str, wanted: &str, depth: usize, parser: &mut Parser) -> bool {
+        let bracket = |text: &str| text.bytes().next().filter(|first| b"{[".contains(first));
+        if DEPTH_MAX <= depth || bracket(part) != bracket(wanted) {
+            return part == wanted;
+        }
+        let (found, wanted) = (self.parse(part, parser), Parsed::of(wanted, parser));
+        let mut equals = |part, wanted| self.equals(part, wanted, depth + 1, parser);
+        match (&*found, &wanted) {
+            (Parsed::Object(found), Parsed::Object(wanted)) => {
+                found.len() == wanted.len()
+                    && found.keys().eq(wanted.keys())
+                    && found.values().zip(wanted.values()).all(|(one, other)| equals(one, other))
+            }
+            (Parsed::Array(found), Parsed::Array(wanted)) => {
+                found.len() == wanted.len()
+                    && found.iter().zip(wanted).all(|(one, other)| equals(one, other))
+            }
+            (Parsed::Scalar(found), Parsed::Scalar(wanted)) => found == wanted,
+            _ => false,
+        }
     }
 }

@@ -1,11 +1,8 @@
 //! [`Field`]: a member of a JSON object, or of one within it.
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use serde_json::value::RawValue;
-
-use super::{DEPTH_MAX, text};
+use super::{DEPTH_MAX, Parser, text};
 
 /// The names that lead to a member, written `address.city`, or as the JSON pointer `/address/city`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,13 +35,10 @@ impl FromStr for Field {
 impl Field {
     /// Its text in a value; `None` if that is not JSON, or does not have it.
     pub fn find<'a>(&self, value: &'a [u8]) -> Option<&'a str> {
-        self.0
-            .iter()
-            .try_fold(text(value)?, |object, name| Some(members(object)?.remove(name)?.get()))
+        self.find_with(value, &mut Parser::default())
     }
-}
 
-/// `None` unless it is an object. Of two members with one name, the last counts.
-pub(super) fn members(object: &str) -> Option<BTreeMap<String, &RawValue>> {
-    serde_json::from_str(object).ok()
+    pub(super) fn find_with<'a>(&self, value: &'a [u8], parser: &mut Parser) -> Option<&'a str> {
+        self.0.iter().try_fold(text(value)?, |object, name| parser.members(object)?.remove(name))
+    }
 }

@@ -1,7 +1,6 @@
 //! [`IndexedFields`]: the parts of a JSON value that a secondary index has.
 
-use super::Field;
-use super::identity::elements;
+use super::{Field, Parser};
 
 /// Most fields of an index.
 const FIELDS_MAX: usize = 4;
@@ -37,15 +36,16 @@ impl Path {
     }
 
     /// The texts at this path. A field has one, which is `null` if the field is missing.
-    fn find<'a>(&self, value: &'a [u8]) -> Vec<&'a str> {
+    fn find<'a>(&self, value: &'a [u8], parser: &mut Parser) -> Vec<&'a str> {
         match self {
-            Self::Single(field) => vec![field.find(value).unwrap_or("null")],
+            Self::Single(field) => vec![field.find_with(value, parser).unwrap_or("null")],
             Self::Each { array, within } => {
-                let array = array.find(value).unwrap_or("null");
+                let array = array.find_with(value, parser).unwrap_or("null");
                 // As in MongoDB, a single value counts as an array that has only this value.
-                let found = elements(array).filter(|it| !it.is_empty()).unwrap_or(vec![array]);
+                let found =
+                    parser.elements(array).filter(|it| !it.is_empty()).unwrap_or(vec![array]);
                 let inner = |element: &'a str| match within {
-                    Some(field) => field.find(element.as_bytes()).unwrap_or("null"),
+                    Some(field) => field.find_with(element.as_bytes(), parser).unwrap_or("null"),
                     None => element,
                 };
                 found.into_iter().take(ELEMENTS_MAX).map(inner).collect()
@@ -82,7 +82,11 @@ impl IndexedFields {
 
     /// The JSON texts of the fields in a value: one row for each element of the array, or else one row.
     pub fn find<'a>(&self, value: &'a [u8]) -> Vec<Vec<&'a str>> {
-        let columns: Vec<Vec<&str>> = self.0.iter().map(|path| path.find(value)).collect();
+        self.find_with(value, &mut Parser::default())
+    }
+
+    pub(super) fn find_with<'a>(&self, value: &'a [u8], parser: &mut Parser) -> Vec<Vec<&'a str>> {
+        let columns: Vec<Vec<&str>> = self.0.iter().map(|path| path.find(value, parser)).collect();
         let rows = columns.iter().map(Vec::len).max().unwrap_or(0);
         let row = |at: usize| columns.iter().map(|texts| texts[at % texts.len()]).collect();
         (0..rows).map(row).collect()

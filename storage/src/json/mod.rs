@@ -1,6 +1,9 @@
 //! Values that are JSON: their fields, their numbers, and patches that change them.
 //!
 //! Only the objects on the way to a field are taken apart, so everything else keeps its text.
+//!
+//! Invariant: whatever an update or an index asks for, the bytes that [`Parser`] passes over grow only
+//! with the sizes of the value and the request, times their depth.
 
 mod array;
 mod conditions;
@@ -8,14 +11,18 @@ mod field;
 mod identity;
 mod indexed;
 mod number;
+mod parser;
 mod patch;
 mod patch_hash;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod work_tests;
 
 pub use field::Field;
 pub use indexed::{ELEMENTS_MAX, IndexedFields};
 pub use number::Number;
+pub(crate) use parser::Parser;
 pub use patch::Patch;
 pub use patch_hash::patch_hash;
 

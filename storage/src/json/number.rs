@@ -1,6 +1,6 @@
 //! [`Number`]: a JSON number in decimal, so that 0.1 and 0.2 add up to 0.3, and long ids stay apart.
 
-use serde_json::value::RawValue;
+use super::Parser;
 
 /// Most digits of a sum, as in DynamoDB. They fit into 128 bits.
 const DIGITS_MAX: u32 = 38;
@@ -20,7 +20,11 @@ pub struct Number {
 impl Number {
     /// `None` unless the text is a JSON number whose exponent fits into 32 bits.
     pub fn parse(text: &str) -> Option<Self> {
-        let text = serde_json::from_str::<&RawValue>(text).ok()?.get();
+        Parser::default().number(text)
+    }
+
+    /// As [`Self::parse`], for a text that is known to be JSON without white space around it.
+    pub(super) fn of_json(text: &str) -> Option<Self> {
         let unsigned = text.strip_prefix('-').unwrap_or(text);
         if !unsigned.starts_with(|first: char| first.is_ascii_digit()) {
             return None;

@@ -8,14 +8,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use serde_json::value::RawValue;
 use starling_event::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
 
 use super::array::Array;
 use super::conditions::OldValue;
-use super::field::members;
-use super::identity::Identity;
-use super::{DEPTH_MAX, Field, Number, text};
+use super::{DEPTH_MAX, Field, Number, Parser, text};
 
 /// The steps of an update. Conditions apply to the old value, then come the initial fields and the
 /// changes in their order, and bounds apply to the result.
@@ -33,8 +30,9 @@ enum Step {
     Min(Field, Number),
     Max(Field, Number),
     Exists,
-    IfEqual(Field, Identity),
-    IfNotEqual(Field, Identity),
+    /// The operand of these two is the text of a value.
+    IfEqual(Field, String),
+    IfNotEqual(Field, String),
     /// The operand of these three is the text of an array.
     Append(Field, String),
     Include(Field, String),
@@ -100,37 +98,42 @@ impl Patch {
     /// # Errors
     /// What is wrong with it, for people.
     pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
+        Self::decode_with(bytes, &mut Parser::default())
+    }
+
+    pub(crate) fn decode_with(bytes: &[u8], parser: &mut Parser) -> Result<Self, &'static str> {
         const MALFORMED: &str = "the update is malformed";
-        let (size_max, steps): (usize, Vec<(usize, String, String)>) =
-            serde_json::from_slice(bytes).map_err(|_| MALFORMED)?;
+        let (size_max, steps) = parser.steps(bytes).ok_or(MALFORMED)?;
         if UPDATE_STEPS_MAX < steps.len() {
             return Err("an update has at most 128 steps");
         }
         let step = |(operator, field, operand): &(usize, String, String)| {
-            let number =
-                || Number::parse(operand).ok_or("expected a JSON number, such as 1, -2 or 0.5");
-            let merge = || Merge::parse(operand.trim_start_matches('\u{feff}'), 1);
-            let identity = || {
-                let json = serde_json::from_str::<&RawValue>(operand);
-                let json = json.map_err(|_| r#"expected a JSON value, such as 7 or "placed""#);
-                json.map(|json| Identity::of(json.get(), &mut 0))
+            let number = |parser: &mut Parser| {
+                parser.number(operand).ok_or("expected a JSON number, such as 1, -2 or 0.5")
             };
-            let array = || {
+            let merge = |parser: &mut Parser| {
+                Merge::parse(operand.trim_start_matches('\u{feff}'), 1, parser)
+            };
+            let value = |parser: &mut Parser| {
+                let expected = r#"expected a JSON value, such as 7 or "placed""#;
+                parser.value(operand).map(str::to_owned).ok_or(expected)
+            };
+            let array = |parser: &mut Parser| {
                 let expected = r#"expected a JSON array of elements, such as ["red"]"#;
-                Array::parse(operand).map(|_| operand.clone()).ok_or(expected)
+                parser.elements(operand).map(|_| operand.clone()).ok_or(expected)
             };
             Ok(match Operator::ALL.get(*operator).ok_or(MALFORMED)? {
-                Operator::Merge => Step::Merge(merge()?),
-                Operator::Add => Step::Add(field.parse()?, number()?),
-                Operator::Min => Step::Min(field.parse()?, number()?),
-                Operator::Max => Step::Max(field.parse()?, number()?),
+                Operator::Merge => Step::Merge(merge(parser)?),
+                Operator::Add => Step::Add(field.parse()?, number(parser)?),
+                Operator::Min => Step::Min(field.parse()?, number(parser)?),
+                Operator::Max => Step::Max(field.parse()?, number(parser)?),
                 Operator::Exists => Step::Exists,
-                Operator::IfEqual => Step::IfEqual(field.parse()?, identity()?),
-                Operator::IfNotEqual => Step::IfNotEqual(field.parse()?, identity()?),
-                Operator::Append => Step::Append(field.parse()?, array()?),
-                Operator::Include => Step::Include(field.parse()?, array()?),
-                Operator::Remove => Step::Remove(field.parse()?, array()?),
-                Operator::Initial => Step::Initial(merge()?),
+                Operator::IfEqual => Step::IfEqual(field.parse()?, value(parser)?),
+                Operator::IfNotEqual => Step::IfNotEqual(field.parse()?, value(parser)?),
+                Operator::Append => Step::Append(field.parse()?, array(parser)?),
+                Operator::Include => Step::Include(field.parse()?, array(parser)?),
+                Operator::Remove => Step::Remove(field.parse()?, array(parser)?),
+                Operator::Initial => Step::Initial(merge(parser)?),
                 Operator::InitialTtl => Step::InitialTtl,
             })
         };
@@ -142,12 +145,11 @@ impl Patch {
         self.steps.iter().any(|step| matches!(step, Step::InitialTtl))
     }
 
-    /// The new value. A key without one has the empty object. Adds the bytes that it parses to
-    /// `parsed`, also if the patch is rejected.
+    /// The new value. A key without one has the empty object.
     pub(crate) fn apply(
         &self,
         value: Option<&[u8]>,
-        parsed: &mut usize,
+        parser: &mut Parser,
     ) -> Result<String, Rejected> {
         if value.is_none() && self.steps.iter().any(|step| matches!(step, Step::Exists)) {
             return Err(RejectionReason::NoValue.into());
@@ -156,19 +158,17 @@ impl Patch {
         let value = value.unwrap_or(b"{}");
         self.check_size(value.len())?;
         let value = text(value).ok_or(RejectionReason::NotJson)?;
-        *parsed += value.len();
-        let mut root =
-            Object::parse(value).ok_or_else(|| match serde_json::from_str::<&RawValue>(value) {
-                Ok(_) => RejectionReason::NotObject,
-                Err(_) => RejectionReason::NotJson,
-            })?;
+        let mut root = Object::parse(value, parser).ok_or_else(|| match parser.value(value) {
+            Some(_) => RejectionReason::NotObject,
+            None => RejectionReason::NotJson,
+        })?;
         let mut steps: Vec<_> = self.steps.iter().zip(0..).collect();
         steps.retain(|(step, _)| is_new || !matches!(step, Step::Initial(_)));
         steps.sort_by_key(|(step, _)| step.stage());
         let mut old = OldValue::new(value);
         let mut sort_keys = SortKeys::new();
         for (step, number) in steps {
-            root.apply(step, &mut old, &mut sort_keys, parsed)
+            root.apply(step, &mut old, &mut sort_keys, parser)
                 .map_err(|reason| Rejected { reason, step: Some(number) })?;
         }
         let mut new = String::with_capacity(value.len());
@@ -182,26 +182,25 @@ impl Patch {
     }
 }
 
-fn members_in_order(object: &str) -> Option<Vec<(String, &str)>> {
-    let mut members: Vec<_> =
-        members(object)?.into_iter().map(|(name, it)| (name, it.get())).collect();
+fn members_in_order<'a>(object: &'a str, parser: &mut Parser) -> Option<Vec<(String, &'a str)>> {
+    let mut members: Vec<_> = parser.members(object)?.into_iter().collect();
     // They are slices of the one text.
     members.sort_unstable_by_key(|(_, text)| text.as_ptr());
     Some(members)
 }
 
 impl Merge {
-    fn parse(object: &str, depth: usize) -> Result<Self, &'static str> {
+    fn parse(object: &str, depth: usize, parser: &mut Parser) -> Result<Self, &'static str> {
         if DEPTH_MAX < depth {
             return Err("a merge patch is at most 16 objects deep");
         }
-        let change = |text: &str| match text {
+        let members = members_in_order(object, parser)
+            .ok_or(r#"a merge patch is a JSON object, such as {"state":"paid"}"#)?;
+        let mut change = |text: &str| match text {
             "null" => Ok(Change::Remove),
-            _ if text.starts_with('{') => Self::parse(text, depth + 1).map(Change::Merge),
+            _ if text.starts_with('{') => Self::parse(text, depth + 1, parser).map(Change::Merge),
             _ => Ok(Change::Set(text.to_owned())),
         };
-        let members = members_in_order(object)
-            .ok_or(r#"a merge patch is a JSON object, such as {"state":"paid"}"#)?;
         members
             .into_iter()
             .map(|(name, text)| Ok((name, change(text)?)))
@@ -211,35 +210,32 @@ impl Merge {
 }
 
 impl<'a> Node<'a> {
-    fn as_object(&mut self, parsed: &mut usize) -> Option<&mut Object<'a>> {
+    fn as_object(&mut self, parser: &mut Parser) -> Option<&mut Object<'a>> {
         if let Self::Text(Cow::Borrowed(text)) = *self {
-            *parsed += text.len();
-            *self = Self::Object(Object::parse(text)?);
+            *self = Self::Object(Object::parse(text, parser)?);
         }
         if let Self::Object(object) = self { Some(object) } else { None }
     }
 
     /// `null` counts as the empty array.
-    fn as_array(&mut self, parsed: &mut usize) -> Result<&mut Array<'a>, RejectionReason> {
+    fn as_array(&mut self, parser: &mut Parser) -> Result<&mut Array<'a>, RejectionReason> {
         if let Self::Text(Cow::Borrowed(text)) = *self {
-            *parsed += text.len();
-            let array = if text == "null" { Some(Array::default()) } else { Array::parse(text) };
-            *self = Self::Array(array.ok_or(RejectionReason::NotArray)?);
+            let elements = if text == "null" { Some(Vec::new()) } else { parser.elements(text) };
+            *self = Self::Array(Array::new(elements.ok_or(RejectionReason::NotArray)?));
         }
         if let Self::Array(array) = self { Ok(array) } else { Err(RejectionReason::NotArray) }
     }
 
-    fn as_number(&self, parsed: &mut usize) -> Result<Number, RejectionReason> {
+    fn as_number(&self, parser: &mut Parser) -> Result<Number, RejectionReason> {
         let Self::Text(text) = self else { return Err(RejectionReason::NotNumber) };
-        *parsed += text.len();
-        Number::parse(text).ok_or(RejectionReason::NotNumber)
+        parser.number(text).ok_or(RejectionReason::NotNumber)
     }
 }
 
 impl<'a> Object<'a> {
-    fn parse(text: &'a str) -> Option<Self> {
+    fn parse(text: &'a str, parser: &mut Parser) -> Option<Self> {
         let mut object = Self::default();
-        for (name, text) in members_in_order(text)? {
+        for (name, text) in members_in_order(text, parser)? {
             object.member(name, text);
         }
         Some(object)
@@ -255,12 +251,12 @@ impl<'a> Object<'a> {
         &mut self,
         field: &Field,
         missing: &'a str,
-        parsed: &mut usize,
+        parser: &mut Parser,
     ) -> Result<&mut Node<'a>, RejectionReason> {
         let (last, parents) = field.0.split_last().expect("a field has a name");
         let parent = parents
             .iter()
-            .try_fold(self, |object, name| object.member(name.clone(), "{}").as_object(parsed));
+            .try_fold(self, |object, name| object.member(name.clone(), "{}").as_object(parser));
         Ok(parent.ok_or(RejectionReason::NotObject)?.member(last.clone(), missing))
     }
 
@@ -269,31 +265,33 @@ impl<'a> Object<'a> {
         step: &'a Step,
         old: &mut OldValue<'a>,
         sort_keys: &mut SortKeys<'a>,
-        parsed: &mut usize,
+        parser: &mut Parser,
     ) -> Result<(), RejectionReason> {
-        let elements = |text| Array::parse(text).expect("it was checked");
+        let elements = |text, parser: &mut Parser| parser.elements(text).expect("it was checked");
         match step {
-            Step::IfEqual(field, wanted) if old.identity(field, parsed) != *wanted => {
+            Step::IfEqual(field, wanted) if !old.has(field, wanted, parser) => {
                 return Err(RejectionReason::ConditionFailed);
             }
-            Step::IfNotEqual(field, unwanted) if old.identity(field, parsed) == *unwanted => {
+            Step::IfNotEqual(field, unwanted) if old.has(field, unwanted, parser) => {
                 return Err(RejectionReason::ConditionFailed);
             }
-            Step::Merge(merge) | Step::Initial(merge) => self.merge(merge, parsed)?,
-            Step::Append(field, text) => self.array(field, parsed)?.append(elements(text)),
+            Step::Merge(merge) | Step::Initial(merge) => self.merge(merge, parser)?,
+            Step::Append(field, text) => self.array(field, parser)?.append(elements(text, parser)),
             Step::Include(field, text) => {
-                self.array(field, parsed)?.include(elements(text), parsed);
+                self.array(field, parser)?.include(elements(text, parser), parser);
             }
-            Step::Remove(field, text) => self.array(field, parsed)?.remove(elements(text), parsed),
+            Step::Remove(field, text) => {
+                self.array(field, parser)?.remove(&elements(text, parser), parser)
+            }
             Step::Add(field, amount) => {
-                let node = self.field(field, "0", parsed)?;
-                let sum = node.as_number(parsed)?.plus(amount).ok_or(RejectionReason::Overflow)?;
+                let node = self.field(field, "0", parser)?;
+                let sum = node.as_number(parser)?.plus(amount).ok_or(RejectionReason::Overflow)?;
                 *node = Node::Text(sum.into());
             }
-            Step::Min(field, least) if self.compare(field, least, sort_keys, parsed)?.is_lt() => {
+            Step::Min(field, least) if self.compare(field, least, sort_keys, parser)?.is_lt() => {
                 return Err(RejectionReason::BelowMinimum);
             }
-            Step::Max(field, most) if self.compare(field, most, sort_keys, parsed)?.is_gt() => {
+            Step::Max(field, most) if self.compare(field, most, sort_keys, parser)?.is_gt() => {
                 return Err(RejectionReason::AboveMaximum);
             }
             Step::Min(..)
@@ -309,9 +307,9 @@ impl<'a> Object<'a> {
     fn array(
         &mut self,
         field: &Field,
-        parsed: &mut usize,
+        parser: &mut Parser,
     ) -> Result<&mut Array<'a>, RejectionReason> {
-        self.field(field, "[]", parsed)?.as_array(parsed)
+        self.field(field, "[]", parser)?.as_array(parser)
     }
 
     /// Compares the number in a field with a bound.
@@ -320,19 +318,19 @@ impl<'a> Object<'a> {
         field: &'a Field,
         bound: &Number,
         sort_keys: &mut SortKeys<'a>,
-        parsed: &mut usize,
+        parser: &mut Parser,
     ) -> Result<Ordering, RejectionReason> {
         let sort_key = match sort_keys.entry(field.0.as_slice()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let number = self.field(field, "null", parsed)?.as_number(parsed)?;
+                let number = self.field(field, "null", parser)?.as_number(parser)?;
                 new.insert(number.sort_key(usize::MAX))
             }
         };
         Ok(sort_key.as_slice().cmp(bound.sort_key(usize::MAX).as_slice()))
     }
 
-    fn merge(&mut self, merge: &'a Merge, parsed: &mut usize) -> Result<(), RejectionReason> {
+    fn merge(&mut self, merge: &'a Merge, parser: &mut Parser) -> Result<(), RejectionReason> {
         for (name, change) in &merge.0 {
             match change {
                 Change::Remove => _ = self.members.remove(name),
@@ -345,7 +343,7 @@ impl<'a> Object<'a> {
                         *node = Node::Object(Self::default());
                     }
                     // A name with half of a surrogate pair shows only now.
-                    node.as_object(parsed).ok_or(RejectionReason::NotJson)?.merge(inner, parsed)?;
+                    node.as_object(parser).ok_or(RejectionReason::NotJson)?.merge(inner, parser)?;
                 }
             }
         }

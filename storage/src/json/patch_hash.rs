@@ -3,7 +3,7 @@
 use starling_event::Operator;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::field::members;
+use super::Parser;
 use super::identity::Identity;
 
 /// The hash of an update's steps and attributes. The steps must be those of a valid
@@ -19,7 +19,9 @@ pub fn patch_hash(steps: &[(Operator, &str, &str)], attributes: &[u8]) -> u64 {
             | Operator::IfNotEqual
             | Operator::Append
             | Operator::Include
-            | Operator::Remove => xxh3_64(&Identity::of(operand.trim(), &mut 0).0.to_le_bytes()),
+            | Operator::Remove => {
+                xxh3_64(&Identity::of(operand.trim(), &mut Parser::default()).0.to_le_bytes())
+            }
             Operator::Add
             | Operator::Min
             | Operator::Max
@@ -32,10 +34,9 @@ pub fn patch_hash(steps: &[(Operator, &str, &str)], attributes: &[u8]) -> u64 {
 }
 
 fn merge_hash(text: &str) -> u64 {
-    let Some(object) = members(text) else { return xxh3_64(text.as_bytes()) };
-    let hashes = object
-        .iter()
-        .map(|(name, value)| xxh3_64_with_seed(name.as_bytes(), merge_hash(value.get())));
+    let Some(object) = Parser::default().members(text) else { return xxh3_64(text.as_bytes()) };
+    let hashes =
+        object.iter().map(|(name, value)| xxh3_64_with_seed(name.as_bytes(), merge_hash(value)));
     hashes.fold(0, u64::wrapping_add)
 }
 

@@ -4,14 +4,17 @@ use starling_event::Operator::{
 };
 use starling_event::RejectionReason;
 
-use super::{Field, Number, Patch};
+use super::{Field, Number, Parser, Patch};
 
 fn patch(steps: &[(Operator, &str, &str)]) -> Result<Patch, &'static str> {
     Patch::decode(&Patch::encode(steps, 200))
 }
 
 fn apply(value: &str, steps: &[(Operator, &str, &str)]) -> Result<String, RejectionReason> {
-    patch(steps).unwrap().apply(Some(value.as_bytes()), &mut 0).map_err(|it| it.reason)
+    patch(steps)
+        .unwrap()
+        .apply(Some(value.as_bytes()), &mut Parser::default())
+        .map_err(|it| it.reason)
 }
 
 #[test]
@@ -107,7 +110,10 @@ fn arrays_gain_and_lose_elements() {
 #[test]
 fn initial_fields_come_first_and_only_for_a_new_value() {
     let steps = [(Add, "n", "1"), (Initial, "", r#"{"n":10,"since":2026}"#)];
-    assert_eq!(patch(&steps).unwrap().apply(None, &mut 0).unwrap(), r#"{"n":11,"since":2026}"#);
+    assert_eq!(
+        patch(&steps).unwrap().apply(None, &mut Parser::default()).unwrap(),
+        r#"{"n":11,"since":2026}"#
+    );
     assert_eq!(apply("{}", &steps).unwrap(), r#"{"n":1}"#);
 }
 
@@ -131,7 +137,7 @@ fn a_rejection_names_its_cause() {
     assert_eq!(apply(r#"{"n":1}"#, &sell).unwrap(), r#"{"n":0}"#);
     assert_eq!(apply(r#"{"n":0}"#, &sell), Err(RejectionReason::BelowMinimum));
     assert_eq!(
-        patch(&[(Exists, "", "")]).unwrap().apply(None, &mut 0),
+        patch(&[(Exists, "", "")]).unwrap().apply(None, &mut Parser::default()),
         Err(RejectionReason::NoValue.into())
     );
 }
@@ -141,9 +147,9 @@ fn many_steps_parse_no_more_of_a_large_value_than_one() {
     let value = format!(r#"{{"a":{{"n":{},"count":0}}}}"#, "9".repeat(50_000));
     let parsed = |steps: &[(Operator, &str, &str)]| {
         let patch = Patch::decode(&Patch::encode(steps, 1 << 20)).unwrap();
-        let mut bytes = 0;
-        patch.apply(Some(value.as_bytes()), &mut bytes).unwrap();
-        bytes
+        let mut parser = Parser::default();
+        patch.apply(Some(value.as_bytes()), &mut parser).unwrap();
+        parser.bytes()
     };
     let steps = [
         (Min, "a.n", "1"),
@@ -159,7 +165,10 @@ fn many_steps_parse_no_more_of_a_large_value_than_one() {
 #[test]
 fn each_bound_on_a_field_counts() {
     let steps = [(Min, "a", "1"), (Max, "b", "9"), (Max, "a", "5"), (Min, "/a", "5.01")];
-    let rejected = patch(&steps).unwrap().apply(Some(br#"{"a":5,"b":7}"#), &mut 0).unwrap_err();
+    let rejected = patch(&steps)
+        .unwrap()
+        .apply(Some(br#"{"a":5,"b":7}"#), &mut Parser::default())
+        .unwrap_err();
     assert_eq!((rejected.reason, rejected.step), (RejectionReason::BelowMinimum, Some(3)));
 }
 
