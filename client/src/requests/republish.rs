@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_wire::{
-    Action, ErrorCode, KEYLESS_HEADER, KeyspaceSettings, Level, SNAPSHOT_HEADER, TTL_HEADER,
-    is_transaction_header,
+    Action, ErrorCode, HASHED_KEY_PREFIX, HEADERS_OMITTED_HEADER, KEYLESS_HEADER, KeyspaceSettings,
+    Level, SNAPSHOT_HEADER, TTL_HEADER, is_transaction_header,
 };
 use tokio::task::JoinSet;
 
@@ -20,6 +20,8 @@ use crate::event::{EventInfo, Row};
 
 /// The number of values that are read at a time, and then written concurrently.
 const PAGE_ROWS: u32 = 256;
+/// The first data format that has queues.
+const QUEUES_FORMAT: u32 = 5;
 
 /// A request to publish the current value of every key again. Await it to send it.
 ///
@@ -31,6 +33,8 @@ const PAGE_ROWS: u32 = 256;
 pub struct Republish {
     keyspace: Handle,
     prefix: Bytes,
+    is_table: bool,
+    requeues: bool,
 }
 
 /// The result of a [`Republish`].
@@ -43,16 +47,32 @@ pub struct Republished {
     pub skipped: u64,
     /// How many keys were not published, because a conditional write holds at most 1 MiB.
     pub too_large: u64,
+    /// How many of a topic's records were not published, because only Kafka's protocol can write their
+    /// keys or headers.
+    pub kafka_only: u64,
 }
 
 impl Republish {
     pub(crate) fn new(keyspace: Handle) -> Self {
-        Self { keyspace, prefix: Bytes::new() }
+        Self { keyspace, prefix: Bytes::new(), is_table: false, requeues: false }
     }
 
     /// Publishes only the keys with this prefix.
     pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
         self.prefix = prefix.into();
+        self
+    }
+
+    /// Confirms that a keyspace that takes only conditional writes is a table, and no event store: one
+    /// more event of each key does no harm.
+    pub fn not_an_event_store(mut self) -> Self {
+        self.is_table = true;
+        self
+    }
+
+    /// Confirms that the keyspace's queues may get a new job for each key, under a new id.
+    pub fn requeue(mut self) -> Self {
+        self.requeues = true;
         self
     }
 
@@ -62,8 +82,12 @@ impl Republish {
         let Some((_, definition)) = client.keyspace_definition(name).await? else {
             return refuse(ErrorCode::KeyspaceUnknown, format!("no such keyspace: {name:?}"));
         };
-        check(definition.settings())?;
+        check(definition.settings(), self.is_table)?;
+        if !self.requeues {
+            check_queues(&client, name).await?;
+        }
         let has_default_ttl = definition.ttl().is_some();
+        let is_topic = definition.is_topic();
         let scan = Scan::new(self.keyspace.clone(), self.prefix.clone());
         let mut pages = scan.level(Level::Quorum).page_size(PAGE_ROWS).pages();
         let mut done = Republished::default();
@@ -71,7 +95,14 @@ impl Republish {
             let mut writes = JoinSet::new();
             for (row, info) in rows {
                 // The key of such a record was made up by the node, and no sink keeps it.
-                if row.version.attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER) {
+                let has =
+                    |header| row.version.attributes.headers.iter().any(|(name, _)| name == header);
+                if has(KEYLESS_HEADER) {
+                    continue;
+                }
+                let has_hashed_key = is_topic && row.key.starts_with(HASHED_KEY_PREFIX.as_bytes());
+                if has_hashed_key || (is_topic && has(HEADERS_OMITTED_HEADER)) {
+                    done.kafka_only += 1;
                     continue;
                 }
                 writes.spawn(self.write(row, &info, has_default_ttl).send());
@@ -105,12 +136,27 @@ impl Republish {
     }
 }
 
+/// Refuses a keyspace with queues, whose workers would do their work again.
+async fn check_queues(client: &Client, keyspace: &str) -> Result<(), ClientError> {
+    if client.format().await? < QUEUES_FORMAT {
+        return Ok(());
+    }
+    let queues = client.keyspace(keyspace).queues().await?;
+    let Some(first) = queues.first() else { return Ok(()) };
+    refuse(
+        ErrorCode::KeyspaceSettingsInvalid,
+        format!(
+            "the queue {first:?} would get a new job for each key, under a new id: let its workers skip the jobs with the header {SNAPSHOT_HEADER}, and confirm with --requeue"
+        ),
+    )
+}
+
 /// Refuses the keyspaces in which a new version of each key would do harm.
-fn check(settings: &KeyspaceSettings) -> Result<(), ClientError> {
-    if settings.conditional_only {
+fn check(settings: &KeyspaceSettings, is_table: bool) -> Result<(), ClientError> {
+    if settings.conditional_only && !is_table {
         return refuse(
             ErrorCode::ConditionalOnly,
-            "this would add an event to every key of an event store: start its consumers from a snapshot instead",
+            "this would add an event to every key of an event store: start its consumers from a snapshot instead, or confirm with --not-an-event-store that it is a table",
         );
     }
     let confirmed_by = match settings.write_level {

@@ -93,9 +93,9 @@ pub use ring::{
 };
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ERASED_HEADER, ERASED_PUT_HEADER, Erasure,
-    ErasureReport, KEY_SIZE_MAX, KEYLESS_HEADER, Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError,
-    Provenance, PurgeStage, Rejected, RejectionReason, RequestId, Role, SNAPSHOT_HEADER,
-    TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
+    ErasureReport, HASHED_KEY_PREFIX, HEADERS_OMITTED_HEADER, KEY_SIZE_MAX, KEYLESS_HEADER,
+    Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance, PurgeStage, Rejected, RejectionReason,
+    RequestId, Role, SNAPSHOT_HEADER, TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
 };
 pub use starling_event::{TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header};
 pub use topology::{

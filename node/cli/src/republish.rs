@@ -15,13 +15,26 @@ pub(crate) struct RepublishArgs {
     /// Publish only the keys with this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
+    /// Confirm that a conditional-only keyspace is a table, in which one more event of each key does
+    /// no harm.
+    #[arg(long)]
+    not_an_event_store: bool,
+    /// Confirm that the keyspace's queues may get a new job for each key, under a new id.
+    #[arg(long)]
+    requeue: bool,
 }
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, args: RepublishArgs) -> Result<(), Failure> {
-    let republish = args.keyspace.of(client).republish().prefix(args.prefix);
-    let Republished { keys, skipped, too_large, .. } = republish.await?;
-    let json = json!({ "republished": keys, "changed": skipped, "too_large": too_large });
+    let mut republish = args.keyspace.of(client).republish().prefix(args.prefix);
+    if args.not_an_event_store {
+        republish = republish.not_an_event_store();
+    }
+    if args.requeue {
+        republish = republish.requeue();
+    }
+    let Republished { keys, skipped, too_large, kafka_only, .. } = republish.await?;
+    let json = json!({ "republished": keys, "changed": skipped, "too_large": too_large, "kafka_only": kafka_only });
     out.value(&json, || {
         let changed = match skipped {
             0 => String::new(),
@@ -29,11 +42,19 @@ pub(super) async fn run(client: &Client, out: Out, args: RepublishArgs) -> Resul
         };
         format!("published {} again, each as a new version{changed}\n", count(keys, "key"))
     })?;
-    if too_large == 0 {
+    let left_out: Vec<String> = [
+        (too_large, "with over 1 MiB"),
+        (kafka_only, "with a key or headers that only Kafka's clients can write"),
+    ]
+    .into_iter()
+    .filter(|(keys, _)| *keys > 0)
+    .map(|(keys, reason)| format!("{} {reason}", count(keys, "key")))
+    .collect();
+    if left_out.is_empty() {
         return Ok(());
     }
     Err(Failure::Incomplete(format!(
-        "left out {} with over 1 MiB, which the application has to write again",
-        count(too_large, "key")
+        "left out {}, which the application has to write again",
+        left_out.join(" and ")
     )))
 }

@@ -14,9 +14,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, MutexGuard};
 
-use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_core::executor::Predecessor;
+use starling_core::executor::{Predecessor, Successor};
 use starling_core::producers::{Batch, Produced};
 use starling_core::types::{ConnectionId, SubscriptionId};
 use starling_event::{KeyspaceId, LogId};
@@ -102,7 +101,7 @@ pub(crate) enum Query {
     },
     Predecessors {
         log: LogId,
-        events: Vec<(Bytes, Stamp)>,
+        events: Vec<Successor>,
         bytes_max: usize,
         answer: oneshot::Sender<Option<Vec<Predecessor>>>,
     },

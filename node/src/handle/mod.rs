@@ -38,9 +38,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_core::executor::Predecessor;
+use starling_core::executor::{Predecessor, Successor};
 use starling_core::types::{ConnectionId, Instant};
 use starling_event::{KeyspaceId, LogId};
 use starling_wire::{
@@ -406,7 +405,7 @@ impl Handle {
     pub(crate) async fn predecessors(
         &self,
         log: LogId,
-        events: Vec<(Bytes, Stamp)>,
+        events: Vec<Successor>,
         bytes_max: usize,
     ) -> Option<Vec<Predecessor>> {
         self.query(|answer| Query::Predecessors { log, events, bytes_max, answer }).await?

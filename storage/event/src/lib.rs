@@ -54,6 +54,10 @@ pub use update::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
 
 /// Header of the events of records without a key.
 pub const KEYLESS_HEADER: &str = "starling.keyless";
+/// The only header of a record in a key index, if the record's own headers are too large for that.
+pub const HEADERS_OMITTED_HEADER: &str = "starling.headers.omitted";
+/// In a key index, this and a hash stand for a record's key that is empty, too long or reserved.
+pub const HASHED_KEY_PREFIX: &str = "~starling.key/";
 /// Header of a put that only publishes its key's value again. It has the stamp of that value.
 pub const SNAPSHOT_HEADER: &str = "starling.snapshot";
 

@@ -17,6 +17,7 @@ use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Event, KEY_SIZE_MAX, KeyspaceId, LogId, RequestId,
     Role, sibling,
 };
+use starling_event::{HASHED_KEY_PREFIX, HEADERS_OMITTED_HEADER};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Batch, Record, SIZE_LIMIT};
@@ -107,7 +108,7 @@ pub(crate) fn index_key<'a>(key: &'a [u8], reserved: &RecordKeys) -> Cow<'a, [u8
     if (1..=KEY_SIZE_MAX).contains(&key.len()) && !is_reserved {
         Cow::Borrowed(key)
     } else {
-        Cow::Owned(format!("~starling.key/{:032x}", xxh3_128(key)).into_bytes())
+        Cow::Owned(format!("{HASHED_KEY_PREFIX}{:032x}", xxh3_128(key)).into_bytes())
     }
 }
 
@@ -213,6 +214,7 @@ fn put_attributes(annotation: &[u8], record: &Record<'_>, out: &mut Vec<u8>) {
     // There is always room for the annotation, the time and the header of a record without a key.
     let fits = record.headers().map(size).sum::<usize>() <= ATTRIBUTES_SIZE_MAX - 32;
     let own = record.headers().take_while(|_| fits).filter(is_own);
+    let own = own.chain((!fits).then_some((HEADERS_OMITTED_HEADER, None)));
     let headers = own.chain(record.key.is_none().then_some((KEYLESS_HEADER, None)));
     out.clear();
     out.extend_from_slice(annotation);

@@ -103,4 +103,9 @@ async fn a_group_that_has_missed_keys_is_told_so_until_they_are_published_again(
 
     cluster.succeeds("keyspace create store --conditional-only");
     fails(&cluster.run("republish -k store"), 13, "event store");
+    client.keyspace("store").put("k", "v").if_absent().await.unwrap();
+    cluster.succeeds("queue create -k store mails");
+    let confirmed = "republish -k store --not-an-event-store";
+    fails(&cluster.run(confirmed), 13, "would get a new job");
+    assert!(cluster.succeeds(&format!("{confirmed} --requeue")).starts_with("published 1 key"));
 }

@@ -13,6 +13,7 @@ use starling_wire::{
 use super::{Agreement, nodes_for_keyspaces};
 use crate::base::error::Refusal;
 use crate::base::types::Client;
+use crate::keyspaces::settings::ENVELOPES_SUFFIX;
 use crate::keyspaces::settings::require;
 use crate::keyspaces::{Alteration, Change, Keyspace, KeyspaceSpec, LifecycleStep};
 use crate::runtime::kernel::{Kernel, known_part};
@@ -144,6 +145,13 @@ fn create(
     layout: Layout,
     options: &[Setting],
 ) -> Result<Change, Refusal> {
+    let is_new = kernel.keyspaces.get(&settings.name).is_none();
+    let table = settings.name.strip_suffix(ENVELOPES_SUFFIX);
+    if is_new && table.is_some_and(|table| kernel.keyspaces.get(table).is_some()) {
+        return Err(Refusal::KeyspaceSettingsInvalid(
+            "this name would hide the envelopes of the keyspace without .debezium from Kafka's clients",
+        ));
+    }
     let mut ttl_ms = None;
     let mut is_compacted = false;
     for option in options {

@@ -32,6 +32,9 @@ pub fn quorum(level: Level, homes: Homes) -> Quorum {
     })
 }
 
+/// Follows the name of a keyspace in that of the topic with its events in Debezium's envelopes.
+pub const ENVELOPES_SUFFIX: &str = ".debezium";
+
 /// Checks a keyspace's name: the rules are those of Kafka's topics.
 ///
 /// # Errors

@@ -35,7 +35,7 @@ use crate::keyspaces::Retentions;
 use crate::local::storage::META_CLOCK;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
 use held::Held;
-pub use predecessors::Predecessor;
+pub use predecessors::{Predecessor, Successor};
 use read::{read, read_cached};
 
 /// The name by which the setting `log.level` selects this module.
@@ -528,7 +528,7 @@ impl Reader {
     pub fn predecessors(
         &self,
         log: LogId,
-        events: &[(Bytes, Stamp)],
+        events: &[Successor],
         bytes_max: usize,
     ) -> Result<Vec<Predecessor>, StorageFailure> {
         let view = lock(&self.view).clone();

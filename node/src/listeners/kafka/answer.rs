@@ -205,6 +205,9 @@ async fn metadata(
     version: i16,
 ) -> Answer<'_> {
     Box::pin(topics::create_used(kafka, &request, version)).await;
+    if request.topics.as_ref().is_none_or(|names| version == 0 && names.is_empty()) {
+        Box::pin(kafka.listing.refresh(kafka)).await;
+    }
     let make = || {
         let mut writer = writer.clone();
         let topics = metadata::topics(kafka, request.clone(), version);

@@ -22,9 +22,10 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 
+use super::Shared;
 use super::answer::{Asked, Parsed, SMALL_MAX, carry_out, finish, parse, produce, ready};
 use super::error::ConnectionError;
-use super::groups::Hosts;
+use super::listing::Listing;
 use super::memory::{Memory, Share};
 use super::messages::{Code, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticateRequest};
 use super::protocol::{Pieces, Wire, Writer};
@@ -60,7 +61,7 @@ const RIGHTS_POLL: Duration = Duration::from_millis(20);
 pub(super) async fn serve(
     context: &Context,
     config: Arc<KafkaConfig>,
-    hosts: Hosts,
+    shared: Shared,
     stream: TcpStream,
 ) -> Result<(), ConnectionError> {
     stream.set_nodelay(true)?;
@@ -77,7 +78,7 @@ pub(super) async fn serve(
         } else {
             Login::Done(Principal::Anonymous)
         };
-        return converse(context, config, hosts, stream, presence, login).await;
+        return converse(context, config, shared, stream, presence, login).await;
     }
     // The latest certificate counts, as it may have been renewed.
     let mut credentials = context.credentials.clone();
@@ -103,7 +104,7 @@ pub(super) async fn serve(
             tracing::info!("closed a Kafka client's connection: its certificate is not accepted any more");
             Err(ConnectionError::Distrusted)
         }
-        ended = converse(context, config, hosts, stream, presence, login) => ended,
+        ended = converse(context, config, shared, stream, presence, login) => ended,
     }
 }
 
@@ -114,7 +115,7 @@ fn log_certificate<E: std::error::Error>(error: &E) {
 async fn converse(
     context: &Context,
     config: Arc<KafkaConfig>,
-    hosts: Hosts,
+    shared: Shared,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     presence: Presence,
     login: Login,
@@ -124,7 +125,8 @@ async fn converse(
     let (handle, memory) = (context.handle.clone(), context.budgets.kafka.clone());
     let session = handle.session(who);
     let (known, lanes) = Default::default();
-    let kafka = &Kafka { handle, memory, config, hosts, session, presence, known, lanes };
+    let (hosts, listing) = (shared.hosts, Listing::new(shared.listed));
+    let kafka = &Kafka { handle, memory, config, hosts, listing, session, presence, known, lanes };
     let (mut reading, mut writing) = tokio::io::split(stream);
     let open = &Semaphore::new(REQUESTS_MAX as usize);
     let (answers, answered) = mpsc::channel(REQUESTS_MAX as usize);

@@ -23,7 +23,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use starling_clock::Stamp;
 use starling_core::Keyspace;
-use starling_core::executor::Predecessor;
+use starling_core::executor::{Predecessor, Successor};
 use starling_event::{Attributes, LogId, SNAPSHOT_HEADER, tombstone_stamp};
 use starling_wire::{Action, Annotation, LogEvent, Role, Version};
 
@@ -35,6 +35,10 @@ use crate::json;
 
 /// Earlier versions are read until they have this many bytes. The last one may have more.
 const BEFORE_BYTES_MAX: usize = 4 << 20;
+
+/// For this many milliseconds after an event, the other replicas are taken to still have the earlier
+/// events of its key if this one has. A consumer may have read those at another replica.
+const UNCOMPACTED_MS: u64 = 20_000;
 
 /// What a version of a key means for the key's row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +74,9 @@ impl RowState {
         let is_short = settings.history_versions_max.is_some()
             || (settings.history_age_ms_max.is_some() && !keyspace.is_topic());
         match predecessor {
-            Predecessor::Version(it) => Self::of(it.action, &it.attributes, &it.payload),
+            Predecessor::InLog(event) | Predecessor::Version(event) => {
+                Self::of(event.action, &event.attributes, &event.payload)
+            }
             Predecessor::Nothing if !is_short => Self::Unwritten,
             Predecessor::Dropped => Self::ValueGone,
             Predecessor::Nothing | Predecessor::Unknown => Self::Unknown,
@@ -231,20 +237,30 @@ async fn states_before(
     let earlier: Vec<Option<&Version>> =
         events.iter().map(|event| last_of_key.insert(&event.key, &event.version)).collect();
     let firsts = events.iter().zip(&earlier).filter(|(_, earlier)| earlier.is_none());
-    let firsts = firsts.map(|(event, _)| (event.key.0.clone(), stamp_in_history(&event.version)));
+    let firsts = firsts.map(|(event, _)| Successor {
+        key: event.key.0.clone(),
+        stamp: stamp_in_history(&event.version),
+        offset: event.offset,
+        created: keyspace.created,
+    });
     let log = LogId { keyspace: keyspace.id, partition };
     let stored = kafka.handle.predecessors(log, firsts.collect(), BEFORE_BYTES_MAX).await;
     let mut stored = stored.ok_or(Code::StorageError)?.into_iter();
     let (lag_ms, _) = keyspace.compaction_lags(kafka.handle.limits().changes_age_ms_max);
-    let compacted_until_ms = lag_ms.map(|ms| wall_ms().saturating_sub(ms));
+    let now_ms = wall_ms();
+    let compacted_until_ms = lag_ms.map(|ms| now_ms.saturating_sub(ms));
     let states = earlier.into_iter().zip(events).map_while(|(earlier, event)| {
         if let Some(version) = earlier {
             return Some(RowState::of_version(version));
         }
         let written_ms = event.version.stamp.0.time.physical_ms();
-        Some(match RowState::of_predecessor(stored.next()?, keyspace) {
+        let predecessor = stored.next()?;
+        let is_in_all_logs = matches!(predecessor, Predecessor::InLog(_))
+            && now_ms < written_ms.saturating_add(UNCOMPACTED_MS);
+        let may_be_compacted = Some(written_ms) <= compacted_until_ms && !is_in_all_logs;
+        Some(match RowState::of_predecessor(predecessor, keyspace) {
             // Compaction may have removed that delete before the consumer got it.
-            RowState::Deleted if Some(written_ms) <= compacted_until_ms => RowState::Unknown,
+            RowState::Deleted if may_be_compacted => RowState::Unknown,
             state => state,
         })
     });

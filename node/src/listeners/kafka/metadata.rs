@@ -26,6 +26,7 @@ use super::messages::{
 };
 use super::topic_ids::TopicId;
 use crate::access::Right;
+use crate::envelopes;
 use crate::handle::{Handle, Member, Snapshot};
 
 /// What clients are told about their rights if they did not ask, or nobody knows.
@@ -178,10 +179,18 @@ pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> M
             names.collect::<BTreeSet<_>>().into_iter().map(show).collect()
         }
         _ => {
-            let shown = snapshot.keyspaces.iter().filter(|it| is_shown(&it.settings.name));
-            shown
-                .map(|keyspace| topic(kafka, snapshot, &keyspace.settings.name, keyspace, draw))
-                .collect()
+            let mut topics = Vec::new();
+            for keyspace in snapshot.keyspaces.iter().filter(|it| is_shown(&it.settings.name)) {
+                let name = &keyspace.settings.name;
+                topics.push(topic(kafka, snapshot, name, keyspace, draw));
+                if kafka.listing.has_envelopes_of(keyspace.id) {
+                    let name = format!("{}{}", name.as_str(), envelopes::SUFFIX);
+                    if kafka.table_of(&name).is_some() && kafka.readable(&name).is_ok() {
+                        topics.push(topic(kafka, snapshot, &name, keyspace, draw));
+                    }
+                }
+            }
+            topics
         }
     };
     let listed = if snapshot.is_cut_off { last_seen } else { broker };

@@ -16,6 +16,7 @@
 //! logs, times, log_dirs       looking into logs: for records by their times, and for sizes
 //! rights                      users and their rights as ACLs and SCRAM credentials
 //! debezium                    the same in envelopes
+//! listing                     which of those are listed
 //! groups                      consumer groups, which the core coordinates
 //! produce                     records into the logs, each once and in order
 //! ```
@@ -39,6 +40,7 @@ mod fetch;
 pub mod fuzzing;
 mod groups;
 mod headers;
+mod listing;
 mod log_dirs;
 mod logs;
 mod memory;
@@ -146,10 +148,18 @@ struct Kafka {
     memory: Memory,
     config: Arc<KafkaConfig>,
     hosts: groups::Hosts,
+    listing: listing::Listing,
     session: Session,
     presence: tcp::Presence,
     known: fetch::Known,
     lanes: produce::Lanes,
+}
+
+/// What all connections of a listener know together.
+#[derive(Clone, Default)]
+struct Shared {
+    hosts: groups::Hosts,
+    listed: listing::ListedForAll,
 }
 
 impl Kafka {
@@ -208,19 +218,19 @@ impl KafkaListener {
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
         let (config, mut connections) = (Arc::new(self.config), Tasks::default());
-        let hosts = groups::Hosts::default();
+        let shared = Shared::default();
         loop {
             match self.listener.accept().await {
                 Ok((stream, address)) => {
                     if let Some(admitted) = context.handle.admit_connection(Protocol::Kafka) {
                         let workers = context.workers.clone();
                         let (context, config) = (context.clone(), Arc::clone(&config));
-                        let hosts = hosts.clone();
+                        let shared = shared.clone();
                         connections.spawn(workers.serve(stream, move |stream| async move {
                             let _admitted = admitted;
                             let origin = Origin::new(Listener::Kafka, Some(address));
                             let served =
-                                origin.scope(connection::serve(&context, config, hosts, stream));
+                                origin.scope(connection::serve(&context, config, shared, stream));
                             if let Err(error) = served.await {
                                 error.log(address);
                             }

@@ -187,6 +187,9 @@ fn shape(kafka: &Kafka, topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
 /// What a topic would be, if it were created beside `count` others.
 fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Outcome> {
     let refusal = |refusal: Refusal| refused(&refusal.into());
+    if let Some(table) = kafka.table_of(&topic.name) {
+        return Err(refuse_envelopes(kafka, &topic.name, table));
+    }
     kafka.check_admin("create keyspace", &topic.name).map_err(|error| refused(&error))?;
     check_name(&topic.name).map_err(refusal)?;
     // Creating a keyspace that exists with these settings succeeds; creating a topic does not.
@@ -226,6 +229,24 @@ fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Ou
     settings::check_ttl(kafka, &own, &spec)?;
     // A small ring may have fewer than the default.
     if partitions < spec.log_count() { Err(too_many()) } else { Ok(NewTopic { spec, own }) }
+}
+
+/// A topic with this name would hide the envelopes of the keyspace `table` from everybody. Programs
+/// that create what they want to read go on if it exists.
+fn refuse_envelopes(kafka: &Kafka, name: &str, table: &str) -> Outcome {
+    match kafka.readable(name) {
+        Ok(keyspace) => {
+            kafka.listing.request(keyspace.id);
+            (Code::TopicAlreadyExists, Some(format!("topic {name} has the envelopes of {table}")))
+        }
+        Err(Code::UnknownTopicOrPartition) => {
+            let text = format!(
+                "{name} is the name for the envelopes of {table}: create that, with a key index"
+            );
+            (Code::InvalidTopic, Some(text))
+        }
+        Err(code) => (code.for_admin(), None),
+    }
 }
 
 async fn create_keyspace(kafka: &Kafka, topic: NewTopic) -> Result<NewTopic, Outcome> {

@@ -234,3 +234,67 @@ async fn a_value_that_is_published_again_is_a_row_of_a_snapshot() {
     let expected = [json!([2, "r", null, { "n": 1 }]), json!([3, "u", { "n": 1 }, { "n": 2 }])];
     assert_eq!(envelopes(&mut broker, 2).await.0, expected);
 }
+
+#[tokio::test]
+async fn records_that_a_put_would_change_are_not_published_again() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    create(&mut broker, "a", 1).await;
+    let (long, large) = ("k".repeat(5000), vec![b'h'; 70_000]);
+    let keys = [(Some(long.as_str()), "v"), (Some(""), "v"), (Some("plain"), "v")];
+    broker.produce("a", 0, &batch(None, &keys)).await;
+    let mut writer = Writer::new(0, 1000);
+    let headers = &[("large", Some(&large[..]))];
+    writer.push(NewRecord {
+        offset: 0,
+        time_ms: 1000,
+        key: Some(b"h"),
+        value: Some(b"v"),
+        headers,
+    });
+    broker.produce("a", 0, &writer.finish_lz4()).await;
+    let done = rig.client().await.keyspace("a").republish().await.unwrap();
+    assert_eq!((done.keys, done.kafka_only), (1, 3));
+    let added = records(fetch_all(&mut broker, "a", 0, 4).await);
+    assert_eq!(added.iter().map(|it| it.key.as_deref()).collect::<Vec<_>>(), [Some("plain")]);
+}
+
+#[tokio::test]
+async fn a_consumer_that_follows_a_compacted_log_gets_one_delete_of_a_row() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    let mut compacted = topic("a", 1, 1);
+    compacted["Configs"] = json!([{ "Name": "cleanup.policy", "Value": "compact" }]);
+    broker.ask("CreateTopics", 5, json!({ "Topics": [compacted] })).await;
+    let keyspace = rig.client().await.keyspace("a");
+    keyspace.put("k", "v").await.unwrap();
+    let mut operations = Vec::new();
+    for offset in 1..4 {
+        keyspace.delete("k").await.unwrap();
+        operations.extend(envelopes(&mut broker, offset).await.0.iter().map(|it| it[1].clone()));
+    }
+    assert_eq!(operations, ["d"]);
+}
+
+async fn listed(broker: &mut Broker) -> Vec<String> {
+    let answer = broker.ask("Metadata", 1, json!({ "Topics": null })).await;
+    let names = answer["Topics"].as_array().unwrap().iter().map(|it| it["Name"].as_str().unwrap());
+    names.filter(|name| name.ends_with(".debezium")).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn envelopes_cannot_be_hidden_and_are_listed_only_on_request() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    create(&mut broker, "a", 1).await;
+    let mut other = Broker::at(rig.address).await;
+    assert!(listed(&mut broker).await.is_empty());
+    let topics = [topic("a.debezium", 1, 1), topic("missing.debezium", 1, 1)];
+    let answer = broker.ask("CreateTopics", 5, json!({ "Topics": topics })).await;
+    assert_eq!([0, 1].map(|at| number(&answer["Topics"][at]["ErrorCode"])), [36, 17]);
+    assert_eq!(ask(&rig.node, "PUT /v1/keyspaces/a.debezium", &[], "{}").await.0, 400);
+    assert_eq!(listed(&mut broker).await, ["a.debezium"]);
+    assert!(listed(&mut other).await.is_empty());
+
+    let mut with_setting = topic("b", 1, 1);
+    with_setting["Configs"] = json!([{ "Name": "starling.envelopes.listed", "Value": "true" }]);
+    broker.ask("CreateTopics", 5, json!({ "Topics": [with_setting] })).await;
+    assert_eq!(listed(&mut other).await, ["b.debezium"]);
+}

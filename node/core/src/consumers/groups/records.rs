@@ -38,9 +38,12 @@ pub fn term_key(group: &str) -> Bytes {
     format!("term/{group}").into()
 }
 
+/// What each [`topic_key`] begins with.
+pub const TOPIC_PREFIX: &str = "topic/";
+
 /// The key of the settings that a keyspace has only as a topic of Kafka's protocol.
 pub fn topic_key(keyspace: u64) -> Bytes {
-    format!("topic/{keyspace:016x}").into()
+    format!("{TOPIC_PREFIX}{keyspace:016x}").into()
 }
 
 /// The key of the record of where a keyspace's logs began when the group started.

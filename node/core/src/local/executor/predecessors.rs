@@ -1,18 +1,39 @@
 //! Finds the version of its key that an event of a log has replaced.
 //!
 //! Unlike a history, this search sees erased versions, and looks only at the event's own partition:
-//! it is about what a consumer of that log had before the event.
+//! it is about what a consumer of that log had before the event. So it passes over a version
+//! that reached the log only after the event, or not yet.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
+use starling_event::{Annotation, Marks};
 use starling_storage::{Error, Event, LogId, Order, View};
 
 use crate::local::replica::predecessor;
 
+/// Most events and bytes of a log that are searched for a late version.
+const SEARCHED_EVENTS_MAX: usize = 1024;
+const SEARCHED_BYTES_MAX: usize = 1 << 20;
+
+/// An event of a log.
+#[derive(Clone, Debug)]
+pub struct Successor {
+    /// Its key.
+    pub key: Bytes,
+    /// Its stamp among the versions of its key.
+    pub stamp: Stamp,
+    /// Its offset.
+    pub offset: u64,
+    /// When its keyspace was created.
+    pub created: Stamp,
+}
+
 /// What a key had before one of its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Predecessor {
-    /// This version.
+    /// This version, which the log has before the event.
+    InLog(Event),
+    /// This version, which retention or compaction may have removed from the log.
     Version(Event),
     /// Nothing: the event is the oldest version, and none was dropped here.
     Nothing,
@@ -22,19 +43,19 @@ pub enum Predecessor {
     Unknown,
 }
 
-/// The predecessors of the `events`, which are given by key and stamp. The search ends early once
+/// The predecessors of the `events`. The search ends early once
 /// the found values have `bytes_max` bytes.
 pub(super) fn find(
     view: &View,
     log: LogId,
-    events: &[(Bytes, Stamp)],
+    events: &[Successor],
     bytes_max: usize,
 ) -> Result<Vec<Predecessor>, Error> {
     let mut found = Vec::with_capacity(events.len());
     let mut bytes = 0;
-    for (key, stamp) in events {
-        let predecessor = find_one(view, log, key, *stamp)?;
-        if let Predecessor::Version(version) = &predecessor {
+    for event in events {
+        let predecessor = find_one(view, log, event)?;
+        if let Predecessor::InLog(version) | Predecessor::Version(version) = &predecessor {
             bytes += version.payload.len();
         }
         found.push(predecessor);
@@ -45,7 +66,8 @@ pub(super) fn find(
     Ok(found)
 }
 
-fn find_one(view: &View, log: LogId, key: &[u8], stamp: Stamp) -> Result<Predecessor, Error> {
+fn find_one(view: &View, log: LogId, event: &Successor) -> Result<Predecessor, Error> {
+    let Successor { ref key, stamp, offset, .. } = *event;
     let newest_up_to = |to| {
         let LogId { keyspace, partition } = log;
         let page =
@@ -61,13 +83,58 @@ fn find_one(view: &View, log: LogId, key: &[u8], stamp: Stamp) -> Result<Predece
         version.stamp == stamp
             || (own.stamp == stamp && own.request.is_named() && version.request == own.request)
     };
-    let mut version = Some(own.clone());
-    while let Some(passed) = version.take_if(|it| is_own_write(it)) {
-        version = newest_up_to(predecessor(passed.stamp))?;
+    let mut older = Some(own.clone());
+    while let Some(version) = older.filter(|version| dropped < Some(version.stamp)) {
+        if !is_own_write(&version) {
+            match is_logged_before(view, log, event.created, &version, offset)? {
+                Some(true) => return Ok(Predecessor::InLog(version)),
+                None => return Ok(Predecessor::Version(version)),
+                Some(false) => {}
+            }
+        }
+        older = newest_up_to(predecessor(version.stamp))?;
     }
-    Ok(match version {
-        Some(version) if dropped < Some(version.stamp) => Predecessor::Version(version),
-        _ if dropped.is_some() => Predecessor::Dropped,
-        _ => Predecessor::Nothing,
-    })
+    Ok(if dropped.is_some() { Predecessor::Dropped } else { Predecessor::Nothing })
+}
+
+/// Whether consumers get a version before the offset `end`; `None` if the log no longer tells.
+fn is_logged_before(
+    view: &View,
+    log: LogId,
+    created: Stamp,
+    version: &Event,
+    end: u64,
+) -> Result<Option<bool>, Error> {
+    // The log has an expiry under another stamp than the history does.
+    if Annotation::of(&version.attributes).role.is_expiry() {
+        return Ok(None);
+    }
+    let in_order = view.log_at(log, version.stamp)?;
+    let from = in_order.saturating_sub(1).max(view.log_offsets(log).start);
+    // A restored keyspace has versions that are older than its logs, and older than itself.
+    let is_whole = in_order == 0 && created < version.stamp;
+    // Most versions are where their stamps belong. Only a late one comes after that place.
+    for limit in [2, SEARCHED_EVENTS_MAX] {
+        let mut may_be_removed = from == in_order && !is_whole;
+        for logged in view.log(log, from, limit, SEARCHED_BYTES_MAX)?.events {
+            let event = &logged.change.event;
+            if end < logged.offset {
+                break;
+            }
+            if event.is_hole() {
+                may_be_removed = true;
+            } else if (event.first_stamp()..=event.stamp).contains(&version.stamp) {
+                // A hidden repeat has the value that consumers got before it.
+                let is_stale = logged.marks.has(Marks::HIDDEN) && logged.marks.has(Marks::LATE);
+                return Ok((!is_stale).then_some(true));
+            }
+            if end < logged.next() {
+                return Ok((!may_be_removed).then_some(false));
+            }
+        }
+        if may_be_removed {
+            break;
+        }
+    }
+    Ok(None)
 }

@@ -11,6 +11,7 @@ pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const COMPACTION_LAG_MAX: &str = "max.compaction.lag.ms";
 pub(super) const COMPACTION_LAG: &str = "min.compaction.lag.ms";
+pub(super) const ENVELOPES_LISTED: &str = "starling.envelopes.listed";
 pub(super) const FETCH_FORMAT: &str = "starling.fetch.format";
 pub(super) const KEY_INDEX: &str = "starling.key.index";
 pub(super) const TTL: &str = "starling.ttl";
@@ -125,7 +126,7 @@ const THROTTLE: &str = "starling ring throttle limits the moves of all partition
 const FORMAT: &str = "all batches have version 2";
 
 /// All of them, by name.
-pub(super) static SETTINGS: [Setting; 43] = [
+pub(super) static SETTINGS: [Setting; 44] = [
     honoured(POLICY, Kind::List(&["compact", "delete"]), Some("delete")),
     ignored("compression.gzip.level", Kind::Int(-1, 9), "-1", COMPRESSION),
     ignored("compression.lz4.level", Kind::Int(1, 17), "9", COMPRESSION),
@@ -170,6 +171,7 @@ pub(super) static SETTINGS: [Setting; 43] = [
     ignored("segment.index.bytes", Kind::Int(4, i32::MAX), "10485760", SEGMENTS),
     ignored("segment.jitter.ms", Kind::Long(0), "0", SEGMENTS),
     ignored("segment.ms", Kind::Long(1), "604800000", SEGMENTS),
+    honoured(ENVELOPES_LISTED, Kind::Flag, Some("false")),
     honoured(FETCH_FORMAT, Kind::Word(&["stamped", "stamped-lz4", "original"]), None),
     honoured(KEY_INDEX, Kind::Flag, None),
     honoured(TTL, Kind::Ttl, Some("forever")),

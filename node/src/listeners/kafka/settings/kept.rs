@@ -9,12 +9,15 @@
 //! - They are written conditionally, so a change undoes no other.
 //! - The node reads and writes them in its own name: callers check the client's rights.
 
+use std::collections::BTreeSet;
+
 use starling_core::groups::records::{self, GROUPS};
 use starling_event::KeyspaceId;
 use starling_wire::codec::{Blob, WireAttributes, WireStamp};
 use starling_wire::{Action, Condition, ErrorCode, Header, Level, Request, RequestId, Response};
 
 use super::Own;
+use super::catalog::ENVELOPES_LISTED;
 use crate::access::Principal;
 use crate::handle::header;
 use crate::listeners::kafka::Kafka;
@@ -62,6 +65,43 @@ pub(super) async fn prepare(kafka: &Kafka) -> Result<(), Outcome> {
         Some(Response::KeyspaceCreated { .. }) => Ok(()),
         Some(Response::Error(error)) if error.code == ErrorCode::KeyspaceExists => Ok(()),
         other => Err(failed(other)),
+    }
+}
+
+/// The keyspaces whose settings list their envelopes; `None` if they cannot be read at once.
+pub(in crate::listeners::kafka) async fn with_listed_envelopes(
+    kafka: &Kafka,
+) -> Option<BTreeSet<KeyspaceId>> {
+    /// Short, because a client waits for it.
+    const TIMEOUT_MS: u32 = 250;
+    const PAGE_ROWS: u32 = 1000;
+    let mut listed = BTreeSet::new();
+    if matches!(kafka.keyspace(GROUPS), Err(Code::UnknownTopicOrPartition)) {
+        return Some(listed);
+    }
+    let mut from = Vec::new();
+    loop {
+        let range = Request::Range {
+            keyspace: GROUPS.into(),
+            prefix: records::TOPIC_PREFIX.as_bytes().to_vec().into(),
+            from: from.into(),
+            before: None,
+            descending: false,
+            limit: PAGE_ROWS,
+            deletes: false,
+            level: Some(Level::Quorum),
+        };
+        let Response::Page { rows, cursor } = ask(kafka, TIMEOUT_MS, range).await? else {
+            return None;
+        };
+        listed.extend(rows.iter().filter_map(|row| {
+            let own: Own = serde_json::from_slice(&row.version.payload).ok()?;
+            own.get(ENVELOPES_LISTED).filter(|value| value.eq_ignore_ascii_case("true"))?;
+            let digits = str::from_utf8(&row.key[records::TOPIC_PREFIX.len()..]).ok()?;
+            u64::from_str_radix(digits, 16).ok().map(KeyspaceId)
+        }));
+        let Some(after) = cursor.and_then(|cursor| cursor.after) else { return Some(listed) };
+        from = [&after[..], &[0]].concat();
     }
 }
 
@@ -121,7 +161,10 @@ impl Kept {
             condition: Some(self.stamp.map_or(Condition::Absent, Condition::Version)),
         };
         match ask(kafka, WRITE_TIMEOUT_MS, write).await {
-            Some(Response::Written { .. }) => Ok(true),
+            Some(Response::Written { .. }) => {
+                kafka.listing.expire();
+                Ok(true)
+            }
             Some(Response::Conflict { .. }) => Ok(false),
             other => Err(failed(other)),
         }

@@ -39,6 +39,7 @@ use catalog::{
 };
 pub(super) use describe::{describe, of_topic};
 use kept::Kept;
+pub(super) use kept::with_listed_envelopes;
 use retention::{Retention, has_policy};
 
 /// The kinds of resources that have settings.
@@ -181,6 +182,9 @@ fn ignored(setting: &Setting, own: &Own, kind: Kind) -> Option<&'static str> {
         }
         catalog::FETCH_FORMAT if !kind.has_key_index() => {
             Some("a topic without a key index is always served as it came")
+        }
+        catalog::ENVELOPES_LISTED if !kind.has_key_index() => {
+            Some("a topic without a key index has no envelopes")
         }
         _ => setting.ignored,
     }
