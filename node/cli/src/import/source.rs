@@ -72,6 +72,7 @@ impl Source {
         if options.types.infer_types {
             source.warnings.extend(typing.describe(&survey, &source.numbering));
         }
+        source.warnings.extend(typing.choices.iter().cloned());
         source.typing = Some(typing);
         Ok(source)
     }

@@ -60,7 +60,7 @@ fn columns_get_their_types_or_the_import_names_the_cell() {
             "row 1: '007' in column 'code' would lose its leading zero",
         ),
         ("--type note=number ", german, "row 2: 'n/a' in column 'note' is not a number"),
-        ("--type note=boolean ", german, "row 1: '1' in column 'note' is neither true nor false"),
+        ("--type note=boolean ", german, "row 2: 'n/a' in column 'note' is neither true nor false"),
         ("--type price=number --decimal-mark point ", german, "has the other decimal mark"),
         ("--type cost=number ", german, "the table has no column 'cost'"),
     ] {
@@ -73,4 +73,44 @@ fn columns_get_their_types_or_the_import_names_the_cell() {
         assert!(import(&format!("--infer-types --decimal-mark {mark} "), unclear).status.success());
         assert_eq!(value("e"), format!(r#"{{"id":"e","n":{number}}}"#));
     }
+}
+
+/// Imports a table, and returns what the import has said and the value of the key `a`, if it succeeds.
+fn import_a(cluster: &Cluster, options: &str, table: &str) -> (String, Option<String>) {
+    fs::write(cluster.dir.path().join("table.csv"), table).unwrap();
+    let output = cluster.run(&format!("import --timeout 1m --key id {options} table.csv"));
+    let value = output.status.success().then(|| cluster.succeeds("get --raw a").trim().to_owned());
+    (String::from_utf8(output.stderr).unwrap(), value)
+}
+
+#[test]
+fn weak_evidence_does_not_decide_the_decimal_mark_and_strong_evidence_is_named() {
+    let cluster = Cluster::start(&[]);
+    for neighbour in ["192.168.178.101", "1.234.567", "3,4", "2.10", "24.12", "1.2024"] {
+        let table = format!("id;other;n\na;{neighbour};1.234\n");
+        let (told, value) = import_a(&cluster, "--infer-types", &table);
+        assert!(value.is_none() && told.contains("--decimal-mark"), "{neighbour}: {told}");
+    }
+    let hosts = "id,ip,ms\na,192.168.178.101,1.234\nb,192.168.178.102,0.5\n";
+    let (told, value) = import_a(&cluster, "--infer-types", hosts);
+    assert_eq!(value.unwrap(), r#"{"id":"a","ip":"192.168.178.101","ms":1.234}"#);
+    assert!(told.contains("'1.234' in column 'ms' is read with a decimal point"), "{told}");
+
+    let german = "id;price;n\na;1.234,50;1.234\n";
+    for options in ["--infer-types", "--type price=number --type n=number"] {
+        let (told, value) = import_a(&cluster, options, german);
+        assert_eq!(value.unwrap(), r#"{"id":"a","price":1234.50,"n":1234}"#);
+        assert!(told.contains("decimal comma, because row 1 has '1.234,50'"), "{told}");
+    }
+}
+
+#[test]
+fn missing_values_and_booleans_are_read_as_r_and_databases_write_them() {
+    let cluster = Cluster::start(&[]);
+    let table = "id,r,sql,pg,bit,sex,country\na,NA,NULL,t,1,f,NA\nb,2,TRUE,f,0,f,NO\n";
+    let inferred = r#"{"id":"a","r":null,"sql":null,"pg":true,"bit":1,"sex":"f","country":"NA"}"#;
+    assert_eq!(import_a(&cluster, "--infer-types", table).1.unwrap(), inferred);
+    let options = "--type r=number --type sql=boolean --type pg=boolean --type bit=boolean";
+    assert_eq!(import_a(&cluster, options, table).1.unwrap(), inferred.replace(":1,", ":true,"));
+    assert!(cluster.succeeds("get --raw b").contains(r#""pg":false,"bit":false"#));
 }

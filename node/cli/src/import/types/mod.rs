@@ -3,10 +3,12 @@
 //! Invariants:
 //!
 //! - A number keeps its digits, and a cell that would lose a leading zero is no number.
-//! - A cell such as 1,234 is read only if an option or other cells tell the decimal mark.
+//! - A cell such as 1,234 is read only if an option or other cells tell the decimal mark. In the
+//!   second case, the user is told.
 
 mod numeral;
 mod survey;
+mod words;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,8 +20,11 @@ use super::numbering::Numbering;
 use crate::rows::{Row, RowError, excerpt, listed};
 use numeral::{DecimalMark, Numeral};
 pub(super) use survey::Survey;
+use survey::{Evidence, Example};
 
 const NAME_THE_MARK: &str = "add --decimal-mark point or --decimal-mark comma";
+/// The most columns about which the import makes the same kind of remark.
+const REMARKS_MAX: usize = 10;
 
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -33,12 +38,13 @@ pub(super) enum Type {
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("typed").multiple(true))]
 pub(super) struct TypeOptions {
-    /// Store a column of a table as a number, a boolean or text, such as price=number. An empty cell
-    /// of a number or a boolean becomes null. Can be repeated [default: text].
+    /// Store a column of a table as a number, a boolean or text, such as price=number. In a number or
+    /// a boolean, an empty cell, NA and NULL become null. A boolean may also be t, f, 1 or 0. Can be
+    /// repeated [default: text].
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = parse_type, group = "typed")]
     types: Vec<(String, Type)>,
     /// Store each column of a table as numbers or booleans if all its cells are such. Postal codes,
-    /// phone numbers and long ids stay text. The files are read twice.
+    /// phone numbers, IP addresses and long ids stay text. The files are read twice.
     #[arg(long, group = "typed")]
     pub(super) infer_types: bool,
     /// The decimal mark of a table's numbers [default: as its numbers show].
@@ -77,10 +83,6 @@ fn cells(payload: &[u8]) -> impl Iterator<Item = Cell> {
     })
 }
 
-fn boolean(text: &str) -> Option<&'static str> {
-    ["false", "true"].into_iter().find(|word| text.eq_ignore_ascii_case(word))
-}
-
 /// See the module documentation.
 #[derive(Clone, Debug)]
 pub(super) struct Typing {
@@ -89,6 +91,8 @@ pub(super) struct Typing {
     types: BTreeMap<String, Type>,
     /// The decimal mark of each column of numbers, where it is known.
     marks: BTreeMap<String, DecimalMark>,
+    /// Tells the user of each mark that was chosen without them, and on which a value depends.
+    pub(super) choices: Vec<String>,
 }
 
 impl Typing {
@@ -103,20 +107,31 @@ impl Typing {
     ) -> Result<Self, RowError> {
         let mut types = if options.infer_types { survey.types() } else { BTreeMap::new() };
         types.extend(options.types.iter().cloned());
-        let numbers = || types.iter().filter(|(_, it)| **it == Type::Number).map(|(name, _)| name);
-        let common = survey.mark(numbers());
+        let numbers = columns_of(&types, Type::Number);
+        let numbers: Vec<&str> = numbers.iter().map(String::as_str).collect();
+        let common = survey.common_mark(&numbers);
         let mut marks = BTreeMap::new();
-        for column in numbers() {
-            let mark = options.decimal_mark.or(survey.mark([column].into_iter())).or(common);
-            if let (None, Some((row, text))) = (mark, survey.first_ambiguous(column)) {
-                let problem =
-                    format!("is a fraction or has a separator of thousands: {NAME_THE_MARK}");
-                return Err(numbering.error(*row, |number| misfit(number, column, text, problem)));
+        let mut choices = Vec::new();
+        for column in numbers {
+            let evidence = survey.own_mark(column).or(common);
+            let ambiguous = survey.first_ambiguous(column);
+            match (ambiguous.filter(|_| options.decimal_mark.is_none()), evidence) {
+                (Some(Example { row, text }), None) => {
+                    let problem =
+                        format!("is a fraction or has a separator of thousands: {NAME_THE_MARK}");
+                    let error = |number| misfit(number, column, text, problem);
+                    return Err(numbering.error(*row, error));
+                }
+                (Some(cell), Some(evidence)) if choices.len() < REMARKS_MAX => {
+                    choices.push(describe_choice(column, cell, evidence, numbering));
+                }
+                _ => {}
             }
-            marks.extend(mark.map(|mark| (column.clone(), mark)));
+            let mark = options.decimal_mark.or(evidence.map(|evidence| evidence.mark));
+            marks.extend(mark.map(|mark| (column.to_owned(), mark)));
         }
         let named = options.types.iter().map(|(column, _)| column.clone()).collect();
-        Ok(Self { named, types, marks })
+        Ok(Self { named, types, marks, choices })
     }
 
     /// Tells which columns get a type, and why a column that mostly has numbers gets none.
@@ -135,7 +150,7 @@ impl Typing {
             );
         }
         let misses = survey.near_misses().filter(|(column, _)| !self.types.contains_key(*column));
-        lines.extend(misses.take(10).map(|(column, (row, text))| {
+        lines.extend(misses.take(REMARKS_MAX).map(|(column, Example { row, text })| {
             format!(
                 "column '{}' stays text, because {} has '{text}'",
                 excerpt(column),
@@ -175,9 +190,10 @@ impl Typing {
     fn json_of(&self, cell: &Cell) -> Result<Option<String>, String> {
         match self.types.get(&cell.column) {
             None | Some(Type::Text) => Ok(None),
-            Some(_) if cell.text.is_empty() => Ok(Some("null".to_owned())),
+            Some(_) if words::is_missing(&cell.text) => Ok(Some("null".to_owned())),
             Some(Type::Boolean) => {
-                Ok(Some(boolean(&cell.text).ok_or("is neither true nor false")?.to_owned()))
+                let value = words::boolean(&cell.text).ok_or("is neither true nor false")?;
+                Ok(Some(value.to_string()))
             }
             Some(Type::Number) => {
                 number(&cell.text, self.marks.get(&cell.column).copied()).map(Some)
@@ -189,6 +205,24 @@ impl Typing {
 /// The names of the columns with this type.
 pub(super) fn columns_of(types: &BTreeMap<String, Type>, wanted: Type) -> Vec<String> {
     types.iter().filter(|(_, it)| **it == wanted).map(|(name, _)| name.clone()).collect()
+}
+
+fn describe_choice(
+    column: &str,
+    ambiguous: &Example,
+    evidence: Evidence<'_>,
+    numbering: &Numbering,
+) -> String {
+    format!(
+        "'{}' in column '{}' is read with a decimal {}, because {} has '{}' in column '{}'. If that is wrong, import again with --decimal-mark {}",
+        ambiguous.text,
+        excerpt(column),
+        evidence.mark.name(),
+        numbering.name(evidence.cell.row),
+        evidence.cell.text,
+        excerpt(evidence.column),
+        evidence.mark.other().name(),
+    )
 }
 
 fn number(text: &str, mark: Option<DecimalMark>) -> Result<String, String> {

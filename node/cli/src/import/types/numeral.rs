@@ -1,5 +1,7 @@
 //! Reads numbers as spreadsheets write them: with a decimal point or comma, and separators of thousands.
 
+use std::net::Ipv4Addr;
+
 /// The character between the whole part of a number and its fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(in crate::import) enum DecimalMark {
@@ -7,6 +9,23 @@ pub(in crate::import) enum DecimalMark {
     Point,
     /// 1.234,5
     Comma,
+}
+
+impl DecimalMark {
+    /// As `--decimal-mark` takes it.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Point => "point",
+            Self::Comma => "comma",
+        }
+    }
+
+    pub(super) fn other(self) -> Self {
+        match self {
+            Self::Point => Self::Comma,
+            Self::Comma => Self::Point,
+        }
+    }
 }
 
 /// Spreadsheets keep this many digits of a number, so a longer whole number is an id.
@@ -47,6 +66,24 @@ pub(super) fn has_symbols(text: &str) -> bool {
 /// Whether a number is written as phone numbers and ids are.
 pub(super) fn looks_like_a_code(text: &str) -> bool {
     text.starts_with('+') || (DIGITS_MAX < text.len() && text.bytes().all(|it| it.is_ascii_digit()))
+}
+
+/// Whether a number is also an IP address, as 192.168.178.101 is.
+pub(super) fn looks_like_an_address(text: &str) -> bool {
+    text.parse::<Ipv4Addr>().is_ok()
+}
+
+/// Whether a number that has only one reading is proof of its table's decimal mark.
+///
+/// 1.234.567 is none, because ids are written so too. Nor are 2.10, 24.12, 1.2024 and 3,4, which may
+/// be a version, a day, a month and a list.
+pub(super) fn proves_its_mark(text: &str, mark: DecimalMark) -> bool {
+    let mark = if mark == DecimalMark::Point { '.' } else { ',' };
+    let Some((whole, fraction)) = text.split_once(mark) else { return false };
+    let is_short = |part: &str| is_digits(part) && part.len() <= 2;
+    let is_year = |part: &str| matches!(part.parse::<u16>(), Ok(1900..=2099));
+    let is_part = |part: &str| is_short(part) || is_year(part);
+    !(is_part(whole) && is_part(fraction))
 }
 
 fn is_digits(text: &str) -> bool {
@@ -126,6 +163,17 @@ mod tests {
         }
         let either = Numeral::Ambiguous { point: "1234".into(), comma: "1.234".into() };
         assert_eq!(Numeral::parse("1,234"), Some(either));
+    }
+
+    #[test]
+    fn only_what_can_be_nothing_but_a_fraction_proves_its_mark() {
+        for text in ["1,234.50", "123.45", "0.125", "3.14159", "-1.5", "1.5e3"] {
+            assert!(proves_its_mark(text, Point), "{text}");
+        }
+        for text in ["1,234,567", "2.10", "24.12", "1.2024", "2024.1"] {
+            assert!(!proves_its_mark(text, Point), "{text}");
+        }
+        assert!(proves_its_mark("1.234,5", Comma) && !proves_its_mark("3,4", Comma));
     }
 
     #[test]

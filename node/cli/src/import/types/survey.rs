@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::numeral::{DecimalMark, Numeral, has_symbols, looks_like_a_code};
-use super::{Type, boolean, cells};
+use super::numeral::{
+    DecimalMark, Numeral, has_symbols, looks_like_a_code, looks_like_an_address, proves_its_mark,
+};
+use super::words::{boolean_letter, boolean_word, is_missing};
+use super::{Type, cells};
 use crate::rows::{Row, excerpt};
 
 /// A column with one of these words in its name has codes, even if they look like numbers.
@@ -28,40 +31,109 @@ pub(in crate::import) struct Survey {
     rows: u64,
 }
 
-/// Counts of the cells that are not empty.
+/// A cell that a message can point to.
+#[derive(Clone, Debug)]
+pub(super) struct Example {
+    pub(super) row: u64,
+    pub(super) text: String,
+}
+
+/// A cell that shows the decimal mark.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Evidence<'a> {
+    pub(super) mark: DecimalMark,
+    pub(super) column: &'a str,
+    pub(super) cell: &'a Example,
+}
+
+/// The cells of a column that are numbers only with one of the decimal marks.
+#[derive(Debug, Default)]
+struct Marked {
+    first: Option<Example>,
+    /// The first that can be nothing but a number.
+    first_proof: Option<Example>,
+}
+
+/// Counts of the cells that have a value.
 #[derive(Debug, Default)]
 struct Column {
     numbers: u64,
+    /// Those of the numbers that are also IP addresses.
+    addresses: u64,
     booleans: u64,
+    /// Whether a boolean is spelled out, and whether one is a mere `t`, or a mere `f`.
+    has_word: bool,
+    has_t: bool,
+    has_f: bool,
     others: u64,
     /// Those of the others that are amounts of money, or percentages.
     amounts: u64,
-    /// The row and the text of the first cell that is no number.
-    first_other: Option<(u64, String)>,
-    /// Whether a cell is a number only with a decimal point, and whether one is so with a comma.
-    has_point: bool,
-    has_comma: bool,
-    /// The row and the text of the first cell whose value depends on the decimal mark.
-    first_ambiguous: Option<(u64, String)>,
+    /// The first cell that is no number.
+    first_other: Option<Example>,
+    with_point: Marked,
+    with_comma: Marked,
+    /// The first cell whose value depends on the decimal mark.
+    first_ambiguous: Option<Example>,
 }
 
 impl Column {
     fn add(&mut self, row: u64, text: &str) {
-        let cell = || (row, excerpt(text));
+        let cell = || Example { row, text: excerpt(text) };
         let numeral = Numeral::parse(text);
-        match &numeral {
-            Some(Numeral::Marked(DecimalMark::Point, _)) => self.has_point = true,
-            Some(Numeral::Marked(DecimalMark::Comma, _)) => self.has_comma = true,
+        match numeral {
+            Some(Numeral::Marked(mark, _)) => {
+                let marked = match mark {
+                    DecimalMark::Point => &mut self.with_point,
+                    DecimalMark::Comma => &mut self.with_comma,
+                };
+                marked.first.get_or_insert_with(cell);
+                if proves_its_mark(text, mark) {
+                    marked.first_proof.get_or_insert_with(cell);
+                }
+            }
             Some(Numeral::Ambiguous { .. }) => _ = self.first_ambiguous.get_or_insert_with(cell),
             Some(Numeral::Plain(_)) | None => {}
         }
         if numeral.is_some() && !looks_like_a_code(text) {
             self.numbers += 1;
-        } else {
-            *if boolean(text).is_some() { &mut self.booleans } else { &mut self.others } += 1;
-            self.amounts += u64::from(has_symbols(text));
-            self.first_other.get_or_insert_with(cell);
+            self.addresses += u64::from(looks_like_an_address(text));
+            return;
         }
+        self.first_other.get_or_insert_with(cell);
+        if let Some(value) = boolean_letter(text) {
+            self.booleans += 1;
+            self.has_t |= value;
+            self.has_f |= !value;
+        } else if boolean_word(text).is_some() {
+            self.booleans += 1;
+            self.has_word = true;
+        } else {
+            self.others += 1;
+            self.amounts += u64::from(has_symbols(text));
+        }
+    }
+
+    fn marked(&self, mark: DecimalMark) -> &Marked {
+        match mark {
+            DecimalMark::Point => &self.with_point,
+            DecimalMark::Comma => &self.with_comma,
+        }
+    }
+
+    fn inferred_type(&self, name: &str) -> Option<Type> {
+        // A few of many large numbers look like addresses by chance.
+        let has_codes = names_codes(name) || 2 * self.addresses >= self.numbers;
+        // One letter alone may stand for anything, such as "female" or "Fahrenheit".
+        let has_booleans = self.has_word || (self.has_t && self.has_f);
+        match (self.numbers, self.booleans, self.others) {
+            (1.., 0, 0) if !has_codes => Some(Type::Number),
+            (0, 1.., 0) if has_booleans => Some(Type::Boolean),
+            _ => None,
+        }
+    }
+
+    fn is_mostly_numbers(&self) -> bool {
+        self.others + self.booleans - self.amounts < self.numbers + self.amounts
     }
 }
 
@@ -85,7 +157,7 @@ impl Survey {
         self.rows += 1;
         for cell in cells(row.payload.as_deref().unwrap_or_default()) {
             let column = self.columns.entry(cell.column).or_default();
-            if !cell.text.is_empty() {
+            if !is_missing(&cell.text) {
                 column.add(row.number, &cell.text);
             }
         }
@@ -93,40 +165,46 @@ impl Survey {
 
     /// The columns in which all cells are numbers, or all are booleans.
     pub(in crate::import) fn types(&self) -> BTreeMap<String, Type> {
-        let type_of = |(name, column): (&String, &Column)| {
-            let found = match (column.numbers, column.booleans, column.others) {
-                (1.., 0, 0) if !names_codes(name) => Type::Number,
-                (0, 1.., 0) => Type::Boolean,
-                _ => return None,
-            };
-            Some((name.clone(), found))
-        };
+        let type_of =
+            |(name, column): (&String, &Column)| Some((name.clone(), column.inferred_type(name)?));
         self.columns.iter().filter_map(type_of).collect()
     }
 
-    /// The columns that mostly have numbers or amounts. Each comes with the row and the text of its
-    /// first cell that is not a number.
-    pub(super) fn near_misses(&self) -> impl Iterator<Item = (&String, &(u64, String))> {
-        let near = self
-            .columns
-            .iter()
-            .filter(|(_, it)| it.others + it.booleans - it.amounts < it.numbers + it.amounts);
+    /// The columns that mostly have numbers or amounts, each with its first cell that is no number.
+    pub(super) fn near_misses(&self) -> impl Iterator<Item = (&String, &Example)> {
+        let near = self.columns.iter().filter(|(_, column)| column.is_mostly_numbers());
         near.filter_map(|(name, column)| Some((name, column.first_other.as_ref()?)))
     }
 
-    /// The decimal mark of these columns, if their cells show one and no other.
-    pub(super) fn mark<'a>(&self, names: impl Iterator<Item = &'a String>) -> Option<DecimalMark> {
-        let columns = names.filter_map(|name| self.columns.get(name));
-        match columns.fold((false, false), |all, it| (all.0 || it.has_point, all.1 || it.has_comma))
-        {
-            (true, false) => Some(DecimalMark::Point),
-            (false, true) => Some(DecimalMark::Comma),
-            _ => None,
-        }
+    /// The decimal mark that the cells of a column show, if they show one and no other.
+    pub(super) fn own_mark(&self, name: &str) -> Option<Evidence<'_>> {
+        self.evidence(&[name], |marked| marked.first.as_ref())
     }
 
-    /// The row and the text of the column's first cell whose value depends on the decimal mark.
-    pub(super) fn first_ambiguous(&self, name: &str) -> Option<&(u64, String)> {
+    /// The decimal mark that a cell of these columns proves, if no cell of them shows the other. A
+    /// column can be trusted less about others than about itself: it may not be meant as numbers.
+    pub(super) fn common_mark(&self, names: &[&str]) -> Option<Evidence<'_>> {
+        self.evidence(names, |marked| marked.first_proof.as_ref())
+    }
+
+    fn evidence(
+        &self,
+        names: &[&str],
+        witness: fn(&Marked) -> Option<&Example>,
+    ) -> Option<Evidence<'_>> {
+        let columns = || names.iter().filter_map(|name| self.columns.get_key_value(*name));
+        [DecimalMark::Point, DecimalMark::Comma].into_iter().find_map(|mark| {
+            if columns().any(|(_, column)| column.marked(mark.other()).first.is_some()) {
+                return None;
+            }
+            columns().find_map(|(name, column)| {
+                Some(Evidence { mark, column: name, cell: witness(column.marked(mark))? })
+            })
+        })
+    }
+
+    /// The column's first cell whose value depends on the decimal mark.
+    pub(super) fn first_ambiguous(&self, name: &str) -> Option<&Example> {
         self.columns.get(name)?.first_ambiguous.as_ref()
     }
 }
