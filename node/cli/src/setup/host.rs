@@ -1,4 +1,4 @@
-//! [`Host`]: where a node runs, as the command line names it.
+//! [`Host`] and [`Hosts`]: where nodes run, as the command line names them.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
@@ -55,7 +55,50 @@ impl FromStr for Host {
         }
         let (name, _) = address.as_str().rsplit_once(':').ok_or(expected)?;
         let name = name.trim_matches(['[', ']']).to_owned();
+        check_zone(zone, &name)?;
         Ok(Self { name, port: address.port(), zone: zone.to_owned() })
+    }
+}
+
+/// Refuses a zone that is most likely a misplaced part of an address.
+fn check_zone(zone: &str, host: &str) -> Result<(), &'static str> {
+    let is_ip = |text: &str| text.parse::<IpAddr>().is_ok();
+    let has_port = zone.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if is_ip(zone) && !is_ip(host) {
+        Err("the host comes first, without a user or an id, as in 192.0.2.1@zone-a")
+    } else if has_port && zone != host {
+        Err("the port comes before the zone, as in 192.0.2.1:7400@zone-a")
+    } else if zone.contains('@') || zone.contains(char::is_control) {
+        Err("a host has one zone, as in 192.0.2.1@zone-a")
+    } else {
+        Ok(())
+    }
+}
+
+/// The hosts in one argument, with commas, semicolons or white space between them.
+#[derive(Clone, Debug)]
+pub(super) struct Hosts(pub(super) Vec<Host>);
+
+impl FromStr for Hosts {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_separator = |letter: char| letter.is_whitespace() || ",;".contains(letter);
+        let entries = text.split(is_separator).filter(|entry| !entry.is_empty());
+        let parse = |entry: &str| entry.parse().map_err(|why| format!("{entry:?}: {why}"));
+        let hosts: Vec<Host> = entries.map(parse).collect::<Result<_, _>>()?;
+        if hosts.is_empty() {
+            return Err("expected a host, such as 192.0.2.1@zone-a".to_owned());
+        }
+        // "a,b@east" may mean one zone for both, and "a@us east" a zone with a space.
+        let zoned = hosts.iter().filter(|host| !host.zone.is_empty()).count();
+        if zoned > 0 && zoned < hosts.len() {
+            return Err(
+                "in a list, give every host a zone or none. A zone has no spaces or commas"
+                    .to_owned(),
+            );
+        }
+        Ok(Self(hosts))
     }
 }
 
@@ -77,6 +120,25 @@ mod tests {
         }
         for text in ["", "@a", "a b", "a,b", "a:0", "a:70000", "0.0.0.0", "::", "https://a"] {
             assert!(text.parse::<Host>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_list_is_read_as_people_type_it_or_refused() {
+        let meant: Vec<Host> = ["h1@a", "h2:1@b"].map(|host| host.parse().unwrap()).into();
+        for text in ["h1@a,h2:1@b", "h1@a h2:1@b", " h1@a, h2:1@b;", "h1@a\r\nh2:1@b\r"] {
+            assert_eq!(text.parse::<Hosts>().unwrap().0, meant, "{text}");
+        }
+        for (text, cause) in [
+            ("h1@a:7500", "the port comes before"),
+            ("1@db-1:7400", "the port comes before"),
+            ("root@192.0.2.1", "the host comes first"),
+            ("h1@a/h2@b", "one zone"),
+            ("h1,h2@a", "every host a zone"),
+            ("h1@us east", "every host a zone"),
+            (" ", "expected a host"),
+        ] {
+            assert!(text.parse::<Hosts>().unwrap_err().contains(cause), "{text}");
         }
     }
 }

@@ -24,7 +24,7 @@ use starling_node::tls::{self, Authority};
 
 use super::Failure;
 use super::output::{Out, printable};
-use host::Host;
+use host::Hosts;
 use plan::{Node, Plan, SETTINGS, TLS, TOKEN};
 
 /// The arguments of `starling setup`.
@@ -32,9 +32,9 @@ use plan::{Node, Plan, SETTINGS, TLS, TOKEN};
 pub(crate) struct SetupArgs {
     /// The DNS name or IP address by which nodes and clients reach each node. The nodes get the ids
     /// 1, 2, 3 in this order. The port, 7400 by default, is for QUIC and HTTP. The replicas of a key
-    /// are placed in different zones.
+    /// are placed in different zones. Spaces or commas separate the hosts.
     #[arg(value_name = "HOST[:PORT][@ZONE]", required = true)]
-    hosts: Vec<Host>,
+    hosts: Vec<Hosts>,
     /// Run this many nodes on each host, to use more than about four cores. They take consecutive
     /// ids and ports, and divide the host's cores and memory. A host without a zone becomes one.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -64,8 +64,8 @@ pub(crate) struct SetupArgs {
 pub(super) fn run(arguments: &SetupArgs, out: Out, now_s: u64) -> Result<(), Failure> {
     // A node would resolve a relative path from wherever it is started.
     let absolute = |dir: &Path| path::absolute(dir).map_err(Failure::file(dir));
-    let hosts =
-        plan::repeated(&arguments.hosts, arguments.nodes_per_host).map_err(Failure::Usage)?;
+    let hosts: Vec<_> = arguments.hosts.iter().flat_map(|list| list.0.clone()).collect();
+    let hosts = plan::repeated(&hosts, arguments.nodes_per_host).map_err(Failure::Usage)?;
     let plan = Plan {
         cluster: arguments.cluster.clone(),
         admin: arguments.admin.clone(),
@@ -86,6 +86,9 @@ pub(super) fn run(arguments: &SetupArgs, out: Out, now_s: u64) -> Result<(), Fai
         // What remains if this fails too is of no use, but does no harm.
         let _ = fs::remove_dir_all(dir);
         return Err(failure);
+    }
+    for warning in plan::zone_warnings(&hosts) {
+        out.complain(&format!("warning: {}", printable(warning.as_bytes())));
     }
     report(&plan, dir, out)
 }

@@ -42,9 +42,12 @@ impl Node {
 /// # Errors
 /// Why the ports or zones do not suffice, for people.
 pub(super) fn repeated(hosts: &[Host], count: u16) -> Result<Vec<Host>, String> {
+    let is_shared =
+        |host: &Host| hosts.iter().filter(|other| other.shares_machine_with(host)).count() > 1;
+    let needs_zones = count > 1 || (has_several_machines(hosts) && hosts.iter().any(is_shared));
     let mut repeated = Vec::new();
     for host in hosts {
-        let needs_zone = 1 < count && host.zone.is_empty();
+        let needs_zone = needs_zones && host.zone.is_empty();
         if needs_zone && ZONE_SIZE_MAX < host.name.len() {
             return Err(format!(
                 "{} is too long for a zone: add a short one, as in HOST@a",
@@ -62,6 +65,32 @@ pub(super) fn repeated(hosts: &[Host], count: u16) -> Result<Vec<Host>, String> 
         }));
     }
     Ok(repeated)
+}
+
+fn has_several_machines(hosts: &[Host]) -> bool {
+    hosts.iter().any(|host| !host.shares_machine_with(&hosts[0]))
+}
+
+/// What is probably not meant about the zones of these hosts, for people.
+pub(super) fn zone_warnings(hosts: &[Host]) -> Vec<String> {
+    let pairs = hosts.iter().flat_map(|one| hosts.iter().map(move |other| (one, other)));
+    let apart = pairs.filter(|(one, other)| one.zone != other.zone);
+    let mut warnings = Vec::new();
+    if let Some((host, _)) = apart.clone().find(|(host, _)| host.zone.is_empty()) {
+        warnings.push(format!("{} has no zone, although other hosts have one", host.name));
+    }
+    let mut alike = apart.clone().filter(|(one, other)| one.zone.eq_ignore_ascii_case(&other.zone));
+    if let Some((one, other)) = alike.next() {
+        warnings.push(format!("'{}' and '{}' are two zones", one.zone, other.zone));
+    }
+    let mut split = apart.filter(|(one, other)| one.shares_machine_with(other));
+    if let Some((host, _)) = split.next().filter(|_| has_several_machines(hosts)) {
+        warnings.push(format!(
+            "{} is in several zones, so this machine may hold most replicas of a key",
+            host.name
+        ));
+    }
+    warnings
 }
 
 /// Numbers the hosts, and gives each a port for Kafka's clients that is free on its machine.
@@ -159,6 +188,7 @@ dir = {tls_dir}
 [access]
 enabled = true
 admins = [{admin}]
+group_grants = true   # a user needs a grant for each consumer group and queue
 
 [http]
 listen = "{listen}"
@@ -217,7 +247,7 @@ mod tests {
     fn every_listener_of_every_node_needs_tls_and_a_login() {
         for config in configs(&["192.0.2.1@a", "192.0.2.2@b", "db-3.example.com@c"]).unwrap() {
             config.validate().unwrap();
-            assert!(config.access.enabled && config.http.tls);
+            assert!(config.access.enabled && config.access.group_grants && config.http.tls);
             assert!(config.http.metrics_token_file.is_some());
             assert_eq!(config.kafka.security, KafkaSecurity::SaslSsl);
             assert_eq!(config.kafka.listen.unwrap().as_str(), "0.0.0.0:9092");
@@ -234,6 +264,27 @@ mod tests {
         assert_eq!(second.tls.dir.unwrap(), Path::new("/etc/starling/node-2/tls"));
         assert!(configs(&["db", "DB:7400"]).unwrap_err().contains("named twice"));
         assert!(configs(&["db", "localhost"]).unwrap_err().contains("loopback"));
+    }
+
+    #[test]
+    fn a_machine_that_is_named_twice_becomes_a_zone() {
+        let members = configs(&["a:1", "a:2", "b", "c"]).unwrap().remove(0).cluster.members.0;
+        let zones: Vec<&str> = members.iter().map(|member| member.zone.as_str()).collect();
+        assert_eq!(zones, ["a", "a", "b", "c"]);
+    }
+
+    #[test]
+    fn doubtful_zones_get_a_warning() {
+        let warnings = |list: &str| {
+            let hosts: Vec<Host> = list.split(' ').map(|host| host.parse().unwrap()).collect();
+            zone_warnings(&hosts).concat()
+        };
+        assert!(warnings("a@x b").contains("b has no zone"));
+        assert!(warnings("a@east b@East").contains("two zones"));
+        assert!(warnings("a:1@x a:2@y b@z").contains("a is in several zones"));
+        for list in ["a b c", "a@x b@x c@y", "localhost:1@x localhost:2@y"] {
+            assert_eq!(warnings(list), "", "{list}");
+        }
     }
 
     #[test]
