@@ -4,6 +4,7 @@ mod dead;
 mod describe;
 mod jobs;
 mod program;
+mod watchdog;
 mod work;
 
 use clap::{Args, Subcommand};

@@ -5,6 +5,7 @@
 //! - What a job contains reaches the process only as data: on standard input and in variables.
 //! - The process has a process group of its own, so Ctrl-C in a terminal does not reach it.
 //! - If its job is cancelled, the whole group is killed before the job can come again.
+//! - So it is if the worker dies, by whatever signal.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -24,6 +25,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::watchdog::Watchdog;
 use crate::data::action_name;
 
 /// How many bytes from the end of standard error become the error of an attempt. A dead letter keeps
@@ -76,9 +78,10 @@ impl Program {
         command.env("STARLING_JOB_ATTEMPT", job.attempt().to_string());
         command.env("STARLING_JOB_ID", format!("{:032x}", job.id()));
         command.env("STARLING_JOB_RECEIPT", job.receipt().to_string());
-        let mut process = Process(command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?);
-        let input = process.0.stdin.take().expect("standard input is piped");
-        let errors = process.0.stderr.take().expect("standard error is piped");
+        let child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut process = Process { _watchdog: Watchdog::start(&child), child };
+        let input = process.child.stdin.take().expect("standard input is piped");
+        let errors = process.child.stderr.take().expect("standard error is piped");
         let input = pipe::Sender::from_owned_fd(input.into())?;
         let errors = pipe::Receiver::from_owned_fd(errors.into())?;
         Ok(Self { process, input, errors })
@@ -126,14 +129,17 @@ async fn pass_on(mut errors: pipe::Receiver, tail: &mut Vec<u8>) {
 }
 
 /// A child that leads a process group. Dropping it kills the group, unless the child has exited.
-struct Process(Child);
+struct Process {
+    child: Child,
+    _watchdog: Option<Watchdog>,
+}
 
 impl Process {
     /// Cancel-safe.
     async fn exit(&mut self) -> io::Result<ExitStatus> {
         let mut exits = signal(SignalKind::child())?;
         loop {
-            if let Some(status) = self.0.try_wait()? {
+            if let Some(status) = self.child.try_wait()? {
                 return Ok(status);
             }
             exits.recv().await;
@@ -144,11 +150,11 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         // Once the child is reaped, its id may belong to another process.
-        if matches!(self.0.try_wait(), Ok(None)) {
+        if matches!(self.child.try_wait(), Ok(None)) {
             // These fail only if there is nothing left to kill. The child may have left its group.
-            let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-            if self.0.kill().is_ok() {
-                let _ = self.0.wait();
+            let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+            if self.child.kill().is_ok() {
+                let _ = self.child.wait();
             }
         }
     }

@@ -38,6 +38,7 @@ mod logins;
 mod partition_keys;
 mod peer_links;
 mod placement;
+mod queue_programs;
 mod queues;
 mod readers;
 mod releases;
