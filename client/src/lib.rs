@@ -111,8 +111,8 @@ pub use queue::{
 pub use release::Release;
 pub use requests::{
     Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, IfDiffers, Index,
-    IndexInfo, KeyConflict, Query, QueryCursor, QueryPages, Receipt, Rejection, Republish,
-    Republished, Scan, ScanPages, TypeMismatch, Update, UpdateError, Updated, Write,
+    IndexInfo, KeyConflict, Omission, Query, QueryCursor, QueryPages, Receipt, Rejection,
+    Republish, Republished, Scan, ScanPages, TypeMismatch, Update, UpdateError, Updated, Write,
 };
 pub use requests::{
     RefusalReason, RefusedStep, Step, StepResult, Transacted, Transaction, TransactionError,

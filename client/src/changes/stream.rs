@@ -175,7 +175,10 @@ impl ChangeStream {
         while !stream.is_placed() {
             stream.step().await?;
         }
-        stream.snapshot = snapshot;
+        // A stream that has moved on to a later keyspace of this name has a snapshot of that one.
+        if stream.request.keyspace == id {
+            stream.snapshot = snapshot;
+        }
         Ok(stream)
     }
 
@@ -387,7 +390,8 @@ impl ChangeStream {
             return self.take(message);
         }
         if self.plan.is_denied() {
-            self.check_keyspace().await?;
+            // This may begin the stream anew, and the caller may then have all that it waits for.
+            return self.check_keyspace().await;
         }
         let now = self.client.origin.now();
         // Time that the consumer spent on its events must not count as silence of the nodes.

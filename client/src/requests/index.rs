@@ -5,7 +5,7 @@ use starling_wire::{
     split_fields,
 };
 
-use super::{Handle, Options, Query};
+use super::{Handle, Omission, Options, Query};
 use crate::error::ClientError;
 
 /// A secondary index, which finds the keys of a keyspace by a field of their JSON values (G24 in
@@ -95,6 +95,12 @@ impl Index {
                 format!("no such index: {:?}", self.name),
             )
         })
+    }
+
+    /// Finds out whether the index has none of the keys, or leaves out elements of their arrays.
+    /// `None` also if the node does not tell within a second.
+    pub async fn omission(&self) -> Option<Omission> {
+        Omission::find(&self.keyspace, &self.name).await
     }
 
     /// Starts a query, which reads rows in the order of the indexed fields.

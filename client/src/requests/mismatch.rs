@@ -8,7 +8,7 @@ use starling_wire::Scalar;
 use super::{FieldValue, Query};
 
 /// The time for each request. An explanation must not hold up the result for long.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A field of an index has no value of the type that a query asks for, but values of another type.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -168,8 +168,8 @@ impl Query {
         QueryPages { query: self, done: false }
     }
 
-    /// Reads all rows into memory. If there are none, logs a [mismatch of types](Self::type_mismatch)
-    /// as a warning.
+    /// Reads all rows into memory. If there are none, logs the [likely reason](Self::why_empty) as a
+    /// warning.
     ///
     /// # Errors
     /// The [`ClientError`] of the first page that fails.
@@ -180,11 +180,20 @@ impl Query {
             all.extend(page);
         }
         if all.is_empty()
-            && let Some(mismatch) = Box::pin(self.type_mismatch()).await
+            && let Some(reason) = Box::pin(self.why_empty()).await
         {
-            tracing::warn!(index = self.wanted.name.as_str(), "{mismatch}");
+            tracing::warn!(index = self.wanted.name.as_str(), "{reason}");
         }
         Ok(all)
+    }
+
+    /// Explains to people why the query may have found nothing although rows match: by a
+    /// [mismatch of types](Self::type_mismatch), or an [omission](super::Index::omission) of the index.
+    pub async fn why_empty(&self) -> Option<String> {
+        if let Some(mismatch) = self.type_mismatch().await {
+            return Some(mismatch.to_string());
+        }
+        Some(super::Omission::find(&self.keyspace, &self.wanted.name).await?.to_string())
     }
 
     /// A query of the same index, without values and bounds.

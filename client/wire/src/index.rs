@@ -29,6 +29,11 @@ pub enum IndexRequest {
     /// Reads a page of the rows whose first fields have these values. The query's bounds are about
     /// the next field.
     QueryWithin(List<Scalar>, Box<IndexQuery>),
+    /// Asks how much of its keyspace one index has.
+    Coverage {
+        /// Its name.
+        name: Text,
+    },
 }
 
 /// The fields of an index as one text. DO NOT CHANGE: it is stored.
@@ -71,7 +76,7 @@ impl IndexRequest {
     pub fn size(&self) -> usize {
         let (fixed, query) = match self {
             Self::Create { name, field } => return name.len() + field.len(),
-            Self::Drop { name } => return name.len(),
+            Self::Drop { name } | Self::Coverage { name } => return name.len(),
             Self::Forget(Freshness::Offsets(offsets)) => return 8 * offsets.len(),
             Self::List | Self::Forget(_) => return 0,
             Self::Query(query) => (&[][..], query),
@@ -168,5 +173,16 @@ pub enum IndexResponse {
         freshness: Freshness,
         /// The index is being built.
         is_building: bool,
+    },
+    /// How much of its keyspace an index has.
+    Coverage {
+        /// Its fields, as [`join_fields`] writes them.
+        field: Text,
+        /// Keys that it has.
+        indexed: u64,
+        /// Keys whose values lack the field.
+        skipped: u64,
+        /// Keys of which it leaves out elements of an array.
+        partial: u64,
     },
 }

@@ -578,7 +578,10 @@ impl Request {
             {
                 2
             }
-            Self::LabeledTransaction { .. } | Self::ScanAt { .. } | Self::CountEvents { .. } => 5,
+            Self::Index { request: crate::IndexRequest::Coverage { .. }, .. }
+            | Self::LabeledTransaction { .. }
+            | Self::ScanAt { .. }
+            | Self::CountEvents { .. } => 5,
             Self::AppendWithAliases { .. }
             | Self::Health
             | Self::KeyspaceFacts { .. }

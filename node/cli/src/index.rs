@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use starling_client::{Client, ErrorCode, ErrorKind, Index, IndexInfo, QueryCursor};
+use starling_client::{Client, ErrorCode, ErrorKind, Index, IndexInfo, Keyspace, QueryCursor};
 use starling_node::json::fields::{self, Selection};
 
 use super::Failure;
@@ -85,20 +85,20 @@ pub(crate) struct QueryArgs {
 }
 
 pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(), Failure> {
-    let show = |info: &IndexInfo| out.value(&fields::index(info), || format!("{}\n", line(info)));
     match command {
         Command::Create { keyspace, name, field, no_wait } => {
             let index = keyspace.of(client).index(name);
             index.create_on(&field.iter().map(String::as_str).collect::<Vec<_>>()).await?;
             let info = if no_wait { index.info().await? } else { built(out, &index).await? };
-            if info.is_ready() && info.indexed == 0 && 0 < info.skipped {
-                out.complain(
-                    "no value has a string, a number or a boolean in that field. For the elements of an array, write --field '$.NAME[*]'",
-                );
-            }
-            show(&info)
+            show(out, &keyspace.of(client), &info).await
         }
-        Command::List(keyspace) => keyspace.of(client).indexes().await?.iter().try_for_each(show),
+        Command::List(keyspace) => {
+            let keyspace = keyspace.of(client);
+            for info in keyspace.indexes().await? {
+                show(out, &keyspace, &info).await?;
+            }
+            Ok(())
+        }
         Command::Drop { keyspace, name } => {
             let index = keyspace.of(client).index(name.as_str());
             // A misspelt name is an error, but an index that cannot be read can be dropped.
@@ -113,6 +113,15 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
             })
         }
     }
+}
+
+async fn show(out: Out, keyspace: &Keyspace, info: &IndexInfo) -> Result<(), Failure> {
+    let omission = fields::omission(keyspace, info).await;
+    out.value(&fields::index(info, omission.as_ref()), || format!("{}\n", line(info)))?;
+    if let Some(omission) = omission {
+        out.complain(&format!("index {}: {omission}", info.name));
+    }
+    Ok(())
 }
 
 /// Shows the progress of an index until it is ready.
@@ -167,9 +176,8 @@ pub(super) async fn query(client: &Client, out: Out, args: QueryArgs) -> Result<
         is_descending: args.descending,
         waits: !args.no_wait,
     };
-    let mut query = selection
-        .of(&keyspace.of(client).index(index))
-        .map_err(|it| Failure::Usage(it.to_owned()))?;
+    let index = keyspace.of(client).index(index);
+    let mut query = selection.of(&index).map_err(|problem| Failure::Usage(problem.to_owned()))?;
     let mut left = args.limit.unwrap_or(u64::MAX);
     loop {
         // No page goes beyond the limit, so that the cursor is at the last row.
@@ -190,6 +198,8 @@ pub(super) async fn query(client: &Client, out: Out, args: QueryArgs) -> Result<
     }
     if is_empty && let Some(mismatch) = query.type_mismatch().await {
         out.complain(&mismatch.to_string());
+    } else if let Some(omission) = index.omission().await {
+        out.complain(&omission.to_string());
     }
     Ok(())
 }

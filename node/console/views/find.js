@@ -57,7 +57,7 @@ async function results(keyspace, search, indexes, from, signal) {
   const next = cursor && link(searchAddress(name, search, cursor), rows.length < read ? "Search further" : "Next page");
   return [
     hasGap && gap(),
-    mismatch && notice("warn", "The field has another type", mismatch),
+    mismatch && notice("warn", "The index may not fit the query", mismatch),
     ...recordTable(name, rows, searched, cursor ? "Nothing so far." : "No keys here."),
     box("row middle", download(keyspace, search, signal), rows.length < read && note(`Searched ${count(read, "record")}.`), next),
   ];

@@ -62,7 +62,11 @@ impl<'a> Need<'a> {
             | Request::CountEvents { keyspace, .. }
             | Request::Index {
                 keyspace,
-                request: IndexRequest::List | IndexRequest::Query(_) | IndexRequest::QueryWithin(..),
+                request:
+                    IndexRequest::List
+                    | IndexRequest::Coverage { .. }
+                    | IndexRequest::Query(_)
+                    | IndexRequest::QueryWithin(..),
             }
             | Request::Backup {
                 keyspace,

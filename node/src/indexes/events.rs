@@ -79,7 +79,7 @@ mod tests {
         let reverse = |from: usize| {
             let elements: Vec<_> = (from..from + 2 * ELEMENTS_MAX).map(long).collect();
             let value = format!(r#"{{"a":{},"b":[{}]}}"#, long(0), elements.join(","));
-            layout::reverse_of(&fields, value.as_bytes())
+            layout::reverse_of(&fields, value.as_bytes(), true)
         };
         let key = vec![b'k'; KEY_SIZE_MAX].into();
         let change = Events::of_change(Keys(1023), &key, Some(&reverse(100)), Some(&reverse(500)));

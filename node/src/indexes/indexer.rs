@@ -201,7 +201,8 @@ impl<'a> Indexer<'a> {
     /// if the field is missing or cannot be indexed.
     fn value(&self, version: &Version) -> Option<Bytes> {
         let is_put = version.action == Action::Put;
-        is_put.then(|| layout::reverse_of(&self.index.fields, &version.payload))
+        let may_mark = self.index.handle.snapshot().features().has_partial_key_counts();
+        is_put.then(|| layout::reverse_of(&self.index.fields, &version.payload, may_mark))
     }
 
     /// Reads the next page of the current build stage as a batch, and advances the state past that

@@ -27,6 +27,8 @@ const SHORT_VALUE_BYTES_MAX: usize = 128;
 const NO_VALUE: u8 = b'a';
 /// The first byte of a reverse entry with several sort keys.
 const SEVERAL: u8 = 0;
+/// The last byte of such an entry if elements are left out. Earlier releases overlook it.
+const PARTIAL: u8 = 1;
 /// A longer key is truncated to this many bytes, and followed by its hash.
 const KEY_BYTES_MAX: usize = 1024;
 /// The header of a reverse entry that holds the whole key, if the key was truncated.
@@ -43,6 +45,14 @@ pub(super) struct Progress {
     pub(super) indexed: u64,
     /// The number of keys whose value has no field that can be indexed.
     pub(super) skipped: u64,
+    /// The number of keys, of either kind, of which elements of an array are left out.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) partial: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The stage of an index's build. The indexer follows the log in all stages.
@@ -154,8 +164,12 @@ pub(super) struct Values(pub(super) Vec<Option<Value>>);
 impl Values {
     /// The values of each entry that a payload needs.
     pub(super) fn all(fields: &IndexedFields, payload: &[u8]) -> impl Iterator<Item = Self> {
-        let rows = fields.find(payload).into_iter();
-        rows.map(|texts| Self(texts.into_iter().map(Value::of_json).collect()))
+        Self::of_rows(fields.find(payload))
+    }
+
+    fn of_rows(rows: Vec<Vec<&str>>) -> impl Iterator<Item = Self> {
+        rows.into_iter()
+            .map(|texts| Self(texts.into_iter().map(Value::of_json).collect()))
             .filter(|values| values.0[0].is_some())
     }
 
@@ -168,11 +182,14 @@ impl Values {
     }
 }
 
-/// The payload of the reverse entry for a value of the source. It is empty if the value has no entry.
-pub(super) fn reverse_of(fields: &IndexedFields, payload: &[u8]) -> Bytes {
-    let sort_keys = Values::all(fields, payload).map(|it| it.sort_key(value_bytes_max(fields)));
+/// The payload of the reverse entry for a value of the source. It is empty if the value has no entry,
+/// unless it gets a mark for elements that are left out. `may_mark`: the data format has that mark.
+pub(super) fn reverse_of(fields: &IndexedFields, payload: &[u8], may_mark: bool) -> Bytes {
+    let rows = fields.find(payload);
+    let is_partial = may_mark && fields.omits_elements(payload, &rows);
+    let sort_keys = Values::of_rows(rows).map(|values| values.sort_key(value_bytes_max(fields)));
     let mut sort_keys: BTreeSet<Vec<u8>> = sort_keys.collect();
-    if sort_keys.len() < 2 {
+    if sort_keys.len() < 2 && !is_partial {
         return sort_keys.pop_first().unwrap_or_default().into();
     }
     let mut reverse = vec![SEVERAL];
@@ -180,7 +197,23 @@ pub(super) fn reverse_of(fields: &IndexedFields, payload: &[u8]) -> Bytes {
         let size = u16::try_from(sort_key.len()).expect("sort keys are short");
         reverse.extend(size.to_be_bytes().into_iter().chain(sort_key));
     }
+    reverse.extend(is_partial.then_some(PARTIAL));
     reverse.into()
+}
+
+/// Whether the key of a reverse entry has any entry.
+pub(super) fn has_entries(reverse: &[u8]) -> bool {
+    !matches!(reverse, [] | [SEVERAL, PARTIAL])
+}
+
+/// Whether a reverse entry says that elements of an array are left out.
+pub(super) fn is_partial(reverse: &[u8]) -> bool {
+    let [SEVERAL, rest @ ..] = reverse else { return false };
+    let mut rest = rest;
+    while let Some((size, tail)) = rest.split_first_chunk() {
+        rest = tail.get(u16::from_be_bytes(*size).into()..).unwrap_or_default();
+    }
+    rest == [PARTIAL]
 }
 
 /// The sort keys in the payload of a reverse entry.
@@ -262,10 +295,32 @@ mod tests {
     #[test]
     fn the_entries_of_several_fields_and_of_elements_are_stored_as_documented() {
         let fields = IndexedFields::parse(&["$.f[*]", "g"]).unwrap();
-        assert_eq!(reverse_of(&fields, br#"{"f":[true,true],"g":"a"}"#), &b"b\x01sb\0"[..]);
-        let several = reverse_of(&fields, br#"{"f":[true,null,false]}"#);
+        assert_eq!(reverse_of(&fields, br#"{"f":[true,true],"g":"a"}"#, true), &b"b\x01sb\0"[..]);
+        let several = reverse_of(&fields, br#"{"f":[true,null,false]}"#, true);
         assert_eq!(several, &b"\0\0\x03b\0a\0\x03b\x01a"[..]);
         assert_eq!(sort_keys_in(&several).unwrap(), [&b"b\0a"[..], b"b\x01a"].into());
-        assert!(reverse_of(&fields, br#"{"g":1}"#).is_empty());
+        assert!(reverse_of(&fields, br#"{"g":1}"#, true).is_empty());
+    }
+
+    #[test]
+    fn elements_that_are_left_out_are_marked_as_documented() {
+        let plain = IndexedFields::parse(&["f"]).unwrap();
+        let each = IndexedFields::parse(&["$.f[*]"]).unwrap();
+        let array = |length: usize| format!(r#"{{"f":{:?}}}"#, vec![true; length]).into_bytes();
+        let long = reverse_of(&each, &array(101), true);
+        assert_eq!(long, &b"\0\0\x02b\x01\x01"[..]);
+        assert!(is_partial(&long) && has_entries(&long));
+        assert_eq!(sort_keys_in(&long).unwrap(), [&b"b\x01"[..]].into());
+        let whole = reverse_of(&plain, &array(1), true);
+        assert!(is_partial(&whole) && !has_entries(&whole));
+        assert!(sort_keys_in(&whole).unwrap().is_empty());
+        for unmarked in [
+            reverse_of(&each, &array(100), true),
+            reverse_of(&each, &array(101), false),
+            reverse_of(&each, br#"{"f":[false,true]}"#, true),
+            reverse_of(&plain, &array(0), true),
+        ] {
+            assert!(!is_partial(&unmarked), "{unmarked:?}");
+        }
     }
 }

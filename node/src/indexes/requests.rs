@@ -16,9 +16,9 @@ use starling_wire::{
 };
 
 use super::erased::erase_obsolete;
-use super::layout::{SEPARATOR, Stage};
+use super::layout::{Progress, SEPARATOR, Stage};
 use super::writer::Writer;
-use super::{BATCHES_MAX, STALLED, Service, freshness, query, refused};
+use super::{BATCHES_MAX, Index, STALLED, Service, freshness, query, refused};
 use crate::handle::{Handle, Snapshot};
 use crate::json;
 
@@ -88,6 +88,10 @@ pub(super) async fn answer(
             return forget(service, source, specs.clone(), wanted, timeout).await;
         }
         IndexRequest::List => return list(service, source, specs.clone()).await,
+        IndexRequest::Coverage { name } => {
+            let spec = named(&name).ok_or_else(|| unknown("index", &name))?;
+            return coverage(&service.open(source, spec).await?, spec).await;
+        }
         IndexRequest::Query(wanted) => return find(&[], *wanted).await,
         IndexRequest::QueryWithin(fixed, wanted) => return find(&fixed, *wanted).await,
     }
@@ -197,8 +201,10 @@ fn definition(
         };
         return Err(refused(code, problem));
     }
-    let indexes = snapshot.keyspaces.iter().filter(|it| IndexSpec::of(&it.settings.name).is_some());
-    let partitions = indexes.map(|it| it.partitions()).sum::<u32>() + source.partitions();
+    // No indexer follows a dropped keyspace, so its indexes take no subscriptions.
+    let indexes = snapshot.keyspaces.iter().flat_map(|live| snapshot.keyspaces.indexes(live.id));
+    let partitions = indexes.map(|(_, entries)| entries.partitions()).sum::<u32>();
+    let partitions = partitions + source.partitions();
     if PARTITIONS_PER_NODE_MAX * snapshot.storing < partitions as usize {
         let problem = format!(
             "all indexes together would have {partitions} partitions, and the limit is {PARTITIONS_PER_NODE_MAX} for each node: drop one, or add nodes"
@@ -218,6 +224,17 @@ fn definition(
         ..KeyspaceSettings::default()
     };
     Ok(KeyspaceDefinition::new(settings).with_key_separator(SEPARATOR))
+}
+
+async fn coverage(index: &Index, spec: &IndexSpec) -> Result<IndexResponse, ClientError> {
+    let progress = index.progress().await?;
+    let total = |count: fn(&Progress) -> u64| progress.iter().flatten().map(count).sum();
+    Ok(IndexResponse::Coverage {
+        field: spec.field.as_str().into(),
+        indexed: total(|progress| progress.indexed),
+        skipped: total(|progress| progress.skipped),
+        partial: total(|progress| progress.partial),
+    })
 }
 
 async fn list(

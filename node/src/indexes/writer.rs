@@ -129,9 +129,12 @@ impl Writer {
 
     fn count(&mut self, reverse: Option<&Bytes>, step: i64) {
         let Some(reverse) = reverse else { return };
-        let Progress { indexed, skipped, .. } = &mut self.state.progress;
-        let count = if reverse.is_empty() { skipped } else { indexed };
+        let Progress { indexed, skipped, partial, .. } = &mut self.state.progress;
+        let count = if layout::has_entries(reverse) { indexed } else { skipped };
         *count = count.saturating_add_signed(step);
+        if layout::is_partial(reverse) {
+            *partial = partial.saturating_add_signed(step);
+        }
     }
 
     /// The state after a part of a batch. An indexer that resumes from it does the whole batch again.
@@ -139,6 +142,7 @@ impl Writer {
         let mut state = self.stored.clone();
         state.progress.indexed = self.state.progress.indexed;
         state.progress.skipped = self.state.progress.skipped;
+        state.progress.partial = self.state.progress.partial;
         if self.state.progress.stage < state.progress.stage {
             state.progress.stage = self.state.progress.stage;
             state.after = None;

@@ -4,7 +4,9 @@ use std::str::FromStr;
 
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use starling_client::{FieldValue, Index, IndexInfo, Query, QueryCursor, Update};
+use starling_client::{
+    FieldValue, Index, IndexInfo, Keyspace, Omission, Query, QueryCursor, Update,
+};
 use starling_storage::json::{Field, Number};
 use starling_wire::Ttl;
 
@@ -136,11 +138,20 @@ fn typed(text: &str) -> FieldValue {
     }
 }
 
+/// What an index omits. Until it is built, that cannot be told.
+pub async fn omission(keyspace: &Keyspace, info: &IndexInfo) -> Option<Omission> {
+    if info.is_ready() { keyspace.index(info.name.as_str()).omission().await } else { None }
+}
+
 /// An index, and how far it is.
-pub fn index(info: &IndexInfo) -> Value {
+pub fn index(info: &IndexInfo, omission: Option<&Omission>) -> Value {
     let IndexInfo { name, field, fields, building, indexed, skipped, lag, .. } = info;
-    json!({
+    let mut index = json!({
         "name": name, "field": field, "fields": fields, "ready": info.is_ready(),
         "building": building, "indexed": indexed, "skipped": skipped, "lag": lag,
-    })
+    });
+    if let Some(omission) = omission {
+        index["note"] = omission.to_string().into();
+    }
+    index
 }

@@ -87,6 +87,22 @@ impl IndexedFields {
         let row = |at: usize| columns.iter().map(|texts| texts[at % texts.len()]).collect();
         (0..rows).map(row).collect()
     }
+
+    /// Whether a value has elements that an index of these fields leaves out. `rows` is what
+    /// [`Self::find`] has found in it.
+    pub fn omits_elements(&self, value: &[u8], rows: &[Vec<&str>]) -> bool {
+        let is_filled_array = |text: &&str| {
+            text.strip_prefix('[').is_some_and(|rest| !rest.trim_start().starts_with(']'))
+        };
+        let is_too_long = |path: &Path| match path {
+            Path::Single(_) => false,
+            Path::Each { array, .. } => {
+                array.find(value).and_then(elements).is_some_and(|all| all.len() > ELEMENTS_MAX)
+            }
+        };
+        rows.iter().flatten().any(is_filled_array)
+            || (rows.len() == ELEMENTS_MAX && self.0.iter().any(is_too_long))
+    }
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ pub(crate) fn requests(version: &Version) -> Vec<Request> {
             vec![Scalar::Bool(false)].into(),
             query(Scalar::Bool(false), Freshness::Any),
         ),
+        IndexRequest::Coverage { name: "i".into() },
     ];
     let of_index = of_index.map(|request| Request::Index { keyspace: "orders".into(), request });
     of_index.into_iter().chain(updates).collect()
@@ -87,6 +88,7 @@ pub(crate) fn responses(version: Version) -> Vec<Response> {
             freshness: Freshness::Offsets(vec![1, 300].into()),
             is_building: true,
         },
+        IndexResponse::Coverage { field: "n".into(), indexed: 300, skipped: 2, partial: 1 },
     ];
     responses.extend(of_index.map(Response::Index));
     responses

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use starling_client::{Client, ErrorCode, Keyspace, Query, Start};
+use starling_client::{
+    ChangesEvent, Client, ErrorCode, Keyspace, KeyspaceSettings, Query, Start, TlsFiles,
+};
 
 use crate::harness::cluster::{Cluster, fails};
-use crate::harness::until;
+use crate::harness::{in_time, until};
 use crate::http_data::ask;
 use crate::http_semantics;
 
@@ -278,4 +280,92 @@ async fn a_row_comes_once_for_all_its_elements() {
     }
     assert_eq!(found.iter().map(|row| &row.key[..]).collect::<Vec<_>>(), [b"a", b"b"]);
     fails(&cluster.run("index create -k t j --field $.f[*] --field $.g[*]"), 13, "only one field");
+}
+
+#[tokio::test]
+async fn only_the_indexes_of_live_keyspaces_count_towards_the_limit() {
+    let cluster = Cluster::start(&[]);
+    let client = cluster.client().await;
+    cluster.succeeds("keyspace create t -p 64");
+    for name in ["a", "b", "c", "d"] {
+        client.keyspace("t").index(name).create("f").await.unwrap();
+    }
+    let further = client.keyspace("default").index("i");
+    assert!(further.create("f").await.unwrap_err().to_string().contains("the limit is 256"));
+    client.drop_keyspace("t").await.unwrap();
+    further.create("f").await.unwrap();
+}
+
+/// Indexers subscribe like this client, which still knows the earlier keyspace of the name.
+#[tokio::test]
+async fn a_subscription_to_a_keyspace_that_was_made_anew_begins_without_an_event() {
+    let cluster = Cluster::start(&[]);
+    let admin = cluster.client().await;
+    let make_anew = async |partitions| {
+        admin.drop_keyspace("t").await.unwrap();
+        let settings = KeyspaceSettings { name: "t".into(), partitions, ..Default::default() };
+        admin.create_keyspace(settings).await.unwrap();
+    };
+    cluster.succeeds("keyspace create t -p 1");
+    let mut config = cluster.client_config(&TlsFiles::of_client(&cluster.nodes[&1].tls()));
+    config.topology_refresh = Duration::from_hours(1);
+    let table = in_time(Client::connect(config)).await.unwrap().keyspace("t");
+    // A stream that waits for news gets some after 10 s. A busy machine only needs more attempts.
+    until(async || {
+        drop(table.changes().await.unwrap());
+        make_anew(1).await;
+        tokio::time::timeout(Duration::from_secs(3), table.changes()).await.is_ok()
+    })
+    .await;
+
+    make_anew(8).await;
+    for key in 0..40 {
+        admin.keyspace("t").put(key.to_string(), "").await.unwrap();
+    }
+    let first_partition = async |table: &Keyspace| {
+        let changes = table.changes().partitions([0]).from(Start::Snapshot);
+        let mut changes = changes.await.unwrap();
+        let mut keys = Vec::new();
+        while let Some(ChangesEvent::Snapshot(row)) = changes.next().await.unwrap() {
+            keys.push(row.key);
+        }
+        keys
+    };
+    let expected = first_partition(&cluster.client().await.keyspace("t")).await;
+    assert!((1..40).contains(&expected.len()));
+    assert_eq!(first_partition(&table).await, expected, "rows are placed as in the new keyspace");
+}
+
+#[tokio::test]
+async fn an_index_says_which_arrays_it_leaves_out() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("status --wait-complete --wait-format 6");
+    cluster.succeeds("keyspace create t -p 2");
+    let table = cluster.client().await.keyspace("t");
+    let get = async |path: &str| {
+        ask(&cluster.nodes[&1], &format!("GET /v1/keyspaces/t/indexes{path}"), &[], "").await.1
+    };
+    table.put("a", r#"{"tags":["gift"],"items":[{"sku":"gift"}]}"#).await.unwrap();
+    for (name, field) in ('a'..).zip(["tags", "tags[*]", "items.sku", "items[*].sku", "$.items[*]"])
+    {
+        table.index(name).create(field).await.unwrap();
+        let answer = get(&format!("/{name}/keys?value=gift")).await;
+        assert!(answer.contains("as in $.tags[*]"), "{field}: {answer}");
+    }
+    // One row that is found does not hide that others are not.
+    table.put("b", r#"{"tags":"gift"}"#).await.unwrap();
+    let output = cluster.run("query --timeout 1m -k t a --keys gift");
+    assert_eq!(output.stdout, b"b\n");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("1 key has an array"), "{output:?}");
+
+    let index = table.index("long");
+    index.create("$.f[*]").await.unwrap();
+    for (length, is_cut) in [(100, false), (101, true), (3, false)] {
+        set(&table, "c", &format!("{:?}", (0..length).collect::<Vec<_>>())).await;
+        assert_eq!(keys(index.query().equal_to(1)).await, ["c"]);
+        for path in ["", "/long", "/long/keys?value=100"] {
+            let is_told = async || get(path).await.contains("only the first 100");
+            until(async || is_told().await == is_cut).await;
+        }
+    }
 }

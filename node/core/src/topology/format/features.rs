@@ -201,6 +201,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// An index marks and counts the keys of which it leaves out elements of an array.
+    pub const fn has_partial_key_counts(self) -> bool {
+        6 <= self.format
+    }
+
     /// The keys that a transaction writes remember its request, and a lock names its holder.
     pub const fn has_lock_holders(self) -> bool {
         6 <= self.format

@@ -3,9 +3,10 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use futures_util::future::join_all;
 use serde::Deserialize;
-use serde_json::json;
-use starling_client::Index;
+use serde_json::{Value, json};
+use starling_client::{Index, IndexInfo};
 
 use super::conditions::Conditions;
 use super::content;
@@ -39,15 +40,21 @@ fn check_change(target: &Target, query: Parameters, headers: &HeaderMap) -> Resu
     }
 }
 
+async fn describe(target: &Target, info: &IndexInfo) -> Value {
+    let omission = fields::omission(&target.keyspace, info).await;
+    fields::index(info, omission.as_ref())
+}
+
 pub(super) async fn list(target: Target, query: Parameters) -> Result<Response, Problem> {
     query.end()?;
-    let indexes: Vec<_> = target.keyspace.indexes().await?.iter().map(fields::index).collect();
+    let infos = target.keyspace.indexes().await?;
+    let indexes = join_all(infos.iter().map(|info| describe(&target, info))).await;
     target.data.json(json!({ "indexes": indexes }))
 }
 
 pub(super) async fn show(target: Target, query: Parameters) -> Result<Response, Problem> {
     query.end()?;
-    target.data.json(fields::index(&index(&target).info().await?))
+    target.data.json(describe(&target, &index(&target).info().await?).await)
 }
 
 pub(super) async fn create(
@@ -67,7 +74,7 @@ pub(super) async fn create(
         _ => return Err(Problem::malformed("expected a field: either `field` or `fields`")),
     };
     index(&target).create_on(&fields.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-    target.data.json(fields::index(&index(&target).info().await?))
+    target.data.json(describe(&target, &index(&target).info().await?).await)
 }
 
 pub(super) async fn drop(
@@ -103,11 +110,9 @@ pub(super) async fn query(target: Target, mut query: Parameters) -> Result<Respo
     if is_first_page
         && rows.is_empty()
         && pages.cursor().is_none()
-        && let Some(mismatch) = wanted.type_mismatch().await
+        && let Some(note) = wanted.why_empty().await
     {
-        return target
-            .data
-            .json(json!({ "keys": [], "cursor": null, "note": mismatch.to_string() }));
+        return target.data.json(json!({ "keys": [], "cursor": null, "note": note }));
     }
     target.data.page("keys", rows, pages.cursor().map(|it| it.to_string())).await
 }
