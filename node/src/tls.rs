@@ -18,7 +18,7 @@ mod revocation;
 pub use authority::{Authority, write_authority_cert};
 pub use development::ensure_development;
 pub use error::TlsError;
-pub(crate) use expiry::{CertificateKind, authorities_end, chain_end};
+pub(crate) use expiry::{CertificateKind, authorities_end, chain_end, chain_start};
 pub use files::{Issued, PairNames, write_pair};
 pub use load::{NodeCertificates, load_node};
 pub use revocation::{copy_revoked, revoke};

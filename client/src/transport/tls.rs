@@ -236,6 +236,23 @@ impl Credentials {
         Ok(until_s)
     }
 
+    /// Whether this certificate has expired or is not valid yet at `now_s`, in seconds since the Unix
+    /// epoch.
+    #[doc(hidden)] // for the command line
+    pub fn is_out_of_date(&self, now_s: u64) -> bool {
+        let Some((own, between)) = self.chain.split_first() else { return false };
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
+        matches!(
+            self.clients.verify_client_cert(own, between, now),
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::Expired
+                    | CertificateError::ExpiredContext { .. }
+                    | CertificateError::NotValidYet
+                    | CertificateError::NotValidYetContext { .. }
+            ))
+        )
+    }
+
     /// Whether this certificate names `host`, a DNS name or an IP address. Returns `false` if it is
     /// not a valid server certificate at `now_s`, in seconds since the Unix epoch.
     pub fn names_host(&self, host: &str, now_s: u64) -> bool {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use starling_client::transport::TlsPem;
 use starling_client::{Client, ClientError, Credentials, TlsFiles};
+use starling_node::io::time::wall_s;
 
 use super::output::Out;
 
@@ -23,7 +24,12 @@ pub(super) async fn watch(
     let mut reload = || -> Result<(), ClientError> {
         let pem = files.read()?;
         if in_use.as_ref() != Some(&pem) {
-            client.use_credentials(&Credentials::from_read(&pem)?)?;
+            let credentials = Credentials::from_read(&pem)?;
+            if credentials.is_out_of_date(wall_s()) {
+                let path = files.certificate.display();
+                return Err(ClientError::Config(format!("{path} has expired or is not valid yet")));
+            }
+            client.use_credentials(&credentials)?;
             out.complain("new certificates are in use");
             in_use = Some(pem);
         }

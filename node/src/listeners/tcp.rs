@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -17,6 +18,9 @@ use crate::config::Address;
 /// The port of a process that was just killed may stay taken for a moment.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(20);
 const ADDRESS_TRIES: u32 = 50;
+/// How many connections may wait to be accepted, unless the system allows fewer (`somaxconn`). After a
+/// failover all clients come at once, and one that finds the queue full waits for a second or more.
+const BACKLOG: i32 = 65_535;
 
 /// The address of a listener that has none configured.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +61,12 @@ async fn bind(address: &Address, waits: bool) -> io::Result<TcpListener> {
             {
                 tokio::time::sleep(ADDRESS_PAUSE).await;
             }
-            done => return done,
+            Err(error) => return Err(error),
+            Ok(listener) => {
+                // `bind` has listened with a backlog of 128. Listening again changes only that.
+                SockRef::from(&listener).listen(BACKLOG)?;
+                return Ok(listener);
+            }
         }
     }
 }
@@ -156,6 +165,19 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_connections_waits_to_be_accepted() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let count = allowed.trim().parse::<usize>().unwrap().min(400);
+        let listener = bind(&"127.0.0.1:0".parse().unwrap(), false).await.unwrap();
+        let mut waiting = Vec::new();
+        while waiting.len() < count {
+            let connect = TcpStream::connect(listener.local_addr().unwrap());
+            let connected = tokio::time::timeout(Duration::from_mins(1), connect).await;
+            waiting.push(connected.expect("the queue has room").unwrap());
+        }
+    }
 
     #[tokio::test]
     async fn a_client_that_left_is_noticed_before_its_request_is_read() {

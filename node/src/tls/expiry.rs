@@ -36,6 +36,14 @@ pub(crate) fn chain_end(chain: &[CertificateDer<'_>]) -> Option<u64> {
     chain.iter().filter_map(|der| Some(end_of(&parse_x509_certificate(der).ok()?.1))).min()
 }
 
+/// When the last certificate of a chain becomes valid; `None` if none can be read.
+pub(crate) fn chain_start(chain: &[CertificateDer<'_>]) -> Option<u64> {
+    let start_of = |certificate: &X509Certificate<'_>| {
+        u64::try_from(certificate.validity().not_before.timestamp()).unwrap_or(0)
+    };
+    chain.iter().filter_map(|der| Some(start_of(&parse_x509_certificate(der).ok()?.1))).max()
+}
+
 /// When the first of the authorities in a PEM file expires; `None` if none can be read. An authority
 /// that was renewed with the same key counts with its latest certificate.
 pub(crate) fn authorities_end(pem: &[u8]) -> Option<u64> {

@@ -191,3 +191,47 @@ async fn ten_thousand_connections_are_served_in_bounded_memory() {
     let each_kib = ((peak_mib(&node) - before_mib) << 10) / count;
     assert!(each_kib <= 48, "{each_kib} KiB for each connection");
 }
+
+/// Reads the head of an answer, in lower case, and skips its body.
+async fn read_head(stream: &mut TcpStream) -> String {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(in_time(stream.read_u8()).await.unwrap().to_ascii_lowercase().into());
+    }
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+    in_time(stream.read_exact(&mut vec![0; length.parse().unwrap()])).await.unwrap();
+    head
+}
+
+#[tokio::test]
+async fn an_answer_before_the_body_keeps_the_connection_or_announces_its_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    let put = |path: &str, rest: &str| format!("PUT {path} HTTP/1.1\r\nhost: localhost\r\n{rest}");
+    let key = format!("{DEFAULT}/keys/a");
+    for (path, rest) in [
+        (key.as_str(), "starling-until: 1\r\ncontent-length: 5\r\n\r\n"),
+        (key.as_str(), "content-length: 5000000000\r\n\r\n"),
+        ("/nowhere", "transfer-encoding: chunked\r\n\r\n1\r\na\r\n"),
+        ("/metrics", "expect: 100-continue\r\ncontent-length: 5\r\n\r\n"),
+    ] {
+        let mut stream = in_time(TcpStream::connect(node.address)).await.unwrap();
+        stream.write_all(put(path, rest).as_bytes()).await.unwrap();
+        let head = read_head(&mut stream).await;
+        assert!(head.contains("connection: close") && !head.contains(" 100 "), "{rest}: {head}");
+    }
+    // A busy node may give up on a body although it has arrived, but not every time.
+    until(async || {
+        let mut stream = in_time(TcpStream::connect(node.address)).await.unwrap();
+        for (path, status) in [("/nowhere", " 404 "), (key.as_str(), " 200 ")] {
+            stream.write_all(put(path, "content-length: 1\r\n\r\na").as_bytes()).await.unwrap();
+            let head = read_head(&mut stream).await;
+            assert!(head.contains(status), "{head}");
+            if head.contains("connection: close") {
+                return false;
+            }
+        }
+        true
+    })
+    .await;
+}

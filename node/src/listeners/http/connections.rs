@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::{HeaderValue, header};
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
@@ -35,6 +36,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::bounds::Bounds;
 use super::tls::{HTTP2, without_http2};
+use super::unread;
 use crate::io::time::Clock;
 use crate::io::workers::Workers;
 use crate::listeners::tcp::{self, Presence};
@@ -237,7 +239,7 @@ type Request = hyper::Request<Incoming>;
 impl Service<Request> for Requests {
     type Response = axum::response::Response;
     type Error = std::convert::Infallible;
-    type Future = <TowerToHyperService<Router> as Service<Request>>::Future;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn call(&self, mut request: Request) -> Self::Future {
         self.has_asked.store(true, Ordering::Relaxed);
@@ -247,7 +249,15 @@ impl Service<Request> for Requests {
         if let Some(host) = host.filter(|_| request.version() == hyper::Version::HTTP_2) {
             request.headers_mut().insert(header::HOST, host);
         }
-        self.routes.call(request)
+        let (request, rest) = unread::watch(request);
+        let answer = self.routes.call(request);
+        Box::pin(async move {
+            let mut response = answer.await?;
+            if let Some(rest) = rest {
+                rest.settle(&mut response).await;
+            }
+            Ok(response)
+        })
     }
 }
 

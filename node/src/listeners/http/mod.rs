@@ -19,6 +19,7 @@ mod metrics_token;
 mod observe;
 mod queues;
 mod tls;
+mod unread;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
