@@ -9,9 +9,9 @@
 use starling_core::groups::records::GROUPS;
 use starling_core::producers::Record;
 use starling_wire::{
-    APPEND_EVENTS_MAX, Action, BackupRequest, EraseRequest, ErasuresRequest, GroupRequest,
-    ImportRequest, IndexRequest, KeyEvents, KeyspaceStep, QueueRequest, QueueSetting, Request,
-    RingEdit, RingRequest, WireNode,
+    APPEND_EVENTS_MAX, Action, BackupRequest, EraseRequest, ErasuresRequest, GroupOffset,
+    GroupRequest, ImportRequest, IndexRequest, KeyEvents, KeyspaceStep, QueueRequest, QueueSetting,
+    Request, RingEdit, RingRequest, WireNode,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -110,6 +110,17 @@ impl Act {
             Request::Backup { keyspace, request: BackupRequest::End { .. }, .. } => {
                 Self::in_keyspace("end restore", keyspace)
             }
+            Request::Backup { keyspace, request: BackupRequest::Describe, .. } => {
+                Self::in_keyspace("begin backup", keyspace)
+            }
+            Request::BackupTaken { keyspaces, until_ms } => {
+                let until = crate::io::time::utc(*until_ms);
+                Self::new("note backup")
+                    .with(&format!("keyspaces: {}, until {until}", keyspaces.len()))
+            }
+            Request::Group { group, request: GroupRequest::Commit { member: None, offsets } } => {
+                of_offsets(offsets)?.about(group)
+            }
             Request::Import { keyspace, request: ImportRequest::Begin { .. }, .. } => {
                 Self::in_keyspace("begin import", keyspace)
             }
@@ -124,10 +135,7 @@ impl Act {
             Request::RequireLogins(false) => Self::new("make logins optional"),
             Request::Ring(request) => of_ring(request)?,
             // Reads, and the steps between the acts above.
-            Request::Index { .. }
-            | Request::Backup { .. }
-            | Request::BackupTaken { .. }
-            | Request::Import { .. } => return None,
+            Request::Index { .. } | Request::Backup { .. } | Request::Import { .. } => return None,
             // By its right, so that no later kind of request slips through.
             _ => match Need::of(request) {
                 Need::In(Right::Write, GROUPS) => Self::in_keyspace("write", GROUPS),
@@ -168,6 +176,15 @@ fn describe(user: &User) -> String {
     }
     parts.extend(user.tokens.iter().map(|id| format!("token {id}")));
     if parts.is_empty() { "no rights".to_owned() } else { parts.join("; ") }
+}
+
+/// Offsets that are set from outside their group, as by a reset. `None` if there are none.
+fn of_offsets(offsets: &[GroupOffset]) -> Option<Act> {
+    let describe = |GroupOffset { keyspace, partition, offset, .. }: &GroupOffset| {
+        format!("{}/{partition} to {offset}", bounded(keyspace, NAME_BYTES_MAX))
+    };
+    let shown: Vec<String> = offsets.iter().take(ITEMS_MAX).map(describe).collect();
+    Some(Act::in_keyspace("set offsets", &offsets.first()?.keyspace).with(&shown.join(", ")))
 }
 
 fn of_step(keyspace: &str, step: KeyspaceStep) -> Act {

@@ -35,7 +35,7 @@ static FAILED_LOGINS: Throttle = Throttle::new();
 /// What became of an act, with the word for it in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It has happened, or may have.
+    /// It was accepted, or may have been.
     Effective(&'static str),
     /// Nothing has happened.
     Refused(&'static str),
@@ -43,6 +43,8 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     pub(crate) const OK: Self = Self::Effective("ok");
+    /// Things were already as the client wanted them.
+    pub(crate) const UNCHANGED: Self = Self::Effective("unchanged");
     pub(crate) const UNKNOWN: Self = Self::Effective("unknown");
     /// Another node is asked to carry it out, and logs the outcome under this node's id.
     pub(crate) const FORWARDED: Self = Self::Effective("forwarded");

@@ -51,6 +51,10 @@ impl Origin {
         ORIGIN.scope(self, work)
     }
 
+    pub(crate) fn is_kafka(self) -> bool {
+        self.listener == Listener::Kafka
+    }
+
     /// Without the port, which a client changes with every connection.
     pub(crate) fn host(self) -> Option<IpAddr> {
         self.address.map(|address| address.ip())

@@ -22,8 +22,10 @@
 mod audited;
 mod connections;
 mod inbox;
+mod lone_commits;
 pub(crate) mod metrics;
 mod missing_topics;
+mod prior;
 mod session;
 mod short_gets;
 pub(crate) mod slow;
@@ -155,8 +157,9 @@ impl Handle {
     /// Like [`Self::request`], but with a callback, for a caller that must handle the answer even
     /// if it no longer waits.
     pub(crate) fn submit(&self, who: &Principal, submission: Submission) {
-        let submission = audited::submission(who, Origin::current(), submission);
-        if let Some(command) = self.admit(who, SHARED_CONNECTION, submission) {
+        if let Some(submission) = audited::submission(self, who, Origin::current(), submission)
+            && let Some(command) = self.admit(who, SHARED_CONNECTION, submission)
+        {
             self.inbox().push([command]);
         }
     }

@@ -6,6 +6,7 @@ use starling_core::types::ConnectionId;
 use starling_wire::{ErrorCode, Header, Request, Response, WireError};
 use tokio::sync::oneshot;
 
+use super::lone_commits::LoneCommits;
 use super::{Command, Handle, Reply, Submission, Subscription, Wanted, audited, header};
 use crate::access::{Need, Principal, Right};
 use crate::audit::{Act, Origin, Pending};
@@ -16,11 +17,14 @@ pub(crate) struct Session {
     who: Principal,
     origin: Origin,
     connection: ConnectionId,
+    lone_commits: LoneCommits,
 }
 
 impl Session {
     pub(super) fn new(handle: Handle, who: Principal) -> Self {
-        Self { connection: ConnectionId(handle.next_id()), handle, who, origin: Origin::current() }
+        let connection = ConnectionId(handle.next_id());
+        let lone_commits = LoneCommits::default();
+        Self { handle, who, origin: Origin::current(), connection, lone_commits }
     }
 
     pub(crate) fn who(&self) -> &Principal {
@@ -29,8 +33,10 @@ impl Session {
 
     /// Submits requests that came together.
     pub(crate) fn submit(&self, submissions: impl IntoIterator<Item = Submission>) {
-        let admit = |submission| {
-            let submission = audited::submission(&self.who, self.origin, submission);
+        let admit = |mut submission| {
+            if !(self.origin.is_kafka() && self.lone_commits.is_routine(&mut submission)) {
+                submission = audited::submission(&self.handle, &self.who, self.origin, submission)?;
+            }
             self.handle.admit(&self.who, self.connection, submission)
         };
         let submissions = submissions.into_iter();

@@ -114,6 +114,47 @@ async fn the_audit_trail_says_who_did_what_and_keeps_secrets() {
     assert!(!log.contains("secret") && !log.contains("the node is up"), "{log}");
 }
 
+#[test]
+fn the_audit_trail_tells_changes_from_repetitions_and_has_backups_and_resets() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    fs::write(dir.join("node.toml"), "").unwrap();
+    let mut node = start(dir, &[]);
+    let address = node.address.to_string();
+    let run = |command: &str| {
+        let access = ["--connect", &address, "--tls", "data/tls", "--timeout", "1m"];
+        starling(dir, &access.into_iter().chain(command.split(' ')).collect::<Vec<_>>());
+    };
+    run("status --wait-complete --wait-format 5");
+    let acts = [
+        ("create keyspace", "keyspace create t -p 1"),
+        ("alter keyspace", "keyspace alter t --log-age 1d"),
+        ("create index", "index create -k t i --field f --no-wait"),
+        ("create queue", "queue create -k t jobs"),
+    ];
+    for (_, command) in acts {
+        run(command);
+        run(command);
+    }
+    run("groups reset mail -k t --to earliest");
+    run("backup create saved -k t");
+    assert_eq!(node.terminate(), Some(0));
+
+    for (act, _) in acts {
+        for outcome in ["ok", "unchanged"] {
+            let fields = json!({ "message": act, "keyspace": "t", "outcome": outcome });
+            assert_eq!(count(dir, &fields), 1, "{fields}");
+        }
+    }
+    for fields in [
+        json!({ "message": "set offsets", "subject": "mail", "detail": "t/0 to 0", "outcome": "ok" }),
+        json!({ "message": "begin backup", "keyspace": "t", "outcome": "ok" }),
+        json!({ "message": "note backup", "outcome": "ok" }),
+    ] {
+        assert!(count(dir, &fields) > 0, "{fields}");
+    }
+}
+
 #[tokio::test]
 async fn sighup_applies_the_settings_of_the_log_unless_the_file_is_bad() {
     let folder = tempfile::tempdir().unwrap();
