@@ -57,7 +57,10 @@ pub use damage::{
     ScrubStatus,
 };
 pub use damaged_files::DamagedFiles;
-pub use disk::{CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk, SyncTimes};
+pub use disk::{
+    CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk, SyncTimes,
+    has_lacked_files,
+};
 pub use engine::{Due, Earlier, Job, KeyspaceUsage, LogBytes, Storage, Usage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;

@@ -51,6 +51,9 @@ pub struct NodeHealth {
     pub refusal: Option<String>,
     /// The reachable members whose disks are stalled, this node included.
     pub stalled: BTreeSet<NodeId>,
+    /// Whether the process has run out of file descriptors within the last seconds. Its disk may
+    /// then count as stalled, although nothing is wrong with it.
+    pub lacks_files: bool,
     /// How long the disk has owed the node its sizes and counts, in milliseconds. Unless this is 0,
     /// the node's status has those that the disk reported last.
     pub status_overdue_ms: u64,
@@ -113,6 +116,7 @@ impl NodeHealth {
             Fact::number("sync_mean_us", "", self.sync_mean_us),
         ];
         facts.extend(self.requires_logins.map(|it| Fact::number("requires_logins", "", it.into())));
+        facts.extend(self.lacks_files.then(|| Fact::number("lacks_files", "", 1)));
         facts.extend(self.refusal.iter().map(|why| Fact::text("refusal", "", why)));
         facts.extend(self.stalled.iter().map(|node| Fact::number("stalled", "", node.0)));
         facts.extend(self.cut_links.iter().map(|node| Fact::number("cut_link", "", node.0)));
@@ -135,6 +139,7 @@ impl NodeHealth {
                 "sync_pending_ms" => health.sync_pending_ms = number,
                 "sync_mean_us" => health.sync_mean_us = number,
                 "requires_logins" => health.requires_logins = Some(number != 0),
+                "lacks_files" => health.lacks_files = number != 0,
                 "refusal" => health.refusal = Some(text.0),
                 "stalled" => _ = health.stalled.insert(NodeId(number)),
                 "cut_link" => _ = health.cut_links.insert(NodeId(number)),
@@ -164,6 +169,7 @@ mod tests {
             requires_logins: Some(false),
             refusal: Some("why".to_owned()),
             stalled: [NodeId(1), NodeId(3)].into(),
+            lacks_files: true,
             status_overdue_ms: 4,
             sync_pending_ms: 5,
             sync_mean_us: 6,

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use starling_storage::SyncTimes;
+use starling_storage::{SyncTimes, has_lacked_files};
 use starling_wire::{Fact, List, NodeHealth};
 
 use crate::access::requirement::UNMET;
 use crate::access::{Access, Requirement};
 use crate::config::Config;
+use crate::io::process;
 use crate::status::settings;
 use crate::tls::CertificateKind;
 
@@ -42,6 +43,7 @@ impl Vitals {
         let is_unmet = health.requires_logins == Some(true) && !settings::has_logins(&health);
         health.refusal = is_unmet.then(|| UNMET.to_owned());
 
+        health.lacks_files = has_lacked_files() || process::is_out_of_files();
         let syncs = SyncTimes::now();
         health.sync_pending_ms = u64::try_from(syncs.pending.as_millis()).unwrap_or(u64::MAX);
         health.sync_mean_us = u64::try_from(syncs.recent_mean.as_micros()).unwrap_or(u64::MAX);

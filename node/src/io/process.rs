@@ -1,12 +1,20 @@
-//! What Linux says about this process. On other systems, everything is `None`.
+//! What Linux says about this process. On other systems, nothing is known.
 
-use std::fs::read_to_string;
+use std::fs::{File, read_to_string};
 use std::path::Path;
+
+use rustix::io::Errno;
 
 /// The number after `name` at the start of a line.
 fn field(file: impl AsRef<Path>, name: &str) -> Option<u64> {
     let text = read_to_string(file).ok()?;
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+/// Whether it cannot open a further file or connection now. Finding out touches no disk.
+pub(crate) fn is_out_of_files() -> bool {
+    let error = File::open("/proc/self/status").err();
+    matches!(error.as_ref().and_then(Errno::from_io_error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// The memory that it takes up.

@@ -39,6 +39,7 @@ fn health_json(health: &NodeHealth) -> Value {
         "requires_logins": health.requires_logins,
         "refusal": health.refusal,
         "stalled": ids(&health.stalled),
+        "lacks_files": health.lacks_files,
         "status_overdue_ms": health.status_overdue_ms,
         "sync_pending_ms": health.sync_pending_ms,
         "sync_mean_us": health.sync_mean_us,

@@ -39,7 +39,12 @@ impl Seen {
     /// epoch.
     pub fn remarks(&self, node: NodeId, now_s: u64) -> Vec<Remark> {
         let mut remarks = Vec::new();
-        if self.is_stalled(node) {
+        if self.lacks_files(node) {
+            remarks.push(Remark::serious(
+                "has no file descriptors left",
+                "Raise its limit (ulimit -n, or LimitNOFILE with systemd), or close connections.",
+            ));
+        } else if self.is_stalled(node) {
             remarks.push(Remark::serious("has a stalled disk", CHECK_DISK));
         }
         let Some(health) = self.health.get(&node) else { return remarks };
@@ -55,6 +60,12 @@ impl Seen {
             remarks.push(Remark::serious(clause, "See `starling ring status`."));
         }
         remarks.extend(self.of_logins(health));
+        if settings::has_open_groups(health) {
+            remarks.push(Remark::warning(
+                "lets every reader take the jobs of queues and move the offsets of groups",
+                "Grant users their groups (`starling user grant NAME group:GROUP read`), then set access.group_grants.",
+            ));
+        }
         for difference in settings::differences(&self.health, node) {
             let settings::Difference { name, own, usual, other } = difference;
             remarks.push(Remark {
@@ -65,6 +76,11 @@ impl Seen {
         }
         remarks.extend(of_certificates(health, now_s));
         remarks
+    }
+
+    /// Whether a node has run out of file descriptors, which also makes its disk seem stalled.
+    pub fn lacks_files(&self, node: NodeId) -> bool {
+        self.health.get(&node).is_some_and(|health| health.lacks_files)
     }
 
     /// Whether a node or one of its peers says that its disk is stalled.
@@ -93,7 +109,12 @@ fn of_syncs(health: &NodeHealth) -> Vec<Remark> {
     let mut remarks = Vec::new();
     if 0 < health.status_overdue_ms {
         let clause = "shows the sizes and hints that its disk reported last, if any";
-        remarks.push(Remark::warning(clause, "They are current again once the disk answers."));
+        let advice = if health.lacks_files {
+            "They are current again once it can open files."
+        } else {
+            "They are current again once the disk answers."
+        };
+        remarks.push(Remark::warning(clause, advice));
     }
     if SYNC_PENDING_MS_MAX <= health.sync_pending_ms {
         let clause = format!("has waited {} s for a sync", health.sync_pending_ms / 1000);

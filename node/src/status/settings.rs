@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::config::{Config, KafkaSecurity};
 
 const ACCESS_ENABLED: &str = "access.enabled";
+const GROUP_GRANTS: &str = "access.group_grants";
 const PAYLOAD_SIZE_MAX: &str = "limits.payload_size_max";
 
 /// The values of this node, by name. Those of a listener that is off are left out.
@@ -20,7 +21,7 @@ pub(crate) fn shared(config: &Config) -> BTreeMap<String, String> {
     let mut values = vec![
         (ACCESS_ENABLED, access.enabled.to_string()),
         ("access.admins", fingerprint(&access.admins.0)),
-        ("access.group_grants", access.group_grants.to_string()),
+        (GROUP_GRANTS, access.group_grants.to_string()),
         ("storage.changes_age_ms_max", storage.changes_age_ms_max.to_string()),
         ("storage.request_ids_ms", storage.request_ids_ms.to_string()),
         ("storage.interval_ms", storage.interval_ms.to_string()),
@@ -73,6 +74,11 @@ fn fingerprint(names: &[String]) -> String {
 /// Whether a node has `access.enabled`.
 pub(crate) fn has_logins(health: &NodeHealth) -> bool {
     health.settings.get(ACCESS_ENABLED).is_some_and(|value| value == "true")
+}
+
+/// Whether a node has logins, but lets every reader use all consumer groups and queues.
+pub(super) fn has_open_groups(health: &NodeHealth) -> bool {
+    has_logins(health) && health.settings.get(GROUP_GRANTS).is_some_and(|value| value == "false")
 }
 
 /// A setting in which a node differs from most others.

@@ -10,6 +10,7 @@
 //!
 //! Paths are relative to the root of the data directory and use `/`.
 
+mod file_shortage;
 mod os;
 mod sim;
 mod sync_times;
@@ -17,6 +18,7 @@ mod sync_times;
 use std::fmt::Debug;
 use std::io;
 
+pub use file_shortage::has_lacked_files;
 pub use os::OsDisk;
 pub use sim::{CrashMode, Fault, SimDisk};
 pub use sync_times::SyncTimes;

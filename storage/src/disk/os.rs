@@ -228,6 +228,7 @@ fn patient<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match open() {
             Err(error) if is_out_of_files(&error) && !left.is_zero() => {
+                super::file_shortage::note();
                 std::thread::sleep(FILES_WAIT);
                 left = left.saturating_sub(FILES_WAIT);
             }

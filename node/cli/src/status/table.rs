@@ -79,6 +79,7 @@ fn state(seen: &Seen, status: &NodeStatus) -> &'static str {
     let health = seen.health.get(&status.node.0);
     match status.disk.stage {
         _ if status.storage.poisoned => "SYNC FAILED",
+        _ if seen.lacks_files(status.node.0) => "NO FILES",
         _ if seen.is_stalled(status.node.0) => "STALLED",
         _ if health.is_some_and(|health| health.refusal.is_some()) => "NO LOGINS",
         _ if status.storage.full => "DISK FULL",

@@ -16,6 +16,7 @@ mod erasing;
 mod expiry;
 mod frames;
 mod groups;
+mod guards;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod hot;

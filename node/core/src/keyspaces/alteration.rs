@@ -9,7 +9,7 @@ use starling_clock::Stamp;
 use starling_storage::KeyspaceId;
 use starling_wire::{KeyspaceSetting, RingEdit};
 
-use super::{Capacity, Keyspace, KeyspaceSpec, Keyspaces, Kind, RingChange};
+use super::{Capacity, Keyspace, KeyspaceSpec, Keyspaces, Kind, RingChange, system};
 use crate::base::error::Refusal;
 use crate::base::limits::{OFFSET_MAX, STARTS_MAX};
 
@@ -137,7 +137,13 @@ impl Keyspaces {
         let mut next = known.clone();
         let spec = &mut next.settings;
         match (alteration, &mut spec.kind) {
-            (Alteration::Settings(changes), _) => *spec = known.settings.altered(changes)?,
+            (Alteration::Settings(changes), _) => {
+                *spec = known.settings.altered(changes)?;
+                system::check_change(&known.settings, spec)?;
+            }
+            (Alteration::Ttl(Some(_)), _) if known.is_index() => {
+                return refuse("is an index, whose entries must not expire");
+            }
             (&Alteration::Ttl(ttl_ms), _) => {
                 known.settings.check_ttl(ttl_ms)?;
                 spec.ttl_ms = ttl_ms;

@@ -22,6 +22,7 @@ mod retention;
 mod ring;
 pub mod settings;
 mod spec;
+mod system;
 mod target;
 
 use std::collections::BTreeMap;
@@ -343,6 +344,7 @@ impl Keyspaces {
             }
             Change::Drop { name, id, is_kept } => match self.by_name.get(name).cloned() {
                 Some(known) if id.is_none_or(|id| id == known.id) => {
+                    system::check_drop(name)?;
                     // An index can be built again.
                     self.drop_live(&known, *is_kept && IndexSpec::of(name).is_none(), stamp)?;
                 }
@@ -392,6 +394,7 @@ impl Keyspaces {
             spec.replication = known.map_or(most, |it| it.replication);
         }
         let Some(known) = known else {
+            system::check_new(&spec, default_replication(members))?;
             IndexSpec::of(&spec.name).map_or(Ok(()), |index| self.check_index(&index))?;
             return self.add(capacity, Keyspace::new(spec, stamp, stamp));
         };

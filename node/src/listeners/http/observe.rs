@@ -121,11 +121,15 @@ impl Observed {
     }
 
     fn disk_ready(&self) -> Result<(), String> {
+        let is_overdue = u64::from(STATUS_TIMEOUT_MS) <= self.health.status_overdue_ms;
+        if self.health.lacks_files && (self.has_given_up_duties || is_overdue) {
+            return Err("the node has no file descriptors left: raise its limit".to_owned());
+        }
         if self.has_given_up_duties {
             return Err("the disk is stalled, and the other nodes do this node's work".to_owned());
         }
-        let overdue_ms = self.health.status_overdue_ms;
-        if u64::from(STATUS_TIMEOUT_MS) <= overdue_ms {
+        if is_overdue {
+            let overdue_ms = self.health.status_overdue_ms;
             return Err(format!("the disk has not answered for {} s", overdue_ms / 1000));
         }
         let status = self.status.as_ref().map_err(Clone::clone)?;
