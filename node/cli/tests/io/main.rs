@@ -16,6 +16,7 @@ mod erasing;
 mod expiry;
 mod frames;
 mod groups;
+mod guards;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod hot;
@@ -39,6 +40,7 @@ mod partition_keys;
 mod peer_links;
 mod placement;
 mod queue_jobs;
+mod queue_programs;
 mod queues;
 mod readers;
 mod releases;
