@@ -250,6 +250,10 @@ export interface QueueCounts {
   dead: number;
   failures: number;
   lost: number;
+  /** The offsets that retention had removed before the queue began. Nodes of 0.5 do not send it. */
+  missed?: number;
+  /** How often the end of a log was lost with its disks. Nodes of 0.5 do not send it. */
+  log_losses?: number;
   oldest: string | null;
   full: boolean;
 }

@@ -53,6 +53,8 @@ function summary(queue) {
   return [
     h("p", {}, stateBadge(queue)),
     queue.lost > 0 && notice("bad", "Jobs were lost", `Retention or compaction has removed ${count(queue.lost, "unfinished job")}.`),
+    queue.missed > 0 && notice("warn", "The queue began late", `Retention had removed ${count(queue.missed, "offset")} by then, so some keys may never have had a job.`),
+    queue.log_losses > 0 && notice("bad", "A log was lost", "The jobs and dead letters of the lost events are gone. The queue has gone on with the first new event."),
     queue.full && notice("warn", "A partition is full", "It has as many unfinished jobs as the queue allows, so its later events wait. Look for a busy key, or for jobs that keep failing."),
     tiles([
       ["Backlog", number(queue.backlog)],

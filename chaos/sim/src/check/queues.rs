@@ -6,8 +6,8 @@
 //! - What happens after a disk was lost or damaged, if replicas may have lost the log or the queue's
 //!   stored state (G1, G7).
 //! - A job whose dead letter an operator has retried, from then on.
-//! - Attempts that workers see after the first fault ("a node that takes over a partition does not know
-//!   the leases", and an answer with jobs may be lost).
+//! - Attempts that workers see after the first fault ("a node that crashes loses the leases of its last
+//!   second", and an answer with jobs may be lost).
 //! - The order of events that retention may remove: replicas do that at different times (G8).
 //! - A second job of a write that replicas may no longer recognize (G11).
 

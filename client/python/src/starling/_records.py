@@ -265,6 +265,10 @@ class QueueCounts(TypedDict):
     dead: int
     failures: int
     lost: int
+    # The offsets that retention had removed before the queue began. Nodes of 0.5 send neither this nor the next.
+    missed: NotRequired[int]
+    # How often the end of a log was lost with its disks.
+    log_losses: NotRequired[int]
     oldest: str | None
     full: bool
 
