@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use starling_core::executor::{Predecessor, Successor, find_predecessors};
 use starling_core::peer::PeerMessage;
 use starling_core::peer::logs::LogQuery;
 use starling_sim::Script;
+use starling_storage::LogId;
 use starling_wire::codec::Blob;
 use starling_wire::{
     ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ErrorCode, Level, Request, Response,
@@ -186,5 +188,43 @@ fn a_subscription_follows_what_the_node_applies() {
     let last = world.items(lost).last().unwrap();
     assert!(
         matches!(&**last, ChangesItem::Error(error) if error.code == ErrorCode::KeyspaceUnknown)
+    );
+}
+
+#[test]
+fn an_event_has_replaced_only_what_consumers_got_before_it() {
+    let mut world = Script::new(9920, 3);
+    world.ask(1, Request::KeyspaceCreate { settings: settings("rows", 3) });
+    world.run_ms(500);
+    let put = |world: &mut Script, id, value: &[u8], level| {
+        let (stamp, ..) = written(world.ask(id, write("rows", b"k", Some(value), level)));
+        world.run_ms(3000);
+        stamp
+    };
+    world.isolate(3);
+    put(&mut world, 3, b"late", Level::One);
+    let first = put(&mut world, 1, b"first", Level::Quorum);
+    world.heal();
+    world.run_ms(10_000);
+    let second = put(&mut world, 1, b"second", Level::All);
+
+    let core = world.core(1);
+    let keyspace = core.keyspaces().get("rows").unwrap();
+    let partition = core.cluster().partitioning(keyspace).ring_partition_of(b"k");
+    let log = LogId { keyspace: keyspace.id, partition };
+    let view = world.storage(1).view();
+    let events = view.log(log, 0, 10, 1 << 20).unwrap().events;
+    let values: Vec<_> = events.iter().map(|logged| &logged.change.event.payload).collect();
+    assert_eq!(values, ["first", "late", "second"]);
+    let successors = [(first, 0), (second, 2)].map(|(stamp, offset)| Successor {
+        key: "k".into(),
+        stamp,
+        offset,
+        created: keyspace.created,
+    });
+    let found = find_predecessors(&view, log, &successors, 1 << 20).unwrap();
+    assert!(
+        matches!(&found[..], [Predecessor::Nothing, Predecessor::InLog(event)] if event.stamp == first),
+        "{found:?}"
     );
 }

@@ -35,7 +35,7 @@ use crate::keyspaces::Retentions;
 use crate::local::storage::META_CLOCK;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
 use held::Held;
-pub use predecessors::{Predecessor, Successor};
+pub use predecessors::{Predecessor, Successor, find_predecessors};
 use read::{read, read_cached};
 
 /// The name by which the setting `log.level` selects this module.
@@ -520,7 +520,7 @@ impl Reader {
         lock(&self.view).obsolete_before(keyspace)
     }
 
-    /// What these events of a log have replaced. The events are given by key and stamp. Only the
+    /// What these events of a log have replaced. Only the
     /// first ones are answered if the replaced values have more than `bytes_max` bytes.
     ///
     /// # Errors
@@ -532,7 +532,7 @@ impl Reader {
         bytes_max: usize,
     ) -> Result<Vec<Predecessor>, StorageFailure> {
         let view = lock(&self.view).clone();
-        predecessors::find(&view, log, events, bytes_max).map_err(|it| failure(&self.damage, &it))
+        find_predecessors(&view, log, events, bytes_max).map_err(|it| failure(&self.damage, &it))
     }
 
     /// Executes one request of the read lanes.

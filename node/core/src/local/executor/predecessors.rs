@@ -45,7 +45,10 @@ pub enum Predecessor {
 
 /// The predecessors of the `events`. The search ends early once
 /// the found values have `bytes_max` bytes.
-pub(super) fn find(
+///
+/// # Errors
+/// A version or the log cannot be read.
+pub fn find_predecessors(
     view: &View,
     log: LogId,
     events: &[Successor],
