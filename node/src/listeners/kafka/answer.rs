@@ -1,5 +1,6 @@
 //! Reads the header of a request, and passes the request to the module that answers it.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use futures_util::FutureExt;
 
 use super::error::ConnectionError;
 use super::groups::{admin, commits};
+use super::listing::Requester;
 use super::memory::Share;
 use super::messages::{
     ALTER_CONFIGS, ALTER_USERS, API_VERSIONS, Api, ApiVersionsRequest, CONSUMER_GROUP_HEARTBEAT,
@@ -106,7 +108,10 @@ pub(super) async fn carry_out(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>,
     Ok(match api.key {
         PRODUCE => produce(kafka, Asked { api, version, name, reader, writer }, None)?,
         DESCRIBE_CLUSTER => answer!(request => metadata::cluster(kafka, &request, version)),
-        METADATA => metadata(kafka, Wire::read(&mut reader, version)?, writer, version).await,
+        METADATA => {
+            let client = Requester::of(name.as_deref());
+            metadata(kafka, client, Wire::read(&mut reader, version)?, writer, version).await
+        }
         FETCH => {
             let request = Wire::read(&mut reader, version)?;
             let (response, place) = fetch::fetch(kafka, request, version).await;
@@ -142,7 +147,7 @@ pub(super) async fn carry_out(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>,
 
 /// Carries out a request of a tool.
 async fn administer(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>, ConnectionError> {
-    let Asked { api, version, mut reader, writer, .. } = asked;
+    let Asked { api, version, name, mut reader, writer } = asked;
     macro_rules! answer {
         ($request:ident => $response:expr) => {{
             let $request = Wire::read(&mut reader, version)?;
@@ -153,7 +158,9 @@ async fn administer(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>, Connectio
         DESCRIBE_GROUPS => answer!(request => admin::describe(kafka, request, version).await),
         LIST_GROUPS => answer!(request => admin::list(kafka, request).await),
         DELETE_GROUPS => answer!(request => admin::delete(kafka, request).await),
-        CREATE_TOPICS => answer!(request => topics::create(kafka, request).await),
+        CREATE_TOPICS => {
+            answer!(request => topics::create_for(kafka, Requester::of(name.as_deref()), request).await)
+        }
         DELETE_TOPICS => answer!(request => topics::delete(kafka, request).await),
         CREATE_PARTITIONS => answer!(request => partitions::create(kafka, request).await),
         DELETE_RECORDS => answer!(request => partitions::delete_records(kafka, request).await),
@@ -200,17 +207,22 @@ pub(super) fn produce(
 
 async fn metadata(
     kafka: &Kafka,
+    client: Requester,
     request: MetadataRequest,
     writer: Writer,
     version: i16,
 ) -> Answer<'_> {
     Box::pin(topics::create_used(kafka, &request, version)).await;
+    let mut with_envelopes = BTreeSet::new();
     if request.topics.as_ref().is_none_or(|names| version == 0 && names.is_empty()) {
-        Box::pin(kafka.listing.refresh(kafka)).await;
+        // A consumer may share its host and id with the client that has tried to create a topic, as
+        // librdkafka's do by default. But it then declines to create topics.
+        let client = Some(client).filter(|_| topics::may_create(&request, version));
+        with_envelopes = Box::pin(kafka.listing.shown_to(kafka, client)).await;
     }
     let make = || {
         let mut writer = writer.clone();
-        let topics = metadata::topics(kafka, request.clone(), version);
+        let topics = metadata::topics(kafka, request.clone(), version, &with_envelopes);
         topics.write(&mut writer, version);
         finish(writer)
     };

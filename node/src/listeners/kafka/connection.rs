@@ -25,7 +25,6 @@ use tokio_rustls::TlsAcceptor;
 use super::Shared;
 use super::answer::{Asked, Parsed, SMALL_MAX, carry_out, finish, parse, produce, ready};
 use super::error::ConnectionError;
-use super::listing::Listing;
 use super::memory::{Memory, Share};
 use super::messages::{Code, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticateRequest};
 use super::protocol::{Pieces, Wire, Writer};
@@ -125,7 +124,7 @@ async fn converse(
     let (handle, memory) = (context.handle.clone(), context.budgets.kafka.clone());
     let session = handle.session(who);
     let (known, lanes) = Default::default();
-    let (hosts, listing) = (shared.hosts, Listing::new(shared.listed));
+    let Shared { hosts, listing } = shared;
     let kafka = &Kafka { handle, memory, config, hosts, listing, session, presence, known, lanes };
     let (mut reading, mut writing) = tokio::io::split(stream);
     let open = &Semaphore::new(REQUESTS_MAX as usize);

@@ -1,72 +1,135 @@
-//! [`Listing`]: which topics of envelopes a client sees when it lists all topics.
+//! Decides which topics of envelopes a client sees when it lists all topics.
 //!
 //! By default it sees none, or a consumer of `.*` would get every event twice. It sees those that
-//! their keyspace's setting lists, and those that it has tried to create: such a client looks for the
-//! topic in the list next.
+//! their keyspace's setting lists. For a minute it also sees those that it has tried to create: such a
+//! client looks for the topic in the list next, perhaps at another node.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use starling_core::Instant;
-use starling_event::KeyspaceId;
+use starling_core::groups::records::{GROUPS, TOPIC_PREFIX};
+use starling_event::{Attributes, KeyspaceId, TTL_HEADER};
+use starling_wire::codec::WireAttributes;
+use starling_wire::{Action, Level, Request, Response, Row};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Kafka, settings};
+use super::Kafka;
+use super::messages::Code;
+use super::settings::{ask_groups, lists_envelopes, prepare_groups};
+use crate::audit::Origin;
 
-/// The settings are read again after this many milliseconds.
-const KEPT_MS: u64 = 1000;
+/// Short, because a client waits for the list, in milliseconds.
+const READ_TIMEOUT_MS: u32 = 250;
+const WRITE_TIMEOUT_MS: u32 = 5000;
+/// After a failed read, lists are made without reading for this many milliseconds.
+const PAUSE_MS: u64 = 1000;
+const PAGE_ROWS: u32 = 1000;
+/// How long an attempt to create a topic lists it.
+const REQUEST_TTL: &str = "1m";
 
-/// The keyspaces whose setting lists their envelopes, as a node has last read them. Clones share them.
+/// Tells clients apart across connections and nodes: a hash of the host and the client's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Requester(u64);
+
+impl Requester {
+    /// The client of the current connection, which calls itself `name`.
+    pub(super) fn of(name: Option<&str>) -> Self {
+        let host = Origin::current().host().map(|host| host.to_canonical());
+        Self(xxh3_64(format!("{host:?} {name:?}").as_bytes()))
+    }
+}
+
+/// The keyspaces whose envelopes are listed, each for one client or, with `None`, for all.
+type Listed = BTreeSet<(Option<Requester>, KeyspaceId)>;
+
+/// What a node has last read. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ListedForAll(Arc<Mutex<Reading>>);
+pub(super) struct Listing(Arc<Mutex<Reading>>);
 
 #[derive(Debug, Default)]
 struct Reading {
-    keyspaces: BTreeSet<KeyspaceId>,
-    due: Instant,
-}
-
-/// The listing of one connection.
-#[derive(Debug)]
-pub(super) struct Listing {
-    for_all: ListedForAll,
-    requested: Mutex<BTreeSet<KeyspaceId>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    listed: Listed,
+    paused_until: Instant,
 }
 
 impl Listing {
-    pub(super) fn new(for_all: ListedForAll) -> Self {
-        Self { for_all, requested: Mutex::default() }
+    fn lock(&self) -> MutexGuard<'_, Reading> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The client has tried to create the envelopes of this keyspace.
-    pub(super) fn request(&self, keyspace: KeyspaceId) {
-        lock(&self.requested).insert(keyspace);
-    }
-
-    /// A setting has changed through this node.
-    pub(super) fn expire(&self) {
-        lock(&self.for_all.0).due = Instant::default();
-    }
-
-    /// Reads the settings, unless that was done a moment ago. After a failure the last ones stay, so
-    /// that no consumer takes its topic for deleted.
-    pub(super) async fn refresh(&self, kafka: &Kafka) {
-        if kafka.handle.mono() < lock(&self.for_all.0).due {
-            return;
+    /// The keyspaces whose envelopes a client sees. If they cannot be read, the last ones stay, so that
+    /// no consumer takes its topic for deleted.
+    pub(super) async fn shown_to(
+        &self,
+        kafka: &Kafka,
+        client: Option<Requester>,
+    ) -> BTreeSet<KeyspaceId> {
+        if self.lock().paused_until <= kafka.handle.mono() {
+            match read(kafka).await {
+                Some(listed) => self.lock().listed = listed,
+                None => self.lock().paused_until = kafka.handle.mono().plus_ms(PAUSE_MS),
+            }
         }
-        let read = settings::with_listed_envelopes(kafka).await;
-        let mut reading = lock(&self.for_all.0);
-        reading.due = kafka.handle.mono().plus_ms(KEPT_MS);
-        if let Some(keyspaces) = read {
-            reading.keyspaces = keyspaces;
-        }
+        let reading = self.lock();
+        let shown = reading.listed.iter().filter(|(only, _)| only.is_none() || *only == client);
+        shown.map(|(_, keyspace)| *keyspace).collect()
     }
+}
 
-    pub(super) fn has_envelopes_of(&self, keyspace: KeyspaceId) -> bool {
-        lock(&self.requested).contains(&keyspace)
-            || lock(&self.for_all.0).keyspaces.contains(&keyspace)
+/// Notes that a client has tried to create the envelopes of a keyspace. If that fails, the client does
+/// not find the topic, and says so.
+pub(super) async fn note_request(kafka: &Kafka, client: Requester, keyspace: KeyspaceId) {
+    if prepare_groups(kafka).await.is_err() {
+        return;
     }
+    let headers = vec![(TTL_HEADER.to_owned(), Some(REQUEST_TTL.into()))];
+    let attributes = Attributes { headers, produced_ms: None }.encode().expect("they are small");
+    let write = Request::Write {
+        keyspace: GROUPS.into(),
+        key: format!("{TOPIC_PREFIX}{:016x}/{:016x}", keyspace.0, client.0).into_bytes().into(),
+        action: Action::Put,
+        attributes: WireAttributes(attributes),
+        payload: Vec::new().into(),
+        level: Some(Level::Quorum),
+        durability: None,
+        condition: None,
+    };
+    ask_groups(kafka, WRITE_TIMEOUT_MS, write).await;
+}
+
+/// Reads the settings of all topics, and the requests among them; `None` if that fails.
+async fn read(kafka: &Kafka) -> Option<Listed> {
+    let mut listed = Listed::new();
+    if matches!(kafka.keyspace(GROUPS), Err(Code::UnknownTopicOrPartition)) {
+        return Some(listed);
+    }
+    let mut from = Vec::new();
+    loop {
+        let range = Request::Range {
+            keyspace: GROUPS.into(),
+            prefix: TOPIC_PREFIX.as_bytes().to_vec().into(),
+            from: from.into(),
+            before: None,
+            descending: false,
+            limit: PAGE_ROWS,
+            deletes: false,
+            level: Some(Level::Quorum),
+        };
+        let Response::Page { rows, cursor } = ask_groups(kafka, READ_TIMEOUT_MS, range).await?
+        else {
+            return None;
+        };
+        listed.extend(rows.iter().filter_map(entry_of));
+        let Some(after) = cursor.and_then(|cursor| cursor.after) else { return Some(listed) };
+        from = [&after[..], &[0]].concat();
+    }
+}
+
+fn entry_of(row: &Row) -> Option<(Option<Requester>, KeyspaceId)> {
+    let numbers = str::from_utf8(&row.key).ok()?.strip_prefix(TOPIC_PREFIX)?.split('/');
+    let mut numbers = numbers.map_while(|digits| u64::from_str_radix(digits, 16).ok());
+    let keyspace = KeyspaceId(numbers.next()?);
+    let client = numbers.next().map(Requester);
+    (client.is_some() || lists_envelopes(&row.version.payload)).then_some((client, keyspace))
 }

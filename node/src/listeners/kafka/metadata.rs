@@ -16,6 +16,7 @@ use starling_clock::NodeId;
 use starling_core::keyspaces::is_internal;
 use starling_core::keyspaces::settings::check_name;
 use starling_core::{Ailment, Instant, Keyspace};
+use starling_event::KeyspaceId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Kafka;
@@ -140,7 +141,12 @@ fn topic(
 }
 
 /// Topics and their partitions. Those that the client may neither read nor write are not listed.
-pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> MetadataResponse {
+pub(super) fn topics(
+    kafka: &Kafka,
+    request: MetadataRequest,
+    version: i16,
+    with_envelopes: &BTreeSet<KeyspaceId>,
+) -> MetadataResponse {
     let snapshot = &*kafka.handle.snapshot();
     let may = |right, name: &str| kafka.check(right, name).is_ok();
     let is_shown = |name: &str| may(Right::Read, name) || may(Right::Write, name);
@@ -183,7 +189,7 @@ pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> M
             for keyspace in snapshot.keyspaces.iter().filter(|it| is_shown(&it.settings.name)) {
                 let name = &keyspace.settings.name;
                 topics.push(topic(kafka, snapshot, name, keyspace, draw));
-                if kafka.listing.has_envelopes_of(keyspace.id) {
+                if with_envelopes.contains(&keyspace.id) {
                     let name = format!("{}{}", name.as_str(), envelopes::SUFFIX);
                     if kafka.table_of(&name).is_some() && kafka.readable(&name).is_ok() {
                         topics.push(topic(kafka, snapshot, &name, keyspace, draw));

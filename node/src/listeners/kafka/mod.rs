@@ -159,7 +159,7 @@ struct Kafka {
 #[derive(Clone, Default)]
 struct Shared {
     hosts: groups::Hosts,
-    listed: listing::ListedForAll,
+    listing: listing::Listing,
 }
 
 impl Kafka {

@@ -15,6 +15,7 @@ use starling_wire::codec::Text;
 use starling_wire::{KeyspaceStep, Request, Response, WireError};
 
 use super::codes::admin_code_of;
+use super::listing::{self, Requester};
 use super::messages::{
     Code, CreateTopic, CreateTopicsRequest, CreateTopicsResponse, CreatedSetting, CreatedTopic,
     DeleteTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic, MetadataRequest,
@@ -69,8 +70,30 @@ struct NewTopic {
     own: settings::Own,
 }
 
+/// Creates topics for a client, and notes which envelopes it wanted.
+pub(super) async fn create_for(
+    kafka: &Kafka,
+    client: Requester,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
+    let is_dry_run = request.only_checks;
+    let response = create(kafka, request).await;
+    let existing = response.topics.iter().filter(|topic| topic.error == Code::TopicAlreadyExists);
+    for topic in existing.filter(|topic| !is_dry_run && kafka.table_of(&topic.name).is_some()) {
+        if let Ok(keyspace) = kafka.readable(&topic.name) {
+            listing::note_request(kafka, client, keyspace.id).await;
+        }
+    }
+    response
+}
+
+/// Whether a client that asks about topics wants the missing ones to be created.
+pub(super) fn may_create(request: &MetadataRequest, version: i16) -> bool {
+    request.creates_topics || version < MAY_DECLINE
+}
+
 /// Creates topics.
-pub(super) async fn create(kafka: &Kafka, request: CreateTopicsRequest) -> CreateTopicsResponse {
+async fn create(kafka: &Kafka, request: CreateTopicsRequest) -> CreateTopicsResponse {
     // A new cluster begins in the oldest format, and a topic stays what it was created as.
     if !request.topics.is_empty() {
         let settled = kafka.handle.until(|snapshot| snapshot.settled_format.is_some());
@@ -129,7 +152,7 @@ pub(super) async fn create_used(kafka: &Kafka, request: &MetadataRequest, versio
         }
         false
     };
-    let names = names.filter(|_| request.creates_topics || version < MAY_DECLINE);
+    let names = names.filter(|_| self::may_create(request, version));
     let topics =
         names.filter(is_missing).filter(may_create).take(USED_MAX).map(|name| CreateTopic {
             name: name.to_owned(),
@@ -235,8 +258,7 @@ fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Ou
 /// that create what they want to read go on if it exists.
 fn refuse_envelopes(kafka: &Kafka, name: &str, table: &str) -> Outcome {
     match kafka.readable(name) {
-        Ok(keyspace) => {
-            kafka.listing.request(keyspace.id);
+        Ok(_) => {
             (Code::TopicAlreadyExists, Some(format!("topic {name} has the envelopes of {table}")))
         }
         Err(Code::UnknownTopicOrPartition) => {

@@ -274,8 +274,10 @@ async fn a_consumer_that_follows_a_compacted_log_gets_one_delete_of_a_row() {
     assert_eq!(operations, ["d"]);
 }
 
-async fn listed(broker: &mut Broker) -> Vec<String> {
-    let answer = broker.ask("Metadata", 1, json!({ "Topics": null })).await;
+/// The topics of envelopes that a client sees. A consumer declines to create topics.
+async fn listed(broker: &mut Broker, is_consumer: bool) -> Vec<String> {
+    let request = json!({ "Topics": null, "AllowAutoTopicCreation": !is_consumer });
+    let answer = broker.ask("Metadata", 4, request).await;
     let names = answer["Topics"].as_array().unwrap().iter().map(|it| it["Name"].as_str().unwrap());
     names.filter(|name| name.ends_with(".debezium")).map(str::to_owned).collect()
 }
@@ -285,16 +287,16 @@ async fn envelopes_cannot_be_hidden_and_are_listed_only_on_request() {
     let (rig, mut broker) = Rig::start(&[]).await;
     create(&mut broker, "a", 1).await;
     let mut other = Broker::at(rig.address).await;
-    assert!(listed(&mut broker).await.is_empty());
+    assert!(listed(&mut broker, false).await.is_empty());
     let topics = [topic("a.debezium", 1, 1), topic("missing.debezium", 1, 1)];
     let answer = broker.ask("CreateTopics", 5, json!({ "Topics": topics })).await;
     assert_eq!([0, 1].map(|at| number(&answer["Topics"][at]["ErrorCode"])), [36, 17]);
     assert_eq!(ask(&rig.node, "PUT /v1/keyspaces/a.debezium", &[], "{}").await.0, 400);
-    assert_eq!(listed(&mut broker).await, ["a.debezium"]);
-    assert!(listed(&mut other).await.is_empty());
+    assert_eq!(listed(&mut other, false).await, ["a.debezium"]);
+    assert!(listed(&mut other, true).await.is_empty());
 
     let mut with_setting = topic("b", 1, 1);
     with_setting["Configs"] = json!([{ "Name": "starling.envelopes.listed", "Value": "true" }]);
     broker.ask("CreateTopics", 5, json!({ "Topics": [with_setting] })).await;
-    assert_eq!(listed(&mut other).await, ["b.debezium"]);
+    assert_eq!(listed(&mut other, true).await, ["b.debezium"]);
 }

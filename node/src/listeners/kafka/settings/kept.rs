@@ -9,8 +9,6 @@
 //! - They are written conditionally, so a change undoes no other.
 //! - The node reads and writes them in its own name: callers check the client's rights.
 
-use std::collections::BTreeSet;
-
 use starling_core::groups::records::{self, GROUPS};
 use starling_event::KeyspaceId;
 use starling_wire::codec::{Blob, WireAttributes, WireStamp};
@@ -40,7 +38,12 @@ fn key(keyspace: KeyspaceId) -> Blob {
     records::topic_key(keyspace.0).into()
 }
 
-async fn ask(kafka: &Kafka, timeout_ms: u32, request: Request) -> Option<Response> {
+/// Makes a request in the node's own name.
+pub(in crate::listeners::kafka) async fn ask(
+    kafka: &Kafka,
+    timeout_ms: u32,
+    request: Request,
+) -> Option<Response> {
     let id = RequestId { client: kafka.handle.draw().max(1), sequence: 1 };
     let header = Header { request: id, ..header(timeout_ms) };
     kafka.handle.request(&Principal::Node, header, request).await.ok()
@@ -56,7 +59,7 @@ fn failed(response: Option<Response>) -> Outcome {
 }
 
 /// Creates the keyspace for them, unless it exists.
-pub(super) async fn prepare(kafka: &Kafka) -> Result<(), Outcome> {
+pub(in crate::listeners::kafka) async fn prepare(kafka: &Kafka) -> Result<(), Outcome> {
     if kafka.keyspace(GROUPS).is_ok() {
         return Ok(());
     }
@@ -68,41 +71,10 @@ pub(super) async fn prepare(kafka: &Kafka) -> Result<(), Outcome> {
     }
 }
 
-/// The keyspaces whose settings list their envelopes; `None` if they cannot be read at once.
-pub(in crate::listeners::kafka) async fn with_listed_envelopes(
-    kafka: &Kafka,
-) -> Option<BTreeSet<KeyspaceId>> {
-    /// Short, because a client waits for it.
-    const TIMEOUT_MS: u32 = 250;
-    const PAGE_ROWS: u32 = 1000;
-    let mut listed = BTreeSet::new();
-    if matches!(kafka.keyspace(GROUPS), Err(Code::UnknownTopicOrPartition)) {
-        return Some(listed);
-    }
-    let mut from = Vec::new();
-    loop {
-        let range = Request::Range {
-            keyspace: GROUPS.into(),
-            prefix: records::TOPIC_PREFIX.as_bytes().to_vec().into(),
-            from: from.into(),
-            before: None,
-            descending: false,
-            limit: PAGE_ROWS,
-            deletes: false,
-            level: Some(Level::Quorum),
-        };
-        let Response::Page { rows, cursor } = ask(kafka, TIMEOUT_MS, range).await? else {
-            return None;
-        };
-        listed.extend(rows.iter().filter_map(|row| {
-            let own: Own = serde_json::from_slice(&row.version.payload).ok()?;
-            own.get(ENVELOPES_LISTED).filter(|value| value.eq_ignore_ascii_case("true"))?;
-            let digits = str::from_utf8(&row.key[records::TOPIC_PREFIX.len()..]).ok()?;
-            u64::from_str_radix(digits, 16).ok().map(KeyspaceId)
-        }));
-        let Some(after) = cursor.and_then(|cursor| cursor.after) else { return Some(listed) };
-        from = [&after[..], &[0]].concat();
-    }
+/// Whether the stored settings of a topic list its envelopes.
+pub(in crate::listeners::kafka) fn lists_envelopes(stored: &[u8]) -> bool {
+    let own: Own = serde_json::from_slice(stored).unwrap_or_default();
+    own.get(ENVELOPES_LISTED).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 impl Kept {
@@ -161,10 +133,7 @@ impl Kept {
             condition: Some(self.stamp.map_or(Condition::Absent, Condition::Version)),
         };
         match ask(kafka, WRITE_TIMEOUT_MS, write).await {
-            Some(Response::Written { .. }) => {
-                kafka.listing.expire();
-                Ok(true)
-            }
+            Some(Response::Written { .. }) => Ok(true),
             Some(Response::Conflict { .. }) => Ok(false),
             other => Err(failed(other)),
         }

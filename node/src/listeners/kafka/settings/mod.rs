@@ -39,7 +39,7 @@ use catalog::{
 };
 pub(super) use describe::{describe, of_topic};
 use kept::Kept;
-pub(super) use kept::with_listed_envelopes;
+pub(super) use kept::{ask as ask_groups, lists_envelopes, prepare as prepare_groups};
 use retention::{Retention, has_policy};
 
 /// The kinds of resources that have settings.
