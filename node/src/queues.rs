@@ -10,17 +10,21 @@ use crate::json;
 
 /// All settings of a queue.
 pub fn settings_json(settings: &QueueSettings) -> Value {
-    json!({
+    let mut shown = json!({
         "from_latest": settings.from_latest,
         "unordered": settings.is_unordered,
         "lease_ms": settings.lease_ms,
         "attempts": settings.attempts,
         "backoff_ms": settings.backoff_ms,
         "backoff_ms_max": settings.backoff_ms_max,
-        "retry_for_ms": settings.retry_for_ms,
         "unfinished_max": settings.unfinished_max,
         "paused": settings.is_paused,
-    })
+    });
+    // Programs send these settings back, perhaps to a node of release 0.5, which refuses this one.
+    if settings.retry_for_ms > 0 {
+        shown["retry_for_ms"] = settings.retry_for_ms.into();
+    }
+    shown
 }
 
 /// A queue's settings, and how far it is: as a whole, and in each partition.

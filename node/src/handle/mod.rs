@@ -22,9 +22,9 @@
 mod audited;
 mod connections;
 mod inbox;
-mod lone_commits;
 pub(crate) mod metrics;
 mod missing_topics;
+mod outside_commits;
 mod prior;
 mod session;
 mod short_gets;

@@ -21,7 +21,7 @@ pub(super) struct Prior {
 enum Subject {
     /// The keyspaces of this name, whether live, dropped or being restored.
     Keyspace(String),
-    /// The same, or the ring, which has the replication that a keyspace is going to get.
+    /// Those keyspaces and the ring, where a change of replication shows first.
     Settings(String),
     /// The index with this name, which the request wants to exist or not.
     Index {

@@ -6,7 +6,7 @@ use starling_core::types::ConnectionId;
 use starling_wire::{ErrorCode, Header, Request, Response, WireError};
 use tokio::sync::oneshot;
 
-use super::lone_commits::LoneCommits;
+use super::outside_commits::OutsideCommits;
 use super::{Command, Handle, Reply, Submission, Subscription, Wanted, audited, header};
 use crate::access::{Need, Principal, Right};
 use crate::audit::{Act, Origin, Pending};
@@ -17,14 +17,14 @@ pub(crate) struct Session {
     who: Principal,
     origin: Origin,
     connection: ConnectionId,
-    lone_commits: LoneCommits,
+    outside_commits: OutsideCommits,
 }
 
 impl Session {
     pub(super) fn new(handle: Handle, who: Principal) -> Self {
         let connection = ConnectionId(handle.next_id());
-        let lone_commits = LoneCommits::default();
-        Self { handle, who, origin: Origin::current(), connection, lone_commits }
+        let outside_commits = OutsideCommits::default();
+        Self { handle, who, origin: Origin::current(), connection, outside_commits }
     }
 
     pub(crate) fn who(&self) -> &Principal {
@@ -34,7 +34,7 @@ impl Session {
     /// Submits requests that came together.
     pub(crate) fn submit(&self, submissions: impl IntoIterator<Item = Submission>) {
         let admit = |mut submission| {
-            if !(self.origin.is_kafka() && self.lone_commits.is_routine(&mut submission)) {
+            if !(self.origin.is_kafka() && self.outside_commits.is_routine(&mut submission)) {
                 submission = audited::submission(&self.handle, &self.who, self.origin, submission)?;
             }
             self.handle.admit(&self.who, self.connection, submission)

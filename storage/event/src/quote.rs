@@ -1,8 +1,8 @@
 //! [`Quote`]: marks a stored value that may repeat parts of another keyspace's event, such as the
 //! error with which a job has failed. Storage erases that value together with the event.
 //!
-//! The mark is in the value's key, which is all that a merge looks at. Only the keys of one keyspace
-//! of the cluster's own are read in this way.
+//! The mark is in the value's key, which is all that a merge looks at. Only keys in `_groups` are read
+//! as quotes.
 
 use bytes::Bytes;
 use starling_clock::Stamp;

@@ -1,6 +1,6 @@
 //! [`Array`]: a JSON array that an update changes. Its elements keep their text.
 //!
-//! Invariant: however many steps search the array, each element is compared once.
+//! Invariant: however many steps search the array, each element's identity is computed once.
 
 use std::collections::BTreeMap;
 

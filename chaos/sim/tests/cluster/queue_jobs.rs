@@ -111,6 +111,22 @@ fn the_newest_lease_survives_an_orderly_stop_and_the_return_of_its_node() {
 }
 
 #[test]
+fn an_orderly_stop_keeps_no_lease_of_a_job_that_no_worker_has_got() {
+    for stop_after_ms in (0..60).step_by(10) {
+        let mut world = with_queue(9913, &[HOUR]);
+        let [server, other, _] = homes(&world)[..] else { panic!("three homes") };
+        order(&mut world, b"a");
+        let job = only_job(&mut world, other);
+        assert!(counts(&mut world, other, &job, Verdict::Release));
+        world.set_round_trip_ms(20);
+        let asked = world.send(other, world.header(5000), of_queue(receive(3000)));
+        world.run_ms(stop_after_ms);
+        world.stop(server);
+        assert_eq!(jobs(world.wait(asked)).len(), 1, "a stop after {stop_after_ms} ms");
+    }
+}
+
+#[test]
 fn a_lease_survives_a_change_of_the_ring() {
     let mut world = with_queue(9902, &[HOUR]);
     let [server, other, _] = homes(&world)[..] else { panic!("three homes") };
@@ -297,6 +313,7 @@ fn a_rewind_runs_the_jobs_from_its_time_on_again() {
     assert!(counts(&mut world, 1, &taken[3], Verdict::Done));
     assert_eq!(world.wait(asked), Response::Queue(QueueResponse::Changed(1)));
     assert_eq!(describe(&mut world, 3), (3, 1, QueueGaps::default()));
+    assert!(counts(&mut world, 1, &taken[3], Verdict::Done), "a repeat leaves the new job alone");
     ask(&mut world, 1, pause(false));
     assert_eq!(drain(&mut world, 1), ["dead", "done", "running"]);
 
@@ -313,6 +330,7 @@ fn in_format_5_a_queue_stores_and_sends_only_what_release_0_5_knows() {
     for request in [retry_for, QueueRequest::Rewind { to_ms: 0 }] {
         assert!(matches!(world.ask(1, of_queue(request)), Response::Error(_)));
     }
+    ask(&mut world, 1, QueueRequest::Alter(vec![QueueSetting::RetryForMs(0)].into()));
     order(&mut world, b"a");
     let first = only_job(&mut world, 1);
     assert!(counts(&mut world, 1, &first, Verdict::Release));

@@ -252,8 +252,8 @@ class QueueSettings(TypedDict, total=False):
     attempts: int
     backoff_ms: int
     backoff_ms_max: int
-    # A job is retried until this long after its first failure, even if it has used its attempts. 0 is off.
-    retry_for_ms: int
+    # A job is retried until this long after its first failure, even if it has used its attempts. Missing if off.
+    retry_for_ms: NotRequired[int]
     unfinished_max: int
     paused: bool
 

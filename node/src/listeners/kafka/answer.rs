@@ -109,6 +109,11 @@ pub(super) async fn carry_out(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>,
         PRODUCE => produce(kafka, Asked { api, version, name, reader, writer }, None)?,
         DESCRIBE_CLUSTER => answer!(request => metadata::cluster(kafka, &request, version)),
         METADATA => {
+            // librdkafka asks for all topics with four zero bytes, where a compact array has one. No
+            // regular request for all topics is that long.
+            if reader.flexible && reader.bytes.starts_with(&[0; 4]) && reader.bytes.len() >= 7 {
+                reader.take(3)?;
+            }
             let client = Requester::of(name.as_deref());
             metadata(kafka, client, Wire::read(&mut reader, version)?, writer, version).await
         }

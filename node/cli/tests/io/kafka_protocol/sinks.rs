@@ -294,6 +294,9 @@ async fn envelopes_cannot_be_hidden_and_are_listed_only_on_request() {
     assert_eq!(ask(&rig.node, "PUT /v1/keyspaces/a.debezium", &[], "{}").await.0, 400);
     assert_eq!(listed(&mut other, false).await, ["a.debezium"]);
     assert!(listed(&mut other, true).await.is_empty());
+    // Version 12, as librdkafka's admin client writes it.
+    other.send_frame(b"\0\x03\0\x0c\0\0\0\x07\0\x04test\0\0\0\0\0\x01\0\0").await;
+    assert!(other.answer("Metadata", 12).await.to_string().contains("a.debezium"));
 
     let mut with_setting = topic("b", 1, 1);
     with_setting["Configs"] = json!([{ "Name": "starling.envelopes.listed", "Value": "true" }]);

@@ -48,8 +48,8 @@ enum Stage {
     /// A page of dead letters.
     Listing,
     /// The errors of those letters.
-    Explaining(LetterPage),
-    /// This many of the dead letters that the request names.
+    ReadingErrors(LetterPage),
+    /// The dead letters that the request names. This many are still being read.
     Finding(usize),
     /// The nodes that serve the partitions.
     Calling,
@@ -223,12 +223,12 @@ impl Errand {
                 let mut page = LetterPage::new(queue, &rows, cursor);
                 if let Some(request) = page.first_errors() {
                     means.ask(request);
-                    self.stage = Stage::Explaining(page);
+                    self.stage = Stage::ReadingErrors(page);
                 } else {
                     self.answer(means, page.take_response());
                 }
             }
-            (Stage::Explaining(page), Response::Page { rows, cursor }) => {
+            (Stage::ReadingErrors(page), Response::Page { rows, cursor }) => {
                 if let Some(request) = page.handle_errors(&rows, cursor) {
                     means.ask(request);
                 } else {

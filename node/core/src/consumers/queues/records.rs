@@ -136,11 +136,22 @@ pub fn holds_settings(key: &[u8]) -> bool {
 
 /// The part of a queue's id that its receipts have.
 #[expect(clippy::cast_possible_truncation, reason = "half of the random bits are enough")]
-pub(super) fn short(id: u64) -> u32 {
+fn short(id: u64) -> u32 {
     id as u32
 }
 
-/// The receipt for an attempt at a job, in the queue whose [`short`] id is `id`. The upper half of
+/// What a receipt says about its queue: the [`short`] id, whose lowest byte also carries the count of the
+/// partition's reopenings.
+pub(super) fn receipt_id(id: u64, reopenings: u8) -> u32 {
+    short(id) ^ u32::from(reopenings)
+}
+
+/// Reverses [`receipt_id`]; `None` if the receipt is of a queue with another id.
+pub(super) fn reopenings_of(id: u64, given: &JobReceipt) -> Option<u8> {
+    u8::try_from(given.queue ^ short(id)).ok()
+}
+
+/// The receipt for an attempt at a job. `id` is a [`receipt_id`]. The upper half of
 /// the checksum also carries the lease.
 pub(super) fn receipt(queue: &QueueName, id: u32, partition: u32, attempt: Attempt) -> JobReceipt {
     let Attempt { offset, number, lease } = attempt;

@@ -2,7 +2,7 @@
 
 use starling_wire::{
     Header, JOB_ERROR_SIZE_MAX, QUEUE_BATCH_MAX, QUEUE_WAIT_MS_MAX, QueueRequest, QueueResponse,
-    Response, Verdict,
+    QueueSetting, Response, Verdict,
 };
 
 use super::errand::Errand;
@@ -34,6 +34,12 @@ impl Queues {
         mut request: QueueRequest,
     ) -> Result<(), Refusal> {
         kernel.require(Features::has_queues)?;
+        if let QueueRequest::Create(settings) | QueueRequest::Alter(settings) = &mut request
+            && !kernel.features().has_extended_queues()
+        {
+            // Every queue of an earlier format has this value.
+            settings.0.retain(|setting| *setting != QueueSetting::RetryForMs(0));
+        }
         if request.protocol() > 4 {
             kernel.require(Features::has_extended_queues)?;
         }

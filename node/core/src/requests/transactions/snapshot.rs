@@ -13,8 +13,14 @@ use super::attempt::Attempt;
 use super::locker::{Locked, Locker};
 use super::turn::{Reply, Turn, undecided};
 use crate::base::error::Refusal;
+use crate::base::types::Instant;
 use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::LOST;
+
+/// A round of reads that takes longer than this many milliseconds and round trips was held up in some
+/// log, as by a fault. What it has read in the others is then old, so the keys are locked at once.
+const ROUND_MS: u64 = 250;
+const ROUND_TRIPS: u64 = 10;
 
 /// What the snapshot waits for.
 #[derive(Debug, Default)]
@@ -32,6 +38,8 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     stage: Stage,
+    /// When the first round of reads has to end for a second one to be worth its time.
+    first_round_due: Instant,
     pub(super) locker: Locker,
 }
 
@@ -39,13 +47,19 @@ impl Snapshot {
     pub(super) fn advance(&mut self, attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
         let done = |steps: Vec<StepOutcome>| Some(Ok(Response::Transacted { steps: steps.into() }));
         match std::mem::take(&mut self.stage) {
-            Stage::New => self.read(None, attempt, turn),
+            Stage::New => {
+                let round_ms = ROUND_MS + ROUND_TRIPS * turn.kernel.round_trip.ms();
+                self.first_round_due = turn.kernel.now.mono.plus_ms(round_ms);
+                self.read(None, attempt, turn);
+            }
             Stage::Reading(before) => match outcomes_of(replies, attempt) {
                 Err(answer) if !matches!(*answer, Err(Refusal::KeyLocked)) => {
                     turn.answer = Some(*answer);
                 }
                 Ok(read) if is_unchanged(before.as_deref(), &read) => turn.answer = done(read),
-                Ok(read) if before.is_none() => self.read(Some(read), attempt, turn),
+                Ok(read) if before.is_none() && turn.kernel.now.mono <= self.first_round_due => {
+                    self.read(Some(read), attempt, turn)
+                }
                 Ok(_) | Err(_) => {
                     self.locker.begin(attempt, HybridTime::ZERO, turn);
                     self.stage = Stage::Locking;

@@ -261,7 +261,7 @@ mod tests {
             QueueSetting::Attempts(9),
         ]);
         let shown = settings_json(&settings).to_string();
-        assert_eq!(parse_settings(shown.as_bytes()).unwrap(), settings.all());
+        assert_eq!(parse_settings(shown.as_bytes()).unwrap(), settings.to_list());
         assert!(parse_settings(b"").unwrap().is_empty());
         for wrong in [r#"{"lease":1}"#, r#"{"attempts":-1}"#, r#"{"paused":"yes"}"#, "[]"] {
             assert!(parse_settings(wrong.as_bytes()).is_err(), "{wrong}");

@@ -7,7 +7,7 @@ use starling_wire::codec::{self, List, WireStamp};
 
 use super::lease::StoredLease;
 use super::ranges::Ranges;
-use super::state::{Counts, Dying, Failed, Leaving, LogMark, State};
+use super::state::{Counts, Dying, Failed, Leaving, LogMark, Reopenings, State};
 use crate::consumers::queues::records;
 use crate::peer::EventName;
 
@@ -45,7 +45,7 @@ enum Extension {
     Revived(List<(u64, EventName)>),
     Mark(LogMark),
     Gaps(QueueGaps),
-    LastReopening(u64),
+    Reopenings(Reopenings),
 }
 
 fn list_of<'a, T: Clone + 'a>(map: impl IntoIterator<Item = (&'a u64, &'a T)>) -> List<(u64, T)> {
@@ -79,7 +79,7 @@ impl State {
             (self.revived.is_empty(), Extension::Revived(list_of(&self.revived))),
             (self.mark.end == 0, Extension::Mark(self.mark)),
             (self.gaps == QueueGaps::default(), Extension::Gaps(self.gaps)),
-            (self.last_reopening == 0, Extension::LastReopening(self.last_reopening)),
+            (self.reopenings == Reopenings::default(), Extension::Reopenings(self.reopenings)),
         ];
         all.into_iter().filter(|(is_empty, _)| !is_empty).map(|(_, extension)| extension).collect()
     }
@@ -108,7 +108,7 @@ impl State {
                 Extension::Revived(events) => state.revived.extend(events.0),
                 Extension::Mark(mark) => state.mark = mark,
                 Extension::Gaps(gaps) => state.gaps = gaps,
-                Extension::LastReopening(id) => state.last_reopening = id,
+                Extension::Reopenings(reopenings) => state.reopenings = reopenings,
             }
         }
         Some((state, layout))

@@ -47,6 +47,8 @@ const STEPS_MAX: usize = 20_000;
 struct Batch {
     ticket: Option<u64>,
     steps: Vec<Step>,
+    /// The count of reopenings in the state that the steps are about.
+    reopenings: u8,
 }
 
 /// The outcome of each step of the batch with this ticket.
@@ -88,7 +90,7 @@ pub(super) struct Partition {
     last_lease: LeaseId,
     /// When the oldest lease was given that may be only in memory.
     unstored_since: Option<Instant>,
-    /// The workers' errors of jobs that are dying or may be, until their letters are written.
+    /// The errors of failed attempts, kept until the retry is stored or the dead letter has its error.
     errors: BTreeMap<u64, Text>,
     /// How far this node has read the log. The next write stores that.
     mark: LogMark,
@@ -132,7 +134,7 @@ impl Partition {
         if !is_next || !self.stored.leaving.is_empty() {
             self.scanned = 0;
         }
-        if state.last_reopening != self.stored.last_reopening {
+        if state.reopenings != self.stored.reopenings {
             // The window takes jobs only in the order of the log, so it begins anew.
             self.scanned = 0;
             self.window = Window::default();
@@ -142,12 +144,12 @@ impl Partition {
             self.forget_events();
         }
         self.stored = state;
-        self.follow(now);
+        self.update_window(now);
     }
 
-    fn follow(&mut self, now: Times) {
+    fn update_window(&mut self, now: Times) {
         let mut settling = Ranges::default();
-        for step in self.batches.iter().flat_map(|batch| &batch.steps) {
+        for step in self.steps() {
             settling.insert(step.offsets());
         }
         for offset in self.window.follow(&self.stored, &settling, now) {
@@ -175,8 +177,8 @@ impl Partition {
         self.window.ready().len()
     }
 
-    /// The offset from which the log has to be read, so that more jobs can be handed out. If it is
-    /// that of a revived job, the event is in the history of its key.
+    /// The offset of the next event to read, so that more jobs can be handed out: from the log, or for a
+    /// revived job from its key's history.
     pub(super) fn wanted_page(&mut self, settings: &QueueSettings) -> Option<u64> {
         let is_new = |offset: &u64| {
             !self.window.contains(*offset) && !self.stored.finished.contains(*offset)
@@ -267,7 +269,9 @@ impl Partition {
             self.keep(LogEvent { offset, key, version, marks: Marks::NONE.into() });
         } else {
             self.window.set(offset, Stage::Settling);
-            self.push(Step::LoseRevived(offset));
+            if !self.steps().any(|step| *step == Step::LoseRevived(offset)) {
+                self.push(Step::LoseRevived(offset));
+            }
         }
     }
 
@@ -358,7 +362,8 @@ impl Partition {
 
     /// Queues a step that nobody waits for.
     pub(super) fn push(&mut self, step: Step) {
-        self.batches.push(Batch { ticket: None, steps: vec![step] });
+        let reopenings = self.stored.reopenings.count;
+        self.batches.push(Batch { ticket: None, steps: vec![step], reopenings });
     }
 
     /// Queues steps, whose outcomes [`Self::take_settled`] returns with this ticket.
@@ -377,13 +382,18 @@ impl Partition {
             Some(ticket)
         };
         if ticket.is_some() || is_early {
-            self.batches.push(Batch { ticket, steps });
+            self.batches.push(Batch { ticket, steps, reopenings: self.stored.reopenings.count });
         }
+    }
+
+    /// The steps that wait to be stored.
+    fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.batches.iter().flat_map(|batch| &batch.steps)
     }
 
     /// Whether a dead letter at one of these offsets is being taken off the list.
     pub(super) fn is_removing(&self, offsets: &Ranges) -> bool {
-        let mut steps = self.batches.iter().flat_map(|batch| &batch.steps);
+        let mut steps = self.steps();
         self.stored.leaving.keys().any(|offset| offsets.contains(*offset))
             || steps.any(
                 |step| matches!(step, Step::Remove { offset, .. } if offsets.contains(*offset)),
@@ -405,16 +415,22 @@ impl Partition {
         }
         let mut next = self.stored.clone();
         let mut outcomes = Vec::with_capacity(self.batches.len());
-        for Batch { steps, .. } in &self.batches {
-            outcomes
-                .push(steps.iter().map(|it| next.apply(it, settings, now.cluster_ms)).collect());
+        for Batch { steps, reopenings, .. } in &self.batches {
+            let apply = |step: &Step| {
+                let last = step.offsets().next_back();
+                if last.is_some_and(|offset| next.reopenings.has_renewed(offset, *reopenings)) {
+                    return matches!(step, Step::Acknowledge(_));
+                }
+                next.apply(step, settings, now.cluster_ms)
+            };
+            outcomes.push(steps.iter().map(apply).collect());
         }
         if next == self.stored && self.has_begun() {
             self.settle(outcomes);
-            self.follow(now);
+            self.update_window(now);
             return None;
         }
-        if next.mark.end < self.mark.end && next.last_reopening == self.stored.last_reopening {
+        if next.mark.end < self.mark.end && next.reopenings == self.stored.reopenings {
             next.mark = self.mark;
         }
         next.advance(now.cluster_ms);
@@ -427,7 +443,7 @@ impl Partition {
         if self.stored.version < state.version {
             self.adopt(state, now);
         } else {
-            self.follow(now);
+            self.update_window(now);
         }
     }
 

@@ -36,7 +36,7 @@ const REMOVED_MS: u64 = 120_000;
 /// about as many ranges as there are unfinished jobs.
 const RANGES_MAX: usize = 30_000;
 
-/// Likewise, no queue has more leases in a partition.
+/// Most stored leases of a partition, so that the state fits into one write.
 const LEASES_MAX: usize = 12_000;
 /// The most bytes of revived jobs, each of which counts its key and [`REVIVED_OVERHEAD`].
 const REVIVED_BYTES_MAX: usize = 128 << 10;
@@ -68,12 +68,30 @@ pub(crate) struct State {
     /// How far the log was read.
     pub(crate) mark: LogMark,
     pub(crate) gaps: QueueGaps,
-    /// The id of the last [`Step::Reopen`].
-    pub(crate) last_reopening: u64,
+    pub(crate) reopenings: Reopenings,
 }
 
-/// No event before the offset `end` is stamped after `stamp`, unless it is marked as late. A log that
-/// has such an event has lost the original one.
+/// What is remembered of the [`Step::Reopen`]s so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub(crate) struct Reopenings {
+    /// How many there were. It wraps around.
+    pub(crate) count: u8,
+    /// The least offset that was reopened.
+    from: u64,
+    /// The id of the last rewind.
+    pub(crate) last_rewind: u64,
+}
+
+impl Reopenings {
+    /// Whether this offset may have become a new job since there were `count` reopenings.
+    pub(crate) fn has_renewed(&self, offset: u64, count: u8) -> bool {
+        count != self.count && self.from <= offset
+    }
+}
+
+/// Every event before the offset `end` has a stamp of at most `stamp`. A newer one there shows that the
+/// log was lost, and that its offsets were reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub(crate) struct LogMark {
@@ -123,8 +141,8 @@ pub(crate) struct Counts {
 /// A change of a [`State`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The queue begins at this offset, unless a state is stored already. It has `missed` as many
-    /// earlier offsets that it should have had.
+    /// The queue begins at this offset, unless a state is stored already. `missed` counts the
+    /// earlier offsets that retention had removed.
     Begin {
         offset: u64,
         missed: u64,
@@ -146,7 +164,7 @@ pub(crate) enum Step {
         then: AfterFailure,
         error: Text,
     },
-    /// A lease has run out, unless its stored form has changed from `stored` by an extension.
+    /// A lease has run out. Ignored if the stored lease is no longer `stored`, as after an extension.
     RunOut {
         attempt: Attempt,
         stored: Option<StoredLease>,
@@ -252,6 +270,8 @@ impl State {
             Step::Acknowledge(_) if RANGES_MAX <= self.finished.len() => return false,
             // The letter of a dying job may be written already, so the job stays dead.
             Step::Acknowledge(offset) if self.dying.contains_key(&offset) => {}
+            // Its dead letter may be about to be revived.
+            Step::Acknowledge(offset) if self.finished.contains(offset) => {}
             Step::Acknowledge(offset) => _ = self.finish(offset..offset.saturating_add(1)),
             Step::Lease(attempt, length_ms) => return self.lease(attempt, length_ms, now_ms),
             Step::Release(attempt) if self.allows(attempt) => {
@@ -362,16 +382,18 @@ impl State {
     }
 
     fn reopen(&mut self, offset: u64, cause: Reopening) {
+        let before = self.reopenings;
         match cause {
-            Reopening::Rewind(id) if id != self.last_reopening => self.last_reopening = id,
+            Reopening::Rewind(id) if id != before.last_rewind => self.reopenings.last_rewind = id,
             Reopening::LogLost(mark) if mark == self.mark => {
-                self.last_reopening = self.last_reopening.wrapping_add(1);
                 self.gaps.log_losses += 1;
                 self.mark.end = offset;
             }
             // The step has been applied before.
             Reopening::Rewind(_) | Reopening::LogLost(_) => return,
         }
+        self.reopenings.count = before.count.wrapping_add(1);
+        self.reopenings.from = if before.count == 0 { offset } else { offset.min(before.from) };
         self.forget_jobs(offset..u64::MAX);
         self.finished.truncate(offset);
     }
@@ -418,7 +440,7 @@ impl State {
         self.finished.insert(offsets)
     }
 
-    /// As [`Self::finish`], but leaves out revived jobs, for which the log says nothing.
+    /// As [`Self::finish`], but leaves out revived jobs, whose events are not in the log.
     fn finish_unless_revived(&mut self, offsets: Range<u64>) -> u64 {
         if offsets.is_empty() {
             return 0;

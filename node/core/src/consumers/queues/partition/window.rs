@@ -192,7 +192,7 @@ impl Window {
                 _ if !is_same_attempt => true,
                 Stage::Settling => !settling.contains(offset),
                 Stage::Dying => !state.dying.contains_key(&offset),
-                // The end of an earlier lease does not concern a lease that is only in memory.
+                // No lease is stored. The one in memory ends only if it is the one that was stored.
                 Stage::Leased(id, _) if lease.is_none() => {
                     lease_before.is_some_and(|before| before.id == id)
                 }

@@ -42,17 +42,16 @@ impl Partition {
         Some((Attempt { offset, number, lease }, event))
     }
 
-    /// Begins to store the leases that are only in memory. Returns whether there may be any.
-    pub(crate) fn store_leases(&mut self, now: Instant) -> bool {
+    /// Begins to store the leases that are only in memory.
+    pub(crate) fn store_leases(&mut self, now: Instant) {
         if self.unstored_since.take().is_none() {
-            return false;
+            return;
         }
         let unstored = self.window.leases().filter(|(attempt, _)| !self.is_stored(*attempt));
         let step = |(attempt, until): (_, Instant)| Step::Lease(attempt, until.since_ms(now));
         for step in unstored.map(step).collect::<Vec<_>>() {
             self.push(step);
         }
-        true
     }
 
     /// Whether the stored state has the lease of this attempt.
@@ -60,11 +59,13 @@ impl Partition {
         self.stored.leased.get(&attempt.offset).is_some_and(|lease| lease.id == attempt.lease)
     }
 
-    /// Whether a node that took over now would lack a lease or the error of a dead letter.
+    /// Whether a node that took over now would lack a lease, a release or the error of a dead letter.
     pub(crate) fn has_unstored_work(&self) -> bool {
         let is_unstored = |(attempt, _)| !self.is_stored(attempt);
         self.layout == Layout::Extended
-            && (!self.errors.is_empty() || self.window.leases().any(is_unstored))
+            && (!self.errors.is_empty()
+                || self.window.leases().any(is_unstored)
+                || self.steps().any(|step| matches!(step, Step::Release(_))))
     }
 
     /// The lease under which a worker has the job's current attempt.
@@ -88,7 +89,7 @@ impl Partition {
             && self.holder(attempt.offset).is_none_or(|lease| lease == attempt.lease)
     }
 
-    /// Whether an acknowledgement of this job may come after its death.
+    /// Whether the job is finished, dying or settling, so that it may have a dead letter to remove.
     pub(crate) fn may_be_dead(&self, offset: u64) -> bool {
         self.stored.attempt(offset).is_none()
             || matches!(self.window.get(offset), Some((_, Stage::Settling)))
@@ -122,8 +123,7 @@ impl Partition {
         }
         let is_being_stored =
             |step: &Step| matches!(step, Step::Lease(other, _) if *other == attempt);
-        let mut steps = self.batches.iter().flat_map(|batch| &batch.steps);
-        if self.is_stored(attempt) || steps.any(is_being_stored) {
+        if self.is_stored(attempt) || self.steps().any(is_being_stored) {
             self.window.set(attempt.offset, Stage::Settling);
             Step::Release(attempt)
         } else {

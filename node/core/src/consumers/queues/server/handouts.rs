@@ -4,7 +4,8 @@
 //!
 //! - Jobs leave only after a check that began after they were chosen. So a job that another node has
 //!   stored as finished is not handed out again, and a paused or dropped queue hands out nothing.
-//! - A node that expects a successor also waits until the jobs' leases are stored.
+//! - A node that expects a successor also waits for the jobs' leases to be stored. If that takes too
+//!   long, the jobs leave nevertheless: a slow disk must not stop the queue.
 //! - A job whose last lease has run out is the only one in its answer.
 //! - Partitions take turns, and those who watch are woken in the order of their arrival.
 
@@ -85,6 +86,10 @@ type Slots = BTreeMap<u32, Slot>;
 impl Handouts {
     pub(super) fn len(&self) -> usize {
         self.takes.len() + self.watches.len() + self.chosen.len()
+    }
+
+    pub(super) fn has_chosen(&self) -> bool {
+        !self.chosen.is_empty()
     }
 
     pub(super) fn is_watched(&self) -> bool {
@@ -169,15 +174,16 @@ impl Handouts {
         let now = context.now.mono;
         let ended = context.checks.ended();
         let lease_end = now.plus_ms(context.record.settings.lease_ms);
+        let hands_out = context.hands_out();
         let is_due = |chosen: &mut Chosen| {
             let is_stored = || {
                 mutation::is(Mutation::HandOutUnchecked)
                     || !chosen.jobs.iter().any(|job| job.is_waiting(slots))
             };
-            chosen.until <= now || (chosen.check <= ended && is_stored())
+            !hands_out || chosen.until <= now || (chosen.check <= ended && is_stored())
         };
         for chosen in self.chosen.extract_if(.., is_due).collect::<Vec<_>>() {
-            let may_leave = chosen.check <= ended && context.hands_out();
+            let may_leave = chosen.check <= ended && hands_out;
             let mut jobs = Vec::with_capacity(chosen.jobs.len());
             for ChosenJob { partition, attempt, event, .. } in chosen.jobs {
                 let Some(slot) = slots.get_mut(&partition) else { continue };
@@ -187,7 +193,10 @@ impl Handouts {
                         slot.advance(context);
                     }
                 } else if slot.partition.renew(attempt, lease_end) {
-                    let id = records::short(context.record.id);
+                    let id = records::receipt_id(
+                        context.record.id,
+                        slot.partition.stored().reopenings.count,
+                    );
                     let receipt = records::receipt(context.name, id, partition, attempt);
                     jobs.push(LeasedJob { receipt, event });
                 }

@@ -126,6 +126,8 @@ pub(super) struct Context<'a> {
     pub(super) now: Times,
     pub(super) name: &'a QueueName,
     pub(super) serial: u64,
+    /// The server stores its leases before it closes: its node stops, or has lost a partition.
+    pub(super) is_handing_over: bool,
     pub(super) record: &'a QueueRecord,
     pub(super) checks: &'a mut Checks,
     pub(super) io: &'a mut Io,
@@ -155,14 +157,14 @@ impl Context<'_> {
 
     /// Whether jobs may be handed out.
     pub(super) fn hands_out(&self) -> bool {
-        !self.record.settings.is_paused && self.io.stops_at.is_none()
+        !self.record.settings.is_paused && !self.is_handing_over
     }
 
-    /// Whether another node may take over a partition at any moment, although this node does not
-    /// fail: this node stops, stands in for the first home replica, or the ring is changing.
+    /// Whether a planned takeover of a partition may come: this server is handing over, it stands in for
+    /// the first home replica, or the ring is changing.
     pub(super) fn expects_successor(&self, partition: u32) -> bool {
         let cluster = &self.kernel.cluster;
-        self.io.stops_at.is_some()
+        self.is_handing_over
             || cluster.phase() != RingPhase::Stable
             || cluster.homes_of(self.keyspace, partition).first() != Some(&self.kernel.node())
     }

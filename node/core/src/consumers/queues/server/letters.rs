@@ -204,7 +204,15 @@ impl Letters {
     fn advance_sweeps(&mut self, context: &mut Context<'_>, partition: &Partition) {
         let (keyspace, queue, number) = (context.name.keyspace, context.record.id, self.number);
         self.sweeps.retain(|&id, sweep| {
-            if sweep.is_listing || partition.is_removing(&sweep.offsets) {
+            let is_in_sweep = |write: &LetterWrite| match *write {
+                LetterWrite::PutError { offset, .. } | LetterWrite::Put { offset, .. } => {
+                    sweep.offsets.contains(offset)
+                }
+                LetterWrite::Delete { .. } => false,
+            };
+            let is_changing =
+                self.writes.iter().any(is_in_sweep) || partition.is_removing(&sweep.offsets);
+            if sweep.is_listing || is_changing {
                 return true;
             }
             let Some(from) = sweep.next.filter(|_| partition.stored().counts.dead > 0) else {

@@ -24,7 +24,7 @@ use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{ErrorCode, Response, Version, WireError};
 
 use super::records::{self, QueueRecord};
-use super::{Asker, WATCH_MS};
+use super::{Asker, HANDOVER_MS, WATCH_MS};
 use crate::base::error::Refusal;
 use crate::clock::instant::{Instant, earlier};
 use crate::consumers::state_table;
@@ -66,22 +66,26 @@ pub(super) struct Server {
     slots: BTreeMap<u32, Slot>,
     handouts: Handouts,
     /// Where the ids of its leases begin.
-    random: u16,
+    lease_seed: u16,
     end: Option<End>,
+    /// This node has lost a partition. The server closes with this error once its leases are stored, or
+    /// at this time.
+    leaving: Option<(WireError, Instant)>,
     /// When it has to advance next.
     pub(super) wake_at: Option<Instant>,
 }
 
 impl Server {
-    pub(super) fn new(name: QueueName, serial: u64, random: u16) -> Self {
+    pub(super) fn new(name: QueueName, serial: u64, lease_seed: u16) -> Self {
         Self {
             id: ServerId { name, serial },
             record: None,
             checks: Checks::default(),
             slots: BTreeMap::new(),
             handouts: Handouts::default(),
-            random,
+            lease_seed,
             end: None,
+            leaving: None,
             wake_at: None,
         }
     }
@@ -125,11 +129,10 @@ impl Server {
         if !slot.has_room() {
             return Err(kernel.overloaded());
         }
-        let check = if slot.can_serve_unchecked(&self.id.name, &ask) {
-            0
-        } else {
-            self.checks.want(number)
-        };
+        let is_unchecked = self
+            .record
+            .is_some_and(|record| slot.can_serve_unchecked(&self.id.name, record.id, &ask));
+        let check = if is_unchecked { 0 } else { self.checks.want(number) };
         slot.add(waiter, ask, check);
         Ok(())
     }
@@ -178,8 +181,8 @@ impl Server {
                 let partition = kernel.cluster.partitioning(keyspace).ring_partition(number);
                 let log = LogId { keyspace: keyspace.id, partition };
                 // A partition that is opened again must not repeat the ids of its leases.
-                self.random = self.random.wrapping_mul(31_421).wrapping_add(6927);
-                place.insert(Slot::new(number, log, self.checks.want(number), self.random))
+                self.lease_seed = self.lease_seed.wrapping_mul(31_421).wrapping_add(6927);
+                place.insert(Slot::new(number, log, self.checks.want(number), self.lease_seed))
             }
         };
         slot.used_at = kernel.now.mono;
@@ -193,13 +196,23 @@ impl Server {
         io: &mut Io,
         work: impl FnOnce(&mut Context<'_>, &mut BTreeMap<u32, Slot>, &mut Handouts),
     ) {
-        let Self { id, record, checks, slots, handouts, .. } = self;
+        let Self { id, record, checks, slots, handouts, leaving, .. } = self;
+        let is_handing_over = leaving.is_some() || io.stops_at.is_some();
         let keyspace = kernel.keyspaces.get_live(KeyspaceId(id.name.keyspace));
         let (Some(record), Some(keyspace)) = (record, keyspace) else { return };
         let ServerId { name, serial } = id;
         let now = kernel.times();
-        let mut context =
-            Context { kernel, keyspace, now, name, serial: *serial, record, checks, io };
+        let mut context = Context {
+            kernel,
+            keyspace,
+            now,
+            name,
+            serial: *serial,
+            is_handing_over,
+            record,
+            checks,
+            io,
+        };
         work(&mut context, slots, handouts);
     }
 
@@ -319,7 +332,7 @@ impl Server {
             // The request that made a log grow may have ended with the epoch.
             slot.partition.handle_grew(None);
             if let Err(refusal) = check_home(kernel, &keyspace, number) {
-                self.end = Some(End::Refused(refusal.into()));
+                self.leaving.get_or_insert((refusal.into(), kernel.now.mono.plus_ms(HANDOVER_MS)));
             }
         }
     }
@@ -337,7 +350,8 @@ impl Server {
 
     /// Whether a node that took over now would lack a lease or the error of a dead letter.
     pub(super) fn has_unstored_work(&self) -> bool {
-        self.slots.values().any(|slot| slot.partition.has_unstored_work())
+        self.handouts.has_chosen()
+            || self.slots.values().any(|slot| slot.partition.has_unstored_work())
     }
 
     /// Whether a worker waits for new events.
@@ -355,10 +369,10 @@ impl Server {
             self.end = Some(End::Refused(error.clone()));
         }
         self.slots.retain(|_, slot| now.since_ms(slot.used_at) < IDLE_MS || !slot.is_idle());
-        if self.end.is_some() || self.slots.is_empty() {
+        if self.end.is_some() || self.slots.is_empty() || self.has_left(now) {
             return false;
         }
-        let mut wake_at = Some(now.plus_ms(IDLE_MS));
+        let mut wake_at = Some(self.leaving.as_ref().map_or(now.plus_ms(IDLE_MS), |(_, at)| *at));
         self.with_context(kernel, io, |context, slots, handouts| {
             for slot in slots.values_mut() {
                 slot.advance(context);
@@ -372,7 +386,17 @@ impl Server {
         });
         self.check(now, io);
         self.wake_at = earlier(wake_at, self.checks.poll_timeout());
-        true
+        !self.has_left(now)
+    }
+
+    /// Ends the server if it has lost a partition, and its handover is complete.
+    fn has_left(&mut self, now: Instant) -> bool {
+        let Some((error, at)) = &self.leaving else { return false };
+        let has_left = *at <= now || !self.has_unstored_work();
+        if has_left {
+            self.end = Some(End::Refused(error.clone()));
+        }
+        has_left
     }
 
     fn check(&mut self, now: Instant, io: &mut Io) {

@@ -53,7 +53,8 @@ impl Reopener {
         partition.stored().mark.end <= self.verified_end
     }
 
-    /// Notes how far the log has been read. That must not hide a mark that was not compared yet.
+    /// Advances the mark, but only once the stored mark is verified: overwriting it earlier would hide
+    /// a lost log.
     pub(super) fn note_read(&mut self, partition: &mut Partition, mark: LogMark) {
         if self.is_verified(partition) {
             self.verified_end = self.verified_end.max(mark.end);

@@ -65,7 +65,7 @@ struct Counted {
 struct LetterWait {
     /// The letters at these offsets must be written or deleted, if that has begun.
     offsets: Vec<u64>,
-    /// Then the letters of these jobs are dropped, because their acknowledgements came late.
+    /// Jobs that were acknowledged after they may have died. Their letters are dropped next.
     acknowledged: Ranges,
     sweep: Option<SweepId>,
 }
@@ -178,13 +178,14 @@ impl Slot {
     /// Whether a question can be served without reading the state first. A verdict on a current
     /// attempt can, because its write fails if the state is outdated. The release of an unknown lease
     /// writes nothing.
-    pub(super) fn can_serve_unchecked(&self, queue: &QueueName, ask: &QueueAsk) -> bool {
+    pub(super) fn can_serve_unchecked(&self, queue: &QueueName, id: u64, ask: &QueueAsk) -> bool {
         let QueueAsk::Settle(verdicts) = ask else { return false };
         let is_current = |(receipt, verdict): &(JobReceipt, Verdict)| {
-            records::attempt_of(queue, receipt).is_some_and(|attempt| match verdict {
-                Verdict::Release => self.partition.is_held(attempt),
-                _ => self.partition.may_hold(attempt),
-            })
+            records::reopenings_of(id, receipt) == Some(self.partition.stored().reopenings.count)
+                && records::attempt_of(queue, receipt).is_some_and(|attempt| match verdict {
+                    Verdict::Release => self.partition.is_held(attempt),
+                    _ => self.partition.may_hold(attempt),
+                })
         };
         self.partition.has_begun() && verdicts.iter().all(is_current)
     }
@@ -252,6 +253,10 @@ impl Slot {
                 return;
             }
         };
+        if version.is_none() {
+            // A dying job asks for its event until its loss is stored.
+            self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
+        }
         self.partition.handle_revived(offset, version, &context.record.settings, context.now);
     }
 
@@ -351,7 +356,7 @@ impl Slot {
         if context.expects_successor(self.number) {
             self.partition.store_leases(now);
         }
-        // Each part may give an earlier one more to do.
+        // Repeat, because a new sweep or reopening step gives the first calls more to do.
         loop {
             if self.writable_from <= context.checks.ended() {
                 self.write_state(context);
@@ -400,8 +405,8 @@ impl Slot {
         waiter: Waiter,
         verdicts: Vec<(JobReceipt, Verdict)>,
     ) {
-        let id = records::short(context.record.id);
-        if verdicts.iter().any(|(receipt, _)| receipt.queue != id) {
+        let id = context.record.id;
+        if verdicts.iter().any(|(receipt, _)| records::reopenings_of(id, receipt).is_none()) {
             // This node may have missed that the queue was dropped and created again.
             context.checks.want(self.number);
             let text = "the receipt is of an earlier queue of this name, which was dropped";
@@ -416,6 +421,13 @@ impl Slot {
                 continue;
             };
             let offset = attempt.offset;
+            let reopenings = self.partition.stored().reopenings;
+            let then = records::reopenings_of(id, &receipt).unwrap_or(reopenings.count);
+            if reopenings.has_renewed(offset, then) {
+                // The receipt's job is over, and the offset has a new one.
+                steps.push(Step::Decided(verdict == Verdict::Done));
+                continue;
+            }
             if verdict == Verdict::Done && self.partition.may_be_dead(offset) {
                 wait.offsets.push(offset);
                 wait.acknowledged.insert(offset..offset.saturating_add(1));
@@ -431,7 +443,7 @@ impl Slot {
     /// A job that ended during a rewind would overtake the earlier jobs of its key, so none may run.
     fn rewind(&mut self, context: &mut Context<'_>, waiter: Waiter, to_ms: u64, id: u64) {
         let partition = &self.partition;
-        if partition.stored().last_reopening == id {
+        if partition.stored().reopenings.last_rewind == id {
             return context.io.answer(waiter, QueueAnswer::Settled(vec![true].into()));
         }
         if !context.record.settings.is_paused {
@@ -440,7 +452,8 @@ impl Slot {
         }
         let obstacle = if partition.has_workers(context.now.cluster_ms) {
             "workers still have jobs: let those end, and rewind again"
-        } else if !partition.stored().dying.is_empty()
+        } else if partition.unstored() > 0
+            || !partition.stored().dying.is_empty()
             || !self.reopener.is_idle()
             || !self.reopener.is_verified(partition)
         {
@@ -470,7 +483,7 @@ impl Slot {
         context.ask(Purpose::WriteState { partition: self.number, version: state.version }, write);
     }
 
-    /// Sends the answers that are due. Returns whether one of the others has begun a sweep.
+    /// Sends the answers that are due. Returns whether an answer that still waits has begun a sweep.
     fn answer(&mut self, context: &mut Context<'_>) -> bool {
         for (ticket, outcomes) in self.partition.take_settled() {
             match self.storing.remove(&ticket) {

@@ -1,4 +1,4 @@
-//! [`LoneCommits`]: keeps the routine commits of Kafka's consumers out of the audit trail.
+//! [`OutsideCommits`]: keeps the routine commits of Kafka's consumers out of the audit trail.
 //!
 //! A consumer that assigns its own partitions commits from outside its group every few seconds, with the
 //! same request as a tool that resets the group. So only the first success of a connection is an act.
@@ -13,9 +13,9 @@ use super::Submission;
 
 /// The hash of the group in which a connection has last committed from outside.
 #[derive(Default)]
-pub(super) struct LoneCommits(Arc<AtomicU64>);
+pub(super) struct OutsideCommits(Arc<AtomicU64>);
 
-impl LoneCommits {
+impl OutsideCommits {
     /// Whether the submission is a further such commit. A first one is noted when it succeeds.
     pub(super) fn is_routine(&self, submission: &mut Submission) -> bool {
         let Request::Group { group, request: GroupRequest::Commit { member: None, .. } } =
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_commit_is_routine_once_one_in_the_same_group_has_succeeded() {
-        let commits = LoneCommits::default();
+        let commits = OutsideCommits::default();
         let is_routine = |group: &str, response: Response| {
             let request = GroupRequest::Commit { member: None, offsets: List::default() };
             let request = Request::Group { group: group.into(), request };
