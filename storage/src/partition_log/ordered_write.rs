@@ -217,7 +217,7 @@ impl OrderedWrite {
     }
 }
 
-/// One try of a write, with what its proposer knew when it gave the stamps.
+/// One try of a write, with what its proposer knows when it makes the cut.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StampedWrite {
     /// The write.

@@ -8,6 +8,7 @@ mod clocks;
 mod conditional;
 mod counts;
 mod deletes;
+mod expiry;
 mod groups;
 mod keyspaces;
 mod logs;

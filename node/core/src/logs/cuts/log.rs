@@ -60,6 +60,8 @@ pub(super) struct Context<'a> {
     pub(super) log: LogId,
     pub(super) own: NodeId,
     pub(super) now: Instant,
+    /// The time by which values expire.
+    pub(super) ttl_ms: u64,
     pub(super) patience: Patience,
     /// The limit on logs that catch up at the same time has not been reached.
     pub(super) may_catch_up: bool,
@@ -192,7 +194,7 @@ impl LogState {
         let position = report.position;
         self.queue.prune(position.up_to, cx.dequeued);
         // An offer that was declined has closed the log beyond `closed`.
-        let (writes, up_to_max) = self.queue.closed_writes(closed.max(report.up_to));
+        let (writes, up_to_max) = self.queue.closed_writes(closed.max(report.up_to), cx.ttl_ms);
         self.wanted.take_if(|number| *number <= position.cuts);
         let is_awaited = self.wanted.is_some();
         let pending = report.pending.first().copied().or(writes.first().map(|it| it.write.first()));
@@ -252,7 +254,7 @@ impl LogState {
         assert!(self.is_idle());
         let Replicas { quorum, others, is_compared, .. } = replicas;
         self.queue.prune(position.up_to, cx.dequeued);
-        let (writes, fits_to) = self.queue.closed_writes(up_to_max);
+        let (writes, fits_to) = self.queue.closed_writes(up_to_max, cx.ttl_ms);
         self.activity = Activity::Proposing(Box::new(Attempt::offer(OfferPlan {
             own: cx.own,
             log: cx.log,
@@ -304,6 +306,7 @@ impl LogState {
         answer: Option<LogAnswer>,
     ) {
         if let Activity::Proposing(attempt) = &mut self.activity {
+            attempt.advance_expiry_time(cx.ttl_ms);
             attempt.handle_answer(cx.now, from, request, answer);
             self.drain_attempt(cx);
         }
@@ -588,6 +591,7 @@ mod tests {
                 log,
                 own,
                 now,
+                ttl_ms: 0,
                 patience: Patience::new(0),
                 may_catch_up: true,
                 ailing: &BTreeMap::new(),

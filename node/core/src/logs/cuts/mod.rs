@@ -460,6 +460,7 @@ impl Cuts {
             log,
             own: kernel.node(),
             now: kernel.now.mono,
+            ttl_ms: kernel.time.ttl_ms(kernel.now),
             patience: Patience::new(kernel.round_trip.ms()),
             may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
             ailing: &kernel.ailing,

@@ -176,7 +176,13 @@ impl Queue {
 
     /// Selects the writes up to `closed` for the next cut. Also returns the latest stamp at which
     /// that cut may end without passing a write that was left out.
-    pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<StampedWrite>, Stamp) {
+    ///
+    /// The writes are evaluated as of `ttl_ms`, because values may have expired while they waited.
+    pub(super) fn closed_writes(
+        &mut self,
+        closed: Stamp,
+        ttl_ms: u64,
+    ) -> (Vec<StampedWrite>, Stamp) {
         let mut writes = Vec::new();
         let mut events = 0;
         let mut aliases = 0;
@@ -184,6 +190,7 @@ impl Queue {
         let queued = self.0.iter_mut().map(|queued| &mut queued.stamped);
         let is_batches = |it: &StampedWrite| matches!(it.write, OrderedWrite::Batches { .. });
         for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {
+            stamped.now_ms = stamped.now_ms.max(ttl_ms);
             let write = &stamped.write;
             events += write.count();
             aliases += write.aliases().len();

@@ -5,6 +5,8 @@
 //!
 //! - The write goes to the partition of the key's newest event. So while no producer moves the key,
 //!   all its ordered writes go to one partition, whose cuts order them.
+//! - The cut of that partition evaluates the condition, because the key may change or expire after
+//!   the search. The search decides only in old data formats, where the write may go elsewhere.
 //! - The write goes there even if its condition has failed: an earlier attempt may have happened.
 //! - A repeated write first *probes* each other partition to which an earlier attempt may have gone,
 //!   with a condition that never holds. That cut either finds the attempt, or rules it out for good.
@@ -77,7 +79,9 @@ impl Waiting {
         let now_ms = kernel.time.ttl_ms(kernel.now);
         let newest = places.newest.map(|it| it.expired(now_ms).unwrap_or(it));
         self.newest = newest.as_ref().map(|newest| newest.stamp);
-        if let (_, [expected, ..]) = self.write.parts_mut() {
+        let target = self.write.log().partition;
+        let is_elsewhere = newest.as_ref().is_some_and(|newest| newest.partition != target);
+        if is_elsewhere && let (_, [expected, ..]) = self.write.parts_mut() {
             *expected = within_partition(*expected, newest.as_ref());
         }
         self.bounds.seen = self.bounds.seen.max(self.newest.unwrap_or_default().time);
@@ -109,7 +113,7 @@ fn move_to(write: &mut OrderedWrite, partition: u32) {
     }
 }
 
-/// What the partition of the write has to check, if this was its newest event anywhere.
+/// What the partition of the write has to check, if another partition has the key's newest event.
 fn within_partition(expected: Expected, newest: Option<&Event>) -> Expected {
     let stamp = newest.map(|newest| newest.stamp);
     let is_met = match expected {

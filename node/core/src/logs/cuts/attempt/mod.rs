@@ -384,6 +384,14 @@ impl Attempt {
         unconfirmed.map(|(node, _)| (*node, (self.number, self.ballot)))
     }
 
+    /// Lets the ordered writes be evaluated as of `ttl_ms`, unless storage has them already. Values
+    /// may expire while the attempt waits for the other replicas.
+    pub fn advance_expiry_time(&mut self, ttl_ms: u64) {
+        for stamped in &mut self.inputs.writes {
+            stamped.now_ms = stamped.now_ms.max(ttl_ms);
+        }
+    }
+
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Ask> {
         self.outputs.pop_front()
