@@ -1,11 +1,12 @@
-//! G26 with real processes. The tier `soak` runs every fault at every distance, with the true bounds.
+//! Requests to real processes end despite faults. This test allows five times the bounds of G26, so it
+//! does not check them. The tier `soak` does, with every fault at every distance.
 
 use std::time::Duration;
 
 use starling_chaos::real::progress::{Fault, ProgressSettings, run};
 
 #[test]
-fn requests_succeed_while_a_node_is_killed_or_its_disk_stalls() {
+fn requests_end_eventually_while_a_node_is_killed_or_its_disk_stalls() {
     let settings = ProgressSettings {
         faults: vec![Fault::Killed, Fault::StalledDisk],
         round_trip: Duration::from_millis(10),
