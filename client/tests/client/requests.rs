@@ -386,7 +386,9 @@ async fn a_caller_may_repeat_by_itself() {
 async fn requests_go_to_home_replicas() {
     let mut cluster = Cluster::start(5, 2);
     let mut keyspace = cluster.connect().await.keyspace("k");
-    for key in 0..40_u8 {
+    // A slow read proves nothing, so further keys are read until enough reads were quick.
+    let mut judged = 0;
+    for key in 0..=u8::MAX {
         #[expect(
             clippy::disallowed_methods,
             reason = "the client's own timer decides what is right"
@@ -400,7 +402,10 @@ async fn requests_go_to_home_replicas() {
         }
         // After 40 ms without an answer, as during a slow handshake, any node may be asked.
         let is_slow = || 40 <= began.elapsed().as_millis();
-        assert!(is_slow() || cluster.home_of(&[key], 2).contains(&NodeId(asked.node)), "key {key}");
+        if !is_slow() {
+            assert!(cluster.home_of(&[key], 2).contains(&NodeId(asked.node)), "key {key}");
+            judged += 1;
+        }
         assert_eq!(asked.header.epoch, 5);
         asked.answer(&Response::Value { version: None });
         assert_eq!(soon(read).await.unwrap().unwrap(), None);
@@ -408,7 +413,11 @@ async fn requests_go_to_home_replicas() {
         if is_slow() {
             keyspace = cluster.connect().await.keyspace("k");
         }
+        if judged == 40 {
+            break;
+        }
     }
+    assert_eq!(judged, 40, "too few reads were quick enough to be judged");
 }
 
 #[tokio::test]
