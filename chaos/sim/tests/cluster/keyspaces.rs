@@ -3,7 +3,8 @@
 use starling_sim::Script;
 use starling_wire::codec::List;
 use starling_wire::{
-    DiskStage, ErrorCode, GroupOffset, GroupRequest, GroupResponse, Level, Request, Response,
+    DiskStage, ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, KeyspaceSetting, Level,
+    Request, Response,
 };
 
 use crate::support::{NOTICED_MS, code, settings, write, written};
@@ -79,4 +80,60 @@ fn a_node_that_is_cut_off_denies_nothing_that_others_may_have_created() {
     assert!(matches!(world.ask(2, created), Response::KeyspaceCreated { .. }));
     let found = world.ask(1, write("new", b"k", Some(b"value"), Level::One));
     assert!(matches!(&found, Response::Error(it) if it.code == ErrorCode::NotReady), "{found:?}");
+}
+
+/// Sends a request to node 1, and returns a retry of it, as if the answer had been lost.
+fn lose_answer(world: &mut Script, request: Request) -> (Header, Request) {
+    let header = world.header(5_000);
+    let pending = world.send(1, header, request.clone());
+    let answer = world.wait(pending);
+    assert!(!matches!(answer, Response::Error(_)), "{answer:?}");
+    (Header { attempt: 1, ..header }, request)
+}
+
+#[test]
+fn a_retried_alteration_keeps_what_another_client_has_set_meanwhile() {
+    let mut world = Script::new(32, 3);
+    world.ask(1, Request::KeyspaceCreate { settings: settings("orders", 3) });
+    let keep = |versions| Request::KeyspaceAlter {
+        name: "orders".into(),
+        settings: List(vec![KeyspaceSetting::HistoryVersionsMax(Some(versions))]),
+    };
+    let kept = |world: &mut Script, header, request| {
+        let pending = world.send(3, header, request);
+        match world.wait(pending) {
+            Response::KeyspaceAltered { settings, .. } => settings.history_versions_max,
+            other => panic!("{other:?}"),
+        }
+    };
+    let (header, retry) = lose_answer(&mut world, keep(5));
+    world.ask(2, keep(9));
+    for id in 1..=3 {
+        world.crash(id);
+        world.start(id);
+    }
+    world.run_ms(3_000);
+    assert_eq!(kept(&mut world, header, retry), Some(9));
+    assert_eq!(kept(&mut world, header, keep(7)), Some(7), "a different request is no retry");
+}
+
+#[test]
+fn a_retried_drop_spares_a_keyspace_that_was_created_again() {
+    let mut world = Script::new(33, 3);
+    let create = Request::KeyspaceCreate { settings: settings("orders", 3) };
+    world.ask(1, create.clone());
+    let drop = Request::KeyspaceDrop { name: "orders".into(), id: None };
+    let (header, retry) = lose_answer(&mut world, drop);
+    world.ask(2, create);
+    let pending = world.send(3, header, retry);
+    assert!(matches!(world.wait(pending), Response::KeyspaceDropped { .. }));
+    assert!(world.core(3).keyspaces().get("orders").is_some());
+}
+
+#[test]
+fn requests_are_not_stored_in_a_data_format_that_older_nodes_read() {
+    let mut world = Script::in_format(34, 3, 5);
+    lose_answer(&mut world, Request::KeyspaceCreate { settings: settings("orders", 3) });
+    let version = world.core(1).keyspaces().encode()[0];
+    assert!(version < 7, "release 0.5 cannot read a part of version {version}");
 }

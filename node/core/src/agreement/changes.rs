@@ -6,6 +6,7 @@
 //!   founded with nothing else. The changes then wait for the next proposal.
 //! - A change is applied only in a ballot before its limit. The client's next attempt gets a later
 //!   ballot, and once that one is decided, no earlier ballot can decide anything.
+//! - A request that the last value names as applied succeeds, and changes nothing.
 
 use std::sync::Arc;
 
@@ -44,6 +45,12 @@ pub(super) fn make(
     work.is_postponed = false;
     let capacity = Capacity::of(kernel.features());
     for (pending, outcome) in &mut work.changes {
+        if pending.request.is_some_and(|request| next.has_applied(request)) {
+            // The value with the earlier attempt is decided by this ballot at the latest.
+            pending.was_proposed = true;
+            *outcome = Ok(());
+            continue;
+        }
         *outcome = match pending.change {
             _ if !pending.limit.allows(ballot.time) => Err(too_late(kernel, pending)),
             Change::Ring(RingChange::Step {
@@ -61,6 +68,12 @@ pub(super) fn make(
             ),
         };
         pending.was_proposed |= outcome.is_ok();
+        if outcome.is_ok()
+            && kernel.features().has_applied_requests()
+            && let Some(request) = pending.request
+        {
+            next.note_applied(request, ballot);
+        }
         if outcome.is_ok() && kernel.features().has_short_retention() {
             next.enforce(&pending.change, ballot);
         }

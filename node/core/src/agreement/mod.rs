@@ -40,7 +40,7 @@ use crate::base::types::{Client, Instant};
 use crate::clock::instant::earlier;
 use crate::clock::limit::Limit;
 use crate::clock::stamps::Stamps;
-use crate::keyspaces::{Change, Keyspace, RingChange};
+use crate::keyspaces::{Change, Fingerprint, Keyspace, RingChange};
 use crate::local::storage::StorageRequest;
 use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::runtime::asker::{Asker, drive_ready};
@@ -120,6 +120,7 @@ impl Agreement {
         self.pending.iter().filter(|pending| pending.client.is_some()).count()
     }
 
+    /// Queues a client's change whose retries need not be recognized.
     pub(crate) fn handle_change(
         &mut self,
         kernel: &mut Kernel,
@@ -127,13 +128,25 @@ impl Agreement {
         header: &Header,
         change: Change,
     ) -> Result<(), Refusal> {
+        self.admit_change(kernel, client, header, change, None)
+    }
+
+    fn admit_change(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        change: Change,
+        request: Option<Fingerprint>,
+    ) -> Result<(), Refusal> {
         if change.needs_ring(&kernel.keyspaces) {
             kernel.require(Features::has_ring_changes)?;
         }
         check_ready(kernel)?;
         let limit = Limit::admit(kernel, header)?;
         let client = kernel.admit(client)?;
-        self.queue(PendingChange::new(Some(client), change, kernel.deadline(header), limit));
+        let pending = PendingChange::new(Some(client), change, kernel.deadline(header), limit);
+        self.queue(PendingChange { request, ..pending });
         Ok(())
     }
 

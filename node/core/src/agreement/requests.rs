@@ -15,7 +15,7 @@ use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::keyspaces::settings::ENVELOPES_SUFFIX;
 use crate::keyspaces::settings::require;
-use crate::keyspaces::{Alteration, Change, Keyspace, KeyspaceSpec, LifecycleStep};
+use crate::keyspaces::{Alteration, Change, Fingerprint, Keyspace, KeyspaceSpec, LifecycleStep};
 use crate::runtime::kernel::{Kernel, known_part};
 use crate::topology::format::Features;
 
@@ -33,8 +33,9 @@ impl Agreement {
             }
             Request::KeyspaceStates => states(kernel)?,
             request => {
+                let fingerprint = Fingerprint::of(header.request, &request);
                 let change = change_of(kernel, request)?;
-                return self.handle_change(kernel, client, header, change);
+                return self.admit_change(kernel, client, header, change, fingerprint);
             }
         };
         kernel.answer(client, response);

@@ -10,7 +10,7 @@ use super::proposal::Proposal;
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
 use crate::clock::limit::Limit;
-use crate::keyspaces::Change;
+use crate::keyspaces::{Change, Fingerprint};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::Vote;
 use crate::runtime::flights::Purpose;
@@ -35,6 +35,8 @@ pub(super) struct PendingChange {
     /// For a change of the ring: what its operator is told.
     pub(super) response: Option<Box<RingResponse>>,
     pub(super) change: Change,
+    /// Identifies the request in all its attempts, if a second application could do harm.
+    pub(super) request: Option<Fingerprint>,
     pub(super) deadline: Instant,
     /// Only a ballot before this limit may apply the change.
     pub(super) limit: Limit,
@@ -49,7 +51,7 @@ impl PendingChange {
         deadline: Instant,
         limit: Limit,
     ) -> Self {
-        Self { client, response: None, change, deadline, limit, was_proposed: false }
+        Self { client, response: None, change, request: None, deadline, limit, was_proposed: false }
     }
 }
 

@@ -19,6 +19,9 @@
 //! Once the requirement of [`Logins`] was set or lifted, which takes data format 5, all that follows
 //! a byte 6, the stamp of the decision (16), and 1 if they are required or else 0 (1).
 //!
+//! Once a request is [`Applied`], which takes data format 6, all that follows a byte 7, the number of
+//! requests (4), and the ballot (16) and the fingerprint (8) of each, in ascending order.
+//!
 //! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
 
 mod lifecycle;
@@ -30,10 +33,13 @@ use std::sync::Arc;
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::Reader;
+use starling_gossip::limits::REGISTER_VALUE_SIZE_MAX;
 use starling_ring::{MEMBERS_MAX, PLACEMENT_SIZE_MAX};
 use starling_storage::KeyspaceId;
 
-use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Lifecycle, Logins};
+use super::{
+    Applied, DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Lifecycle, Logins,
+};
 use crate::base::fields::Writer;
 use crate::base::limits::{KEYSPACES_MAX, STARTS_MAX};
 use crate::topology::format::Features;
@@ -44,6 +50,7 @@ const VERSION_WITH_IMPORTS: u8 = 3;
 const VERSION_WITH_RING: u8 = 4;
 const VERSION_WITH_LIVES: u8 = 5;
 const VERSION_WITH_LOGINS: u8 = 6;
+const VERSION_WITH_APPLIED: u8 = 7;
 const LOGINS_SIZE: usize = 1 + Stamp::SIZE + 1;
 const MAKER_SIZE: usize = 16;
 const KEYSPACE_SIZE_MAX: usize =
@@ -54,19 +61,20 @@ const _: () = assert!(settings::SIZE_MAX + 31 + 12 * STARTS_MAX <= u16::MAX as u
 const _: () = assert!(Capacity::NEWEST.fits(MEMBERS_MAX / 8, KEYSPACES_MAX, 0));
 // A ring of hundreds of members has room for the longest histories of its two placements.
 const _: () = assert!(Capacity::NEWEST.fits(500, KEYSPACES_MAX, 4 * PLACEMENT_SIZE_MAX));
-const _: () = assert!(Capacity::NEWEST.bytes + 1024 < starling_storage::META_VALUE_SIZE_MAX);
+const _: () = assert!(REGISTER_VALUE_SIZE_MAX + 1024 < starling_storage::META_VALUE_SIZE_MAX);
 
 /// How much the encoding may hold in a data format.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
     /// Most keyspaces.
     pub keyspaces: usize,
+    /// Most bytes, not counting the applied requests.
     bytes: usize,
 }
 
 impl Capacity {
     pub(super) const NEWEST: Self =
-        Self { keyspaces: KEYSPACES_MAX, bytes: starling_gossip::limits::REGISTER_VALUE_SIZE_MAX };
+        Self { keyspaces: KEYSPACES_MAX, bytes: REGISTER_VALUE_SIZE_MAX - 1 - Applied::SIZE_MAX };
 
     /// The capacity of a cluster whose data format has these features.
     pub const fn of(features: Features) -> Self {
@@ -92,6 +100,9 @@ impl Keyspaces {
         let (mut out, all) = (Writer::default(), || self.by_id.values());
         if let Some(ring) = &self.ring {
             out.u8(VERSION_WITH_RING).bytes(&ring.encode());
+        }
+        if !self.applied.is_empty() {
+            self.applied.encode(out.u8(VERSION_WITH_APPLIED));
         }
         if let Some(are_required) = self.logins.decision() {
             out.u8(VERSION_WITH_LOGINS).stamp(self.logins.decided).u8(are_required.into());
@@ -120,6 +131,10 @@ impl Keyspaces {
         if let [VERSION_WITH_RING, behind @ ..] = bytes {
             from = Reader(behind);
             keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes().ok()?)?));
+        }
+        if let [VERSION_WITH_APPLIED, behind @ ..] = from.0 {
+            from = Reader(behind);
+            keyspaces.applied = Applied::decode(&mut from).ok()?;
         }
         if let [VERSION_WITH_LOGINS, behind @ ..] = from.0 {
             from = Reader(behind);

@@ -13,6 +13,7 @@
 //!   does not bring any back, however long it was away.
 
 mod alteration;
+mod applied;
 mod codec;
 mod import;
 mod index;
@@ -39,6 +40,8 @@ use crate::base::error::Refusal;
 use crate::base::limits::KEYSPACES_MAX;
 use crate::topology::ring::Ring;
 pub use alteration::Alteration;
+use applied::Applied;
+pub(crate) use applied::Fingerprint;
 pub use codec::Capacity;
 pub(crate) use codec::has_ring;
 pub use import::Import;
@@ -264,6 +267,7 @@ pub struct Keyspaces {
     /// `None` in epoch 1.
     ring: Option<Arc<Ring>>,
     logins: Logins,
+    applied: Applied,
 }
 
 impl Keyspaces {
@@ -417,7 +421,8 @@ impl Keyspaces {
             |ring: &&Arc<Ring>| self.ring.as_ref().is_none_or(|own| ring.is_later_than(own));
         let ring = other.ring.as_ref().filter(is_later).or(self.ring.as_ref()).cloned();
         let logins = self.logins.max(other.logins);
-        let mut merged = Self { made: self.made.clone(), ring, logins, ..Self::default() };
+        let applied = self.applied.merged(&other.applied);
+        let mut merged = Self { made: self.made.clone(), ring, logins, applied, ..Self::default() };
         for (&node, &time) in &other.made {
             let known = merged.made.entry(node).or_insert(time);
             *known = (*known).max(time);

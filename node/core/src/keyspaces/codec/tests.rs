@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_wire::{Durability, Level, LogRetention};
 
 use super::*;
-use crate::keyspaces::{Enforced, Kind, Stage};
+use crate::keyspaces::{Enforced, Fingerprint, Kind, Stage};
 use crate::testing::page::{self, stamp};
 
 fn sample_settings() -> KeyspaceSpec {
@@ -36,6 +36,7 @@ fn sample(lifecycle: Lifecycle, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keys
         made: [(NodeId(7), HybridTime::new(1000, 1))].into(),
         ring: ring.map(Arc::new),
         logins: Logins::default(),
+        applied: Applied::default(),
     };
     keyspaces.insert(Arc::new(Keyspace {
         id: KeyspaceId::of(DEFAULT_KEYSPACE, Stamp::ZERO),
@@ -64,6 +65,7 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
     };
     let mut all = sample(lifecycle, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
     all.logins = Logins { decided: stamp("2000.2@7"), are_required: true };
+    all.note_applied(Fingerprint(9), stamp("2000.2@7"));
     let rows = page::rows("Keyspaces");
     let parts: Vec<_> = rows.iter().map(|row| row[1].split(['[', ']']).nth(1).unwrap()).collect();
     page::check(&parts, &all.encode());

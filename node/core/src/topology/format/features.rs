@@ -222,6 +222,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// The keyspaces name the latest requests that have changed them, so that a retry changes nothing.
+    pub const fn has_applied_requests(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's repetitions.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format
