@@ -117,6 +117,8 @@ mutations! {
         "a history has those events of an append that have arrived so far";
     CursorOfAnyLog: "gaps", "moved_disk",
         "a cursor is applied to any change log of the node";
+    SkipChange: "gaps", "short_logs",
+        "a consumer of a node's change log misses one early change, which retention then removes";
     LoseHints: "durability", "hint_alone",
         "hints that are only in the write-ahead log are lost at a restart";
     ServeUnchecked: "damage", "flipped_bits",

@@ -9,8 +9,10 @@ use rand::RngExt;
 use starling_clock::NodeId;
 use starling_core::format::NodeFormats;
 use starling_core::peer::PeerMessage;
-use starling_core::storage::StorageRequest;
+use starling_core::storage::{StorageAnswer, StorageRequest};
 use starling_core::types::{ConnectionId, Input, Output, SubscriptionId, Ticket};
+use starling_event::is_lock_key;
+use starling_storage::Change;
 use starling_wire::codec;
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, LogItem, Response};
 
@@ -27,7 +29,7 @@ use super::queues::QUEUES;
 use super::topics::TOPICS;
 use super::transactions::TRANSACTIONS;
 use super::world::{NOBODY, World};
-use crate::history::{IncidentKind, TailItem, Tailed};
+use crate::history::{IncidentKind, TailItem, Tailed, Withheld};
 
 /// Time that the core takes per input, and the read lane per read, in microseconds.
 const INPUT_US: u64 = 2;
@@ -45,6 +47,9 @@ impl World {
     /// Gives the core an input.
     pub(super) fn feed(&mut self, node: usize, input: Box<Input>) {
         self.watch_input(node, &input);
+        if let Input::StorageDone { answer: StorageAnswer::Changes { changes, .. }, .. } = &*input {
+            self.note_withheld(node, changes);
+        }
         let now = self.now(node);
         let cost_us = INPUT_US * self.nodes[node].slow;
         let Some(running) = self.nodes[node].running.as_mut() else { return };
@@ -325,6 +330,26 @@ impl World {
         if core.keyspaces().ring().is_none() {
             let ring = core.cluster().digest();
             self.incident(node, IncidentKind::Serves { ring });
+        }
+    }
+
+    /// Records which of the changes that a node has read from its log may be kept from consumers.
+    fn note_withheld(&mut self, node: usize, changes: &[Change]) {
+        let id = self.nodes[node].id;
+        let Some(running) = &self.nodes[node].running else { return };
+        let log = running.writer.storage().disk_id().0;
+        for change in changes {
+            let keyspace = change.event.keyspace;
+            let reason = if is_lock_key(&change.event.key) {
+                Withheld::Lock
+            } else if self.history.dropped.contains_key(&keyspace)
+                || running.core.keyspaces().get_live(keyspace).is_none()
+            {
+                Withheld::Keyspace(keyspace)
+            } else {
+                continue;
+            };
+            self.history.withheld.insert((id, log, change.sequence), reason);
         }
     }
 

@@ -11,8 +11,8 @@ use starling_clock::NodeId;
 use starling_wire::ChangesCursor;
 
 use super::evidence::seconds;
-use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{IncidentKind, TailItem, Tailed};
+use super::{Facts, Guarantee, Violation};
+use crate::history::{IncidentKind, TailItem, Tailed, Withheld};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -40,9 +40,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
                 (from, to)
             }
         };
-        if next.is_none_or(|next| next == from) {
-            facts.count("steps of cursors", None, 1);
-        } else if next.is_some_and(|next| !may_follow(facts, item, next, from)) {
+        facts.count("steps of cursors", None, 1);
+        if next.is_some_and(|next| next != from && !may_follow(facts, item, next, from)) {
             violations.push(jump(item, next, from));
         }
         expected.insert((item.node, item.subscription), to);
@@ -50,30 +49,21 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether all changes between two places may be left out: those that the log still has
-/// are locks, or of a dropped keyspace.
+/// Whether each change between two places is known to be a lock, or of a dropped keyspace.
 fn may_follow(
     facts: &Facts<'_>,
     item: &TailItem,
     next: ChangesCursor,
     from: ChangesCursor,
 ) -> bool {
-    let mut transactions = facts.history.lists.transactions.iter();
-    let has_locks =
-        transactions.any(|it| 1 < it.steps.len() && it.steps.iter().any(|it| it.appends));
-    let has_dropped = !facts.history.dropped.is_empty() && !matches!(item.what, Tailed::Gap { .. });
-    if next.log != from.log || !(has_locks || has_dropped) {
-        return false;
-    }
-    let skipped = next.sequence..from.sequence;
-    let Some(replica) = facts.history.replicas.get(&item.node) else { return !skipped.is_empty() };
-    let mut between = replica.changes.iter().filter(|it| skipped.contains(&it.sequence));
-    let is_gone = is_another_log(facts, item);
-    !skipped.is_empty()
-        && (!facts.judges("steps of cursors", Excuse::DiskGone.when(is_gone))
-            || between.all(|it| {
-                starling_event::is_lock_key(&it.event.key) || facts.is_dropped(it.event.keyspace)
-            }))
+    let may_be_skipped =
+        |sequence| match facts.history.withheld.get(&(item.node, from.log, sequence)) {
+            Some(Withheld::Lock) => true,
+            Some(Withheld::Keyspace(keyspace)) => facts.is_dropped(*keyspace),
+            None => false,
+        };
+    let mut skipped = next.sequence..from.sequence;
+    next.log == from.log && !skipped.is_empty() && skipped.all(may_be_skipped)
 }
 
 /// Whether the node has started a new log since, on an empty disk.
@@ -128,6 +118,8 @@ fn false_alarm(facts: &Facts<'_>, item: &TailItem, to: u64) -> Option<Violation>
 
 #[cfg(test)]
 mod tests {
+    use starling_storage::KeyspaceId;
+
     use super::super::testing::{Builder, LOG};
     use super::*;
 
@@ -168,6 +160,24 @@ mod tests {
         tailed(&[(1, change(4)), (3, Tailed::Next(6))]).fails(check, Guarantee::Gap, "place 5");
         tailed(&[(1, change(3)), (2, gone)]).fails(check, Guarantee::Gap, "place 4");
         tailed(&[(1, change(4)), (3, change(4))]).fails(check, Guarantee::Gap, "sent 4");
+    }
+
+    #[test]
+    fn only_locks_and_dropped_keyspaces_are_skipped_even_if_retention_has_removed_them() {
+        let dropped = KeyspaceId(77);
+        let skipping = |withheld: &[(u64, Withheld)]| {
+            let mut builder = tailed(&[(1, change(4)), (3, change(7))]);
+            builder.history.dropped.insert(dropped, "shed".to_owned());
+            for &(sequence, reason) in withheld {
+                builder.history.withheld.insert((NodeId(1), LOG, sequence), reason);
+            }
+            builder
+        };
+        let lock = (5, Withheld::Lock);
+        skipping(&[lock, (6, Withheld::Keyspace(dropped))]).passes(check);
+        skipping(&[lock]).fails(check, Guarantee::Gap, "at place 5");
+        let live = (6, Withheld::Keyspace(KeyspaceId(78)));
+        skipping(&[lock, live]).fails(check, Guarantee::Gap, "at place 5");
     }
 
     #[test]

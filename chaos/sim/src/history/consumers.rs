@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_event::Marks;
+use starling_event::{KeyspaceId, Marks};
 use starling_wire::ChangesCursor;
 
 use super::Seen;
@@ -23,6 +23,15 @@ pub struct TailItem {
     pub subscription: u64,
     /// The content.
     pub what: Tailed,
+}
+
+/// Why a consumer of a node's change log may not be sent a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Withheld {
+    /// The change is a lock of a transaction.
+    Lock,
+    /// The change is of this keyspace, which may have been dropped.
+    Keyspace(KeyspaceId),
 }
 
 /// Content of a [`TailItem`].

@@ -36,7 +36,9 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::{KeyspaceId, RequestId};
 use starling_wire::{KeyspaceSettings, Level};
 
-pub use consumers::{Consumed, Consumer, Delivery, Group, Subscriber, TailItem, Tailed, Tenure};
+pub use consumers::{
+    Consumed, Consumer, Delivery, Group, Subscriber, TailItem, Tailed, Tenure, Withheld,
+};
 pub use erasing::{Erasing, KeyRequest, Look};
 pub use expiring::{Expiring, Received, TimedRead, TimedWrite};
 pub use incidents::{Incident, IncidentKind};
@@ -125,6 +127,9 @@ pub struct History {
     pub stragglers: BTreeMap<RequestId, u64>,
     /// What consumers of local change logs received, in order of time.
     pub tails: Vec<TailItem>,
+    /// The changes that those consumers need not get, by node, change log and sequence number. They
+    /// are recorded when a node reads them, because retention may remove them. Simulated runs only.
+    pub withheld: BTreeMap<(NodeId, u64, u64), Withheld>,
     /// Consumers of the logs of keyspaces, and what they received.
     pub consumers: Vec<Consumer>,
     /// Consumer groups, and what their members processed.

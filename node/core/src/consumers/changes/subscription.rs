@@ -364,6 +364,7 @@ impl Subscription {
             && event.key.starts_with(&self.plan.prefix)
             && event.role().is_shown()
             && self.plan.partitions.is_none_or(in_range)
+            && !(mutation::is(Mutation::SkipChange) && change.sequence == 20)
     }
 
     fn invariants(&self) {
