@@ -111,13 +111,18 @@ impl Queue {
     }
 
     /// Makes jobs of all events from a time on again, as far as the log has them, and drops their dead
-    /// letters. Pause the queue first. The request waits for the jobs that workers still have. It needs
-    /// data format 6.
+    /// letters. Pause the queue first, and let the workers finish their jobs. It needs data format 6.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `OutOfBounds` if the queue is not paused; another
+    /// [`ClientError::Refused`] with `OutOfBounds` if the queue is not paused or has leased jobs; another
     /// [`ClientError`] if the request times out. Some partitions may be rewound then, so repeat it.
     pub async fn rewind(&self, to: SystemTime) -> Result<(), ClientError> {
+        // The nodes would rewind the other partitions, and wait for this one until the request times out.
+        let QueueInfo { settings, partitions } = self.describe().await?;
+        if settings.is_paused && partitions.iter().any(|partition| partition.leased > 0) {
+            let problem = "workers still have jobs: rewind the queue once it shows none as leased";
+            return refuse(ErrorCode::OutOfBounds, problem);
+        }
         let since_epoch = to.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let to_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
         self.ask(QueueRequest::Rewind { to_ms }).await.map(drop)
@@ -209,6 +214,14 @@ impl Queue {
         }
     }
 
+    /// The number of a keyspace's queues, including those that the user may not see.
+    pub(crate) async fn count(client: Arc<Inner>, keyspace: Text) -> Result<usize, ClientError> {
+        match Self::new(client, keyspace, String::new()).exchange(QueueRequest::Count).await? {
+            QueueResponse::Changed(count) => Ok(count as usize),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
     /// Like [`Self::exchange`], but a missing queue is an error.
     async fn ask(&self, request: QueueRequest) -> Result<QueueResponse, ClientError> {
         let response = self.exchange(request).await?;
@@ -228,7 +241,10 @@ impl Queue {
     async fn exchange(&self, request: QueueRequest) -> Result<QueueResponse, ClientError> {
         let is_read = matches!(
             request,
-            QueueRequest::Describe | QueueRequest::List | QueueRequest::DeadLetters { .. }
+            QueueRequest::Describe
+                | QueueRequest::List
+                | QueueRequest::Count
+                | QueueRequest::DeadLetters { .. }
         );
         let request = self.request(request);
         let turn = self.shared.turn.load(Ordering::Relaxed);

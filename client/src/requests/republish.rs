@@ -17,6 +17,7 @@ use super::{Boxed, Handle, Scan, Write, refuse};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::event::{EventInfo, Row};
+use crate::queue::Queue;
 
 /// The number of values that are read at a time, and then written concurrently.
 const PAGE_ROWS: u32 = 256;
@@ -138,15 +139,19 @@ impl Republish {
 
 /// Refuses a keyspace with queues, whose workers would do their work again.
 async fn check_queues(client: &Client, keyspace: &str) -> Result<(), ClientError> {
-    if client.format().await? < QUEUES_FORMAT {
+    let queues = match client.format().await? {
+        ..QUEUES_FORMAT => 0,
+        // That format can only list the queues that the user may see.
+        QUEUES_FORMAT => client.keyspace(keyspace).queues().await?.len(),
+        _ => Queue::count(client.inner.clone(), keyspace.into()).await?,
+    };
+    if queues == 0 {
         return Ok(());
     }
-    let queues = client.keyspace(keyspace).queues().await?;
-    let Some(first) = queues.first() else { return Ok(()) };
     refuse(
         ErrorCode::KeyspaceSettingsInvalid,
         format!(
-            "the queue {first:?} would get a new job for each key, under a new id: let its workers skip the jobs with the header {SNAPSHOT_HEADER}, and confirm with --requeue"
+            "the keyspace's queues ({queues}) would get a new job for each key, under a new id: let their workers skip the jobs with the header {SNAPSHOT_HEADER}, and confirm with --requeue"
         ),
     )
 }

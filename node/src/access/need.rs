@@ -131,7 +131,7 @@ impl<'a> Need<'a> {
     fn of_queue(keyspace: &'a str, queue: &'a str, request: &QueueRequest) -> Self {
         let right = match request {
             QueueRequest::List if keyspace.is_empty() => return Self::Anywhere(Right::Read),
-            QueueRequest::List => return Self::In(Right::Read, keyspace),
+            QueueRequest::List | QueueRequest::Count => return Self::In(Right::Read, keyspace),
             // A worker's first use creates its queue.
             QueueRequest::Create(_)
             | QueueRequest::Describe

@@ -217,6 +217,7 @@ fn of_queue(keyspace: &str, queue: &str, request: &QueueRequest) -> Option<Act> 
         }
         QueueRequest::Describe
         | QueueRequest::List
+        | QueueRequest::Count
         | QueueRequest::Receive { .. }
         | QueueRequest::Settle(_)
         | QueueRequest::DeadLetters { .. } => return None,

@@ -72,6 +72,9 @@ pub enum QueueRequest {
         /// The time, in milliseconds since the Unix epoch.
         to_ms: u64,
     },
+    /// Count the queues of the keyspace, including those that the user may not see. The name of the
+    /// queue is ignored. Answer: `Changed`, with their number.
+    Count,
 }
 
 /// What a worker says about a job.
@@ -220,13 +223,18 @@ pub enum QueueResponse {
 }
 
 impl QueueRequest {
+    /// Whether it is about all queues, and so names none.
+    pub fn is_about_all(&self) -> bool {
+        matches!(self, Self::List | Self::Count)
+    }
+
     /// The first version of the protocol that has it.
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Create(settings) | Self::Alter(settings) => {
                 settings.iter().map(|setting| setting.protocol()).max().unwrap_or(4)
             }
-            Self::ReviveDead(_) | Self::Rewind { .. } => 5,
+            Self::ReviveDead(_) | Self::Rewind { .. } | Self::Count => 5,
             Self::Describe
             | Self::Drop
             | Self::List

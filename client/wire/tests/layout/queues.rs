@@ -12,7 +12,7 @@ fn receipt() -> JobReceipt {
     JobReceipt::new(3, 70_000, 2, 300, 301)
 }
 
-pub(crate) fn requests() -> [Request; 13] {
+pub(crate) fn requests() -> [Request; 14] {
     let settings = || QueueSettings::default().to_list().into();
     let verdicts = [
         Verdict::Done,
@@ -33,6 +33,7 @@ pub(crate) fn requests() -> [Request; 13] {
         QueueRequest::RetryDead(vec![(3, 300)].into()),
         QueueRequest::DropDead(vec![(3, 300)].into()),
         QueueRequest::ReviveDead(vec![(3, 300)].into()),
+        QueueRequest::Count,
         QueueRequest::Rewind { to_ms: 70_000 },
         QueueRequest::Alter(vec![QueueSetting::RetryForMs(70_000)].into()),
     ];

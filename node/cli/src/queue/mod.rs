@@ -46,8 +46,8 @@ pub(crate) enum Command {
     Resume(QueueArg),
     /// Make jobs of all writes from a time on again, and drop their dead letters.
     ///
-    /// Pause the queue first, and resume it afterwards. The command waits for the jobs that workers
-    /// still have. It goes back at most to the oldest event in the log.
+    /// Pause the queue first, let the workers finish their jobs, and resume it afterwards.
+    /// It goes back at most to the oldest event in the log.
     Rewind {
         #[command(flatten)]
         queue: QueueArg,
@@ -63,6 +63,8 @@ pub(crate) enum Command {
     /// `STARLING_JOB_KEY` (missing if the key has a zero byte), `STARLING_JOB_KEY_BASE64`,
     /// `STARLING_JOB_ACTION` (put, delete, expire or erase), `STARLING_JOB_ATTEMPT` (from 1),
     /// `STARLING_JOB_HIDDEN` (true if the key already has a newer value, else false),
+    /// `STARLING_JOB_AGAIN` (true for the second job of a write), `STARLING_JOB_SNAPSHOT` (true if the
+    /// value was published again),
     /// `STARLING_JOB_ID` (the same in every attempt) and `STARLING_JOB_RECEIPT`. No shell is involved.
     ///
     /// Exit code 0 acknowledges the job. Anything else fails the attempt, with the end of the

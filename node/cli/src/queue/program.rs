@@ -75,6 +75,9 @@ impl Program {
         command.env("STARLING_JOB_KEY_BASE64", BASE64_STANDARD.encode(&change.key));
         command.env("STARLING_JOB_ACTION", action_name(&change.version, job.info()));
         command.env("STARLING_JOB_HIDDEN", change.hidden.to_string());
+        command.env("STARLING_JOB_AGAIN", change.again.to_string());
+        let is_republished = change.version.header(starling_wire::SNAPSHOT_HEADER).is_some();
+        command.env("STARLING_JOB_SNAPSHOT", is_republished.to_string());
         command.env("STARLING_JOB_ATTEMPT", job.attempt().to_string());
         command.env("STARLING_JOB_ID", format!("{:032x}", job.id()));
         command.env("STARLING_JOB_RECEIPT", job.receipt().to_string());

@@ -78,6 +78,7 @@ async fn an_operator_retries_old_letters_rewinds_and_sees_what_a_queue_has_misse
     let orders = keyspace_with(&client, "orders", &["old"]).await;
     let created = json(&cluster, "queue create -k orders shipping --retry-for 1d");
     assert_eq!(created["retry_for_ms"], 86_400_000);
+    fails(&cluster.run("queue alter -k orders shipping --retry-for 30d"), 13, "keep it longer");
     let queue = orders.queue("shipping");
     next(&queue).await.give_up("no address").await.unwrap();
     cluster.succeeds("keyspace alter orders --log-age 1s");
@@ -96,10 +97,12 @@ async fn an_operator_retries_old_letters_rewinds_and_sees_what_a_queue_has_misse
     assert!(described.contains("retention had removed 1 offset"), "{described}");
 
     let stamp = orders.put("new", "").await.unwrap().stamp;
-    next(&queue).await.acknowledge().await.unwrap();
+    let running = next(&queue).await;
     let rewind = format!("queue rewind -k orders shipping --to {stamp}");
     fails(&cluster.run(&rewind), 13, "pause it first");
     cluster.succeeds("queue pause -k orders shipping");
+    fails(&cluster.run(&rewind), 13, "workers still have jobs");
+    running.acknowledge().await.unwrap();
     assert_eq!(json(&cluster, &rewind)["backlog"], 1);
     cluster.succeeds("queue resume -k orders shipping");
     assert_eq!(key_of(&next(&queue).await), "new");

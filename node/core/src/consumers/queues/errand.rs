@@ -135,7 +135,10 @@ impl Errand {
     fn timeout(&mut self) -> WireError {
         let is_read = matches!(
             self.request,
-            QueueRequest::Describe | QueueRequest::List | QueueRequest::DeadLetters { .. }
+            QueueRequest::Describe
+                | QueueRequest::List
+                | QueueRequest::Count
+                | QueueRequest::DeadLetters { .. }
         );
         let cause = self.calls.failure.take().map(|error| format!(": {error}")).unwrap_or_default();
         let code = if is_read { ErrorCode::ReadTimeout } else { ErrorCode::Timeout };
@@ -180,7 +183,7 @@ impl Errand {
 
     fn read(&mut self, means: &mut Means<'_, '_>, after: Option<&[u8]>) {
         self.stage = Stage::Reading;
-        if self.request == QueueRequest::List {
+        if self.request.is_about_all() {
             let prefix = records::queues_prefix(
                 Some(self.queue.keyspace).filter(|_| !self.queue.name.is_empty()),
             );
@@ -201,13 +204,11 @@ impl Errand {
                 self.stage = Stage::Preparing;
             }
             (Stage::Preparing, Response::Error(error)) if is_unknown(&error) => {
-                let is_list = self.request == QueueRequest::List;
-                let none = if is_list {
-                    QueueResponse::Queues(List::default())
+                if self.request.is_about_all() {
+                    self.answer_list(means);
                 } else {
-                    QueueResponse::Missing
-                };
-                self.answer(means, none);
+                    self.answer(means, QueueResponse::Missing);
+                }
             }
             (_, Response::Error(error)) => return Err(error),
             (Stage::Preparing, _) | (Stage::Writing(_), Response::Conflict { .. }) => {
@@ -264,9 +265,19 @@ impl Errand {
         if let Some(after) = cursor.and_then(|it| it.after) {
             return self.read(means, Some(&after));
         }
+        self.answer_list(means);
+    }
+
+    fn answer_list(&mut self, means: &mut Means<'_, '_>) {
         let mut listed = std::mem::take(&mut self.listed);
         listed.sort_unstable();
-        self.answer(means, QueueResponse::Queues(listed.into()));
+        let response = match self.request {
+            QueueRequest::Count => {
+                QueueResponse::Changed(listed.len().try_into().unwrap_or(u32::MAX))
+            }
+            _ => QueueResponse::Queues(listed.into()),
+        };
+        self.answer(means, response);
     }
 
     fn handle_record(

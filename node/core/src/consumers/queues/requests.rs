@@ -1,8 +1,9 @@
 //! Validates a client's request about a queue, and starts its flight.
 
+use starling_storage::RetentionRule;
 use starling_wire::{
     Header, JOB_ERROR_SIZE_MAX, QUEUE_BATCH_MAX, QUEUE_WAIT_MS_MAX, QueueRequest, QueueResponse,
-    QueueSetting, Response, Verdict,
+    QueueSetting, QueueSettings, Response, Verdict,
 };
 
 use super::errand::Errand;
@@ -45,13 +46,16 @@ impl Queues {
         }
         check_entry(kernel)?;
         Limit::admit(kernel, &header)?;
-        let queue = if request == QueueRequest::List {
-            let id = (!keyspace.is_empty()).then(|| kernel.keyspace(keyspace)).transpose()?;
+        let queue = if request.is_about_all() {
+            let id = (!keyspace.is_empty() || request == QueueRequest::Count)
+                .then(|| kernel.keyspace(keyspace))
+                .transpose()?;
             QueueName { keyspace: id.map_or(0, |it| it.id.0), name: keyspace.into() }
         } else {
             let keyspace = kernel.keyspace(keyspace)?;
             let queue = QueueName { keyspace: keyspace.id.0, name: name.into() };
             check(&keyspace, &queue, &mut request)?;
+            check_retry_time(kernel, &keyspace, &request)?;
             queue
         };
         let QueueRequest::Receive { max, wait_ms } = request else {
@@ -76,6 +80,30 @@ impl Queues {
         self.receives.launch(Receive::new(client, queue, max, self.turn, times));
         Ok(())
     }
+}
+
+/// Refuses to retry jobs for longer than the log keeps them: they would be lost without a dead letter.
+fn check_retry_time(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    request: &QueueRequest,
+) -> Result<(), Refusal> {
+    let (QueueRequest::Create(changes) | QueueRequest::Alter(changes)) = request else {
+        return Ok(());
+    };
+    let usual_ms = kernel.limits.changes_age_ms_max;
+    let kept_ms = match keyspace.log_policy().rule {
+        RetentionRule::Own(own) => own.age_ms,
+        RetentionRule::Extended { own, .. } => own.age_ms.map(|ms| ms.max(usual_ms)),
+        RetentionRule::Default | RetentionRule::Topic => Some(usual_ms),
+    };
+    let retry_for_ms = QueueSettings::default().with(changes).retry_for_ms;
+    if retry_for_ms > 0 && kept_ms.is_some_and(|kept_ms| kept_ms <= retry_for_ms) {
+        return Err(Refusal::OutOfBounds(
+            "the log would lose jobs that are retried for so long: keep it longer first, with `starling keyspace alter --log-age`",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks a request, and shortens the errors in it.
@@ -127,6 +155,7 @@ fn check(
         QueueRequest::Describe
         | QueueRequest::Drop
         | QueueRequest::List
+        | QueueRequest::Count
         | QueueRequest::Rewind { .. } => Ok(()),
     }
 }

@@ -19,7 +19,7 @@ mod tests;
 mod window;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use starling_event::Marks;
@@ -295,7 +295,8 @@ impl Partition {
         let in_window = self.window.stages(offsets.start).map(|(offset, _)| offset);
         let in_window = in_window.take_while(|offset| *offset < offsets.end);
         let dying = self.stored.dying.range(offsets.clone()).map(|(offset, _)| *offset);
-        for offset in in_window.chain(dying).collect::<Vec<_>>() {
+        let failed = self.stored.failed.range(offsets.clone()).map(|(offset, _)| *offset);
+        for offset in in_window.chain(dying).chain(failed).collect::<BTreeSet<_>>() {
             self.lose(offset..offset + 1);
         }
         if is_next {
@@ -492,7 +493,12 @@ impl Partition {
     /// How far the queue is, but for the partition's number and the time of its oldest job. `unread`
     /// is the count of the offsets that may not have been read. Each unfinished offset before those
     /// is a job.
-    pub(super) fn progress(&self, settings: &QueueSettings, unread: EventCount) -> QueueProgress {
+    pub(super) fn progress(
+        &self,
+        settings: &QueueSettings,
+        unread: EventCount,
+        now: Times,
+    ) -> QueueProgress {
         let State { finished, failed, counts, .. } = &self.stored;
         let unfinished_before = |end| end - finished.count_before(end);
         let end = unread.end.max(self.oldest());
@@ -503,7 +509,7 @@ impl Partition {
             end,
             // Workers may have finished jobs since they were counted.
             backlog: backlog.min(unfinished_before(end)),
-            leased: self.leased().len() as u64,
+            leased: self.leased(now.cluster_ms).len() as u64,
             retrying: failed.len() as u64,
             dead: counts.dead,
             failures: counts.failures,

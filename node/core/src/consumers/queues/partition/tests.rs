@@ -116,7 +116,7 @@ impl Rig {
         let [oldest, unread] = self.partition.ranges_to_count();
         self.partition.handle_oldest(oldest.start, self.count(oldest));
         self.write(true);
-        self.partition.progress(&self.settings, self.count(unread))
+        self.partition.progress(&self.settings, self.count(unread), self.now())
     }
 
     fn wait(&mut self, ms: u64) {
@@ -262,6 +262,35 @@ fn jobs_that_fail_together_come_again_at_different_times() {
     rig.write(true);
     let pauses: BTreeSet<u64> = rig.stored.failed.values().map(|job| job.delay_ms).collect();
     assert!(pauses.len() > 4 && pauses.iter().all(|ms| (1000..=1250).contains(ms)), "{pauses:?}");
+}
+
+#[test]
+fn a_failed_job_that_compaction_removes_is_lost_whatever_the_server_remembers() {
+    let mut rig = Rig::new(b"aa", &[]);
+    let job = rig.take().unwrap();
+    rig.judge(job, retry(0));
+    rig.write(true);
+    rig.fail_over();
+    rig.log[0] = b'-';
+    assert_eq!(rig.take(), Some((1, 1)));
+    rig.write(true);
+    assert_eq!(rig.stored.counts.lost, 1);
+}
+
+#[test]
+fn a_server_that_wakes_up_lets_a_lease_stand_that_another_has_extended() {
+    let mut rig = Rig::new(b"a", &[]);
+    let job = rig.take().unwrap();
+    let attempt = Attempt { offset: 0, number: 1, lease: rig.leases[&job] };
+    let mut extended = rig.stored.clone();
+    extended.apply(&Step::Lease(attempt, 10 * LEASE_MS), &rig.settings, rig.ms);
+    extended.advance(rig.ms);
+    rig.wait(LEASE_MS);
+    rig.judge(job, Verdict::Extend { lease_ms: None });
+    rig.partition.adopt(extended, rig.now());
+    rig.write(true);
+    assert_eq!((rig.partition.take_settled(), rig.take()), (vec![(0, vec![true])], None));
+    assert_eq!(rig.stored.counts.failures, 0);
 }
 
 #[test]

@@ -96,15 +96,11 @@ impl Partition {
     }
 
     /// The offsets of the jobs that workers have.
-    pub(crate) fn leased(&self) -> BTreeSet<u64> {
+    pub(crate) fn leased(&self, cluster_ms: u64) -> BTreeSet<u64> {
         let in_memory = self.window.leases().map(|(attempt, _)| attempt.offset);
-        in_memory.chain(self.stored.leased.keys().copied()).collect()
-    }
-
-    /// Whether a worker may still be running a job.
-    pub(crate) fn has_workers(&self, cluster_ms: u64) -> bool {
-        self.window.leases().next().is_some()
-            || self.stored.leased.values().any(|lease| cluster_ms < lease.until_ms)
+        // A stored lease is ended only once its job is read, which a paused queue does not do.
+        let stored = self.stored.leased.iter().filter(|(_, lease)| cluster_ms < lease.until_ms);
+        in_memory.chain(stored.map(|(offset, _)| *offset)).collect()
     }
 
     /// Moves the end of a lease in memory. Returns `false` if the attempt is no longer leased.
@@ -180,6 +176,9 @@ impl Partition {
         let until = now.plus_ms(length_ms);
         match self.window.get(attempt.offset) {
             _ if !self.may_hold(attempt) => return Step::Decided(false),
+            // This node may have been paused, and take the lease for run out although another node has
+            // stored an extension. The stored state decides.
+            Some((_, Stage::Settling)) if self.layout == Layout::Extended => {}
             Some((_, Stage::Settling | Stage::Dying)) => return Step::Decided(false),
             Some(_) => self.window.set(attempt.offset, Stage::Leased(attempt.lease, until)),
             None => {

@@ -450,7 +450,7 @@ impl Slot {
             let text = "a queue is rewound only while it is paused: pause it first";
             return context.io.refuse(waiter, Refusal::OutOfBounds(text));
         }
-        let obstacle = if partition.has_workers(context.now.cluster_ms) {
+        let obstacle = if !partition.leased(context.now.cluster_ms).is_empty() {
             "workers still have jobs: let those end, and rewind again"
         } else if partition.unstored() > 0
             || !partition.stored().dying.is_empty()
@@ -523,7 +523,7 @@ impl Slot {
         unread: EventCount,
         oldest_ms: Option<u64>,
     ) -> QueueAnswer {
-        let progress = self.partition.progress(&context.record.settings, unread);
+        let progress = self.partition.progress(&context.record.settings, unread, context.now);
         let oldest_ms = oldest_ms.filter(|_| progress.backlog > 0);
         let progress = QueueProgress { partition: self.number, oldest_ms, ..progress };
         let gaps = self.partition.stored().gaps;
