@@ -12,6 +12,9 @@ use super::Number;
 /// The members of an object, each with its text.
 pub(super) type Members<'a> = BTreeMap<String, &'a str>;
 
+/// The number of a step's operator, its field and its operand.
+type EncodedStep = (usize, String, String);
+
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
@@ -56,7 +59,7 @@ impl Parser {
     }
 
     /// The steps of a patch, in the form that [`Patch::encode`](super::Patch::encode) gives them.
-    pub(super) fn steps(&mut self, bytes: &[u8]) -> Option<(usize, Vec<(usize, String, String)>)> {
+    pub(super) fn steps(&mut self, bytes: &[u8]) -> Option<(usize, Vec<EncodedStep>)> {
         serde_json::from_str(self.count(str::from_utf8(bytes).ok()?)).ok()
     }
 }

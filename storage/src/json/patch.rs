@@ -281,7 +281,7 @@ impl<'a> Object<'a> {
                 self.array(field, parser)?.include(elements(text, parser), parser);
             }
             Step::Remove(field, text) => {
-                self.array(field, parser)?.remove(&elements(text, parser), parser)
+                self.array(field, parser)?.remove(&elements(text, parser), parser);
             }
             Step::Add(field, amount) => {
                 let node = self.field(field, "0", parser)?;

@@ -414,7 +414,7 @@ impl Errand {
             match answer {
                 QueueAnswer::Settled(some) => outcomes.extend(some.0),
                 QueueAnswer::Progress(progress) => {
-                    partitions.push((progress, QueueGaps::default()))
+                    partitions.push((progress, QueueGaps::default()));
                 }
                 QueueAnswer::ProgressWithGaps(progress, gaps) => partitions.push((progress, gaps)),
                 QueueAnswer::Refused(error) => return Err(error),

@@ -91,7 +91,7 @@ fn check_retry_time(
     let (QueueRequest::Create(changes) | QueueRequest::Alter(changes)) = request else {
         return Ok(());
     };
-    let usual_ms = kernel.limits.changes_age_ms_max;
+    let usual_ms = kernel.limits.topic_history_ms;
     let kept_ms = match keyspace.log_policy().rule {
         RetentionRule::Own(own) => own.age_ms,
         RetentionRule::Extended { own, .. } => own.age_ms.map(|ms| ms.max(usual_ms)),

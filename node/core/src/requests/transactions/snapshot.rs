@@ -58,7 +58,7 @@ impl Snapshot {
                 }
                 Ok(read) if is_unchanged(before.as_deref(), &read) => turn.answer = done(read),
                 Ok(read) if before.is_none() && turn.kernel.now.mono <= self.first_round_due => {
-                    self.read(Some(read), attempt, turn)
+                    self.read(Some(read), attempt, turn);
                 }
                 Ok(_) | Err(_) => {
                     self.locker.begin(attempt, HybridTime::ZERO, turn);

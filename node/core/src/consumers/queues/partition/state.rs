@@ -261,7 +261,6 @@ impl State {
                 self.finish(0..offset);
                 self.gaps.missed = missed;
             }
-            Step::Begin { .. } => return false,
             Step::Skip(ref offsets) => _ = self.finish_unless_revived(offsets.clone()),
             Step::Lose(ref offsets) => {
                 self.counts.lost += self.finish_unless_revived(offsets.clone());
@@ -275,9 +274,9 @@ impl State {
             Step::Acknowledge(offset) => _ = self.finish(offset..offset.saturating_add(1)),
             Step::Lease(attempt, length_ms) => return self.lease(attempt, length_ms, now_ms),
             Step::Release(attempt) if self.allows(attempt) => {
-                _ = self.leased.remove(&attempt.offset)
+                self.leased.remove(&attempt.offset);
             }
-            Step::Release(_) => return false,
+            Step::Begin { .. } | Step::Release(_) => return false,
             Step::Fail { attempt, then, ref error } => {
                 if !self.count_failure(attempt, settings, now_ms) {
                     return false;

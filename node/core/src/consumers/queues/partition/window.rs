@@ -210,8 +210,12 @@ impl Window {
                 changed.push((offset, stage));
             }
         }
-        changed.into_iter().for_each(|(offset, stage)| self.set(offset, stage));
-        finished.iter().for_each(|&offset| self.remove(offset));
+        for (offset, stage) in changed {
+            self.set(offset, stage);
+        }
+        for &offset in &finished {
+            self.remove(offset);
+        }
         finished
     }
 

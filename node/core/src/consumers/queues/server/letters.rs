@@ -96,7 +96,7 @@ impl Letters {
             }
             LetterWrite::Put { offset, died_ms } => partition.push(Step::Bury { offset, died_ms }),
             LetterWrite::Delete { offset, stamp } => {
-                partition.push(Step::Removed { offset, stamp })
+                partition.push(Step::Removed { offset, stamp });
             }
         }
     }
