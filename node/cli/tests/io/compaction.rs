@@ -108,6 +108,7 @@ async fn a_group_that_has_missed_keys_is_told_so_until_they_are_published_again(
     let confirmed = "republish -k store --not-an-event-store";
     fails(&cluster.run(confirmed), 13, "would get a new job");
     assert!(cluster.succeeds(&format!("{confirmed} --requeue")).starts_with("published 1 key"));
-    let work = "queue work -k store mails --until-empty -- printenv STARLING_JOB_SNAPSHOT";
+    let work =
+        "queue work -k store mails --timeout 60s --until-empty -- printenv STARLING_JOB_SNAPSHOT";
     assert_eq!(cluster.succeeds(work), "false\ntrue\n");
 }
