@@ -14,6 +14,7 @@ mod keyspaces;
 mod logs;
 mod machines;
 mod past;
+mod placed_writes;
 mod producers;
 mod progress;
 mod queue_jobs;

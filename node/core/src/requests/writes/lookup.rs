@@ -175,6 +175,9 @@ pub(super) fn continue_retry(
             match events.iter().position(|event| event.request == job.request) {
                 Some(at) => {
                     plan.event = events.swap_remove(at);
+                    // In a topic, a replica may answer with an event of another of its partitions.
+                    let partition = plan.event.partition;
+                    move_to(kernel, &job, &mut plan, partition);
                     let content = plan.event.content_hash();
                     job.differs = writes.dedup.note_found(job.request, job.token, content);
                     Start::Found { superseded: 0 < at }
