@@ -46,7 +46,7 @@
  * @typedef {{done: boolean, nodes: {node: number, stage: string, erasures?: number, purged?: number}[]}} Erasures
  * @typedef {{keyspace: string, queue: string}} QueueName
  * @typedef {{backlog: number, leased: number, retrying: number, dead: number, failures: number, lost: number,
- *   oldest: string | null, full: boolean}} QueueCounts
+ *   missed: number, log_losses: number, oldest: string | null, full: boolean}} QueueCounts
  * @typedef {{from_latest: boolean, unordered: boolean, lease_ms: number, attempts: number, backoff_ms: number,
  *   backoff_ms_max: number, unfinished_max: number, paused: boolean}} QueueSettings
  * @typedef {QueueName & QueueCounts & {settings: QueueSettings,
