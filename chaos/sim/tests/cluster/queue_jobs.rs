@@ -32,7 +32,7 @@ fn with_queue(seed: u64, changes: &[QueueSetting]) -> Script {
 /// The home replicas of the partition. The first one serves it.
 fn homes(world: &Script) -> Vec<u64> {
     let core = world.core(1);
-    let homes = core.cluster().homes_of(core.keyspaces().get("orders").unwrap(), 0);
+    let homes = core.cluster().homes_of(core.keyspaces().get("orders").expect("it was created"), 0);
     homes.iter().map(|node| node.0).collect()
 }
 
@@ -75,14 +75,14 @@ fn drain(world: &mut Script, id: u64) -> Vec<String> {
         }
         for job in taken {
             assert!(counts(world, id, &job, Verdict::Done));
-            keys.push(String::from_utf8(job.event.key.to_vec()).unwrap());
+            keys.push(String::from_utf8_lossy(&job.event.key).into_owned());
         }
     }
 }
 
 fn trim_log(world: &mut Script, before: u64) {
     world.run_ms(KNOWN_MS);
-    let id = world.core(1).keyspaces().get("orders").unwrap().id.0;
+    let id = world.core(1).keyspaces().get("orders").expect("it was created").id.0;
     let step = KeyspaceStep::DeleteRecords { partition: 0, before };
     let answer = world.ask(1, Request::KeyspaceStep { name: "orders".into(), id, step });
     assert!(!matches!(answer, Response::Error(_)), "{answer:?}");
@@ -256,7 +256,9 @@ fn a_letter_is_retried_from_the_history_after_the_log_has_lost_its_event() {
 fn a_queue_that_begins_after_retention_says_how_much_it_has_missed() {
     for (from_latest, backlog, missed) in [(false, 1, 2), (true, 0, 0)] {
         let mut world = add_orders(Script::new(9909, 3), 3);
-        [b"a", b"b", b"c"].into_iter().for_each(|key| order(&mut world, key));
+        for key in [b"a", b"b", b"c"] {
+            order(&mut world, key);
+        }
         trim_log(&mut world, 2);
         create(&mut world, &[QueueSetting::FromLatest(from_latest)]);
         assert_eq!(describe(&mut world, 2), (backlog, 0, QueueGaps { missed, log_losses: 0 }));
@@ -279,7 +281,9 @@ fn a_queue_whose_log_was_lost_gets_the_new_events_and_says_so() {
         world.start(home);
         world.run_ms(10_000);
         assert_eq!(take(&mut world, 1), []);
-        new_keys.iter().for_each(|key| order(&mut world, key.as_bytes()));
+        for key in new_keys {
+            order(&mut world, key.as_bytes());
+        }
         world.run_ms(2000);
         assert_eq!(drain(&mut world, 1), new_keys);
         assert_eq!(describe(&mut world, 2), (0, 0, QueueGaps { missed: 0, log_losses: 1 }));
@@ -294,7 +298,9 @@ fn a_rewind_runs_the_jobs_from_its_time_on_again() {
     world.run_ms(KNOWN_MS);
     let to_ms = world.wall_ms();
     world.run_ms(KNOWN_MS);
-    [&b"dead"[..], b"done", b"running"].into_iter().for_each(|key| order(&mut world, key));
+    for key in [&b"dead"[..], b"done", b"running"] {
+        order(&mut world, key);
+    }
     world.run_ms(KNOWN_MS);
     let taken = take(&mut world, 1);
     give_up(&mut world, &taken[0]);
