@@ -67,10 +67,11 @@ fn what_fits_no_event_is_indexed_without_it() {
     let entries = index_entries(&batch(&keys.map(|key| (Some(key), Some(&b"v"[..]), 70_000))));
     let keys: std::collections::BTreeSet<_> = entries.iter().map(|entry| &entry.key).collect();
     assert!(keys.len() == 4 && keys.iter().all(|key| key.starts_with(b"~starling.key/")));
-    assert!(
-        entries.iter().all(|it| it.payload == "v"
-            && Attributes::decode(&it.attributes).unwrap().headers.is_empty())
-    );
+    for entry in &entries {
+        let headers = Attributes::decode(&entry.attributes).unwrap().headers;
+        let names: Vec<&str> = headers.iter().map(|(name, _)| name.as_str()).collect();
+        assert_eq!((&entry.payload[..], names), (&b"v"[..], vec!["starling.headers.omitted"]));
+    }
 }
 
 #[test]
