@@ -3,12 +3,13 @@
 use starling_clock::NodeId;
 use starling_sim::Script;
 use starling_sim::plan::FaultKind;
-use starling_wire::codec::{Blob, List, Text};
+use starling_wire::codec::{self, Blob, List, Text};
 use starling_wire::{
-    ErrorCode, GroupOffset, GroupProtocol, GroupRequest, GroupResponse, Request, Response,
+    ErrorCode, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Level,
+    Request, Response,
 };
 
-use crate::support::{NOTICED_MS, code};
+use crate::support::{NOTICED_MS, code, write, written};
 
 #[test]
 fn a_group_that_commits_after_it_was_deleted_keeps_its_offsets() {
@@ -71,4 +72,89 @@ fn a_member_with_thousands_of_protocols_is_refused() {
     };
     let answer = Script::new(33, 1).ask(1, Request::Group { group: "readers".into(), request });
     assert_eq!(code(answer), ErrorCode::OutOfBounds);
+}
+
+/// The only member of the group `readers`, on a cluster of one node.
+#[derive(Default)]
+struct Member(Text);
+
+impl Member {
+    /// Causes a rebalance, and returns the number of its generation.
+    fn rebalance(&mut self, world: &mut Script) -> u32 {
+        let mut ask = |request| world.ask(1, Request::Group { group: "readers".into(), request });
+        let protocol = GroupProtocol { name: "range".into(), metadata: Blob::default() };
+        let join = GroupRequest::Join {
+            member: self.0.clone(),
+            instance: None,
+            client: Text::default(),
+            kind: "consumer".into(),
+            protocols: List(vec![protocol]),
+            session_ms: 60_000,
+            rebalance_ms: 60_000,
+        };
+        let mut answer = ask(join.clone());
+        if matches!(answer, Response::Group(GroupResponse::Refused(GroupRefusal::Moved(_)))) {
+            answer = ask(join);
+        }
+        let Response::Group(GroupResponse::Joined { member, generation, .. }) = answer else {
+            panic!("{answer:?}");
+        };
+        self.0 = member.clone();
+        let assignments = List(vec![(member.clone(), Blob("all".into()))]);
+        ask(GroupRequest::Sync { member, generation, assignments });
+        world.run_ms(50);
+        generation
+    }
+}
+
+fn restart(world: &mut Script) {
+    world.run_ms(500);
+    world.crash(1);
+    world.start(1);
+    world.run_ms(NOTICED_MS);
+}
+
+fn put_record(world: &mut Script, key: &str, value: &[u8]) {
+    written(world.ask(1, write("_groups", key.as_bytes(), Some(value), Level::All)));
+}
+
+/// A stored generation without members.
+fn stored_generation(number: u32) -> Vec<u8> {
+    let mut value = Vec::new();
+    codec::encode(&(number, Text::default(), Text::default(), List::<u8>::default()), &mut value);
+    value
+}
+
+#[test]
+fn a_coordinator_does_not_repeat_the_unstored_generations_of_one_16_terms_earlier() {
+    let (mut world, mut member) = (Script::new(34, 1), Member::default());
+    let stored = member.rebalance(&mut world);
+    let unstored: Vec<u32> = (0..40).map(|_| member.rebalance(&mut world)).collect();
+    put_record(&mut world, "members/readers/0000000000000001", &stored_generation(stored));
+    for _ in 2..=16 {
+        restart(&mut world);
+        world.ask(1, Request::Group { group: "readers".into(), request: GroupRequest::Describe });
+    }
+    restart(&mut world);
+    let next = Member::default().rebalance(&mut world);
+    assert!(next > stored && !unstored.contains(&next), "{next} is among {unstored:?}");
+}
+
+#[test]
+fn generations_keep_rising_when_a_term_has_used_up_its_numbers() {
+    let (mut world, mut member) = (Script::new(35, 1), Member::default());
+    let numbers: Vec<u32> = (0..600).map(|_| member.rebalance(&mut world)).collect();
+    assert!(numbers.is_sorted_by(|earlier, later| earlier < later), "{numbers:?}");
+}
+
+#[test]
+fn generations_keep_rising_after_a_release_that_made_many_in_one_term() {
+    let mut world = Script::new(36, 1);
+    Member::default().rebalance(&mut world);
+    put_record(&mut world, "members/readers/0000000000000001", &stored_generation(50_000));
+    restart(&mut world);
+    let mut member = Member::default();
+    let first = member.rebalance(&mut world);
+    restart(&mut world);
+    assert!(first > 50_000 && member.rebalance(&mut world) > first);
 }

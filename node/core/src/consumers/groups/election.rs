@@ -8,6 +8,7 @@ use starling_wire::{
 };
 
 use super::members::Members;
+use super::numbering::next_term;
 use super::records::{self, GROUPS};
 use super::{Asked, Group, Groups, Purpose};
 use crate::consumers::state_table;
@@ -63,7 +64,12 @@ impl Groups {
                 if !exists && known.is_asked_only() {
                     return self.answer_unknown(kernel, group);
                 }
-                let term = known_term.map_or(0, |(term, _)| term) + 1;
+                let last_term = known_term.map_or(0, |(term, _)| term);
+                if known.term != 0 && known.term != last_term {
+                    // Another node has been elected since this one read the members.
+                    return self.give_up(kernel, group, None);
+                }
+                let term = next_term(last_term, known.members.generation());
                 let condition =
                     version.map_or(Condition::Absent, |version| Condition::Version(version.stamp));
                 let value = Some(records::encode_term(group, term));
@@ -71,8 +77,13 @@ impl Groups {
                 self.write(group, Purpose::Raise(term), write, Some(condition));
             }
             (&Purpose::Raise(term), Response::Written { .. }) => {
-                (known.term, known.members) = (term, Members::of_term(term));
-                self.read_members(group, term - 1);
+                let has_members = std::mem::replace(&mut known.term, term) != 0;
+                known.members.enter_term(term);
+                if has_members {
+                    self.read_offsets(group, None);
+                } else {
+                    self.read_members(group, term - 1);
+                }
             }
             (&Purpose::Members(term), Response::Value { version }) => {
                 known.used_ms = version.as_ref().map_or(0, records::used_ms);
@@ -82,9 +93,14 @@ impl Groups {
                     if !known.members.is_empty() {
                         known.note_used(kernel);
                     }
+                    let can_rebalance = known.members.can_rebalance();
                     // Those of `term` stay until the next coordinator has found newer ones.
                     let before = records::members_key(group, term.saturating_sub(1));
                     self.write(group, Purpose::Unawaited, (before, None), None);
+                    if !can_rebalance {
+                        // An earlier release has counted past the numbers of this term.
+                        return self.read_term(group);
+                    }
                 } else if 0 < term && known.term < term + TERMS_SEARCHED {
                     // That coordinator has not lasted long enough to write them.
                     return self.read_members(group, term - 1);

@@ -4,8 +4,7 @@
 //!
 //! - If a member comes, leaves or falls silent, the others join the next generation; what they are
 //!   assigned changes only there. Who is too late for it is removed.
-//! - Coordinators of nearby terms give their generations different numbers. One that is cut off goes on
-//!   making generations, and their members must not pass for those of its successor's.
+//! - The coordinators of different terms give their generations different numbers: see `numbering.rs`.
 //! - A generation is stored as it was assigned, never as a later rebalance has changed it. The next
 //!   coordinator takes it for stable, and would leave partitions without a reader.
 //! - Every request is answered once. Those to join and to sync wait for the other members, at most
@@ -27,6 +26,7 @@ use starling_wire::{
 
 use super::instances::{self, Arrival};
 use super::introductions::Introductions;
+use super::numbering::Numbering;
 use super::records::NO_OFFSET;
 use super::subscriptions::{self, CONSUMER};
 use crate::base::types::{Client, Instant};
@@ -37,9 +37,6 @@ pub(super) const MEMBERS_MAX: usize = 1000;
 pub(super) const OVERHEAD: usize = 256;
 /// How long the first member of a group waits for others that start with it.
 const FIRST_WAIT_MS: u64 = 500;
-/// The numbers of generations come in blocks of this size, which belong to [`TERMS_APART`] terms in turn.
-const BLOCK: u32 = 16;
-const TERMS_APART: u64 = 16;
 
 /// A request to join.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -105,8 +102,7 @@ pub(super) struct Members {
     by_id: BTreeMap<String, Member>,
     pub(super) introductions: Introductions,
     generation: u32,
-    /// Which blocks of numbers belong to the coordinator's term.
-    turn: u64,
+    numbering: Numbering,
     /// What the group is for, or was when it had members.
     kind: Text,
     protocol: Text,
@@ -118,9 +114,24 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// No members yet, at the coordinator of a term, from 1.
-    pub(super) fn of_term(term: u64) -> Self {
-        Self { turn: (term - 1) % TERMS_APART, ..Self::default() }
+    /// This node has become the coordinator of a term.
+    pub(super) fn enter_term(&mut self, term: u64) {
+        self.numbering = Numbering::of_term(term);
+    }
+
+    /// The number of the current generation.
+    pub(super) fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    /// Whether the term has a number for another generation.
+    pub(super) fn can_rebalance(&self) -> bool {
+        self.numbering.after(self.generation).is_some()
+    }
+
+    /// Whether a rebalance has begun that only the coordinator of a later term can complete.
+    pub(super) fn needs_new_term(&self) -> bool {
+        matches!(self.phase, Phase::Joining { .. }) && !self.can_rebalance()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -446,6 +457,7 @@ impl Members {
     /// Begins the generation if all members are there, or those that are not are too late.
     fn complete(&mut self, now: Instant) {
         let Phase::Joining { until, is_first } = self.phase else { return };
+        let Some(next_generation) = self.numbering.after(self.generation) else { return };
         let is_late = until <= now || mutation::is(Mutation::AssignEarly);
         let are_there = self.by_id.values().all(|member| member.joining.is_some());
         if !is_late && (is_first || !are_there) && !self.by_id.is_empty() {
@@ -453,7 +465,7 @@ impl Members {
         }
         self.by_id.retain(|_, member| member.joining.is_some() || member.last.instance.is_some());
         if self.by_id.is_empty() {
-            self.generation = self.next_generation();
+            self.generation = next_generation;
             return self.settle();
         }
         let until = now.plus_ms(self.rebalance_ms());
@@ -464,7 +476,7 @@ impl Members {
             self.phase = Phase::Joining { until, is_first: false };
             return;
         };
-        self.generation = self.next_generation();
+        self.generation = next_generation;
         self.protocol = self.choose_protocol();
         if !ids.contains(&self.leader) {
             self.leader.clone_from(first);
@@ -478,14 +490,6 @@ impl Members {
             let client = member.joining.take().expect("it is present");
             self.answers.push_back((client, joined));
         }
-    }
-
-    fn next_generation(&self) -> u32 {
-        // Kafka's protocol has 31 bits for it.
-        let mut numbers = (self.generation + 1..1 << 31).chain(1..1 << 31);
-        numbers
-            .find(|it| u64::from(it / BLOCK) % TERMS_APART == self.turn)
-            .expect("each term has some")
     }
 
     /// The protocol that most members prefer among those that all know.

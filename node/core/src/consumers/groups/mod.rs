@@ -18,6 +18,7 @@ mod expiry;
 mod instances;
 mod introductions;
 mod members;
+mod numbering;
 pub mod records;
 mod requests;
 mod serve;

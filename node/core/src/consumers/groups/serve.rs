@@ -92,6 +92,10 @@ impl Groups {
 
     pub(super) fn answer_members(&mut self, kernel: &mut Kernel, group: &str) {
         let Some(known) = self.open.get_mut(group) else { return };
+        if known.members.needs_new_term() {
+            // The members come back, which starts an election.
+            return self.give_up(kernel, group, Some(kernel.node()));
+        }
         while let Some((client, response)) = known.members.poll_answer() {
             kernel.answer(client, Response::Group(response));
         }

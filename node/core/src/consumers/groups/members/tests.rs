@@ -18,6 +18,12 @@ struct Rig {
 }
 
 impl Rig {
+    fn of_term(term: u64) -> Self {
+        let mut rig = Self::default();
+        rig.members.enter_term(term);
+        rig
+    }
+
     fn client(&mut self) -> Client {
         self.asked += 1;
         Client::new(ConnectionId(1), self.asked)
@@ -329,7 +335,7 @@ fn a_member_that_joins_between_two_changes_of_the_coordinator_gets_partitions() 
     for member in [one, two] {
         first.members.leave(first.now, &member, None).unwrap();
     }
-    let mut second = Rig { members: Members::of_term(2), ..Rig::default() };
+    let mut second = Rig::of_term(2);
     second.members.resume(second.now, first.members.poll_generation().unwrap());
     // A coordinator stores the members only after it has served the first request.
     let request = second.join("");
@@ -337,7 +343,7 @@ fn a_member_that_joins_between_two_changes_of_the_coordinator_gets_partitions() 
     second.pass_ms(FIRST_WAIT_MS);
     let (member, ..) = second.joined(request);
 
-    let mut third = Rig { members: Members::of_term(3), ..Rig::default() };
+    let mut third = Rig::of_term(3);
     third.members.resume(third.now, stored);
     let again = third.join(&member);
     assert_eq!(third.refused(again), Some(GroupRefusal::UnknownMember));
@@ -412,17 +418,4 @@ fn the_page_has_the_generation() {
     let generation =
         Generation { number: 4, protocol: "range".into(), leader: "m1".into(), members };
     page::check(&["Generation"], &records::encode_members(&generation));
-}
-
-#[test]
-fn a_coordinator_that_is_cut_off_shares_no_generation_with_its_successors() {
-    let mut numbers = BTreeSet::new();
-    for term in 1..=TERMS_APART {
-        let mut members = Members::of_term(term);
-        for _ in 0..100 {
-            let next = members.next_generation();
-            assert!(members.generation < next && numbers.insert(next), "{next} in term {term}");
-            members.generation = next;
-        }
-    }
 }
