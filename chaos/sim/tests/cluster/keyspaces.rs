@@ -3,11 +3,11 @@
 use starling_sim::Script;
 use starling_wire::codec::List;
 use starling_wire::{
-    DiskStage, ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, KeyspaceSetting, Level,
+    DiskStage, ErrorCode, GroupOffset, GroupRequest, GroupResponse, KeyspaceSetting, Level,
     Request, Response,
 };
 
-use crate::support::{NOTICED_MS, code, settings, write, written};
+use crate::support::{NOTICED_MS, code, lose_answer, settings, write, written};
 
 #[test]
 fn a_keyspace_is_known_everywhere_and_outlives_restarts() {
@@ -80,15 +80,6 @@ fn a_node_that_is_cut_off_denies_nothing_that_others_may_have_created() {
     assert!(matches!(world.ask(2, created), Response::KeyspaceCreated { .. }));
     let found = world.ask(1, write("new", b"k", Some(b"value"), Level::One));
     assert!(matches!(&found, Response::Error(it) if it.code == ErrorCode::NotReady), "{found:?}");
-}
-
-/// Sends a request to node 1, and returns a retry of it, as if the answer had been lost.
-fn lose_answer(world: &mut Script, request: Request) -> (Header, Request) {
-    let header = world.header(5_000);
-    let pending = world.send(1, header, request.clone());
-    let answer = world.wait(pending);
-    assert!(!matches!(answer, Response::Error(_)), "{answer:?}");
-    (Header { attempt: 1, ..header }, request)
 }
 
 #[test]

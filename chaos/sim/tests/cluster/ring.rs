@@ -15,7 +15,7 @@ use starling_wire::{
     RingPhase, RingRequest,
 };
 
-use crate::support::{code, get, payload, put, write, write_if, written};
+use crate::support::{code, get, lose_answer, payload, put, write, write_if, written};
 
 const KEYS: u64 = 40;
 
@@ -351,5 +351,25 @@ fn a_ring_of_fifty_nodes_in_three_zones_gains_one_and_loses_one() {
         let request = Request::Get { keyspace: DATA.into(), key: key.into(), at: None, level };
         let answer = world.ask(51, request);
         assert!(matches!(answer, Response::Value { version: Some(_) }), "{answer:?}");
+    }
+}
+
+#[test]
+fn a_retried_change_keeps_what_another_operator_has_set_meanwhile() {
+    let mut world = filled(41, 3);
+    let weigh = |weight| {
+        let edit = RingEdit::Set { node: WireNode(NodeId(2)), zone: None, weight: Some(weight) };
+        RingRequest::Change { edit, dry_run: false, force: false, accept_loss: false }
+    };
+    let throttle = |rate| RingRequest::Throttle { bytes_per_second: Some(rate) };
+    for (first, later) in [(throttle(5 << 20), throttle(9 << 20)), (weigh(150), weigh(200))] {
+        let (header, retry) = lose_answer(&mut world, Request::Ring(first));
+        world.run_ms(20_000);
+        assert!(matches!(world.ask(2, Request::Ring(later)), Response::Ring(_)));
+        world.run_ms(20_000);
+        let before = world.core(3).keyspaces().ring().cloned();
+        let pending = world.send(3, header, retry);
+        assert!(matches!(world.wait(pending), Response::Ring(_)));
+        assert_eq!(world.core(3).keyspaces().ring().cloned(), before);
     }
 }

@@ -6,8 +6,8 @@ use starling_sim::Script;
 use starling_storage::{Event, Provenance};
 use starling_wire::codec::{Blob, List, Text, WireAttributes};
 use starling_wire::{
-    Action, Condition, Cursor, ErrorCode, KeyspaceSettings, Level, Request, Response, Row, Version,
-    WireError,
+    Action, Condition, Cursor, ErrorCode, Header, KeyspaceSettings, Level, Request, Response, Row,
+    Version, WireError,
 };
 
 pub(crate) const HOUR_MS: i64 = 3_600_000;
@@ -186,4 +186,13 @@ pub(crate) fn forget_job(world: &mut Script) {
     }
     world.run_ms(70_000);
     assert!(world.nodes().all(|id| world.replica(id).events.is_empty()));
+}
+
+/// Sends a request to node 1, and returns a retry of it, as if the answer had been lost.
+pub(crate) fn lose_answer(world: &mut Script, request: Request) -> (Header, Request) {
+    let header = world.header(5_000);
+    let pending = world.send(1, header, request.clone());
+    let answer = world.wait(pending);
+    assert!(!matches!(answer, Response::Error(_)), "{answer:?}");
+    (Header { attempt: 1, ..header }, request)
 }

@@ -97,6 +97,28 @@ async fn a_repeated_erasure_spares_later_values_even_if_no_node_remembers_its_an
 }
 
 #[tokio::test]
+async fn a_repeated_erasure_spares_a_key_that_its_topic_did_not_have_and_new_keys_of_its_prefix() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = start(&dir, &[]);
+    succeed(&node, &format!("PUT {SHOP}"), &[], r#"{"topic": true, "partitions": 2}"#).await;
+    let erase = async |node: &Node| {
+        for body in [r#"{"keys": ["a"]}"#, r#"{"prefix": "b"}"#] {
+            succeed(node, &format!("POST {SHOP}/erase"), &["Idempotency-Key: once"], body).await;
+        }
+    };
+    erase(&node).await;
+    for key in ["a", "b1"] {
+        succeed(&node, &format!("PUT {SHOP}/keys/{key}"), &[], "new").await;
+    }
+    assert_eq!(node.terminate(), Some(0));
+    let node = start(&dir, &[]);
+    erase(&node).await;
+    for key in ["a", "b1"] {
+        assert_eq!(succeed(&node, &format!("GET {SHOP}/keys/{key}"), &[], "").await, "new");
+    }
+}
+
+#[tokio::test]
 async fn a_cluster_of_the_same_name_refuses_the_requests_of_another() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [own, stranger] = [0, 1].map(|at| start(&dirs[at], &[]));

@@ -154,13 +154,13 @@ impl Agreement {
     pub(crate) fn change_ring(
         &mut self,
         client: Client,
-        change: RingChange,
+        (change, request): (RingChange, Option<Fingerprint>),
         response: Option<RingResponse>,
         deadline: Instant,
         limit: Limit,
     ) {
         let pending = PendingChange::new(Some(client), Change::Ring(change), deadline, limit);
-        self.queue(PendingChange { response: response.map(Box::new), ..pending });
+        self.queue(PendingChange { response: response.map(Box::new), request, ..pending });
     }
 
     /// Proposes the next step of a ring change, unless one is being proposed.

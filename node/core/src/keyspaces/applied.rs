@@ -1,4 +1,4 @@
-//! [`Applied`]: the latest requests that have changed keyspaces.
+//! [`Applied`]: the latest requests that have changed keyspaces or the ring.
 //!
 //! A client retries a change whose answer it has lost. Applying the change again would undo what
 //! other clients have changed since. The list is a part of [`Keyspaces`], so a change and its entry

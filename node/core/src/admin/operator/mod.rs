@@ -13,14 +13,14 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::NodeId;
-use starling_wire::{Header, Response, RingEdit, RingRequest, RingResponse};
+use starling_wire::{Header, Request, Response, RingEdit, RingRequest, RingResponse};
 
 use crate::agreement::{self, Agreement};
 use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::clock::instant::Instant;
 use crate::clock::limit::Limit;
-use crate::keyspaces::RingChange;
+use crate::keyspaces::{Fingerprint, RingChange};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::{MemberReport, PeerMessage, RingMessage};
 use crate::runtime::asker::{Asker, drive_ready};
@@ -66,6 +66,8 @@ pub(crate) enum Task {
 pub(crate) struct Inquiry {
     client: Client,
     request: RingRequest,
+    /// Identifies the request in all its attempts.
+    fingerprint: Option<Fingerprint>,
     deadline: Instant,
     limit: Limit,
     /// The members that are asked; `None` until they are.
@@ -137,6 +139,7 @@ impl Operator {
         let timeout_ms = kernel.timeout_ms(header);
         self.flights.launch(Task::Inquiry(Box::new(Inquiry {
             client: kernel.admit(client)?,
+            fingerprint: Fingerprint::of(header.request, &Request::Ring(request.clone())),
             request,
             deadline: now.plus_ms(timeout_ms),
             limit,
@@ -220,7 +223,8 @@ impl Operator {
                 kernel.answer(client, Response::Ring(Box::new(response)));
             }
             Ok(Outcome::Propose(change, response)) => {
-                agreement.change_ring(client, change, response, deadline, inquiry.limit);
+                let Inquiry { fingerprint, limit, .. } = *inquiry;
+                agreement.change_ring(client, (change, fingerprint), response, deadline, limit);
             }
             Ok(Outcome::Recover(..)) if inquiry.limit.check(kernel).is_err() => {
                 kernel.refuse(client, Refusal::TooLate);
