@@ -206,7 +206,7 @@ pub struct TreeConfig {
     pub merge_width_min: usize,
     /// A merge takes at most this many tables.
     pub merge_width_max: usize,
-    /// A merge starts a new table at this size, in bytes.
+    /// A flush or a merge starts a new table at this size, in bytes, and earlier on a small disk.
     pub table_bytes_max: u64,
     /// One step of background work handles about this many bytes; smaller steps let commits in
     /// sooner.

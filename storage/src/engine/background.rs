@@ -181,7 +181,8 @@ impl Storage {
         let waiting = self.changes.pending_bytes();
         let easy = self.buffers_max();
         let logs = waiting.saturating_sub(easy) * 100 / (self.backlog_max() - easy);
-        let most = self.handover_pressure().max(memtables.max(runs).max(logs) as u64);
+        let space = self.handover_pressure().max(self.tree.crowding());
+        let most = space.max(memtables.max(runs).max(logs) as u64);
         u8::try_from(most.min(100)).expect("at most 100")
     }
 

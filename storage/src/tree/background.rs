@@ -4,7 +4,6 @@
 //!
 //! - A flush or merge takes effect once its edit is in the manifest, and is visible only then.
 //! - One memtable is flushed at a time, oldest first: the tree's position never leaves a gap.
-//! - A run is an input of at most one merge at a time.
 //! - [`Tree::work`] runs the same jobs, step by step, that [`Tree::begin_job`] hands out; both can
 //!   be used together.
 
@@ -13,9 +12,9 @@ use std::sync::Arc;
 use super::flush::Flush;
 use super::job::{Task, TreeJob};
 use super::manifest::Edit;
-use super::merge::Merge;
-use super::pick::{Pick, Picker, Run};
-use super::run_writer::{RunWriter, Written};
+use super::merge_plan::MergePlan;
+use super::merges::MERGES_MAX;
+use super::run_writer::Written;
 use super::sieve::DropRules;
 use super::table::Table;
 use super::values::{self, Placer};
@@ -25,23 +24,21 @@ use crate::error::Error;
 use crate::lsn::Lsn;
 use crate::types::Progress;
 
-/// Merges in progress at once: small ones continue while a large one runs.
-const MERGES_MAX: usize = 2;
-
-/// If there is nothing to merge, only time can change that: look again after this many
-/// milliseconds.
-const LOOK_INTERVAL_MS: u64 = 1000;
-
-/// A finished flush or merge whose edit is not durable yet.
+/// A finished flush, or range of a merge, whose edit is not durable yet.
 pub(super) struct Install {
     /// Tables to remove.
     removed: Vec<u64>,
-    pick: Pick,
     written: Written,
-    /// Set by a flush: its memtable is released.
-    flushed: Option<Lsn>,
+    origin: Origin,
     /// Number of drops before the job began.
     drops: u64,
+}
+
+/// The job that has written the tables of an [`Install`].
+enum Origin {
+    /// The flush of the memtable that ends at this position.
+    Flush(Lsn),
+    Merge(MergePlan),
 }
 
 impl Tree {
@@ -138,7 +135,7 @@ impl Tree {
         Ok(Progress::Did)
     }
 
-    fn job(&self, task: Task) -> TreeJob {
+    pub(super) fn job(&self, task: Task) -> TreeJob {
         TreeJob::new(Arc::clone(&self.space), task, self.drops_count)
     }
 
@@ -146,84 +143,12 @@ impl Tree {
         if self.flushing {
             return None;
         }
-        let (memtable, up_to) = self.frozen.front()?;
+        let (memtable, up_to) = self.frozen.front()?.clone();
         self.flushing = true;
-        let placer = Placer::of_flush(self.placeable.get(up_to).cloned());
-        let writer = RunWriter::new(Arc::clone(&self.space)).placing(placer);
-        let flush =
-            Flush::new(Arc::clone(memtable), *up_to, DropRules::new(now_ms, retentions), writer);
+        let placer = Placer::of_flush(self.placeable.get(&up_to).cloned());
+        let writer = self.run_writer().placing(placer);
+        let flush = Flush::new(memtable, up_to, DropRules::new(now_ms, retentions), writer);
         Some(self.job(Task::Flush(flush)))
-    }
-
-    fn begin_merge(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob> {
-        let full = self.merge_all.is_some_and(|up_to| up_to <= self.flushed());
-        if self.merges == MERGES_MAX || (full && 0 < self.merges) {
-            return None;
-        }
-        if !full && let Some(pick) = self.pick_sweep().or_else(|| self.pick_reclaim()) {
-            return Some(self.merge(pick, now_ms, retentions));
-        }
-        // Before other merges, which may fail for ever on a full disk.
-        if !full && let Some(survey) = self.begin_survey(now_ms, retentions) {
-            return Some(self.job(Task::Survey(survey)));
-        }
-        let fresh = |(looked_ms, revision): (u64, u64)| {
-            revision == retentions.revision() && now_ms < looked_ms.saturating_add(LOOK_INTERVAL_MS)
-        };
-        if self.looked.is_some_and(fresh) {
-            return None;
-        }
-        let is_free = |run: &&Run| {
-            !self.unmergeable.contains(&run.number) && !self.merging.contains(&run.number)
-        };
-        let runs: Vec<Run> = self.snapshot.version.runs().iter().filter(is_free).copied().collect();
-        let pick = if full {
-            self.merge_all = None;
-            Picker::whole(&runs, retentions, now_ms)
-        } else {
-            let alone = self.merges == 0;
-            self.picker.pick(&runs, alone, &self.space.config, retentions, now_ms)
-        };
-        let pick = if pick.runs.is_empty() {
-            self.pick_purge().unwrap_or_else(|| self.pick_sparse(&runs))
-        } else {
-            pick
-        };
-        if pick.runs.is_empty() {
-            self.looked = Some((now_ms, retentions.revision()));
-            return None;
-        }
-        Some(self.merge(pick, now_ms, retentions))
-    }
-
-    /// A table of these runs that keeps a sparse segment; an empty pick if there is none.
-    fn pick_sparse(&self, runs: &[Run]) -> Pick {
-        let (version, sparse) = (&self.snapshot.version, self.sparse());
-        let mut free =
-            version.tables().iter().filter(|it| runs.iter().any(|run| run.number == it.run()));
-        let found = free.find(|table| table.values().0.keys().any(|it| sparse.contains(it)));
-        let pick = |table: &Arc<Table>| Pick {
-            runs: vec![table.run()],
-            table: Some(table.number()),
-            ..Pick::default()
-        };
-        found.map(pick).unwrap_or_default()
-    }
-
-    fn merge(&mut self, pick: Pick, now_ms: u64, retentions: &Retentions) -> TreeJob {
-        self.merges += 1;
-        self.merging.extend(&pick.runs);
-        let mut writer = RunWriter::new(Arc::clone(&self.space));
-        // A horizon follows all versions of its key, so it might overlap the next table of the run.
-        let may_overlap =
-            |table| retentions.has_limits() && self.snapshot.version.ends_within_key(table);
-        if pick.table.is_some_and(|table| !may_overlap(table)) {
-            writer = writer.of_run(pick.runs[0]);
-        }
-        let rules = DropRules::new(now_ms, retentions);
-        let emptied = self.sparse().into_iter().chain(self.purged_segments()).collect();
-        let merge = Merge::new(&self.snapshot, pick, rules, writer, emptied);
-        self.job(Task::Merge(merge))
     }
 
     /// Queues a job's result to be installed, or lets a later job retry it.
@@ -232,9 +157,8 @@ impl Tree {
         let (task, outcome) = job.end();
         match (task, outcome) {
             (Task::Flush(flush), Some(Ok(written))) => {
-                let flushed = Some(flush.up_to);
-                let (removed, pick) = (Vec::new(), Pick::default());
-                self.installs.push_back(Install { removed, pick, written, flushed, drops });
+                let (removed, origin) = (Vec::new(), Origin::Flush(flush.up_to));
+                self.installs.push_back(Install { removed, written, origin, drops });
                 Ok(())
             }
             (Task::Flush(flush), outcome) => {
@@ -243,17 +167,17 @@ impl Tree {
                 outcome.map_or(Ok(()), |result| result.map(|_| ()))
             }
             (Task::Merge(merge), Some(Ok(written))) => {
-                let Merge { inputs: removed, pick, .. } = merge;
-                let flushed = None;
-                self.installs.push_back(Install { removed, pick, written, flushed, drops });
+                let (removed, origin) = (merge.inputs, Origin::Merge(merge.plan));
+                self.installs.push_back(Install { removed, written, origin, drops });
                 Ok(())
             }
             (Task::Merge(merge), outcome) => {
                 if let Some(Err(error)) = &outcome {
-                    self.leave_alone(error, &merge.pick.runs);
-                    self.reclaim_after_failure(&merge.pick, matches!(error, Error::Full { .. }));
+                    self.leave_alone(error, &merge.runs());
+                    let is_full = matches!(error, Error::Full { .. });
+                    self.reclaim_after_failure(&merge.plan.pick, is_full);
                 }
-                self.end_merge(&merge.pick.runs);
+                self.end_merge(&merge.plan);
                 merge.abandon();
                 outcome.map_or(Ok(()), |result| result.map(|_| ()))
             }
@@ -266,14 +190,6 @@ impl Tree {
                 self.obsolete.extend(rest);
                 outcome.map_or(Ok(()), |result| result.map(|_| ()))
             }
-        }
-    }
-
-    fn end_merge(&mut self, runs: &[u64]) {
-        self.looked = None;
-        self.merges -= 1;
-        for run in runs {
-            self.merging.remove(run);
         }
     }
 
@@ -294,7 +210,10 @@ impl Tree {
         let mut did = false;
         while let Some(install) = self.installs.front() {
             let mut edit = Edit {
-                flushed: install.flushed.unwrap_or(self.manifest.state().flushed),
+                flushed: match install.origin {
+                    Origin::Flush(up_to) => up_to,
+                    Origin::Merge(_) => self.flushed(),
+                },
                 next_table: self.space.numbers.next(),
                 removed: install.removed.clone(),
                 added: install.written.entries.clone(),
@@ -304,22 +223,18 @@ impl Tree {
             self.hide_dropped(install.drops, &install.written.tables, &mut edit);
             self.manifest.append(&*self.space.disk, &edit)?;
             let install = self.installs.pop_front().expect("just seen");
-            if let Some(up_to) = install.flushed {
-                self.placeable.remove(&up_to);
-                self.frozen.pop_front();
-                self.flushing = false;
-            } else {
-                self.end_merge(&install.pick.runs);
-                self.learn(&install);
+            match install.origin {
+                Origin::Flush(up_to) => {
+                    self.placeable.remove(&up_to);
+                    self.frozen.pop_front();
+                    self.flushing = false;
+                }
+                Origin::Merge(plan) => self.end_range(plan, &install.written.tables),
             }
             self.sweeps.forget(&install.removed);
             let written = install.written.tables.iter().map(|table| table.number());
             if let Some(purge) = &mut self.purge {
-                purge.handle_written(
-                    install.drops,
-                    written.clone(),
-                    install.pick.whole && self.unmergeable.is_empty(),
-                );
+                purge.handle_written(install.drops, written.clone());
             }
             self.sweeps.handle_written(install.drops, written);
             self.replace_tables(&install.removed, install.written.tables);
@@ -342,17 +257,6 @@ impl Tree {
         self.reclaim.forget(removed);
         self.looked = None;
         self.publish(Arc::clone(&self.snapshot.active), Arc::new(version));
-    }
-
-    /// Tells the picker how much its merge removed.
-    fn learn(&mut self, install: &Install) {
-        let runs = self.snapshot.version.runs().iter();
-        let before =
-            runs.filter(|run| install.pick.runs.contains(&run.number)).map(|run| run.bytes);
-        let entries = &install.written.entries;
-        let bytes = install.written.tables.iter().map(|table| table.weight()).sum();
-        let after = entries.first().map(|entry| (entry.run, bytes));
-        self.picker.handle_merged(&install.pick, before.sum(), after);
     }
 
     fn invariants(&self) {

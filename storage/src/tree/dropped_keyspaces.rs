@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Tree;
-use super::pick::Pick;
+use super::pick::{Inputs, Pick};
 use super::table::{Table, portion};
 use crate::Retentions;
 use crate::error::Error;
@@ -120,7 +120,7 @@ impl Tree {
             Some((left, table.number(), table.run()))
         });
         let (_, table, run) = pending.min()?;
-        Some(Pick { runs: vec![run], table: Some(table), ..Pick::default() })
+        Some(Pick { runs: vec![run], inputs: Inputs::Table(table) })
     }
 }
 

@@ -198,7 +198,7 @@ pub(crate) fn write_run(
     events: &BTreeMap<Vec<u8>, Event>,
 ) -> Result<(), Error> {
     let space = Arc::new(table_space(disk, dir, state.next_table));
-    let mut writer = RunWriter::new(Arc::clone(&space));
+    let mut writer = RunWriter::new(Arc::clone(&space), space.config.table_bytes_max);
     let mut body = Vec::new();
     for (key, event) in events {
         let event = event.borrow();

@@ -31,7 +31,7 @@ pub(crate) struct TreeJob {
 /// The work of a job.
 pub(super) enum Task {
     Flush(Flush),
-    Merge(Merge),
+    Merge(Box<Merge>),
     Survey(Survey),
     /// Files that are in no version any more.
     Remove(VecDeque<String>),

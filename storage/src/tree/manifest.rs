@@ -67,7 +67,7 @@ pub(crate) const RECORD_LAYOUT: [(&str, usize, usize); 8] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TableEntry {
     pub(crate) number: u64,
-    /// Tables of one run have disjoint key ranges; a merge takes whole runs.
+    /// Tables of one run have disjoint key ranges.
     pub(crate) run: u64,
     /// Size of the file, in bytes.
     pub(crate) size: u64,

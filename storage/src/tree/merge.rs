@@ -1,4 +1,4 @@
-//! [`Merge`]: merges several runs into one, in steps, and drops what need not be kept.
+//! [`Merge`]: merges the tables of one range of a [`MergePlan`], in steps, and drops what need not be kept.
 //!
 //! Invariants:
 //!
@@ -18,7 +18,7 @@ use super::Snapshot;
 use super::cursor::{MergeCursor, Source};
 use super::history::Candidate;
 use super::internal_key;
-use super::pick::Pick;
+use super::merge_plan::MergePlan;
 use super::run_writer::{RunWriter, Written};
 use super::sieve::{DropRules, Sieve};
 use super::survey::{Evaluator, is_large};
@@ -32,7 +32,7 @@ const DROPPED_BEFORE_SEEK: usize = if cfg!(test) { 2 } else { 64 };
 
 /// A merge in progress.
 pub(crate) struct Merge {
-    pub(crate) pick: Pick,
+    pub(super) plan: MergePlan,
     /// Numbers of the input tables.
     pub(crate) inputs: Vec<u64>,
     tables: Vec<Arc<Table>>,
@@ -50,30 +50,30 @@ pub(crate) struct Merge {
 
 impl Merge {
     /// The payloads in the `sparse` segments go into the new tables.
-    pub(crate) fn new(
+    pub(super) fn new(
         snapshot: &Arc<Snapshot>,
-        pick: Pick,
+        plan: MergePlan,
+        tables: Vec<Arc<Table>>,
         rules: DropRules,
         writer: RunWriter,
         sparse: BTreeSet<u64>,
     ) -> Self {
-        let is_input = |table: &&Arc<Table>| {
-            pick.runs.contains(&table.run())
-                && pick.table.is_none_or(|number| number == table.number())
-        };
-        let tables = snapshot.version.tables().iter();
-        let tables: Vec<_> = tables.filter(is_input).map(Arc::clone).collect();
         let inputs = tables.iter().map(|table| table.number()).collect();
         let deletes: u64 = tables.iter().map(|table| table.bounds().deletes).sum();
         // The snapshot keeps memtables in memory until the merge ends, so take it only if needed.
         let asks = 0 < deletes && rules.tombstones_may_go();
         let elsewhere = asks.then(|| Arc::clone(snapshot));
-        let evaluates = pick.table.is_some() && rules.retentions.has_limits();
+        let evaluates = plan.pick.table().is_some() && rules.retentions.has_limits();
         let evaluator =
             evaluates.then(|| Evaluator::new(Arc::clone(&snapshot.version), rules.clone()));
         let sieve = Sieve::new(rules);
         let writer = writer.placing(Placer::of_merge(Values::of(&tables), sparse));
-        Self { pick, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, evaluator, writer }
+        Self { plan, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, evaluator, writer }
+    }
+
+    /// The runs of the input tables.
+    pub(super) fn runs(&self) -> Vec<u64> {
+        self.tables.iter().map(|table| table.run()).collect()
     }
 
     /// Reads about `work_bytes` more; returns the tables once everything is written.
@@ -137,6 +137,8 @@ fn has_older(snapshot: &Snapshot, inputs: &[u64], candidate: Candidate, internal
     outside.any(|table| {
         table.bounds().stamp_least < candidate.stamp
             && table.may_contain(internal, hash).unwrap_or(true)
+            // A false positive of a filter must not keep an erased entry of an index.
+            && internal_key::log_of(internal).is_none_or(|log| table.may_have(log))
     }) || snapshot.memtables().any(|memtable| {
         memtable.seek_past(internal).key().is_some_and(|key| key.starts_with(prefix))
     })

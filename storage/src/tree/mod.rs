@@ -15,8 +15,8 @@
 //! ([`Lsn`]) and returns how far it has flushed; the log's owner checks that the log starts no
 //! later than that.
 //!
-//! Flushes, merges and the removal of files are jobs: `background.rs` chooses them, `job.rs`
-//! defines them.
+//! Flushes, merges and the removal of files are jobs: `background.rs` and `merges.rs` choose
+//! them, `job.rs` defines them.
 
 mod address;
 mod background;
@@ -38,6 +38,8 @@ mod manifest;
 mod marks;
 mod memtable;
 mod merge;
+mod merge_plan;
+mod merges;
 mod page;
 mod pick;
 mod purge;
@@ -53,6 +55,7 @@ mod survey;
 mod table;
 #[cfg(test)]
 mod tests;
+mod untouched;
 mod values;
 mod version;
 mod view;
@@ -73,6 +76,7 @@ use dead_ranges::DeadRanges;
 use dropped_keyspaces::Sweeps;
 use manifest::Manifest;
 use memtable::Memtable;
+use merge_plan::MergePlan;
 use pick::Picker;
 use reclaim::Reclaim;
 use run_writer::{TableNumbers, TableSpace};
@@ -151,9 +155,15 @@ pub(crate) struct Tree {
     placeable: BTreeMap<Lsn, Arc<Placeable>>,
     /// Whether the oldest of them is being flushed, or waits to be installed.
     flushing: bool,
-    /// Merges in progress or waiting to be installed, and their input runs.
+    /// Merges that have begun and not ended, and their runs.
     merges: usize,
     merging: BTreeSet<u64>,
+    /// Those of them that are between two ranges.
+    unfinished: VecDeque<MergePlan>,
+    /// Whether one of them takes all runs.
+    is_merging_everything: bool,
+    /// The free space of the disk when a flush or a merge last began, in bytes.
+    free_bytes: u64,
     /// Jobs of [`Tree::work`].
     own_flush: Option<TreeJob>,
     own_merge: Option<TreeJob>,
@@ -223,6 +233,7 @@ impl Tree {
             dead: Arc::default(),
         };
         let numbers = TableNumbers::new(state.next_table);
+        let free_bytes = disk.free().unwrap_or(u64::MAX);
         let space = TableSpace { disk, dir: dir.to_owned(), config, cache, numbers, values };
         let mut tree = Self {
             space: Arc::new(space),
@@ -233,6 +244,9 @@ impl Tree {
             flushing: false,
             merges: 0,
             merging: BTreeSet::new(),
+            unfinished: VecDeque::new(),
+            is_merging_everything: false,
+            free_bytes,
             own_flush: None,
             own_merge: None,
             merge_turn: false,

@@ -6,7 +6,8 @@
 //! to be dropped (`RocksDB`'s universal compaction bounds space likewise):
 //!
 //! - if history is limited: when the data above the largest run reaches a share of it, from a half
-//!   to all, which adapts to how much the last such merge dropped;
+//!   to all, which adapts to how much the last such merge dropped. On a crowded disk, a tenth is
+//!   enough once it is half as much as the free space;
 //! - when there are many tombstones, all below the floor, or many versions, all past the age limit:
 //!   time alone can cause this, without any write. A run is not tried again if that was already
 //!   true when it was written.
@@ -29,13 +30,14 @@
 //! leave up to 7, 10 and 14 runs, and 6 flushes cost 2.0, 2.0 and 1.0: fewer runs to read were
 //! worth more.
 //!
-//! Invariant: the choice depends only on the runs, the retentions and the given time.
+//! Invariant: the choice depends only on the runs, the retentions, and the given time and free space.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::Stamp;
 
-use crate::{Retentions, TreeConfig};
+use super::table::Table;
+use crate::{KeyspaceId, Retentions, TreeConfig};
 
 /// Runs below this many bytes count as equal in size: none is too small to merge with another small
 /// one.
@@ -43,6 +45,8 @@ const SMALL_RUN: u64 = 1 << 20;
 /// Bounds of the data above the largest run, in percent of it.
 const ABOVE_PERCENT_MIN: u64 = 50;
 const ABOVE_PERCENT_MAX: u64 = 100;
+/// The same on a crowded disk.
+const ABOVE_PERCENT_CROWDED: u64 = 10;
 /// A merge of everything that dropped less than this percentage was not worth it; one that dropped
 /// more than the other was overdue.
 const GONE_PERCENT_LOW: u64 = 15;
@@ -73,15 +77,37 @@ pub(crate) struct Settled {
     versions: bool,
 }
 
-/// Runs to merge.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// What to merge.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pick {
+    /// The runs of the input tables.
     pub(crate) runs: Vec<u64>,
-    /// Merge only this table of the run; the result stays in the run.
-    pub(crate) table: Option<u64>,
-    /// Whether these are all runs.
-    pub(crate) whole: bool,
-    pub(crate) settled: Settled,
+    pub(crate) inputs: Inputs,
+}
+
+/// Which tables of its runs a [`Pick`] takes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Inputs {
+    /// All of them.
+    Runs,
+    /// All of them, and there are no other runs.
+    Everything(Settled),
+    /// Only this table. The result stays in the run.
+    Table(u64),
+    /// Those with events of these keyspaces. No other run has such a table.
+    Keyspaces(BTreeSet<KeyspaceId>),
+}
+
+impl Pick {
+    /// Rewrites one table.
+    pub(crate) fn of_table(table: &Table) -> Self {
+        Self { runs: vec![table.run()], inputs: Inputs::Table(table.number()) }
+    }
+
+    /// The table, if only one is rewritten.
+    pub(crate) fn table(&self) -> Option<u64> {
+        if let Inputs::Table(number) = self.inputs { Some(number) } else { None }
+    }
 }
 
 /// See the module documentation.
@@ -104,14 +130,15 @@ impl Picker {
         &self,
         runs: &[Run],
         all: bool,
+        free_bytes: u64,
         config: &TreeConfig,
         retentions: &Retentions,
         now_ms: u64,
     ) -> Pick {
-        if all && self.pays(runs, retentions, now_ms) {
+        if all && self.pays(runs, free_bytes, retentions, now_ms) {
             return Self::whole(runs, retentions, now_ms);
         }
-        Pick { runs: tier(runs, config), ..Pick::default() }
+        Pick { runs: tier(runs, config), inputs: Inputs::Runs }
     }
 
     /// Picks all runs.
@@ -121,7 +148,7 @@ impl Picker {
             versions: runs.iter().all(|run| versions_may_go(run, retentions, now_ms)),
         };
         let runs = runs.iter().map(|run| run.number).collect();
-        Pick { runs, table: None, whole: true, settled }
+        Pick { runs, inputs: Inputs::Everything(settled) }
     }
 
     /// Learns from a finished merge: the bytes of its inputs, and the resulting run with its bytes,
@@ -131,11 +158,9 @@ impl Picker {
             self.settled.remove(run);
         }
         let (run, bytes) = after.unwrap_or_default();
-        if !pick.whole {
-            return;
-        }
+        let Inputs::Everything(settled) = pick.inputs else { return };
         if after.is_some() {
-            self.settled.insert(run, pick.settled);
+            self.settled.insert(run, settled);
         }
         let gone = before.saturating_sub(bytes) * 100 / before.max(1);
         if 1 < pick.runs.len() {
@@ -148,7 +173,7 @@ impl Picker {
     }
 
     /// Whether a merge of everything is likely to drop much.
-    fn pays(&self, runs: &[Run], retentions: &Retentions, now_ms: u64) -> bool {
+    fn pays(&self, runs: &[Run], free_bytes: u64, retentions: &Retentions, now_ms: u64) -> bool {
         let Some(largest) = runs.iter().max_by_key(|run| run.bytes) else { return false };
         let bytes: u64 = runs.iter().map(|run| run.bytes).sum();
         if 1 < runs.len() && retentions.has_limits() {
@@ -156,7 +181,8 @@ impl Picker {
             let deletes = runs.iter().map(|run| run.deletes).sum::<u64>() - largest.deletes;
             let above = (bytes - largest.bytes) * 100 / largest.bytes.max(1);
             let above = above.max(deletes * 100 / largest.events.max(1));
-            if self.above_percent <= above {
+            let is_crowded = free_bytes / 2 <= bytes - largest.bytes;
+            if above >= if is_crowded { ABOVE_PERCENT_CROWDED } else { self.above_percent } {
                 return true;
             }
         }
@@ -218,7 +244,7 @@ mod tests {
     use starling_clock::{HybridTime, NodeId};
 
     use super::*;
-    use crate::{HistoryRetention, KeyspaceId};
+    use crate::HistoryRetention;
 
     const MIB: u64 = 1 << 20;
     const FLUSH: u64 = 64 * MIB;
@@ -273,7 +299,7 @@ mod tests {
             next += 1;
             loop {
                 let all: Vec<Run> = runs.iter().map(|(run, _)| *run).collect();
-                let pick = picker.pick(&all, true, &config, retentions, 0);
+                let pick = picker.pick(&all, true, u64::MAX, &config, retentions, 0);
                 if pick.runs.is_empty() {
                     break;
                 }
@@ -334,18 +360,18 @@ mod tests {
         let dense = Run { deletes: 300, events: 1000, keys: 900, ..run(1, 50 * MIB) };
         let runs = [dense, run(2, 20 * MIB)];
         let pick = |picker: &Picker, retentions: &Retentions| {
-            picker.pick(&runs, true, &config, retentions, 0).runs
+            picker.pick(&runs, true, u64::MAX, &config, retentions, 0).runs
         };
         retentions.set_tombstone_floor(3, stamp(100));
         assert_eq!(pick(picker, &retentions), [0_u64; 0], "not all are below");
         retentions.set_tombstone_floor(3, stamp(101));
         assert_eq!(pick(picker, &retentions), [1, 2]);
         // Other merges are using some runs.
-        assert_eq!(picker.pick(&runs, false, &config, &retentions, 0).runs, [0_u64; 0]);
+        assert_eq!(picker.pick(&runs, false, u64::MAX, &config, &retentions, 0).runs, [0_u64; 0]);
         let whole = Picker::whole(&runs, &retentions, 0);
         picker.handle_merged(&whole, 70 * MIB, Some((3, 69 * MIB)));
         let left = [Run { number: 3, ..dense }];
-        let again = picker.pick(&left, true, &config, &retentions, 0);
+        let again = picker.pick(&left, true, u64::MAX, &config, &retentions, 0);
         assert_eq!(again.runs, [0_u64; 0], "what is left has something to hide");
     }
 
@@ -356,7 +382,7 @@ mod tests {
         let retentions = limited(None, Some(1000));
         let old = Run { keys: 100, events: 1000, ..run(1, 50 * MIB) };
         let pick = |picker: &Picker, run: Run, now_ms: u64| {
-            picker.pick(&[run], true, &config, &retentions, now_ms)
+            picker.pick(&[run], true, u64::MAX, &config, &retentions, now_ms)
         };
         assert_eq!(pick(picker, old, 1100).runs, [0_u64; 0]);
         let due = pick(picker, old, 1101);

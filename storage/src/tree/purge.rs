@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 
 use starling_mutation::{self as mutation, Mutation};
 
-use super::pick::Pick;
+use super::pick::{Inputs, Pick};
 use super::{Tree, table, values};
 use crate::erasures::Extent;
-use crate::{Error, LogId, Lsn, Retentions};
+use crate::{Error, KeyspaceId, LogId, Lsn, Retentions};
 
 /// A purge that is under way.
 #[derive(Debug)]
@@ -26,23 +26,28 @@ pub(super) struct Purge {
     unexamined: BTreeSet<u64>,
     /// The tables whose files must go.
     doomed: BTreeSet<u64>,
-    /// Only a merge of all tables drops a key together with its tombstone.
-    needs_full_merge: bool,
+    /// A key goes together with its tombstone only in a merge of all tables of its keyspace. That is
+    /// still to be done for the indexes whose obsolete entries are erased.
+    needs_index_merge: bool,
 }
 
 impl Purge {
     /// Records the new tables of a job that began after `drops` drops.
-    pub(super) fn handle_written(
-        &mut self,
-        drops: u64,
-        tables: impl Iterator<Item = u64>,
-        had_all: bool,
-    ) {
+    pub(super) fn handle_written(&mut self, drops: u64, tables: impl Iterator<Item = u64>) {
         if drops < self.drop {
             self.unexamined.extend(tables);
-        } else if had_all {
-            self.needs_full_merge = false;
         }
+    }
+
+    /// Records the end of a merge that began after `drops` drops.
+    pub(super) fn handle_merged(&mut self, drops: u64, inputs: &Inputs) {
+        if drops >= self.drop && matches!(inputs, Inputs::Everything(_) | Inputs::Keyspaces(_)) {
+            self.needs_index_merge = false;
+        }
+    }
+
+    fn indexes(&self) -> BTreeSet<KeyspaceId> {
+        self.extent.obsolete.keys().copied().collect()
     }
 }
 
@@ -58,7 +63,7 @@ impl Tree {
             drop: self.drops_count,
             unexamined,
             doomed: BTreeSet::new(),
-            needs_full_merge: false,
+            needs_index_merge: false,
         };
         self.purge = Some(purge).filter(|_| !mutation::is(Mutation::PurgeSkipsTables));
     }
@@ -78,7 +83,7 @@ impl Tree {
             let mut is_doomed = true;
             if let Some(table) = tables.iter().find(|table| table.number() == number) {
                 let logs = table.logs()?.iter().map(|(log, _)| *log);
-                purge.needs_full_merge |=
+                purge.needs_index_merge |=
                     logs.clone().any(|log| purge.extent.obsolete.contains_key(&log.keyspace));
                 // A keyspace that is gone may have been an index.
                 let is_affected = |log: LogId| {
@@ -90,20 +95,17 @@ impl Tree {
                     || logs.clone().any(is_affected);
             } else {
                 // Its keys may be in the output of a merge by now.
-                purge.needs_full_merge |= !purge.extent.obsolete.is_empty();
+                purge.needs_index_merge |= !purge.extent.obsolete.is_empty();
             }
             purge.unexamined.remove(&number);
             purge.doomed.extend(is_doomed.then_some(number));
             self.looked = None;
             return Ok(true);
         }
-        if purge.needs_full_merge && !tables.is_empty() {
-            let may_begin =
-                self.merge_all.is_none() && self.merges == 0 && self.unmergeable.is_empty();
-            if may_begin {
-                self.request_full_merge();
-            }
-            return Ok(may_begin);
+        if purge.needs_index_merge {
+            let indexes = purge.indexes();
+            purge.needs_index_merge = tables.iter().any(|table| table.has_any(&indexes));
+            return Ok(!purge.needs_index_merge);
         }
         if tables.iter().any(|table| purge.doomed.contains(&table.number()))
             || !self.obsolete.is_empty()
@@ -130,9 +132,17 @@ impl Tree {
         Ok(true)
     }
 
+    /// The indexes whose tables must be merged next.
+    pub(super) fn keyspaces_to_purge(&self) -> Option<BTreeSet<KeyspaceId>> {
+        let purge = self.purge.as_ref()?;
+        let is_due =
+            purge.needs_index_merge && purge.unexamined.is_empty() && self.unmergeable.is_empty();
+        is_due.then(|| purge.indexes())
+    }
+
     /// The next table to rewrite.
     pub(super) fn pick_purge(&self) -> Option<Pick> {
-        let purge = self.purge.as_ref().filter(|it| !it.needs_full_merge)?;
+        let purge = self.purge.as_ref().filter(|it| !it.needs_index_merge)?;
         let is_free = |run| !self.merging.contains(&run) && !self.unmergeable.contains(&run);
         let table = self
             .snapshot
@@ -140,7 +150,7 @@ impl Tree {
             .tables()
             .iter()
             .find(|it| purge.doomed.contains(&it.number()) && is_free(it.run()))?;
-        Some(Pick { runs: vec![table.run()], table: Some(table.number()), ..Pick::default() })
+        Some(Pick::of_table(table))
     }
 
     /// The shared segments that a purge empties.

@@ -126,7 +126,7 @@ impl Tree {
                 && !self.merging.contains(&table.run())
         });
         let table = tables.min_by_key(|table| table.size())?;
-        Some(Pick { runs: vec![table.run()], table: Some(table.number()), ..Pick::default() })
+        Some(Pick::of_table(table))
     }
 
     /// Handles a failed merge. If the disk was full, schedules the sparsest segment to be emptied
@@ -135,7 +135,7 @@ impl Tree {
         let reclaim = &mut self.reclaim;
         let next = self.manifest.state().next_table;
         let version = &self.snapshot.version;
-        if let Some(tries) = pick.table.and_then(|table| reclaim.pending.get_mut(&table)) {
+        if let Some(tries) = pick.table().and_then(|table| reclaim.pending.get_mut(&table)) {
             *tries -= 1;
             reclaim.pending.retain(|_, tries| 0 < *tries);
             // The next survey tries again.

@@ -7,7 +7,7 @@
 //! - Several writers may run concurrently: each table number is assigned once, and files are
 //!   separate.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -73,6 +73,11 @@ pub(crate) struct RunWriter {
     /// Those of the finished tables, by number.
     digests: BTreeMap<u64, WrittenDigests>,
     run: Option<u64>,
+    /// The first keys of the tables ahead that the run has already. No new table may span one.
+    others: VecDeque<Vec<u8>>,
+    /// The events from this internal key on go to a new run.
+    split: Option<Vec<u8>>,
+    table_bytes_max: u64,
     /// Partition of the last event.
     partition: Option<u32>,
     unsynced: usize,
@@ -80,7 +85,7 @@ pub(crate) struct RunWriter {
 }
 
 impl RunWriter {
-    pub(crate) fn new(space: Arc<TableSpace>) -> Self {
+    pub(crate) fn new(space: Arc<TableSpace>, table_bytes_max: u64) -> Self {
         let finished = Vec::new();
         let placer = Placer::default();
         Self {
@@ -89,6 +94,9 @@ impl RunWriter {
             finished,
             digests: BTreeMap::new(),
             run: None,
+            others: VecDeque::new(),
+            split: None,
+            table_bytes_max,
             partition: None,
             unsynced: 0,
             placer,
@@ -100,17 +108,30 @@ impl RunWriter {
         Self { placer, ..self }
     }
 
-    /// Makes the new tables part of an existing run, which must have no other tables in their key
-    /// range.
-    pub(crate) fn of_run(self, run: u64) -> Self {
-        Self { run: Some(run), ..self }
+    /// Makes the new tables part of an existing run, if one is given. `others` has the first keys of
+    /// the run's tables that lie between the new events, in order.
+    pub(crate) fn of_run(self, run: Option<u64>, others: Vec<Vec<u8>>) -> Self {
+        Self { run, others: others.into(), ..self }
+    }
+
+    /// Makes a separate run of the events from the internal key `split` on.
+    pub(crate) fn splitting_at(self, split: Option<Vec<u8>>) -> Self {
+        Self { split, ..self }
     }
 
     /// Appends an event. Internal keys must ascend.
     pub(crate) fn add(&mut self, internal: &[u8], stored: StoredRef<'_>) -> Result<(), Error> {
         let partition = internal_key::partition_of(internal);
         let partition_ends = std::mem::replace(&mut self.partition, partition) != partition;
-        if self.builder.as_ref().is_some_and(|builder| builder.is_full(partition_ends)) {
+        // A table ends earlier at the end of a partition, so that tables tend to end there too.
+        let bytes_max = self.table_bytes_max / if partition_ends { 2 } else { 1 };
+        while self.others.pop_front_if(|other| other.as_slice() < internal).is_some() {
+            self.end_table()?;
+        }
+        if self.split.take_if(|split| split.as_slice() <= internal).is_some() {
+            self.end_table()?;
+            self.run = None;
+        } else if self.builder.as_ref().is_some_and(|builder| builder.is_full(bytes_max)) {
             self.end_table()?;
         }
         if self.builder.is_none() {

@@ -99,7 +99,8 @@ pub(crate) fn rewrite_kept(
     let space = Arc::new(table_space(disk, dir, state.next_table));
     let mut table = Salvage::open(&**disk, dir, (entry.number, entry.size))?;
     let placer = Placer::of_merge(Values(table.values.0.clone()), BTreeSet::new());
-    let mut writer = RunWriter::new(Arc::clone(&space)).placing(placer);
+    let mut writer =
+        RunWriter::new(Arc::clone(&space), space.config.table_bytes_max).placing(placer);
     let hidden = state.hidden.clone();
     table.visit(&mut |item| match item {
         Salvaged::Event(key, stored) => {

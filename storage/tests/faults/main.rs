@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod calls;
+mod crowded_disk;
 mod damage;
 mod dead_keys;
 mod drop_logs;

@@ -121,11 +121,9 @@ impl TableBuilder {
         self.number
     }
 
-    /// Whether to start another table; earlier at the end of a partition, so that tables tend to
-    /// end there too.
-    pub(crate) fn is_full(&self, partition_ends: bool) -> bool {
+    /// Whether to start another table, if a table may have `bytes_max`.
+    pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
         let bytes = self.written + self.buffer.len() as u64;
-        let bytes_max = self.config.table_bytes_max / if partition_ends { 2 } else { 1 };
         bytes_max <= bytes || SECTIONS_SIZE_MAX <= self.sections.size()
     }
 

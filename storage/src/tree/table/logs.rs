@@ -1,6 +1,6 @@
 //! Finds the logs that a table has events of, with one search for each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -36,6 +36,19 @@ pub(crate) struct VersionSample {
 }
 
 impl Table {
+    /// Whether the table has events of any of these keyspaces. An unreadable table may have any.
+    pub(crate) fn has_any(self: &Arc<Self>, keyspaces: &BTreeSet<KeyspaceId>) -> bool {
+        let Ok(logs) = self.logs() else { return true };
+        logs.iter().any(|(log, _)| keyspaces.contains(&log.keyspace))
+    }
+
+    /// Whether the table has events of this log. An unreadable table may have any.
+    pub(crate) fn may_have(self: &Arc<Self>, wanted: LogId) -> bool {
+        let Ok(logs) = self.logs() else { return true };
+        let order = |log: &LogId| (log.partition, log.keyspace);
+        logs.binary_search_by_key(&order(&wanted), |(log, _)| order(log)).is_ok()
+    }
+
     /// Adds the table's samples to `sums`. A version counts as replaced only if the same table has
     /// a newer one.
     ///

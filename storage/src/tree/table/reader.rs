@@ -239,7 +239,7 @@ impl Table {
     /// # Errors
     /// [`Error::Corrupt`] or [`Error::Io`] if the filter is unreadable.
     pub(crate) fn may_contain(&self, from: &[u8], hash: u64) -> Result<bool, Error> {
-        let Some(section) = self.section_of(from) else { return Ok(false) };
+        let Some(section) = self.section_of_key(from) else { return Ok(false) };
         let filter = self.cached_filter(section)?.map_or_else(|| self.read_filter(section), Ok)?;
         if filter.may_contain(hash) {
             return Ok(true);
@@ -272,7 +272,7 @@ impl Table {
         hash: u64,
         reach: Reach,
     ) -> Result<Lookup<FoundEvent>, Error> {
-        let Some(number) = self.section_of(target) else { return Ok(Ok(None)) };
+        let Some(number) = self.section_of_key(target) else { return Ok(Ok(None)) };
         let filter = match (self.cached_filter(number)?, reach) {
             (Some(filter), _) => filter,
             (None, Reach::Disk) => self.read_filter(number)?,
@@ -368,8 +368,22 @@ impl Table {
     }
 
     /// The first event's internal key, if the table is intact.
-    pub(super) fn first_key(&self) -> &[u8] {
+    pub(crate) fn first_key(&self) -> &[u8] {
         self.sections.key(0)
+    }
+
+    /// The least internal key after all events.
+    pub(crate) fn upper(&self) -> &[u8] {
+        &self.upper
+    }
+
+    /// The section to search for the versions of a key from the internal key `from` on; `None` if
+    /// they are outside the table's range.
+    fn section_of_key(&self, from: &[u8]) -> Option<usize> {
+        let section = self.section_of(from)?;
+        let (prefix, first) = (internal_key::prefix_of(from), self.first_key());
+        let is_before = || prefix < first && !first.starts_with(prefix);
+        (section > 0 || !is_before()).then_some(section)
     }
 
     /// The last event's internal key, if the table is intact.
