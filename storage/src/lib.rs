@@ -61,6 +61,7 @@ pub use disk::{
     CrashMode, Disk, DiskFile, DiskLock, Fault, OpenFile, OsDisk, SimDisk, SyncTimes,
     has_lacked_files,
 };
+pub use disk::{Traffic, Work, are_reads_slow};
 pub use engine::{Due, Earlier, Job, KeyspaceUsage, LogBytes, Storage, Usage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;

@@ -180,14 +180,19 @@ pub struct Digest {
 impl Digest {
     /// Adds an event.
     pub fn add(&mut self, hash: u64) {
-        self.events += 1;
-        self.hash ^= hash;
+        self.combine(Self { events: 1, hash });
     }
 
     /// Adds a disjoint set of events.
     pub fn combine(&mut self, other: Self) {
-        self.events += other.events;
+        self.events = self.events.wrapping_add(other.events);
         self.hash ^= other.hash;
+    }
+
+    /// Takes a set of events away. The number of events counts modulo 2^64.
+    #[must_use]
+    pub fn minus(self, other: Self) -> Self {
+        Self { events: self.events.wrapping_sub(other.events), hash: self.hash ^ other.hash }
     }
 }
 

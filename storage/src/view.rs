@@ -293,7 +293,7 @@ impl View {
     /// A digest of the events up to `up_to` for each keyspace in the partition, ordered by id.
     /// Reads the partition's keys in memtables, and in tables only the logs with newer events.
     ///
-    /// Tables from before the start must be read once. The result is `None` if that takes more than
+    /// Tables whose digests are unknown must be read once. The result is `None` if that takes more than
     /// [`crate::DIGEST_STEP_EVENTS`] events: the next call continues there.
     ///
     /// # Errors
@@ -304,6 +304,20 @@ impl View {
         up_to: Stamp,
     ) -> Result<Option<Vec<KeyspaceDigest>>, Error> {
         self.tree.keyspace_digests(partition, up_to, crate::types::DIGEST_STEP_EVENTS)
+    }
+
+    /// As [`Self::keyspace_digests`], but the digests also count the events that retention has
+    /// dropped. So they are equal at replicas that have applied the same events.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn applied_digests(
+        &self,
+        partition: u32,
+        up_to: Stamp,
+    ) -> Result<Option<Vec<KeyspaceDigest>>, Error> {
+        let stored = self.keyspace_digests(partition, up_to)?;
+        Ok(stored.map(|stored| self.tree.with_removed(partition, up_to, stored)))
     }
 
     /// The first change kept, and one past the last readable one.

@@ -329,7 +329,9 @@ impl World {
         let waiting = std::mem::take(&mut running.writes);
         let closed = guard(|| {
             running.writer.execute(waiting);
-            running.writer.storage_mut().sync().is_ok()
+            let is_synced = running.writer.storage_mut().sync().is_ok();
+            running.writer.storage_mut().save_notes();
+            is_synced
         });
         match closed {
             _ if self.nodes[node].disk.is_crashed() => self.crash(node),

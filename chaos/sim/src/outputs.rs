@@ -31,6 +31,9 @@ use super::transactions::TRANSACTIONS;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed, Withheld};
 
+/// About one in this many reads takes as long as that many further ones.
+const OVERTAKEN_EVERY: u64 = 7;
+const OVERTAKEN_READS: u64 = 10;
 /// Time that the core takes per input, and the read lane per read, in microseconds.
 const INPUT_US: u64 = 2;
 const READ_US: u64 = 15;
@@ -224,7 +227,10 @@ impl World {
             return self.at_life(busy_us, node, Event::Read(ticket, Box::new(request)));
         }
         running.reads_until_us = running.reads_until_us.max(now_us + busy_us) + cost_us;
-        let after_us = running.reads_until_us - now_us;
+        // A node reads on several threads, so later reads overtake one that waits for the disk.
+        let is_overtaken = running.reads_until_us.is_multiple_of(OVERTAKEN_EVERY);
+        let waits_us = if is_overtaken { OVERTAKEN_READS * READ_US } else { 0 };
+        let after_us = running.reads_until_us - now_us + waits_us;
         self.at_life(after_us, node, Event::Read(ticket, Box::new(request)));
     }
 

@@ -6,8 +6,8 @@
 //!    |  batches of requests             ^  batches of answers
 //!    v                                  |
 //! storage-write: group commits, small background work
-//! storage-read:  reads of single keys
-//! storage-scan:  reads of many keys, the change log
+//! storage-read:  reads of single keys (16 threads)
+//! storage-scan:  reads of many keys, the change log (4 threads)
 //! storage-sync:  syncs that no commit has to wait for
 //! storage-jobs:  flushes, merges, writes of logs
 //! storage-merge: one merge at a time, at a low priority
@@ -41,6 +41,7 @@ mod peer_table;
 pub(crate) mod storage;
 mod storage_jobs;
 mod storage_queue;
+mod storage_readers;
 pub(crate) mod vitals;
 
 use std::cell::{Ref, RefCell};

@@ -5,7 +5,7 @@
 //!
 //! - All waiting writes form one group commit; while one commit syncs, the next one gathers.
 //! - Commits go on beside slow syncs of votes and earlier writes, and their plain writes are answered at
-//!   once. Otherwise the answers of each lane are in the order of its requests.
+//!   once. Otherwise the answers of the write lane are in the order of its requests. Reads end in any order.
 //! - A write with durability `interval` gets a sync at most the interval after its commit.
 //! - The writer starts and completes the jobs of other threads (`storage_jobs.rs`).
 //! - Other background work runs when there are no requests, and after commits in proportion to
@@ -19,23 +19,30 @@
 //!
 //! [`Writer`] and [`Reader`] interpret the requests.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use starling_storage::{DamageLog, Deadline, Error, ErrorKind, FoundBy, Job, Progress, Scrub};
+use starling_storage::{
+    DamageLog, Error, ErrorKind, FoundBy, Job, Progress, Scrub, Work, are_reads_slow,
+};
 use tokio::sync::Notify;
 
 use super::mailbox::{Mailbox, Taken};
 use super::storage_jobs::Jobs;
 use super::storage_queue::weight;
+use super::storage_readers::Readers;
 use crate::io::repeats::Repeats;
 use crate::io::time::Clock;
 use starling_core::executor::{Reader, Writer};
-use starling_core::limits::PAGE_MS;
 use starling_core::storage::{Lane, StorageAnswer, StorageRequest};
 use starling_core::types::{Instant, Ticket};
 
+/// Threads for reads of single keys. An SSD needs about this many requests at a time to be busy.
+const POINT_THREADS: usize = 16;
+/// Threads for reads of ranges, each of which may hold a page of several MiB.
+const RANGE_THREADS: usize = 4;
 /// Without requests the writer checks for background work (retention by age) at this interval.
 const WORK_INTERVAL: Duration = Duration::from_millis(200);
 /// While there is background work, one more step follows each commit of this many bytes. A step
@@ -77,9 +84,9 @@ pub(crate) struct StorageThreads {
     reader: Reader,
     pub(super) writes: Arc<Mailbox<Ticketed>>,
     /// Reads of single keys.
-    pub(super) points: Arc<Mailbox<Ticketed>>,
+    pub(super) points: Arc<Readers>,
     /// Reads of many keys.
-    pub(super) ranges: Arc<Mailbox<Ticketed>>,
+    pub(super) ranges: Arc<Readers>,
     jobs: Arc<Jobs>,
     /// Never carries anything: closing it ends the thread.
     scrub: Arc<Mailbox<()>>,
@@ -122,7 +129,7 @@ impl StorageThreads {
         scrub: Option<(Scrub, u64)>,
     ) -> std::io::Result<Self> {
         let writes = Arc::new(Mailbox::new());
-        let (points, ranges) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
+        let [points, ranges] = [(); 2].map(|()| Arc::new(Readers::new(are_reads_slow)));
         let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
         let jobs = Arc::new(Jobs::new(writes.clone(), clock));
         let (reader, damage) = (writer.reader(), writer.storage().damage_log());
@@ -137,6 +144,7 @@ impl StorageThreads {
             job_retry: Retry::default(),
             changes_end: None,
             jobs: jobs.clone(),
+            points: points.clone(),
             events: events.clone(),
         };
         let mailbox = writes.clone();
@@ -146,9 +154,13 @@ impl StorageThreads {
             let jobs = jobs.clone();
             threads.push(spawn(name, &events, move || run(&jobs))?);
         }
-        for (name, mailbox) in [("storage-read", &points), ("storage-scan", &ranges)] {
-            let (reader, mailbox, back) = (reader.clone(), mailbox.clone(), events.clone());
-            threads.push(spawn(name, &events, move || read_lane(&reader, &mailbox, &back))?);
+        let point_threads = repeat_n(("storage-read", &points), POINT_THREADS);
+        for (name, readers) in
+            point_threads.chain(repeat_n(("storage-scan", &ranges), RANGE_THREADS))
+        {
+            let (reader, readers, back) = (reader.clone(), readers.clone(), events.clone());
+            let run = move || readers.run(&reader, |answers| back.send(answers));
+            threads.push(spawn(name, &events, run)?);
         }
         let end = Arc::new(Mailbox::new());
         if let Some((scrub, bytes_per_second)) = scrub {
@@ -229,6 +241,7 @@ struct WriteLane {
     job_retry: Retry,
     changes_end: Option<u64>,
     jobs: Arc<Jobs>,
+    points: Arc<Readers>,
     events: Arc<Events>,
 }
 
@@ -272,10 +285,12 @@ impl WriteLane {
                     self.job_retry = Retry::default();
                     self.work_due = self.clock.mono();
                 }
+                self.points.prefetch(&batch);
                 self.writer.submit(batch);
             }
             if taken == Taken::Closed {
                 tell_sync(self.writer.storage_mut().sync());
+                self.writer.storage_mut().save_notes();
                 return self.answer();
             }
             self.answer();
@@ -425,7 +440,7 @@ fn scrub_lane(mut scrub: Scrub, bytes_per_second: u64, log: &DamageLog, end: &Ma
     let bytes = usize::try_from(bytes_per_second / steps_per_second).unwrap_or(usize::MAX);
     let mut pause = SCRUB_STEP;
     while end.take(&mut Vec::new(), Some(pause)) != Taken::Closed {
-        let scrubbed = scrub.step(bytes);
+        let scrubbed = Work::Scrub.run(|| scrub.step(bytes));
         for damage in &scrubbed.damage {
             log.note_scrubbed(damage);
             let Some(times) = DAMAGE_FOUND.note(&damage.file) else { continue };
@@ -448,27 +463,5 @@ fn scrub_lane(mut scrub: Scrub, bytes_per_second: u64, log: &DamageLog, end: &Ma
                 "the disk was read"
             );
         }
-    }
-}
-
-/// The time at which a page that begins now should end.
-#[derive(Debug)]
-struct PageDeadline(Clock);
-
-impl Deadline for PageDeadline {
-    fn has_passed(&self) -> bool {
-        Instant(0).plus_ms(PAGE_MS) <= self.0.mono()
-    }
-}
-
-fn read_lane(reader: &Reader, mailbox: &Mailbox<Ticketed>, back: &Events) {
-    let mut requests = Vec::new();
-    let mut events = Vec::new();
-    while mailbox.take(&mut requests, None) == Taken::Items {
-        for (ticket, request) in requests.drain(..) {
-            let deadline = PageDeadline(Clock::start());
-            events.push(StorageEvent::Done(ticket, reader.execute_by(request, Some(&deadline))));
-        }
-        back.send(&mut events);
     }
 }

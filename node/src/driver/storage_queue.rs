@@ -104,6 +104,7 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Usage
         | StorageRequest::Digests { .. }
         | StorageRequest::KeyspaceDigests { .. }
+        | StorageRequest::AppliedDigests { .. }
         | StorageRequest::PartitionEvents { .. } => PAGE,
         StorageRequest::Keyspaces(keyspaces) => BASE + KEYSPACE * keyspaces.len(),
         StorageRequest::Erase { erasures, .. } | StorageRequest::Hide(erasures) => {
@@ -111,6 +112,7 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         }
         StorageRequest::HintsDelivered { .. }
         | StorageRequest::AgeTime { .. }
+        | StorageRequest::AlignDigest { .. }
         | StorageRequest::ChangesAt { .. }
         | StorageRequest::LogAt { .. }
         | StorageRequest::Status => BASE,

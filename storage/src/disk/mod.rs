@@ -12,16 +12,20 @@
 
 mod file_shortage;
 mod os;
+mod read_times;
 mod sim;
 mod sync_times;
+mod traffic;
 
 use std::fmt::Debug;
 use std::io;
 
 pub use file_shortage::has_lacked_files;
 pub use os::OsDisk;
+pub use read_times::are_reads_slow;
 pub use sim::{CrashMode, Fault, SimDisk};
 pub use sync_times::SyncTimes;
+pub use traffic::{Traffic, Work};
 
 /// An open file of any [`Disk`].
 pub type OpenFile = Box<dyn DiskFile>;

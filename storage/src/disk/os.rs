@@ -23,7 +23,8 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utim
 use rustix::io::{pread, retry_on_intr};
 
 use super::sync_times::timed;
-use super::{Disk, DiskFile, DiskLock, OpenFile};
+use super::traffic::{count_read, count_written};
+use super::{Disk, DiskFile, DiskLock, OpenFile, read_times};
 use crate::error::is_out_of_files;
 
 static SYNCS: AtomicU64 = AtomicU64::new(0);
@@ -266,9 +267,9 @@ fn created_ns(file: &File) -> Option<u64> {
 impl DiskFile for OsFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         loop {
-            match self.file().read_at(buf, offset) {
+            match read_times::timed(buf.len(), || self.file().read_at(buf, offset)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result,
+                result => return result.inspect(|read| count_read(*read)),
             }
         }
     }
@@ -282,11 +283,13 @@ impl DiskFile for OsFile {
                 break;
             }
         }
+        count_read(bytes.len());
         bytes.truncate(length);
         Ok(bytes)
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        count_written(buf.len());
         self.file().write_all_at(buf, offset).map_err(no_room)
     }
 

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
-use super::{Disk, DiskFile, DiskLock, OpenFile};
+use super::{Disk, DiskFile, DiskLock, OpenFile, Traffic, Work};
 use inode::{Inode, below, index};
 
 /// What goes wrong at a call.
@@ -73,6 +73,7 @@ struct State {
     faults: BTreeMap<u64, Fault>,
     calls: u64,
     syncs: u64,
+    traffic: [Traffic; Work::ALL.len()],
     capacity: Option<u64>,
     crashed: bool,
     /// Number of restarts; older handles are dead.
@@ -116,6 +117,7 @@ impl SimDisk {
             faults: BTreeMap::new(),
             calls: 0,
             syncs: 0,
+            traffic: Default::default(),
             capacity: None,
             crashed: false,
             life: 0,
@@ -151,6 +153,11 @@ impl SimDisk {
     /// Number of calls that synced a file or a directory.
     pub fn syncs(&self) -> u64 {
         self.state().syncs
+    }
+
+    /// The bytes that a kind of work has read from files and written to them.
+    pub fn traffic(&self, work: Work) -> Traffic {
+        self.state().traffic[work as usize]
     }
 
     /// Injects `fault` at the call with this number; the first call is number 0.
@@ -515,10 +522,12 @@ impl DiskFile for SimFile {
             },
             &mut state,
         )
+        .inspect(|length| state.traffic[Work::current() as usize].read += *length as u64)
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.state();
+        state.traffic[Work::current() as usize].written += buf.len() as u64;
         let mut fault = state.call(self.life)?;
         let mut written = buf.len();
         match fault {

@@ -12,7 +12,7 @@ use super::Storage;
 use super::commit::FROZEN_MAX;
 use super::job::Task;
 use crate::state::State;
-use crate::{Error, Job, Lsn, Progress};
+use crate::{Error, Job, Lsn, Progress, Work};
 
 /// Above this many sorted runs of tables, reads get slower, so writers are slowed down.
 const RUNS_EASY_MAX: usize = 24;
@@ -201,7 +201,7 @@ impl Storage {
         self.check_poison()?;
         let mut failed = None;
         for unit in units {
-            let result = unit(self, now_ms);
+            let result = Work::Upkeep.run(|| unit(self, now_ms));
             match self.poison_on(result) {
                 Ok(true) => return Ok(Progress::Did),
                 Ok(false) => {}

@@ -8,11 +8,11 @@
 //!   flush, merges of different runs, one job on archives, two on the traces of requests.
 
 use super::repetitions::TraceJob;
-use crate::Progress;
 use crate::log::LogWrite;
 use crate::partition_log::ArchiveJob;
 use crate::tree::TreeJob;
 use crate::wal::WalSync;
+use crate::{Progress, Work};
 
 /// A piece of background work. Step it on any thread until it is [`Progress::Idle`], then return it
 /// to [`crate::Storage::finish_job`]. A job returned earlier is abandoned: its output is removed,
@@ -81,10 +81,10 @@ impl Job {
     pub fn step(&mut self) -> Progress {
         match &mut self.task {
             Task::Sync(sync) => sync.run(),
-            Task::Changes(write) => write.run(),
+            Task::Changes(write) => Work::ChangeLog.run(|| write.run()),
             Task::Tree(job) => return job.step(),
-            Task::Archive(job) => return job.step(),
-            Task::Traces(job) => return job.step(),
+            Task::Archive(job) => return Work::Archive.run(|| job.step()),
+            Task::Traces(job) => return Work::RequestIds.run(|| job.step()),
         }
         Progress::Idle
     }

@@ -166,10 +166,14 @@ impl Storage {
     /// If a setting is out of range, or the cluster's name is too long.
     #[expect(clippy::needless_pass_by_value, reason = "who opens storage has no more use for it")]
     pub fn open(disk: Arc<dyn Disk>, config: Config, identity: Identity) -> Result<Self, Error> {
+        crate::Work::Start.run(|| Self::recover(disk, config, &identity))
+    }
+
+    fn recover(disk: Arc<dyn Disk>, config: Config, identity: &Identity) -> Result<Self, Error> {
         config.check();
         assert!(identity.cluster.len() <= CLUSTER_NAME_SIZE_MAX);
         let lock = lock(&*disk)?;
-        let owner = identity::check(&*disk, &identity)?;
+        let owner = identity::check(&*disk, identity)?;
         let is_new = matches!(owner, Owner::Nobody);
         prepare_directories(&*disk, is_new)?;
         let damage = DamageLog::default();
@@ -181,8 +185,9 @@ impl Storage {
         if is_new && wal.last() != Lsn(0) {
             return Err(Error::Missing { file: "identity".to_owned() });
         }
-        let disk_id = claim(&*disk, &owner, &identity)?;
-        let Recovery { tree, mut changes, mut hints, mut logs, state, greatest, .. } = recovery;
+        let disk_id = claim(&*disk, &owner, identity)?;
+        let Recovery { mut tree, mut changes, mut hints, mut logs, state, greatest, .. } = recovery;
+        tree.load_notes(disk_id)?;
         // A new or copied disk has not voted, so forget any recovered votes. The record that says
         // so is written before the disk's first vote.
         drop(logs.begin_votes(disk_id));
@@ -355,6 +360,7 @@ impl Storage {
     pub fn set_keyspaces(&mut self, keyspaces: BTreeMap<KeyspaceId, HistoryRetention>) {
         let is_first = !self.retentions.knows_keyspaces();
         let dropped = self.retentions.set_keyspaces(keyspaces);
+        self.tree.handle_retentions(&self.retentions);
         // Keyspaces dropped before a restart may still have events here.
         if is_first || !dropped.is_empty() {
             self.tree.handle_dropped_keyspaces();
@@ -362,6 +368,17 @@ impl Storage {
             self.logs.drop_logs(|log| retentions.is_dropped(log.keyspace));
             self.drop.is_due |= self.tree.is_much_of_memtable(&self.retentions);
         }
+    }
+
+    /// Takes `excess` out of the log's [applied digest](View::applied_digests), which then equals that
+    /// of another replica. The caller has found that neither replica lacks anything.
+    pub fn align_digest(&mut self, log: LogId, excess: crate::Digest) {
+        self.tree.align_digest(log, self.retentions.history(log.keyspace), excess);
+    }
+
+    /// Stores what spares the next start work. Must be the last call before a stop.
+    pub fn save_notes(&mut self) {
+        self.tree.save_notes();
     }
 
     /// Sets the retention of each keyspace's logs. Keyspaces that are left out get the default.

@@ -19,6 +19,10 @@ impl Examiner<'_> {
         let names = list_if_present(self.disk, DIR)?;
         (self.progress)(MANIFEST, self.report.bytes);
         self.manifest(&names)?;
+        // Damaged notes are no loss: a start ignores them.
+        if names.iter().any(|name| name == "NOTES") {
+            self.report.read(file_size(self.disk, "tables/NOTES"));
+        }
         hold_to_log(&mut self.report, &mut self.facts);
         let mut numbers: BTreeMap<u64, Option<ManifestTable>> = names
             .iter()

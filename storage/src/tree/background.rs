@@ -14,11 +14,12 @@ use super::job::{Task, TreeJob};
 use super::manifest::Edit;
 use super::merge_plan::MergePlan;
 use super::merges::MERGES_MAX;
+use super::removed::{RECENT_MS, Removed};
 use super::run_writer::Written;
 use super::sieve::DropRules;
 use super::table::Table;
 use super::values::{self, Placer};
-use super::{Tree, table};
+use super::{Tree, notes, table};
 use crate::Retentions;
 use crate::error::Error;
 use crate::lsn::Lsn;
@@ -63,6 +64,10 @@ impl Tree {
             self.removals += 1;
             let task = Task::Remove(std::mem::take(&mut self.obsolete));
             return Some(self.job(task));
+        }
+        if let Some(contents) = self.take_due_notes(now_ms) {
+            self.notes.is_writing = true;
+            return Some(self.job(Task::Notes(contents)));
         }
         self.begin_flush(now_ms, retentions).or_else(|| self.begin_merge(now_ms, retentions))
     }
@@ -109,6 +114,9 @@ impl Tree {
             self.space.disk.remove(&path).map_err(Error::io("remove", &path))?;
             return Ok(Progress::Did);
         }
+        if let Some(contents) = self.take_due_notes(now_ms) {
+            notes::write(&self.space, &contents);
+        }
         if self.examine(retentions) {
             return Ok(Progress::Did);
         }
@@ -139,6 +147,15 @@ impl Tree {
         TreeJob::new(Arc::clone(&self.space), task, self.drops_count)
     }
 
+    /// The rules for a job that begins now.
+    pub(super) fn drop_rules(&self, now_ms: u64, retentions: &Retentions) -> DropRules {
+        DropRules { recent_from_ms: self.recent_from_ms(), ..DropRules::new(now_ms, retentions) }
+    }
+
+    fn recent_from_ms(&self) -> u64 {
+        self.tables_greatest().time.physical_ms().saturating_sub(RECENT_MS)
+    }
+
     fn begin_flush(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob> {
         if self.flushing {
             return None;
@@ -147,7 +164,7 @@ impl Tree {
         self.flushing = true;
         let placer = Placer::of_flush(self.placeable.get(&up_to).cloned());
         let writer = self.run_writer().placing(placer);
-        let flush = Flush::new(memtable, up_to, DropRules::new(now_ms, retentions), writer);
+        let flush = Flush::new(memtable, up_to, self.drop_rules(now_ms, retentions), writer);
         Some(self.job(Task::Flush(flush)))
     }
 
@@ -183,6 +200,11 @@ impl Tree {
             }
             (Task::Survey(survey), outcome) => {
                 self.end_survey(survey, outcome.is_some());
+                Ok(())
+            }
+            (Task::Notes(_), outcome) => {
+                self.notes.is_writing = false;
+                self.notes.is_stale |= outcome.is_none();
                 Ok(())
             }
             (Task::Remove(rest), outcome) => {
@@ -238,6 +260,7 @@ impl Tree {
             }
             self.sweeps.handle_written(install.drops, written);
             self.replace_tables(&install.removed, install.written.tables);
+            self.count_removed(install.drops, install.written.removed);
             if !edit.hidden.is_empty() {
                 self.sweep_hidden();
             }
@@ -245,6 +268,15 @@ impl Tree {
         }
         self.forget_drops();
         Ok(did)
+    }
+
+    /// Adds the events that a job has dropped, which began after `drops` drops.
+    fn count_removed(&mut self, drops: u64, mut added: Removed) {
+        for (_, logs) in self.drops.iter().filter(|(number, _)| drops < *number) {
+            added.retain(|log, _| !logs.contains(&log));
+        }
+        let recent_from_ms = self.recent_from_ms();
+        self.change_removed(|removed| removed.add(&added, recent_from_ms));
     }
 
     /// Makes an edit visible that is in the manifest, and gives up the files that it leaves unused.

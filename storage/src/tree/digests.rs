@@ -6,8 +6,8 @@
 //!   memtables.
 //! - No payload is copied, and nothing is kept per key.
 //! - Of a table, only the logs with events newer than the requested stamp are read. The digests of
-//!   the others are known: from when the table was written, or, if that was before the start, from
-//!   reading it once, in steps.
+//!   the others are known: from when the table was written, from the notes, or else from reading it
+//!   once, in steps.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,12 +22,15 @@ use crate::error::Error;
 use crate::types::{Digest, KeyspaceDigest};
 use starling_event::{EventId, KeyspaceId, LogId};
 
+/// The digests of a partition are worth storing if its logs have this many events on average.
+const LARGE_LOG_EVENTS: u64 = 64;
+
 /// The events of one log in a table.
-#[derive(Clone, Copy, Debug)]
-struct LogDigest {
-    keyspace: KeyspaceId,
-    digest: Digest,
-    greatest: Stamp,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogDigest {
+    pub(super) keyspace: KeyspaceId,
+    pub(super) digest: Digest,
+    pub(super) greatest: Stamp,
 }
 
 /// What is known of one partition in a table.
@@ -77,6 +80,26 @@ impl KnownDigests {
     /// Takes over the digests that were computed while the table was written.
     pub(super) fn fill(&self, written: WrittenDigests) {
         self.lock().extend(written.0);
+    }
+
+    /// The digests of all logs in the partitions that would take long to read again.
+    pub(super) fn large(&self) -> Vec<(u32, LogDigest)> {
+        let mut large = Vec::new();
+        for (partition, PartitionDigests { logs, unread }) in &*self.lock() {
+            let events: u64 = logs.iter().map(|log| log.digest.events).sum();
+            if unread.is_none() && events >= LARGE_LOG_EVENTS * logs.len() as u64 {
+                large.extend(logs.iter().map(|log| (*partition, *log)));
+            }
+        }
+        large
+    }
+
+    /// Takes over what [`Self::large`] has returned before a restart.
+    pub(super) fn restore(&self, logs: Vec<(u32, LogDigest)>) {
+        let mut partitions = self.lock();
+        for (partition, log) in logs {
+            partitions.entry(partition).or_default().logs.push(log);
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, PartitionDigests>> {
@@ -176,7 +199,9 @@ fn digests_of(
 
 /// The digest of a table's events in a partition, without hidden ones.
 pub(super) fn of_partition(table: &Arc<Table>, partition: u32) -> Result<Digest, Error> {
-    if !table.hidden().has_some_of(partition) {
+    let is_known = |known: &PartitionDigests| known.unread.is_none();
+    let is_in_memory = table.known_digests().lock().get(&partition).is_some_and(is_known);
+    if !is_in_memory && !table.hidden().has_some_of(partition) {
         return Ok(table.summary(partition)?.unwrap_or_default().digest);
     }
     let mut budget = u64::MAX;
@@ -191,7 +216,7 @@ impl TreeView {
     /// A digest of the events up to `up_to` for each keyspace in the partition, ordered by id.
     /// Reads the partition's events in memtables, and the logs with newer events in tables.
     ///
-    /// Tables from before the start must be read once. If that takes more than `budget` events,
+    /// Tables whose digests are unknown must be read once. If that takes more than `budget` events,
     /// the result is `None`, and the next call continues there.
     ///
     /// # Errors
@@ -222,5 +247,23 @@ impl TreeView {
             sums.add_source(source, partition.to_be_bytes().to_vec())?;
         }
         Ok(Some(sums.keyspaces.into_values().collect()))
+    }
+
+    /// Adds the dropped events to the result of [`Self::keyspace_digests`].
+    pub(crate) fn with_removed(
+        &self,
+        partition: u32,
+        up_to: Stamp,
+        stored: Vec<KeyspaceDigest>,
+    ) -> Vec<KeyspaceDigest> {
+        let keyspaces = stored.into_iter().map(|digest| (digest.keyspace, digest)).collect();
+        let mut sums = Sums { up_to, keyspaces };
+        for (keyspace, removed) in self.snapshot.removed.in_partition(partition) {
+            let (settled, newer) = removed.up_to(up_to);
+            let sum = sums.of(keyspace);
+            sum.settled.combine(settled);
+            sum.newer += newer;
+        }
+        sums.keyspaces.into_values().collect()
     }
 }

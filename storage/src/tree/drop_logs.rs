@@ -78,6 +78,7 @@ impl Tree {
             tree.forget_drops();
             tree.sweeps.forget(&edit.removed);
             tree.replace_tables(&edit.removed, Vec::new());
+            tree.change_removed(|removed| removed.retain(|log, _| !logs.contains(&log)));
             tree.sweep_hidden();
             Ok(())
         })

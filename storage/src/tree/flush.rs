@@ -62,8 +62,7 @@ impl Flush {
             }
             cursor.advance();
         }
-        let floors = self.sieve.finish(&mut self.writer)?;
-        Ok(Some(Written { floors, ..self.writer.finish()? }))
+        self.sieve.finish(&mut self.writer).map(Some)
     }
 
     /// Removes the written tables.

@@ -1,4 +1,5 @@
-//! [`TreeJob`]: a flush, a merge, a survey or the removal of files, which any thread can run.
+//! [`TreeJob`]: a flush, a merge, a survey, the removal of files or the writing of the notes, which
+//! any thread can run.
 //!
 //! Invariants:
 //!
@@ -13,8 +14,10 @@ use std::sync::Arc;
 
 use super::flush::Flush;
 use super::merge::Merge;
+use super::notes;
 use super::run_writer::{TableSpace, Written};
 use super::survey::Survey;
+use crate::Work;
 use crate::error::Error;
 use crate::types::Progress;
 
@@ -35,6 +38,8 @@ pub(super) enum Task {
     Survey(Survey),
     /// Files that are in no version any more.
     Remove(VecDeque<String>),
+    /// The contents of the notes.
+    Notes(Vec<u8>),
 }
 
 impl std::fmt::Debug for TreeJob {
@@ -44,6 +49,7 @@ impl std::fmt::Debug for TreeJob {
             Task::Merge(_) => "merge",
             Task::Survey(_) => "survey",
             Task::Remove(_) => "remove",
+            Task::Notes(_) => "notes",
         };
         f.debug_struct("TreeJob").field("task", &task).finish_non_exhaustive()
     }
@@ -70,12 +76,17 @@ impl TreeJob {
             return Progress::Idle;
         }
         let config = &self.space.config;
-        let result = match &mut self.task {
+        let work = if self.is_flush() { Work::Flush } else { Work::Merge };
+        let result = work.run(|| match &mut self.task {
             Task::Flush(flush) => flush.step(config.work_bytes),
             Task::Merge(merge) => merge.step(config),
             Task::Survey(survey) => Ok(survey.step(config).then(Written::default)),
             Task::Remove(paths) => remove(&self.space, paths),
-        };
+            Task::Notes(contents) => {
+                notes::write(&self.space, contents);
+                Ok(Some(Written::default()))
+            }
+        });
         self.outcome = result.transpose();
         if self.outcome.is_some() { Progress::Idle } else { Progress::Did }
     }

@@ -110,8 +110,7 @@ impl Merge {
                 cursor.advance()?;
             }
         }
-        let floors = self.sieve.finish(&mut self.writer)?;
-        Ok(Some(Written { floors, ..self.writer.finish()? }))
+        self.sieve.finish(&mut self.writer).map(Some)
     }
 
     /// Removes the written tables.

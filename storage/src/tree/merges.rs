@@ -13,7 +13,6 @@ use super::merge::Merge;
 use super::merge_plan::MergePlan;
 use super::pick::{Inputs, Pick, Picker, Run};
 use super::run_writer::RunWriter;
-use super::sieve::DropRules;
 use super::table::Table;
 use super::{Tree, untouched};
 use crate::{KeyspaceId, Retentions};
@@ -189,7 +188,7 @@ impl Tree {
         let writer = self.run_writer();
         let tables = plan.begin_range(self.free_bytes / RANGE_PART);
         let writer = plan.direct(writer);
-        let rules = DropRules::new(now_ms, retentions);
+        let rules = self.drop_rules(now_ms, retentions);
         let emptied = self.sparse().into_iter().chain(self.purged_segments()).collect();
         let merge = Merge::new(&self.snapshot, plan, tables, rules, writer, emptied);
         self.job(Task::Merge(Box::new(merge)))

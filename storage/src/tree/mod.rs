@@ -40,10 +40,12 @@ mod memtable;
 mod merge;
 mod merge_plan;
 mod merges;
+mod notes;
 mod page;
 mod pick;
 mod purge;
 mod reclaim;
+mod removed;
 mod run_writer;
 mod salvage;
 mod scan;
@@ -77,8 +79,10 @@ use dropped_keyspaces::Sweeps;
 use manifest::Manifest;
 use memtable::Memtable;
 use merge_plan::MergePlan;
+use notes::NoteKeeper;
 use pick::Picker;
 use reclaim::Reclaim;
+use removed::Removed;
 use run_writer::{TableNumbers, TableSpace};
 use starling_event::{Event, LogId};
 use table::{BlockCache, Table};
@@ -99,11 +103,14 @@ pub(crate) use view::{Limits, TreeView};
 pub use writes::Writes;
 
 /// Everything readable at one moment.
+#[derive(Clone)]
 pub(crate) struct Snapshot {
     active: Arc<Memtable>,
     /// Newest first.
     frozen: Vec<Arc<Memtable>>,
     version: Arc<Version>,
+    /// What was dropped on the way to this version.
+    removed: Arc<Removed>,
     /// Shared by all snapshots with this active memtable.
     dead: Arc<Mutex<DeadRanges>>,
 }
@@ -176,6 +183,7 @@ pub(crate) struct Tree {
     /// Runs with an unreadable table: not merged until they are repaired.
     unmergeable: BTreeSet<u64>,
     picker: Picker,
+    notes: NoteKeeper,
     /// When nothing was found to merge, and the revision of the retentions at that time.
     looked: Option<(u64, u64)>,
     /// Logs dropped while older jobs are in progress, each with the number of its drop.
@@ -221,7 +229,7 @@ impl Tree {
             let orphan = number.is_some_and(|number| !state.tables.contains_key(&number));
             let unused =
                 values::number(&name).is_some_and(|it| !version.values().0.contains_key(&it));
-            if orphan || unused || manifest::is_leftover(&name) {
+            if orphan || unused || manifest::is_leftover(&name) || name == notes::NEW_NAME {
                 let path = format!("{dir}/{name}");
                 disk.remove(&path).map_err(Error::io("remove", &path))?;
             }
@@ -230,6 +238,7 @@ impl Tree {
             active: Arc::default(),
             frozen: Vec::new(),
             version: Arc::new(version),
+            removed: Arc::default(),
             dead: Arc::default(),
         };
         let numbers = TableNumbers::new(state.next_table);
@@ -255,6 +264,7 @@ impl Tree {
             removals: 0,
             unmergeable: BTreeSet::new(),
             picker: Picker::default(),
+            notes: NoteKeeper::default(),
             looked: None,
             drops: Vec::new(),
             drops_count: 0,
@@ -408,7 +418,8 @@ impl Tree {
         } else {
             Arc::new(Mutex::new(self.snapshot.dead().clone()))
         };
-        self.snapshot = Arc::new(Snapshot { active, frozen, version, dead });
+        let removed = Arc::clone(&self.snapshot.removed);
+        self.snapshot = Arc::new(Snapshot { active, frozen, version, removed, dead });
     }
 }
 

@@ -73,8 +73,8 @@ pub(crate) struct Run {
 /// What could already be dropped from a run when it was written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settled {
-    tombstones: bool,
-    versions: bool,
+    pub(super) tombstones: bool,
+    pub(super) versions: bool,
 }
 
 /// What to merge.
@@ -111,10 +111,12 @@ impl Pick {
 }
 
 /// See the module documentation.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Picker {
-    above_percent: u64,
-    settled: BTreeMap<u64, Settled>,
+    /// The data above the largest run at which everything is merged, in percent of that run.
+    pub(super) above_percent: u64,
+    /// By run.
+    pub(super) settled: BTreeMap<u64, Settled>,
 }
 
 impl Default for Picker {

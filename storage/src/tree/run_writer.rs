@@ -16,6 +16,7 @@ use starling_clock::Stamp;
 use super::digests::WrittenDigests;
 use super::internal_key;
 use super::manifest::TableEntry;
+use super::removed::Removed;
 use super::stored::StoredRef;
 use super::sync_failed;
 use super::table::{self, BlockCache, Table, TableBuilder};
@@ -63,6 +64,8 @@ pub(crate) struct Written {
     /// For each partition, the floor below which tombstones were dropped. No event at or below the
     /// floor may be accepted any more.
     pub(crate) floors: BTreeMap<u32, Stamp>,
+    /// The events that retention has dropped.
+    pub(crate) removed: Removed,
 }
 
 /// A run being written.

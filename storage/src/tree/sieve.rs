@@ -14,13 +14,15 @@
 //!   outside this stream.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 
 use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
 
 use super::history::{Candidate, History, Verdict};
-use super::run_writer::RunWriter;
+use super::removed::Removed;
+use super::run_writer::{RunWriter, Written};
 use super::schedule;
 use super::stored::{Stored, StoredRef};
 use super::{internal_key, marks};
@@ -35,11 +37,13 @@ pub(crate) struct DropRules {
     pub(crate) retentions: Arc<Retentions>,
     /// Milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
+    /// Dropped events from this time on are reported one by one: see `removed.rs`.
+    pub(crate) recent_from_ms: u64,
 }
 
 impl DropRules {
     pub(crate) fn new(now_ms: u64, retentions: &Retentions) -> Self {
-        Self { retentions: Arc::new(retentions.clone()), now_ms }
+        Self { retentions: Arc::new(retentions.clone()), now_ms, recent_from_ms: 0 }
     }
 
     /// Whether any tombstone may be dropped.
@@ -69,6 +73,7 @@ pub(crate) struct Sieve {
     gone: Option<Stamp>,
     /// The tombstone floor of each partition in which a tombstone was dropped.
     floors: BTreeMap<u32, Stamp>,
+    removed: Removed,
 }
 
 impl Sieve {
@@ -85,6 +90,7 @@ impl Sieve {
             held: None,
             gone: None,
             floors: BTreeMap::new(),
+            removed: Removed::default(),
         }
     }
 
@@ -135,7 +141,10 @@ impl Sieve {
             Verdict::Hold => {
                 self.held = Some((internal.to_vec(), stored.to_stored()));
             }
-            Verdict::Drop => self.gone = self.gone.max(Some(stamp)),
+            Verdict::Drop => {
+                self.gone = self.gone.max(Some(stamp));
+                self.count_removed(internal, stamp);
+            }
         }
         Ok(())
     }
@@ -173,10 +182,21 @@ impl Sieve {
         self.is_dropped
     }
 
-    /// Ends the stream; returns the floors under which tombstones were dropped, by partition.
-    pub(crate) fn finish(&mut self, writer: &mut RunWriter) -> Result<BTreeMap<u32, Stamp>, Error> {
+    /// Ends the stream, and finishes its tables.
+    pub(crate) fn finish(&mut self, writer: &mut RunWriter) -> Result<Written, Error> {
         self.end_key(writer)?;
-        Ok(std::mem::take(&mut self.floors))
+        let (floors, removed) = (take(&mut self.floors), take(&mut self.removed));
+        Ok(Written { floors, removed, ..writer.finish()? })
+    }
+
+    fn count_removed(&mut self, internal: &[u8], stamp: Stamp) {
+        let log = internal_key::log_of(internal).expect("the key has been decoded");
+        let (ms, hash) = (stamp.time.physical_ms(), internal_key::id_hash(internal));
+        let events = self.removed.of(log, self.rules.retentions.history(log.keyspace));
+        events.digest.add(hash);
+        if ms >= self.rules.recent_from_ms {
+            events.recent.push((ms, hash));
+        }
     }
 
     fn next_key(
@@ -211,7 +231,9 @@ impl Sieve {
     /// Ends the current key.
     fn end_key(&mut self, writer: &mut RunWriter) -> Result<(), Error> {
         let gone = self.gone.take();
-        if self.held.take().is_some() {
+        if let Some((tombstone, _)) = self.held.take() {
+            let stamp = internal_key::stamp_of(&tombstone).ok_or_else(no_internal_key)?;
+            self.count_removed(&tombstone, stamp);
             // Nothing older was kept, so the tombstone hides nothing, and the key disappears.
             if Stamp::ZERO < self.floor {
                 self.floors.insert(self.partition, self.floor);

@@ -186,7 +186,7 @@ fn a_manifest_that_lost_a_flush_is_refused_and_its_table_is_saved() {
     let bytes = disk.contents("tables/MANIFEST").unwrap();
     disk.replace("tables/MANIFEST", &bytes[..bytes.len() - 1]);
     let tables = disk.list("tables").unwrap();
-    assert_eq!(tables.len(), 2, "{tables:?}");
+    assert_eq!(tables[1..], ["MANIFEST", "NOTES"], "there is one table");
     for _ in 0..2 {
         let error = open_with(&disk, roomy()).map(drop).unwrap_err();
         assert!(

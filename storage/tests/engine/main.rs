@@ -10,6 +10,7 @@ mod floor;
 mod footprint;
 mod jobs;
 mod log_jobs;
+mod notes;
 mod pending;
 mod repair_wal;
 mod scrub;

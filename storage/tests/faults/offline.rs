@@ -432,6 +432,9 @@ fn any_missing_file_is_told_and_repaired() {
         if file.starts_with("hints/") {
             continue; // The same, for consumed hints.
         }
+        if file == "tables/NOTES" {
+            continue; // They only spare work.
+        }
         let copy = disk.fork();
         copy.remove(file).unwrap();
         assert!(!look(&copy).is_clean(), "{file} is not there");

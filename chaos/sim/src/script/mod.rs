@@ -156,6 +156,13 @@ impl Script {
         script.formed()
     }
 
+    /// As [`Self::new`], with other settings of storage.
+    pub fn with_storage(seed: u64, nodes: u64, storage: Config) -> Self {
+        let mut script = Self::forming(seed, nodes);
+        script.world.settings.storage = storage;
+        script.formed()
+    }
+
     /// Restarts a node with other formats, as an upgrade does, and lets it meet the others.
     pub fn restart_with(&mut self, id: u64, formats: NodeFormats) {
         self.crash(id);
@@ -392,7 +399,7 @@ impl Script {
     }
 
     /// Lets these running nodes flush their memtables, and then merge all their tables.
-    pub(crate) fn merge(&mut self, ids: &[u64]) {
+    pub fn merge(&mut self, ids: &[u64]) {
         let nodes: Vec<usize> = ids.iter().map(|&id| self.index(id)).collect();
         for &node in &nodes {
             self.world.running(node).writer.storage_mut().rotate().expect("its disk works");

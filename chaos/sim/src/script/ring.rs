@@ -2,6 +2,7 @@
 
 use starling_clock::NodeId;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
+use starling_storage::{Traffic, Work};
 use starling_wire::{Request, Response, RingEdit, RingPhase, RingRequest};
 
 use super::Script;
@@ -104,6 +105,15 @@ impl Script {
     /// How often the disks of all nodes have been synced.
     pub fn syncs(&self) -> u64 {
         self.world.nodes.iter().map(|node| node.disk.syncs()).sum()
+    }
+
+    /// The bytes that a kind of work has read from the present disks of all nodes, and written to them.
+    pub fn disk_traffic(&self, work: Work) -> Traffic {
+        let all = || self.world.nodes.iter().map(|node| node.disk.traffic(work));
+        Traffic {
+            read: all().map(|traffic| traffic.read).sum(),
+            written: all().map(|traffic| traffic.written).sum(),
+        }
     }
 
     /// How many packets of gossip nodes have sent.

@@ -30,3 +30,4 @@ mod transaction_ids;
 mod transaction_turns;
 mod transactions;
 mod updates;
+mod work;

@@ -14,6 +14,7 @@
 //! - Damage found by a request is in the engine's damage log before the request is answered.
 
 mod held;
+mod lookups;
 mod predecessors;
 mod range;
 mod read;
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
     DamageLog, DamageStatus, Deadline, Earlier, Error, Event, FoundBy, HintPage, Horizon,
-    KeyspaceId, LogId, LogRequest, Mode, Outcome, RequestId, Storage, Sync, View, Write,
+    KeyspaceId, LogId, LogRequest, Mode, Outcome, RequestId, Storage, Sync, View, Work, Write,
 };
 use starling_wire::{self as wire, StorageStatus};
 
@@ -35,8 +36,9 @@ use crate::keyspaces::Retentions;
 use crate::local::storage::META_CLOCK;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
 use held::Held;
+pub use lookups::Lookup;
 pub use predecessors::{Predecessor, Successor, find_predecessors};
-use read::{read, read_cached};
+use read::{read, read_cached, work_of};
 
 /// The name by which the setting `log.level` selects this module.
 const LOG_TARGET: &str = "starling_core::executor";
@@ -105,7 +107,7 @@ impl Writer {
         &mut self,
         batch: Vec<(Ticket, StorageRequest)>,
     ) -> Vec<(Ticket, StorageAnswer)> {
-        self.run(batch, Sync::Now);
+        Work::Commit.run(|| self.run(batch, Sync::Now));
         self.take_answers()
     }
 
@@ -114,7 +116,7 @@ impl Writer {
     /// get all answers.
     pub fn submit(&mut self, batch: Vec<(Ticket, StorageRequest)>) {
         let may_wait = batch.iter().all(|(_, request)| held::may_be_synced_later(request));
-        self.run(batch, if may_wait { Sync::Later } else { Sync::Now });
+        Work::Commit.run(|| self.run(batch, if may_wait { Sync::Later } else { Sync::Now }));
     }
 
     /// Takes the answers that are no longer waiting for a sync.
@@ -276,6 +278,11 @@ impl Writer {
                 self.publish_view();
                 self.done(result)
             }
+            StorageRequest::AlignDigest { log, excess } => {
+                self.storage.align_digest(log, excess);
+                self.publish_view();
+                StorageAnswer::Done
+            }
             StorageRequest::Usage => self.answer(self.storage.usage(), StorageAnswer::Usage),
             StorageRequest::LogSizes => self.log_sizes(),
             StorageRequest::AgeTime { now_ms, may_share, may_store_tails } => {
@@ -323,6 +330,7 @@ impl Writer {
             | StorageRequest::Count { .. }
             | StorageRequest::Digests { .. }
             | StorageRequest::KeyspaceDigests { .. }
+            | StorageRequest::AppliedDigests { .. }
             | StorageRequest::PartitionEvents { .. } => self.reader().execute(request),
         }
     }
@@ -548,13 +556,13 @@ impl Reader {
     ) -> StorageAnswer {
         let newest = || lock(&self.view).clone();
         let view = newest();
-        let answer = match request {
+        let answer = work_of(&request).run(|| match request {
             StorageRequest::Range(query) => range::read(&query, &view, newest, deadline),
             StorageRequest::RangeAcross(query) => {
                 range::read_across(&query, &view, newest, deadline)
             }
             request => read(&view, request, deadline),
-        };
+        });
         answer.unwrap_or_else(|error| StorageAnswer::Failed(failure(&self.damage, &error)))
     }
 }

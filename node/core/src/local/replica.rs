@@ -157,6 +157,9 @@ pub fn storage_request(
             bytes_max: PEER_READ_BYTES_MAX,
         },
         ReadQuery::Digests { first, last } => StorageRequest::Digests { first, last },
+        ReadQuery::AppliedDigests { partition, up_to } => {
+            StorageRequest::AppliedDigests { partition, up_to: up_to.0 }
+        }
         ReadQuery::KeyspaceDigests { partition, up_to } => {
             StorageRequest::KeyspaceDigests { partition, up_to: up_to.0 }
         }
@@ -211,7 +214,9 @@ fn is_in_bounds(query: &ReadQuery) -> bool {
                 && after.as_ref().is_none_or(|key| key.len() <= KEY_SIZE_MAX)
         }
         ReadQuery::Digests { first, last } => first <= last,
-        ReadQuery::KeyspaceDigests { .. } | ReadQuery::Reached { .. } => true,
+        ReadQuery::KeyspaceDigests { .. }
+        | ReadQuery::AppliedDigests { .. }
+        | ReadQuery::Reached { .. } => true,
         ReadQuery::PartitionEvents { after, limit, .. } => {
             limit_fits(*limit) && after.as_ref().is_none_or(|(_, key, _)| key_fits(key))
         }

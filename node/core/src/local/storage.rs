@@ -215,6 +215,21 @@ pub enum StorageRequest {
         /// The greatest stamp included.
         up_to: Stamp,
     },
+    /// Read lane: the same, but the digests also count the events that retention has dropped.
+    /// Answer: `KeyspaceDigests`.
+    AppliedDigests {
+        /// Partition.
+        partition: u32,
+        /// The greatest stamp included.
+        up_to: Stamp,
+    },
+    /// Write lane: see [`starling_storage::Storage::align_digest`]. Answer: `Done`.
+    AlignDigest {
+        /// The log.
+        log: LogId,
+        /// By how much this replica's digest differs from the other's.
+        excess: starling_storage::Digest,
+    },
     /// Read lane: events of one partition in internal order, for anti-entropy and transfers.
     /// Answer: `PartitionEvents`.
     PartitionEvents {
@@ -310,7 +325,7 @@ pub enum StorageRequest {
     Hide(Vec<Erasure>),
 }
 
-/// Requests in the same lane wait for each other.
+/// Each lane has threads of its own. Only the write lane keeps the order of its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Served by the `Writer`, which owns hints and counters too, in order with the writes.
@@ -339,6 +354,7 @@ impl StorageRequest {
             | Self::LogSizes
             | Self::Usage
             | Self::AgeTime { .. }
+            | Self::AlignDigest { .. }
             | Self::Hints { .. }
             | Self::Attempt { .. }
             | Self::Reached { .. }
@@ -360,6 +376,7 @@ impl StorageRequest {
             | Self::Count { .. }
             | Self::Digests { .. }
             | Self::KeyspaceDigests { .. }
+            | Self::AppliedDigests { .. }
             | Self::PartitionEvents { .. } => Lane::Range,
         }
     }

@@ -153,6 +153,13 @@ pub enum ReadQuery {
         /// The client's number of the request.
         sequence: u64,
     },
+    /// See `StorageRequest::AppliedDigests`. Needs data format 6.
+    AppliedDigests {
+        /// Partition.
+        partition: u32,
+        /// The greatest stamp included.
+        up_to: WireStamp,
+    },
 }
 
 impl ReadQuery {
@@ -170,9 +177,10 @@ impl ReadQuery {
             Self::Range(query) => Some(KeyspaceId(query.keyspace)),
             Self::GetAcross(query) => Some(KeyspaceId(query.keyspace)),
             Self::RangeAcross(query) => Some(KeyspaceId(query.keyspace)),
-            Self::Digests { .. } | Self::PartitionEvents { .. } | Self::KeyspaceDigests { .. } => {
-                None
-            }
+            Self::Digests { .. }
+            | Self::PartitionEvents { .. }
+            | Self::KeyspaceDigests { .. }
+            | Self::AppliedDigests { .. } => None,
         }
     }
 }

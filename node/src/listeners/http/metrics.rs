@@ -134,6 +134,17 @@ fn work(out: &mut Exposition, peer_messages: u64) {
     out.single("starling_allocated_bytes_total", Counter, help, bytes);
     let help = "Syncs of files and directories.";
     out.single("starling_disk_syncs_total", Counter, help, OsDisk::syncs());
+    let help =
+        "Bytes read from files, whether or not the page cache had them, by the kind of work.";
+    let mut read = out.metric("starling_disk_read_bytes_total", Counter, help);
+    for (work, name) in starling_storage::Work::ALL {
+        read.sample(&[("work", name)], work.traffic().read);
+    }
+    let help = "Bytes written to files, by the kind of work.";
+    let mut written = out.metric("starling_disk_written_bytes_total", Counter, help);
+    for (work, name) in starling_storage::Work::ALL {
+        written.sample(&[("work", name)], work.traffic().written);
+    }
     let syncs = SyncTimes::now();
     let help = "Duration of the syncs that have ended.";
     out.single("starling_disk_sync_seconds_total", Counter, help, syncs.total.as_secs_f64());

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{
     Counting, Deadline, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page,
-    PartitionCursor, Scan, ScanBudget, View,
+    PartitionCursor, Scan, ScanBudget, View, Work,
 };
 
 use crate::base::limits::{
@@ -21,6 +21,22 @@ use starling_storage::Role;
 const COUNTED_BYTES_MAX: usize = 16 << 10;
 /// How many versions are read before the deadline is first checked.
 const FIRST_VERSIONS: usize = 64;
+
+/// The kind of work that a request's reads of files count as.
+pub(super) fn work_of(request: &StorageRequest) -> Work {
+    match request {
+        StorageRequest::Digests { .. }
+        | StorageRequest::KeyspaceDigests { .. }
+        | StorageRequest::AppliedDigests { .. }
+        | StorageRequest::PartitionEvents { .. } => Work::Compare,
+        StorageRequest::Changes { .. }
+        | StorageRequest::ChangesAt { .. }
+        | StorageRequest::Log { .. }
+        | StorageRequest::LogAt { .. }
+        | StorageRequest::Count { .. } => Work::Consume,
+        _ => Work::Read,
+    }
+}
 
 /// Executes one request.
 pub(super) fn read(
@@ -69,6 +85,7 @@ pub(super) fn read(
             Ok(StorageAnswer::Counts(ranges.into_iter().map(count).collect::<Result<_, _>>()?))
         }
         StorageRequest::KeyspaceDigests { .. }
+        | StorageRequest::AppliedDigests { .. }
         | StorageRequest::Digests { .. }
         | StorageRequest::PartitionEvents { .. } => compare(view, request),
         StorageRequest::Hide(erasures) => {
@@ -87,6 +104,7 @@ pub(super) fn read(
         | StorageRequest::Usage
         | StorageRequest::Hints { .. }
         | StorageRequest::AgeTime { .. }
+        | StorageRequest::AlignDigest { .. }
         | StorageRequest::Attempt { .. }
         | StorageRequest::Reached { .. }
         | StorageRequest::Due { .. }
@@ -257,13 +275,16 @@ fn is_gone(
 
 /// Executes a request of anti-entropy.
 fn compare(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
+    // Storage has got further if it is not done, so the asker tries again.
+    let or_busy = |digests: Option<_>| {
+        digests.map_or(StorageAnswer::Failed(StorageFailure::Busy), StorageAnswer::KeyspaceDigests)
+    };
     match request {
         StorageRequest::KeyspaceDigests { partition, up_to } => {
-            // Storage has got further if it is not done, so the asker tries again.
-            let busy = StorageAnswer::Failed(StorageFailure::Busy);
-            Ok(view
-                .keyspace_digests(partition, up_to)?
-                .map_or(busy, StorageAnswer::KeyspaceDigests))
+            view.keyspace_digests(partition, up_to).map(or_busy)
+        }
+        StorageRequest::AppliedDigests { partition, up_to } => {
+            view.applied_digests(partition, up_to).map(or_busy)
         }
         StorageRequest::Digests { first, last } => {
             let mut digests = Vec::new();

@@ -179,7 +179,8 @@ impl Model {
                 let digests = (*first..=*last).map(digest);
                 ReplicaAnswer::Digests(digests.filter(|(_, count, _)| *count > 0).collect())
             }
-            ReadQuery::KeyspaceDigests { partition, up_to } => {
+            ReadQuery::KeyspaceDigests { partition, up_to }
+            | ReadQuery::AppliedDigests { partition, up_to } => {
                 let mut digests: BTreeMap<KeyspaceId, KeyspaceDigest> = BTreeMap::new();
                 for event in self.events().filter(|event| event.partition == *partition) {
                     let keyspace = event.keyspace;

@@ -296,7 +296,8 @@ fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
         | ReadQuery::GetIn { partition, .. }
         | ReadQuery::VersionsIn { partition, .. }
         | ReadQuery::AttemptIn { partition, .. }
-        | ReadQuery::KeyspaceDigests { partition, .. } => *partition < partitions,
+        | ReadQuery::KeyspaceDigests { partition, .. }
+        | ReadQuery::AppliedDigests { partition, .. } => *partition < partitions,
     }
 }
 

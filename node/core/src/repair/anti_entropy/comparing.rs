@@ -17,18 +17,21 @@ use crate::base::asks::AskId;
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
 use crate::keyspaces::{Keyspace, Keyspaces};
+use crate::local::storage::StorageRequest;
 use crate::peer::WriteOutcome;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use crate::topology::cluster::Cluster;
+use crate::topology::format::Features;
 
 /// The ring and the keyspaces, as sessions see them.
 struct Shared<'a> {
     cluster: &'a Cluster,
     keyspaces: &'a Keyspaces,
     learning: &'a BTreeSet<LogId>,
+    features: Features,
 }
 
 impl Shared<'_> {
@@ -66,6 +69,14 @@ impl Placement for Shared<'_> {
     fn floor_start(&self, keyspace: KeyspaceId) -> Stamp {
         self.keyspaces.get_id(keyspace).and_then(|it| it.floor_start()).unwrap_or_default()
     }
+
+    fn has_applied_digests(&self) -> bool {
+        self.features.has_applied_digests()
+    }
+
+    fn reference_replica(&self, log: LogId) -> Option<NodeId> {
+        self.cluster.homes(self.keyspaces.get_id(log.keyspace)?, log.partition).iter().max()
+    }
 }
 
 fn shared(kernel: &Kernel) -> Shared<'_> {
@@ -73,6 +84,7 @@ fn shared(kernel: &Kernel) -> Shared<'_> {
         cluster: &kernel.cluster,
         keyspaces: &kernel.keyspaces,
         learning: kernel.transition.learning(),
+        features: kernel.features(),
     }
 }
 
@@ -230,6 +242,9 @@ impl Comparisons {
                 }
                 AntiEntropyOutput::Copy { ask, to, events, provenance } => {
                     asker.ask_copy(to, ask.0, events, provenance);
+                }
+                AntiEntropyOutput::Align { log, excess } => {
+                    asker.kernel.store(StorageRequest::AlignDigest { log, excess });
                 }
                 AntiEntropyOutput::Ended { peer, complete, began, copying, pushed, pulled } => {
                     asker.questions.forget_all();

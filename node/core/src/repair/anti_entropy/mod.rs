@@ -15,6 +15,9 @@
 //! - A partition is walked only if it differs in settled events of a keyspace that both are home
 //!   of. The walk passes over each large keyspace that has no such difference, or exactly the
 //!   `Difference` in which the last walk found nothing to copy. So new writes alone cause no walk.
+//! - The digests of keyspaces also count what retention has dropped, so merges cause no walk either.
+//!   A harmless difference that two sessions in a row have found is taken out of this node's digest,
+//!   so that no restart brings it back. All home replicas align with the one that has the greatest id.
 //! - Of each pair, the node with the lower id starts the sessions; after its own start, a node
 //!   starts one with every peer.
 //! - A new disk that is an older copy, or has lost something, may have keys that were deleted
@@ -37,7 +40,7 @@ use std::ops::Range;
 
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    Event, HistoryRetention, KeyspaceDigest, KeyspaceId, Provenance, TombstoneFloor,
+    Event, HistoryRetention, KeyspaceDigest, KeyspaceId, LogId, Provenance, TombstoneFloor,
 };
 
 use crate::base::asks::AskId;
@@ -84,6 +87,14 @@ pub trait Placement {
     fn floor_start(&self, _keyspace: KeyspaceId) -> Stamp {
         Stamp::ZERO
     }
+    /// Whether all nodes know [`ReadQuery::AppliedDigests`].
+    fn has_applied_digests(&self) -> bool {
+        false
+    }
+    /// The home replica of a log with whose applied digest the others align theirs.
+    fn reference_replica(&self, _log: LogId) -> Option<NodeId> {
+        None
+    }
 }
 
 /// How two nodes share a keyspace in a partition.
@@ -119,6 +130,13 @@ pub enum AntiEntropyOutput {
         events: Vec<Event>,
         /// How they arrive.
         provenance: Provenance,
+    },
+    /// Take a harmless difference out of this node's applied digest of a log.
+    Align {
+        /// The log.
+        log: LogId,
+        /// By how much this node's digest differs from that of the reference replica.
+        excess: starling_storage::Digest,
     },
     /// A session ended.
     Ended {
@@ -194,6 +212,8 @@ struct Session {
     began: Instant,
     /// A new disk copies everything that the peer has.
     copying: bool,
+    /// The digests of keyspaces also count what retention has dropped.
+    counts_dropped: bool,
     /// Partitions that differ, with the digests of both sides.
     differing: VecDeque<(u32, Digest, Digest)>,
     /// The first partition whose digests have not been requested.
@@ -467,6 +487,7 @@ impl AntiEntropy {
             peer,
             began: now.mono,
             copying,
+            counts_dropped: !copying && placement.has_applied_digests(),
             differing: VecDeque::new(),
             next: 0,
             walk: None,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Action, Event, KeyspaceDigest, KeyspaceId, Provenance, RequestId};
+use starling_storage::{Action, Event, KeyspaceDigest, KeyspaceId, LogId, Provenance, RequestId};
 use starling_wire::codec::WireStamp;
 
 use super::walk::{Transfer, Walk, compare, order};
@@ -151,8 +151,12 @@ impl AntiEntropy {
         let walk = self.session().walk.as_mut().expect("the caller looked");
         walk.needs_digests = false;
         walk.settled_ms = settled_ms;
-        let query =
-            ReadQuery::KeyspaceDigests { partition: walk.partition, up_to: WireStamp(up_to) };
+        let (partition, up_to) = (walk.partition, WireStamp(up_to));
+        let query = if self.session().counts_dropped {
+            ReadQuery::AppliedDigests { partition, up_to }
+        } else {
+            ReadQuery::KeyspaceDigests { partition, up_to }
+        };
         self.session().step = Step::Keyspaces { own: None, peer: None };
         self.ask(Side::Own, query.clone());
         self.ask(Side::Peer, query);
@@ -193,8 +197,18 @@ impl AntiEntropy {
                     };
                     let is_equal = (own.0, own.1) == (peer.0, peer.1);
                     needs_walk = !is_equal && lasting.get(&keyspace) != Some(&difference);
-                    if !is_equal && is_large && !session.copying {
+                    let log = LogId { keyspace, partition: walk.partition };
+                    let aligns = !is_equal
+                        && session.counts_dropped
+                        && placement.reference_replica(log) == Some(session.peer);
+                    if aligns && !needs_walk {
+                        let Difference { events, hash, .. } = difference;
+                        let excess = starling_storage::Digest { events, hash };
+                        self.outputs.push_back(AntiEntropyOutput::Align { log, excess });
+                    } else if aligns || (!is_equal && is_large && !session.copying) {
                         walk.differences.insert(keyspace, difference);
+                        // The next session must confirm the difference, even if nothing changes.
+                        walk.unsettled |= aligns;
                     }
                 }
                 Sharing::Apart => {}

@@ -93,6 +93,7 @@ fn run(
                 let applied = (fail_at != Some(asks)).then_some(applied);
                 machine.handle_copied(at(*now_ms), ask, applied, ring);
             }
+            AntiEntropyOutput::Align { .. } => panic!("this ring has no applied digests"),
             AntiEntropyOutput::Ended { peer, complete, pushed, pulled, .. } => {
                 assert_eq!(peer, PEER);
                 return Ended { complete, pushed, pulled, asks: asks - 1 };
@@ -234,7 +235,7 @@ fn a_page_that_goes_back_ends_the_session() {
                 machine.handle_answer(at(1_000), ask, answer, &RING);
             }
             AntiEntropyOutput::Ended { complete, .. } => break assert!(!complete),
-            copy @ AntiEntropyOutput::Copy { .. } => panic!("{copy:?}"),
+            other => panic!("{other:?}"),
         }
     }
 }
@@ -485,7 +486,7 @@ fn the_digests_of_a_large_partition_are_requested_again_a_few_times() {
                     machine.handle_answer(at(now_ms), ask, answer, &RING);
                 }
                 Some(AntiEntropyOutput::Ended { complete, .. }) => break complete,
-                Some(copy @ AntiEntropyOutput::Copy { .. }) => panic!("{copy:?}"),
+                Some(other) => panic!("{other:?}"),
             }
         };
         assert_eq!((complete, left), (is_complete, 0));

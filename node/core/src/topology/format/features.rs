@@ -227,6 +227,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// Replicas compare digests that also count the events which retention has dropped.
+    pub const fn has_applied_digests(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's repetitions.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format

@@ -1,0 +1,58 @@
+//! [`Lookup`]: the keys that the writer will look up for a request, so that other threads can read
+//! them from the disk first.
+
+use bytes::Bytes;
+use starling_storage::{Event, LogId, LogRequest, Work};
+
+use super::{Reader, lock};
+use crate::local::storage::StorageRequest;
+
+/// A key whose newest version the writer needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lookup {
+    log: LogId,
+    key: Bytes,
+}
+
+impl Lookup {
+    /// The lookups for a request of the write lane. Rare ones may be missing.
+    pub fn all_of(request: &StorageRequest) -> Vec<Self> {
+        match request {
+            StorageRequest::Apply { events, .. } => Self::of_events(events),
+            StorageRequest::Logs { requests, .. } => {
+                requests.iter().flat_map(Self::of_log).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn of_events(events: &[Event]) -> Vec<Self> {
+        let of_keys = events.iter().filter(|event| !event.role().is_log_only());
+        of_keys.map(|event| Self { log: event.log(), key: event.key.clone() }).collect()
+    }
+
+    fn of_log(request: &LogRequest) -> Vec<Self> {
+        let (log, keys): (LogId, Vec<Bytes>) = match request {
+            LogRequest::Newest { log, keys } => (*log, keys.clone()),
+            LogRequest::Draft { log, writes, compared, .. } => {
+                let keys = writes.iter().flat_map(|write| write.compared_keys(*compared));
+                (*log, keys.map(|(_, key)| key).collect())
+            }
+            LogRequest::Offer { log, newest, .. } => {
+                (*log, newest.iter().map(|(key, _)| key.clone()).collect())
+            }
+            _ => return Vec::new(),
+        };
+        keys.into_iter().map(|key| Self { log, key }).collect()
+    }
+}
+
+impl Reader {
+    /// Brings the blocks that a lookup needs into the cache.
+    pub fn prefetch(&self, lookup: &Lookup) {
+        let view = lock(&self.view).clone();
+        // If a block is unreadable, the writer's own lookup reports that.
+        let Lookup { log, key } = lookup;
+        _ = Work::Commit.run(|| view.newest_stamp(log.partition, log.keyspace, key));
+    }
+}
