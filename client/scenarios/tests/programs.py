@@ -6,7 +6,12 @@ import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-PYTHON_HEAD = "import asyncio, os, signal, sys, threading, time, starling\nurl, name = sys.argv[1:]\n"
+# A shell starts its background commands with SIGINT ignored, and their children inherit that.
+PYTHON_HEAD = """
+import asyncio, os, signal, sys, threading, time, starling
+signal.signal(signal.SIGINT, signal.default_int_handler)
+url, name = sys.argv[1:]
+"""
 NODE_HEAD = """
 import { Client } from "starling-client";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -72,8 +72,9 @@ def test_leases_are_extended_until_a_job_takes_too_long(client, create):
 
     queue.run(work, concurrency=2, until_empty=True)
     assert not jobs["hung"].held
-    ended.set()
+    # Before the handler ends, because its late acknowledgement removes the letter.
     (letter,) = queue.dead_letters()
+    ended.set()
     # Had the library not extended the lease, the error would be that the lease ran out.
     assert (letter.key, letter.error[:14]) == ("hung", "it took longer")
 
