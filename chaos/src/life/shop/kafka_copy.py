@@ -7,6 +7,8 @@ from patience import PATIENCE, Broken, eventually
 from premises import KEYSPACES, Shop
 
 GROUP = "shop-copy"
+# kcat exits if the group's coordinator moves just while it asks for its offsets. A service would be started again.
+COORDINATOR_MOVED = f'in group "{GROUP}": Broker: Not coordinator'
 
 
 def catch_up(shop: Shop, tables: Tables) -> None:
@@ -25,11 +27,11 @@ def consume(shop: Shop) -> None:
     command = ["kcat", "-b", shop.brokers, "-G", GROUP, "-q", "-e", "-f", r"%t\t%k\t%s\n"]
     command += ["-X", "auto.offset.reset=earliest", "-X", "fetch.wait.max.ms=20", *KEYSPACES]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
     except subprocess.TimeoutExpired as error:
         raise Broken(f"the Kafka group has not reached the end of the logs after {PATIENCE} s") from error
-    except subprocess.CalledProcessError as error:
-        raise Broken(f"the Kafka group has failed: {error.stderr.strip()}") from error
+    if done.returncode != 0 and COORDINATOR_MOVED not in done.stderr:
+        raise Broken(f"the Kafka group has failed: {done.stderr.strip()}")
     for line in done.stdout.splitlines():
         keyspace, key, value = line.split("\t")
         shop.ledger.copy.setdefault(keyspace, {})[key] = value
