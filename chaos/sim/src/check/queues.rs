@@ -21,7 +21,9 @@ use starling_wire::Verdict;
 use super::evidence::seconds;
 use super::local_log::RECOGNIZED_MS;
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{Handout, IncidentKind, JobHistory, JobPlace, QueueEnding, QueueHistory};
+use crate::history::{
+    Handout, IncidentKind, JobHistory, JobPlace, QueueEnding, QueueHistory, SentVerdict,
+};
 
 /// This many hand-outs of one attempt show that leases do not count. Two may come from a change of the
 /// serving node, for which a short stall of a disk is enough.
@@ -136,12 +138,33 @@ impl Judge<'_, '_> {
     }
 
     /// A time before which a job was neither done nor dead. A hand-out shows that the job was unfinished
-    /// when the request began, and a job without a dead letter ends only by an acknowledgement.
+    /// when the request began, and a job that has not died ends only by an acknowledgement.
     fn unfinished_until_us(&self, job: &JobHistory) -> u64 {
         let handouts = job.handouts.iter().filter(|it| !job.is_retried(it.to_us));
         let has_no_letter = self.queue.ending == QueueEnding::Drained && job.listed_us.is_none();
         let done_us = job.acknowledgements().next().filter(|_| has_no_letter).map(|it| it.from_us);
-        handouts.map(|it| it.from_us).chain(done_us).max().unwrap_or(0)
+        // A late acknowledgement removes the job's dead letter, perhaps before anybody has listed it.
+        let ended_us = done_us.map(|done_us| done_us.min(self.earliest_death_us(job)));
+        handouts.map(|it| it.from_us).chain(ended_us).max().unwrap_or(0)
+    }
+
+    /// A time before which the job cannot have died.
+    fn earliest_death_us(&self, job: &JobHistory) -> u64 {
+        let settings = &self.queue.settings;
+        let Some(last) = job.handouts.iter().max_by_key(|handout| handout.attempt) else {
+            return 0;
+        };
+        let may_end_attempt = |sent: &&SentVerdict| match sent.verdict {
+            Verdict::GiveUp { .. } => true,
+            Verdict::Retry { .. } | Verdict::Extend { .. } => sent.attempt >= last.attempt,
+            Verdict::Done | Verdict::Release => false,
+        };
+        // Later attempts may have been handed out in answers that were lost.
+        let of_last = job.handouts.iter().filter(|handout| handout.attempt == last.attempt);
+        let lease_ends_us =
+            of_last.map(|handout| handout.from_us).min().unwrap_or(0) + 1000 * settings.lease_ms;
+        let verdicts = job.verdicts.iter().filter(may_end_attempt).map(|sent| sent.from_us);
+        verdicts.chain([lease_ends_us]).min().unwrap_or(0)
     }
 
     /// A job that is handed out while an earlier one of its key is unfinished.
