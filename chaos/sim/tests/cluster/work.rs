@@ -44,7 +44,8 @@ fn put_all(world: &mut Script, keyspace: &str, puts: impl Iterator<Item = (u64, 
 fn cluster(keys: u64) -> Script {
     let tree = TreeConfig {
         block_bytes: 1 << 10,
-        block_cache_bytes: 32 << 10,
+        // A quarter as much caches the change log, and must hold one of its segments.
+        block_cache_bytes: 256 << 10,
         table_bytes_max: 64 << 10,
         ..TreeConfig::default()
     };
