@@ -4,7 +4,7 @@
 use starling_clock::NodeId;
 use starling_wire::codec::List;
 use starling_wire::{
-    Condition, ErrorCode, GroupRefusal, GroupRequest, GroupResponse, Response, Row,
+    Condition, ErrorCode, GroupRefusal, GroupRequest, GroupResponse, Response, Row, Version,
 };
 
 use super::members::Members;
@@ -59,22 +59,7 @@ impl Groups {
                 }
             }
             (Purpose::Read, Response::Value { version }) => {
-                let known_term = version.as_ref().and_then(|it| records::decode_term(&it.payload));
-                let exists = known_term.as_ref().is_some_and(|(_, name)| !name.is_empty());
-                if !exists && known.is_asked_only() {
-                    return self.answer_unknown(kernel, group);
-                }
-                let last_term = known_term.map_or(0, |(term, _)| term);
-                if known.term != 0 && known.term != last_term {
-                    // Another node has been elected since this one read the members.
-                    return self.give_up(kernel, group, None);
-                }
-                let term = next_term(last_term, known.members.generation());
-                let condition =
-                    version.map_or(Condition::Absent, |version| Condition::Version(version.stamp));
-                let value = Some(records::encode_term(group, term));
-                let write = (records::term_key(group), value);
-                self.write(group, Purpose::Raise(term), write, Some(condition));
+                self.raise_term(kernel, group, version);
             }
             (&Purpose::Raise(term), Response::Written { .. }) => {
                 let has_members = std::mem::replace(&mut known.term, term) != 0;
@@ -123,6 +108,27 @@ impl Groups {
             (_, Response::Error(error)) => self.fail(kernel, group, &error),
             _ => self.give_up(kernel, group, None),
         }
+    }
+
+    /// Asks to raise the term, whose stored record has been read.
+    fn raise_term(&mut self, kernel: &mut Kernel, group: &str, version: Option<Version>) {
+        let known = self.open.get(group).expect("the caller has it");
+        let known_term = version.as_ref().and_then(|it| records::decode_term(&it.payload));
+        let exists = known_term.as_ref().is_some_and(|(_, name)| !name.is_empty());
+        if !exists && known.is_asked_only() {
+            return self.answer_unknown(kernel, group);
+        }
+        let last_term = known_term.map_or(0, |(term, _)| term);
+        if known.term != 0 && known.term != last_term {
+            // Another node has been elected since this one read the members.
+            return self.give_up(kernel, group, None);
+        }
+        let term = next_term(last_term, known.members.generation());
+        let condition =
+            version.map_or(Condition::Absent, |version| Condition::Version(version.stamp));
+        let value = Some(records::encode_term(group, term));
+        let write = (records::term_key(group), value);
+        self.write(group, Purpose::Raise(term), write, Some(condition));
     }
 
     /// The group did not exist when the term was asked for. It is asked for again for those who came later.
