@@ -73,6 +73,7 @@ struct State {
     faults: BTreeMap<u64, Fault>,
     calls: u64,
     syncs: u64,
+    bytes_written: u64,
     capacity: Option<u64>,
     crashed: bool,
     /// Number of restarts; older handles are dead.
@@ -116,6 +117,7 @@ impl SimDisk {
             faults: BTreeMap::new(),
             calls: 0,
             syncs: 0,
+            bytes_written: 0,
             capacity: None,
             crashed: false,
             life: 0,
@@ -151,6 +153,11 @@ impl SimDisk {
     /// Number of calls that synced a file or a directory.
     pub fn syncs(&self) -> u64 {
         self.state().syncs
+    }
+
+    /// Number of bytes written to files so far.
+    pub fn bytes_written(&self) -> u64 {
+        self.state().bytes_written
     }
 
     /// Injects `fault` at the call with this number; the first call is number 0.
@@ -534,6 +541,7 @@ impl DiskFile for SimFile {
                 }
             }
         }
+        state.bytes_written += written as u64;
         self.with(|inode| inode.write(offset, &buf[..written]), &mut state)?;
         fault.map_or(Ok(()), |fault| Err(failed(fault)))
     }

@@ -20,6 +20,7 @@ mod handover;
 mod holding;
 mod job;
 mod lacks;
+mod offset_set;
 mod purge;
 mod record;
 mod recovery;

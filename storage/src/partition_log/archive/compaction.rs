@@ -2,8 +2,13 @@
 //! replaced.
 //!
 //! As in Apache Kafka, a pass first finds the last offset of each key in the part of the log that
-//! is not compacted yet. It then rewrites the segments up to there, one by one. It uses only the
-//! log, because the tree may have dropped a key or never had it.
+//! is not compacted yet. It then surveys the segments up to there, one by one, and rewrites those
+//! that have replaced records. It uses only the log, because the tree may have dropped a key or never
+//! had it.
+//!
+//! A backlog of many keys takes several passes, each of which may replace a few records in every
+//! segment. So that they do not all copy the whole log, a pass that is not the backlog's last one
+//! rewrites only segments that lose half of their records, and *postpones* the removal of the others.
 //!
 //! Invariants:
 //!
@@ -22,7 +27,7 @@ use starling_event::{LogId, Marks, RequestId};
 use starling_mutation::{self as mutation, Mutation};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::holding::Holding;
+use super::holding::{Holding, Postponed};
 use super::segment::{SegmentWriter, Stored};
 use super::store::Store;
 use super::{COPY, dir_of, remove_if_there};
@@ -58,9 +63,27 @@ pub(super) struct Compaction {
     from: u64,
     mapped: u64,
     until: u64,
-    /// The segments before this offset have been rewritten.
+    /// The pass is done with the segments before this offset.
     done: u64,
-    rewrite: Option<Rewrite>,
+    /// Those of earlier passes, and what this one has added and removed so far.
+    postponed: Postponed,
+    segment: Option<SegmentWork>,
+}
+
+/// What a pass is doing with a segment.
+enum SegmentWork {
+    Survey(Survey),
+    Rewrite(Rewrite),
+}
+
+/// A segment that is being read to find out whether it is worth a copy.
+struct Survey {
+    segment: Arc<Stored>,
+    /// The offset to read next.
+    next: u64,
+    /// How many records with keys were read so far, and how many of those are replaced.
+    records: u64,
+    replaced: u64,
 }
 
 /// A segment that is being rewritten, and its new copy.
@@ -80,18 +103,35 @@ pub(super) fn is_worthwhile(holding: &Holding, ripe: AgeCutoffs, cheap: u64) -> 
     0 < dirty.len() && clean <= ripe.map(|it| it.bytes).sum::<u64>().max(cheap)
 }
 
+/// Calls `visit` with the key and the offset of each record of a batch that has a key.
+fn for_each_record(log: LogId, logged: &Logged, mut visit: impl FnMut(&[u8], u64)) {
+    let Ok(batch) = Batch::open(&logged.change.event.payload, SIZE_LIMIT) else { return };
+    let reserved = RecordKeys::of_keyspace(log.keyspace);
+    for record in batch.records().map_while(Result::ok) {
+        if let Some(key) = record.key {
+            let offset = logged.offset.saturating_add_signed(record.place);
+            visit(&batch::index_key(key, &reserved), offset);
+        }
+    }
+}
+
 impl Compaction {
     pub(super) fn new(log: LogId, holding: &Holding, ripe: AgeCutoffs) -> Self {
         let from = holding.compacted;
         let last = BTreeMap::new();
         let until = holding.segments.last().map_or(0, |it| it.offsets.end);
         let repeats = BTreeMap::new();
-        Self { log, ripe, last, repeats, from, mapped: from, until, done: 0, rewrite: None }
+        let mut postponed = holding.postponed.clone();
+        if postponed.offsets.is_empty() {
+            postponed.until = until;
+        }
+        let (mapped, done, segment) = (from, 0, None);
+        Self { log, ripe, last, repeats, from, mapped, until, done, postponed, segment }
     }
 
     /// Whether the pass is in the middle of a segment. That segment must not grow meanwhile.
-    pub(super) fn is_rewriting(&self) -> bool {
-        self.rewrite.is_some()
+    pub(super) fn is_within_segment(&self) -> bool {
+        self.segment.is_some()
     }
 
     /// Whether the pass stopped short of its goal because it reached [`KEYS_MAX`].
@@ -117,19 +157,76 @@ impl Compaction {
         if self.mapped < self.until && self.last.len() < KEYS_MAX {
             return self.map(reader).map(|()| true);
         }
-        let Some(mut rewrite) = self.rewrite.take() else { return self.begin_rewrite(store) };
+        match self.segment.take() {
+            None => Ok(self.begin_survey(store)),
+            Some(SegmentWork::Survey(survey)) => self.survey(store, survey),
+            Some(SegmentWork::Rewrite(rewrite)) => self.rewrite(store, rewrite).map(|()| true),
+        }
+    }
+
+    /// Whether a later pass of the same backlog will come to every segment again.
+    fn may_postpone(&self) -> bool {
+        self.is_partial() && self.mapped < self.postponed.until && !self.postponed.offsets.is_full()
+    }
+
+    /// Reads on in a segment, and decides about it at its end. Returns whether the pass goes on.
+    fn survey(&mut self, store: &Store, mut survey: Survey) -> Result<bool, Error> {
+        let end = survey.segment.offsets.end;
+        let events = if survey.next < end { self.read(store, survey.next)? } else { Vec::new() };
+        let mut replaced = Vec::new();
+        for logged in &events {
+            survey.records += self.find_replaced(logged, &mut replaced);
+            survey.next = logged.next();
+        }
+        survey.replaced += replaced.len() as u64;
+        let is_halved = events.is_empty() && 2 * survey.replaced >= survey.records;
+        if survey.replaced > 0 && (is_halved || !self.may_postpone()) {
+            return self.begin_rewrite(store, survey.segment);
+        }
+        for offset in replaced {
+            self.postponed.offsets.insert(offset);
+        }
+        if events.is_empty() {
+            self.done = end;
+        } else {
+            self.segment = Some(SegmentWork::Survey(survey));
+        }
+        Ok(true)
+    }
+
+    /// Adds the offsets of an event's replaced records to `replaced`. Returns its number of records
+    /// with keys.
+    fn find_replaced(&self, logged: &Logged, replaced: &mut Vec<u64>) -> u64 {
+        let event = &logged.change.event;
+        if event.is_hole() {
+            return 0;
+        }
+        if !event.is_batch() {
+            replaced.extend(self.is_event_replaced(logged).then_some(logged.offset));
+            return 1;
+        }
+        let mut records = 0;
+        for_each_record(self.log, logged, |key, offset| {
+            records += 1;
+            replaced.extend(self.is_replaced(key, offset).then_some(offset));
+        });
+        records
+    }
+
+    /// Copies the next events of a segment, or finishes the copy.
+    fn rewrite(&mut self, store: &Store, mut rewrite: Rewrite) -> Result<(), Error> {
         let from = rewrite.copy.next();
         let mut events =
             if from < rewrite.old.offsets.end { self.read(store, from)? } else { Vec::new() };
         if events.is_empty() {
-            return self.finish(store, rewrite).map(|()| true);
+            return self.finish(store, rewrite);
         }
         for logged in &mut events {
             rewrite.is_smaller |= self.compact(logged);
         }
         rewrite.copy.write(&events)?;
-        self.rewrite = Some(rewrite);
-        Ok(true)
+        self.segment = Some(SegmentWork::Rewrite(rewrite));
+        Ok(())
     }
 
     fn read(&self, store: &Store, from: u64) -> Result<Vec<Logged>, Error> {
@@ -171,38 +268,65 @@ impl Compaction {
             if logged.marks.has(Marks::AGAIN) {
                 self.repeats.insert(logged.offset, event.request);
             }
-        } else if let Ok(batch) = Batch::open(&event.payload, SIZE_LIMIT) {
-            let reserved = RecordKeys::of_keyspace(self.log.keyspace);
-            self.last.extend(batch.records().map_while(Result::ok).filter_map(|record| {
-                let key = batch::index_key(record.key?, &reserved);
-                Some((xxh3_128(&key), logged.offset.saturating_add_signed(record.place)))
-            }));
+        } else {
+            for_each_record(self.log, logged, |key, offset| {
+                self.last.insert(xxh3_128(key), offset);
+            });
         }
     }
 
-    /// Begins the copy of the next segment; returns whether there is one.
-    fn begin_rewrite(&mut self, store: &Store) -> Result<bool, Error> {
-        let Some(_files) = store.files_for_job(self.log) else { return Ok(false) };
-        let old = store.look(self.log, |holding| holding.segments_from(self.done).first().cloned());
-        let Some(old) = old.filter(|it| it.offsets.start < self.mapped && !self.last.is_empty())
+    /// Begins the survey of the next segment; returns whether there is one.
+    fn begin_survey(&mut self, store: &Store) -> bool {
+        let Some(_files) = store.files_for_job(self.log) else { return false };
+        let next =
+            store.look(self.log, |holding| holding.segments_from(self.done).first().cloned());
+        let may_remove = !self.last.is_empty() || !self.postponed.offsets.is_empty();
+        let Some(segment) = next.filter(|next| may_remove && next.offsets.start < self.mapped)
         else {
-            // Record the progress, unless earlier records were fetched from another replica during
-            // the pass.
-            if store.look(self.log, |holding| holding.compacted == self.from) {
-                store.change(self.log, |holding| holding.compacted = self.mapped);
-            }
-            return Ok(false);
+            self.record_progress(store);
+            return false;
         };
+        let next = segment.offsets.start;
+        self.segment = Some(SegmentWork::Survey(Survey { segment, next, records: 0, replaced: 0 }));
+        true
+    }
+
+    /// Records the end of the pass, unless earlier records were fetched from another replica
+    /// meanwhile.
+    fn record_progress(&mut self, store: &Store) {
+        if !self.is_partial() || self.mapped >= self.postponed.until {
+            // What is left are offsets whose segments retention or a purge has changed.
+            self.postponed.offsets.remove(0..self.mapped);
+        }
+        if store.look(self.log, |holding| holding.compacted == self.from) {
+            let postponed = std::mem::take(&mut self.postponed);
+            store.change(self.log, |holding| {
+                (holding.compacted, holding.postponed) = (self.mapped, postponed);
+            });
+        }
+    }
+
+    /// Begins the copy of a segment; returns whether the log is still there.
+    fn begin_rewrite(&mut self, store: &Store, old: Arc<Stored>) -> Result<bool, Error> {
+        let Some(_files) = store.files_for_job(self.log) else { return Ok(false) };
         let salt = store.config.log_salt;
         let first = old.offsets.start;
         let copy = SegmentWriter::create(&*store.disk, self.copy_path(), salt, first)?;
-        self.rewrite = Some(Rewrite { old, copy, is_smaller: false });
+        self.segment = Some(SegmentWork::Rewrite(Rewrite { old, copy, is_smaller: false }));
         Ok(true)
     }
 
     fn is_replaced(&self, key: &[u8], offset: u64) -> bool {
         let last = self.last.get(&xxh3_128(key));
         last.is_some_and(|last| offset < *last || mutation::is(Mutation::CompactLast))
+            || self.postponed.offsets.contains(offset)
+    }
+
+    /// Whether an event that is no batch is replaced.
+    fn is_event_replaced(&self, logged: &Logged) -> bool {
+        self.postponed.offsets.contains(logged.offset)
+            || (!self.is_repeated_last(logged)
+                && self.is_replaced(&logged.change.event.key, logged.offset))
     }
 
     /// Whether this is the first event of a write whose repeat is the last record of its key.
@@ -219,8 +343,7 @@ impl Compaction {
         let left = match event.is_batch() {
             _ if event.is_hole() => None,
             true => self.surviving_records(logged),
-            false if self.is_repeated_last(logged) => None,
-            false => self.is_replaced(&event.key, logged.offset).then_some(None),
+            false => self.is_event_replaced(logged).then_some(None),
         };
         match left {
             None => return false,
@@ -262,6 +385,7 @@ impl Compaction {
         let mut files = store.files();
         if store.look(self.log, |it| it.segments.iter().any(|it| Arc::ptr_eq(it, &old))) {
             self.done = old.offsets.end;
+            self.postponed.offsets.remove(old.offsets.clone());
             if is_smaller {
                 let installed = files.install(self.log, copy, old.offsets.end);
                 store.forget_census(self.log);

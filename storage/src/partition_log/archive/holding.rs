@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use starling_clock::Stamp;
 
+use super::offset_set::OffsetSet;
 use super::removed_tail::RemovedTail;
 use super::segment::Stored;
 use crate::partition_log::index::Place;
@@ -66,8 +67,18 @@ pub(super) struct Holding {
     pub(super) sample: Sample,
     /// See [`Self::known_offset_at`].
     pub(super) looked_up: Option<(Position, u64)>,
-    /// The log is compacted up to this offset: before it, each key has one record.
+    /// The log is compacted up to this offset: before it, each key has one record, apart from the
+    /// postponed ones.
     pub(super) compacted: u64,
+    pub(super) postponed: Postponed,
+}
+
+/// Replaced records that a compaction has found, and left for a later pass to remove.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Postponed {
+    pub(super) offsets: OffsetSet,
+    /// The pass that compacts the log up to this offset removes them at the latest.
+    pub(super) until: u64,
 }
 
 impl Holding {

@@ -50,7 +50,7 @@ impl ArchiveJob {
     }
 
     pub(crate) fn step(&mut self) -> Progress {
-        let pauses = matches!(&self.work, Work::Compaction(it) if !it.is_rewriting());
+        let pauses = matches!(&self.work, Work::Compaction(it) if !it.is_within_segment());
         if !matches!(self.outcome, Ok(true)) || (pauses && COMPACTION_STEPS <= self.steps) {
             return Progress::Idle;
         }
@@ -265,7 +265,7 @@ impl Archive {
     fn rewrite(&mut self, now_ms: u64) -> Option<Work> {
         let Some(purge) = self.next_purge() else { return self.compaction(now_ms) };
         // Abandon a paused rewrite of the same log, because the purge uses the same temporary file.
-        self.schedule.paused.take_if(|pass| pass.log == purge.log && pass.is_rewriting());
+        self.schedule.paused.take_if(|pass| pass.log == purge.log && pass.is_within_segment());
         Some(Work::Purge(Box::new(purge)))
     }
 
