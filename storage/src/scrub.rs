@@ -3,7 +3,9 @@
 //!
 //! Invariants:
 //!
-//! - It bypasses our caches and writes nothing.
+//! - It bypasses our caches, and writes nothing but its position.
+//! - A round reads every file once. The first round after a restart begins at the stored position,
+//!   and ends before it.
 //! - It reads only immutable files: tables named by the manifest, all but the newest segment of
 //!   each log, small files. A file that disappears meanwhile is not damaged.
 //! - A step reads about as much as its caller allows; memory is bounded by one table's index and
@@ -11,6 +13,9 @@
 //!
 //! It only reports; the caller records the damage. It has no thread and no clock.
 
+pub(crate) mod position;
+
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -39,10 +44,30 @@ enum Target {
     },
 }
 
+impl Target {
+    fn path(&self) -> String {
+        match self {
+            Self::Identity => "identity".to_owned(),
+            Self::State => "state".to_owned(),
+            Self::Table(entry) => table_path(TABLES_DIR, entry.number),
+            Self::Segment { dir, first, .. } => segment_path(dir, *first),
+        }
+    }
+}
+
 /// The file being read.
 enum Current {
     Table(ManifestTable, Box<Walk>),
     Segment { segment: Segment, offset: u64, number: u64, until: u64 },
+}
+
+impl Current {
+    fn path(&self) -> String {
+        match self {
+            Self::Table(entry, _) => table_path(TABLES_DIR, entry.number),
+            Self::Segment { segment, .. } => segment.path.clone(),
+        }
+    }
 }
 
 /// See the module documentation.
@@ -53,6 +78,10 @@ pub struct Scrub {
     /// In this round.
     damaged: u64,
     status: ScrubStatus,
+    /// The position on the disk, which is empty if there is none; `None` if this scrub keeps none.
+    position: Option<String>,
+    /// The path of the first table or segment of the first round.
+    first_file: Option<String>,
 }
 
 /// The result of a step.
@@ -65,10 +94,17 @@ pub struct Scrubbed {
 }
 
 impl Scrub {
-    /// Creates a scrub of a disk that storage has open.
+    /// Creates a scrub of a disk that storage has open. It writes nothing.
     pub fn new(disk: Arc<dyn Disk>) -> Self {
         let (queue, current) = (VecDeque::new(), None);
-        Self { disk, queue, current, damaged: 0, status: ScrubStatus::default() }
+        let status = ScrubStatus::default();
+        Self { disk, queue, current, damaged: 0, status, position: None, first_file: None }
+    }
+
+    /// Creates a scrub that goes on where the last such scrub of the disk was stopped.
+    pub fn resuming(disk: Arc<dyn Disk>) -> Self {
+        let position = position::read(&*disk).ok().flatten().unwrap_or_default();
+        Self { position: Some(position), ..Self::new(disk) }
     }
 
     /// The progress so far.
@@ -80,8 +116,11 @@ impl Scrub {
     pub fn step(&mut self, bytes: usize) -> Scrubbed {
         let mut scrubbed = Scrubbed::default();
         let begins = self.current.is_none() && self.queue.is_empty();
-        if begins && let Err(error) = self.begin() {
-            self.take_damage(MANIFEST, &error, &mut scrubbed);
+        if begins {
+            if let Err(error) = self.list_files() {
+                self.take_damage(MANIFEST, &error, &mut scrubbed);
+            }
+            self.order_files();
         }
         let end = self.status.bytes.saturating_add(bytes as u64);
         while self.status.bytes < end {
@@ -97,12 +136,44 @@ impl Scrub {
             self.status.rounds += 1;
             self.status.damaged = std::mem::take(&mut self.damaged);
         }
+        self.store_position();
         scrubbed
     }
 
-    /// Lists the files to read.
-    fn begin(&mut self) -> Result<(), Error> {
-        self.queue.extend([Target::Identity, Target::State]);
+    /// Puts the queue into the order of a round, with the small files first.
+    fn order_files(&mut self) {
+        // New files get greater names. In ascending order, a node that writes faster than it scrubs
+        // would find more of them after each restart, and never get to the next directory.
+        let files = self.queue.make_contiguous();
+        files.sort_by_cached_key(|target| Reverse(target.path()));
+        if self.status.rounds == 0 {
+            if let Some(position) = &self.position {
+                files.rotate_left(files.partition_point(|target| target.path() > *position));
+            }
+            self.first_file = files.first().map(Target::path);
+        }
+        self.queue.push_front(Target::State);
+        self.queue.push_front(Target::Identity);
+    }
+
+    /// Stores the file to go on with after a restart, if that has changed.
+    fn store_position(&mut self) {
+        let Some(stored) = &mut self.position else { return };
+        // A file that is not finished is read again, unless it had all of the time since the start:
+        // then it may be too large for the time between two restarts, and would hold up the others.
+        let current = self.current.as_ref().map(Current::path);
+        let unfinished = current.filter(|path| self.first_file.as_ref() != Some(path));
+        let Some(next) = unfinished.or_else(|| self.queue.front().map(Target::path)) else {
+            return;
+        };
+        // After a failure, as on a full disk, the next step tries again.
+        if next != *stored && position::write(&*self.disk, &next).is_ok() {
+            *stored = next;
+        }
+    }
+
+    /// Lists the tables and segments to read.
+    fn list_files(&mut self) -> Result<(), Error> {
         self.list_log("wal", LogKind::WriteAhead);
         self.list_log(CHANGES_DIR, LogKind::Changes);
         for name in self.disk.list("hints").unwrap_or_default() {

@@ -65,7 +65,7 @@ pub(super) fn recover(
     core.observe_recovered(greatest);
     let sync_interval = Duration::from_millis(config.storage.interval_ms);
     let scrub_bytes = config.storage.scrub_mib_per_second << 20;
-    let scrub = (0 < scrub_bytes).then(|| (Scrub::new(disk), scrub_bytes));
+    let scrub = (0 < scrub_bytes).then(|| (Scrub::resuming(disk), scrub_bytes));
     let storage =
         StorageThreads::start(writer, clock, sync_interval, scrub).map_err(NodeError::System)?;
     Ok(Recovered { core, storage, damage, clock })

@@ -28,7 +28,7 @@ pub use repair::{KeyPlace, Loss, Repair, RepairOptions, Step, repair};
 pub use crate::damage::{Damage, FINDINGS_MAX};
 pub use crate::damaged_files::DAMAGED_SUFFIX;
 use crate::erasure_file::{self, ErasureFile};
-use crate::{DamageLog, Disk, Error, Identity, identity};
+use crate::{DamageLog, Disk, Error, Identity, identity, scrub};
 
 /// Leftovers of a crash that the next start cleans up.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +139,10 @@ pub fn verify(disk: &dyn Disk, mut progress: impl FnMut(&str, u64)) -> Result<Re
     if disk.exists(erasure_file::PATH).map_err(Error::io("look for", erasure_file::PATH))? {
         progress(erasure_file::PATH, report.bytes);
         verify_erasures(disk, &mut report);
+    }
+    if scrub::position::read(disk).is_err() {
+        report
+            .note(scrub::position::PATH, "cannot be read; the scrub begins anew, and replaces it");
     }
     Ok(report)
 }

@@ -96,6 +96,7 @@ const OUTCOMES: &[(&str, Do, &str)] = &[
     ("state", Cut(100), "refused, corrupt @"),
     ("state", Flip(50), "refused, corrupt @"),
     ("state.new", Fill(b"cut short"), "whole"),
+    ("scrub", Fill(b"cut short"), "whole"),
     ("state.damaged", Fill(b"given up"), "whole"),
     ("wal/#.log", Remove, "refused, corrupt state"),
     ("wal/#.log", Cut(0), "refused, corrupt @"),

@@ -1,0 +1,28 @@
+//! The file that says with which file the scrub goes on after a restart. See FORMAT.md, "Scrub
+//! position".
+//!
+//! It is only a hint: a lost one costs some reading, and no data. So it is overwritten in place and
+//! never synced, and cannot delay a commit or hide a failed sync from one.
+
+use std::io;
+
+use crate::{Disk, Error, small_file};
+
+pub(crate) const PATH: &str = "scrub";
+const MAGIC: [u8; 8] = *b"STARSCR\0";
+
+/// The path of the file to go on with; `None` if no scrub has stored one.
+///
+/// # Errors
+/// As [`small_file::read`].
+pub(crate) fn read(disk: &dyn Disk) -> Result<Option<String>, Error> {
+    let contents = small_file::read(disk, PATH, MAGIC)?;
+    Ok(contents.map(|path| String::from_utf8_lossy(&path).into_owned()))
+}
+
+pub(super) fn write(disk: &dyn Disk, path: &str) -> io::Result<()> {
+    let file = if disk.exists(PATH)? { disk.open(PATH)? } else { disk.create(PATH)? };
+    let bytes = small_file::encode(MAGIC, path.as_bytes());
+    file.write_at(&bytes, 0)?;
+    file.truncate(bytes.len() as u64)
+}
