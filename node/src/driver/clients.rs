@@ -309,8 +309,8 @@ fn answer_query(query: Query, state: &State) {
             let peer_messages = state.peer_messages_sent;
             _ = answer.send(Metrics { requests, peers, peer_messages, ring, ..Metrics::default() });
         }
-        Query::GroupOffsets { most, answer } => {
-            let offsets = core.group_offsets().take(most);
+        Query::GroupOffsets { answer } => {
+            let offsets = core.group_offsets();
             _ = answer.send(offsets.map(|(group, it)| (group.to_owned(), it.clone())).collect());
         }
         Query::Coordinators { groups, answer } => {

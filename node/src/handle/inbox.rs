@@ -84,7 +84,6 @@ pub(crate) enum Command {
 pub(crate) enum Query {
     Metrics(oneshot::Sender<Metrics>),
     GroupOffsets {
-        most: usize,
         answer: oneshot::Sender<Vec<(String, GroupOffset)>>,
     },
     Coordinators {

@@ -383,9 +383,9 @@ impl Handle {
         Some(Metrics { client_connections: self.0.connections.counts(), users, ..metrics })
     }
 
-    /// Up to `most` committed offsets of the consumer groups that this node coordinates.
-    pub(crate) async fn group_offsets(&self, most: usize) -> Option<Vec<(String, GroupOffset)>> {
-        self.query(|answer| Query::GroupOffsets { most, answer }).await
+    /// The committed offsets of the consumer groups that this node coordinates.
+    pub(crate) async fn group_offsets(&self) -> Option<Vec<(String, GroupOffset)>> {
+        self.query(|answer| Query::GroupOffsets { answer }).await
     }
 
     /// The node that coordinates each of these consumer groups, if one can.

@@ -133,6 +133,32 @@ async fn the_lag_includes_partitions_and_groups_without_a_commit() {
 }
 
 #[tokio::test]
+async fn the_lag_of_thousands_of_groups_is_reported() {
+    const GROUPS: usize = 2100;
+    let dir = tempfile::tempdir().unwrap();
+    let node = crate::http_semantics::start(&dir, &[]);
+    let client = crate::http_semantics::client(&node).await;
+    let keyspace = client.keyspace("default");
+    let mut start = keyspace.changes().from(Start::Latest).follow(false).await.unwrap().cursor();
+    start.offsets.retain(|partition, _| *partition == 0);
+    in_time(keyspace.put("key", "value")).await.unwrap();
+    let groups: Vec<_> = (0..GROUPS).map(|number| client.group(&format!("g{number}"))).collect();
+    for some in groups.chunks(100) {
+        let resets = some.iter().map(|group| group.reset("default", &start));
+        in_time(futures_util::future::try_join_all(resets)).await.unwrap();
+    }
+
+    let is_lag =
+        |line: &&str| line.starts_with("starling_group_lag_events{") && line.ends_with(" 1");
+    in_time(async {
+        while get(&node, "/metrics").await.1.lines().filter(is_lag).count() < GROUPS {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn what_http_clients_do_is_bounded() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports::<1>());
     let node = Node::start(

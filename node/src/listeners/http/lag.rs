@@ -8,6 +8,7 @@
 //! describe`.
 
 mod expiring;
+mod rounds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use super::observe::Observed;
 use crate::access::Principal;
 use crate::envelopes::keyspace_of;
 use crate::listeners::local::acting_as;
+use rounds::Rounds;
 
 /// Longest time for finding out where logs begin and end. Keyspaces whose ends take longer are left
 /// out.
@@ -31,8 +33,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keyspaces whose events are counted at a time.
 const COUNTED_MAX: usize = 8;
-/// Most groups and keyspaces that are reported.
-const LAGS_MAX: usize = 2000;
 /// Pause before this node asks again for the groups that it has no offsets of.
 const ASK_PAUSE: Duration = Duration::from_mins(1);
 
@@ -56,17 +56,23 @@ pub(super) struct GroupLags {
     asking: Arc<Mutex<()>>,
     /// What the members of this node's groups read that have never committed.
     uncommitted: watch::Sender<Vec<Reading>>,
+    rounds: Rounds,
 }
 
 impl GroupLags {
     pub(super) fn new(data: Data) -> Self {
-        Self { data, asking: Arc::default(), uncommitted: watch::Sender::default() }
+        let (asking, uncommitted, rounds) = Default::default();
+        Self { data, asking, uncommitted, rounds }
     }
 
     /// The lags of the groups that this node coordinates, and how much of each retention is about to
     /// remove.
-    pub(super) async fn read(&self, observed: &Observed) -> (Lags, Lags) {
-        let offsets = &observed.offsets;
+    pub(super) async fn read(&self, observed: &Arc<Observed>) -> (Lags, Lags) {
+        self.rounds.read(self, observed).await
+    }
+
+    /// Begins to ask for the groups that are not among these offsets, unless that was done lately.
+    fn look_for_others(&self, offsets: &[(String, GroupOffset)]) {
         if let Ok(asking) = Arc::clone(&self.asking).try_lock_owned() {
             let own = offsets.iter().map(|(group, _)| group.clone()).collect();
             let lags = self.clone();
@@ -75,11 +81,6 @@ impl GroupLags {
                 acting_as(Principal::Node, lags.ask_for_others(&own)).await;
             });
         }
-        let uncommitted = self.uncommitted.borrow().clone();
-        let readings = readings(offsets, &uncommitted);
-        let (lags, ends) = lags_and_ends(&self.data, &readings).await;
-        let expiring = self.expiring(observed, &readings, &lags, &ends).await;
-        (lags, expiring)
     }
 
     /// Asks for the groups that have no offsets here. Their coordinators report them from then on.
@@ -92,7 +93,7 @@ impl GroupLags {
             let Ok(GroupInfo { members, .. }) = client.group(&group).describe().await else {
                 continue;
             };
-            if uncommitted.len() < LAGS_MAX && self.coordinates(&group).await {
+            if self.coordinates(&group).await {
                 let assigned = members.iter().filter_map(GroupInfo::partitions);
                 let topics: BTreeSet<String> = assigned.flat_map(BTreeMap::into_keys).collect();
                 uncommitted.extend(topics.into_iter().map(|topic| (group.clone(), topic)));
@@ -228,7 +229,7 @@ fn unread(readings: &BTreeMap<Reading, Commits>, starts: &Places, ends: &Places)
         };
         Some((reading.clone(), end.offsets.iter().filter_map(left).collect()))
     };
-    readings.iter().filter_map(ranges).take(LAGS_MAX).collect()
+    readings.iter().filter_map(ranges).collect()
 }
 
 #[cfg(test)]

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_wire::{
-    DiskStage, DiskStatus, GroupOffset, NodeHealth, NodeStatus, NodeUsage, Request, Response,
-    UsersStatus,
+    DiskStage, DiskStatus, NodeHealth, NodeStatus, NodeUsage, Request, Response, UsersStatus,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -26,9 +25,6 @@ use crate::usage::{is_backfilling, may_be_backfilling};
 const STATUS_TIMEOUT_MS: u32 = 3000;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(STATUS_TIMEOUT_MS as u64);
 
-/// Most offsets of consumer groups that are looked at.
-const OFFSETS_MAX: usize = 100_000;
-
 /// The state of the node.
 #[derive(Debug)]
 pub(super) struct Observed {
@@ -41,8 +37,6 @@ pub(super) struct Observed {
     pub(super) has_given_up_duties: bool,
     /// `None` if nobody needs it, or the node does not report it.
     pub(super) usage: Option<NodeUsage>,
-    /// The committed offsets of the consumer groups that it coordinates.
-    pub(super) offsets: Vec<(String, GroupOffset)>,
     /// By keyspace, how long ago its last backup ends, in milliseconds.
     pub(super) backups: Vec<(String, u64)>,
 }
@@ -63,7 +57,6 @@ impl Observed {
         } else {
             None
         };
-        let offsets = handle.group_offsets(OFFSETS_MAX).await?;
         let (snapshot, now_ms) = (handle.snapshot(), wall_ms());
         let backups = snapshot.keyspaces.iter().filter_map(|keyspace| {
             Some((
@@ -74,7 +67,7 @@ impl Observed {
         let backups = backups.collect();
         let has_given_up_duties = snapshot.has_given_up_duties;
         let metrics = handle.metrics().await?;
-        Some(Self { metrics, status, health, has_given_up_duties, usage, offsets, backups })
+        Some(Self { metrics, status, health, has_given_up_duties, usage, backups })
     }
 
     /// Whether the node takes writes and answers reads.

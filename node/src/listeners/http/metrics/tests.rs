@@ -66,7 +66,6 @@ fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
         health: NodeHealth::default(),
         has_given_up_duties: false,
         usage: None,
-        offsets: Vec::new(),
         backups: vec![("orders".to_owned(), 1500)],
     }
 }
