@@ -1,5 +1,6 @@
 //! What `starling backup` needs of a cluster: events as nodes have them, out of a partition and into one.
 
+mod quiet;
 mod reader;
 mod restore;
 
@@ -12,6 +13,7 @@ use starling_wire::{
 use crate::call::Target;
 use crate::client::Client;
 use crate::error::ClientError;
+pub use quiet::{Places, Quiet, quiet_watermarks};
 pub use reader::{LogPart, Older, PartitionReader};
 pub use restore::Restore;
 

@@ -15,6 +15,7 @@ use starling_wire::{
 };
 use tokio::time::timeout;
 
+use super::Places;
 use crate::call::Target;
 use crate::client::Client;
 use crate::error::ClientError;
@@ -260,25 +261,13 @@ impl PartitionReader {
     }
 
     async fn next_item(&mut self, node: NodeId) -> Result<LogItem, ClientError> {
-        let (inner, (offset, newest_ms)) = (&self.client.inner, self.place);
+        let inner = &self.client.inner;
         let (_, stream) = if let Some(stream) = &mut self.stream {
             stream
         } else {
-            let is_checked = 0 < offset && 0 < newest_ms;
-            let newest_ms = if is_checked { newest_ms } else { u64::MAX };
-            let from = LogFrom::Stored { offset, newest_ms };
-            let request = LogRequest {
-                keyspace: self.id,
-                partitions: vec![(self.partition, from)].into(),
-                prefix: Blob::default(),
-                action: None,
-                hidden: true,
-                watermarks: true,
-                follow: false,
-            };
-            let until = Deadline::after(inner.config.connect_timeout);
-            let kinds = (FrameKind::LogRequest, FrameKind::LogItem);
-            self.stream.insert((node, Exchange::open(inner, node, until, kinds, &request).await?))
+            let opened =
+                open_logs(&self.client, node, self.id, [(self.partition, self.place)].into());
+            self.stream.insert((node, opened.await?))
         };
         let problem = match timeout(inner.config.request_timeout / 2, stream.next(|| ())).await {
             Ok(Ok(item)) => return Ok(item),
@@ -287,6 +276,32 @@ impl PartitionReader {
         };
         Err(ClientError::Unreachable { node, problem })
     }
+}
+
+/// Opens a stream of the stored events and the watermarks of these partitions, up to their ends.
+pub(super) async fn open_logs(
+    client: &Client,
+    node: NodeId,
+    keyspace: u64,
+    places: Places,
+) -> Result<Exchange, ClientError> {
+    let from = |(partition, (offset, newest_ms)): (u32, (u64, u64))| {
+        let is_checked = offset > 0 && newest_ms > 0;
+        let newest_ms = if is_checked { newest_ms } else { u64::MAX };
+        (partition, LogFrom::Stored { offset, newest_ms })
+    };
+    let request = LogRequest {
+        keyspace,
+        partitions: places.into_iter().map(from).collect(),
+        prefix: Blob::default(),
+        action: None,
+        hidden: true,
+        watermarks: true,
+        follow: false,
+    };
+    let until = Deadline::after(client.inner.config.connect_timeout);
+    let kinds = (FrameKind::LogRequest, FrameKind::LogItem);
+    Exchange::open(&client.inner, node, until, kinds, &request).await
 }
 
 /// Whether a batch has all offsets from `next` on.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
+use starling_client::backup::{Places, quiet_watermarks};
 use starling_client::{Client, ClientError, ErrorCode};
 use starling_core::keyspaces::{GROUPS, IndexSpec};
 use starling_wire::{KeyspaceStage, KeyspaceState};
@@ -22,6 +23,8 @@ use crate::output::{Out, count};
 
 /// Partitions that are read at a time.
 const PARTITIONS: usize = 8;
+/// Keyspaces that are asked for news at a time.
+const KEYSPACES: usize = 16;
 
 /// See the module documentation.
 pub(super) struct Round<'a> {
@@ -94,12 +97,43 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Moves the watermarks of the partitions that have nothing new, so that they need no reader.
+    async fn pass_quiet_partitions(&self, tips: &mut Tips) {
+        let mut asked = Vec::new();
+        // For one partition, asking costs as much as reading.
+        for keyspace in self.keyspaces.iter().filter(|keyspace| keyspace.partitions > 1) {
+            let place = |partition| {
+                let tip = tips.get(&(keyspace.id, partition));
+                (partition, tip.map_or((0, 0), |tip| (tip.next, tip.watermark_ms)))
+            };
+            asked.push((keyspace, (0..keyspace.partitions).map(place).collect::<Places>()));
+        }
+        let ask = |(keyspace, places)| async move {
+            (keyspace, quiet_watermarks(self.client, keyspace, places).await)
+        };
+        let mut answers = stream::iter(asked).map(ask).buffer_unordered(KEYSPACES);
+        while let Some((keyspace, quiet)) = answers.next().await {
+            for (partition, watermark_ms) in quiet.watermarks {
+                let tip = tips.entry((keyspace.id, partition)).or_default();
+                // A tip whose older versions are not read yet moves only with its reader.
+                if tip.older.is_none() {
+                    tip.watermark_ms = tip.watermark_ms.max(watermark_ms);
+                }
+            }
+            // Each further keyspace might take as long to fail. The readers know how to go on.
+            if quiet.has_failed {
+                return;
+            }
+        }
+    }
+
     /// Reads until all partitions can be restored to the same time.
     pub(super) async fn read(
         &mut self,
         tips: &mut Tips,
         pieces: Sender<Piece>,
     ) -> Result<(), Failure> {
+        self.pass_quiet_partitions(tips).await;
         loop {
             let partitions =
                 self.keyspaces.iter().flat_map(|it| (0..it.partitions).map(move |at| (it, at)));

@@ -14,7 +14,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use rustix::process::Signal;
 use serde_json::Value;
-use starling_client::{Change, ChangesEvent, Client, LogCursor, Start};
+use starling_client::{Change, ChangesEvent, Client, KeyspaceSettings, LogCursor, Start};
 use starling_node::io::time::utc;
 
 use crate::harness::cluster::{Cluster, fails};
@@ -68,6 +68,29 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect();
     files.sort();
     files
+}
+
+#[tokio::test]
+async fn partitions_without_news_cost_a_backup_little() {
+    const PARTITIONS: f64 = 32.0 * 16.0;
+    let cluster = cluster_of(1);
+    let client = cluster.client().await;
+    for name in (0..32).map(|number| format!("k{number}")) {
+        let settings =
+            KeyspaceSettings { name: name.as_str().into(), partitions: 16, ..Default::default() };
+        in_time(client.create_keyspace(settings)).await.unwrap();
+        in_time(client.keyspace(&name).put("key", "value")).await.unwrap();
+    }
+    assert_eq!(json(&cluster, "backup create backups")["events"], 32);
+    let allocations = async || metrics(&cluster.nodes[&1]).await["starling_allocations_total"];
+    let before = allocations().await;
+    assert_eq!(json(&cluster, "backup create backups")["events"], 0);
+    let each = (allocations().await - before) / PARTITIONS;
+    // It is about 50, and twice that with a stream for each partition.
+    assert!(each < 75.0, "{each} allocations for each partition");
+
+    cluster.succeeds("put -k k7 other value");
+    assert_eq!(json(&cluster, "backup create backups")["events"], 1);
 }
 
 #[tokio::test]
