@@ -150,6 +150,10 @@ impl Archive {
         for (&log, trim) in trims.iter().filter(|(_, trim)| 0 < trim.start) {
             self.store.change(log, |holding| holding.set_deleted(trim.start));
         }
+        // This is called whenever any keyspace changes, and what follows looks at every log.
+        if trims == self.trims {
+            return;
+        }
         self.schedule.cancel(|log| trims.get(&log) != self.trims.get(&log));
         self.schedule.hurry();
         self.trims = trims;

@@ -126,8 +126,22 @@ impl Keyspaces {
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::default().decode_additions(bytes)
+    }
+
+    /// As [`Self::decode`]. If the bytes have all keyspaces of `self` unchanged, as after a creation,
+    /// those are shared instead of being decoded again. `self` must itself have been decoded.
+    pub(crate) fn decode_successor(&self, bytes: &[u8]) -> Option<Self> {
+        self.decode_additions(bytes).or_else(|| Self::decode(bytes))
+    }
+
+    /// Decodes a value that has all keyspaces of `self`; `None` if it is any other. Their stamps only
+    /// suggest that they are unchanged. The proof is that the result has these bytes as its encoding.
+    fn decode_additions(&self, bytes: &[u8]) -> Option<Self> {
         let mut from = Reader(bytes);
-        let mut keyspaces = Self::default();
+        let (by_id, by_name) = (Arc::clone(&self.by_id), Arc::clone(&self.by_name));
+        let mut keyspaces = Self { by_id, by_name, ..Self::default() };
+        let mut expected = self.by_id.values().peekable();
         if let [VERSION_WITH_RING, behind @ ..] = bytes {
             from = Reader(behind);
             keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes().ok()?)?));
@@ -159,10 +173,22 @@ impl Keyspaces {
             let changed = from.stamp().ok()?;
             let length = from.u16().ok()?;
             let settings = from.take(length.into()).ok()?;
-            let (spec, starts) = KeyspaceSpec::decode(settings)?;
             let (lifecycle, ttl_ms) = lives.next().unwrap_or_default();
+            if expected
+                .next_if(|known| (known.created, known.changed) == (created, changed))
+                .is_some()
+            {
+                continue;
+            }
+            let (spec, starts) = KeyspaceSpec::decode(settings)?;
             let keyspace = Keyspace::new(KeyspaceSpec { ttl_ms, ..spec }, created, changed);
+            if self.by_id.contains_key(&keyspace.id) {
+                return None;
+            }
             keyspaces.insert(Arc::new(Keyspace { starts, ..keyspace.with_lifecycle(lifecycle) }));
+        }
+        if expected.next().is_some() {
+            return None;
         }
         while !from.0.is_empty() {
             let known = keyspaces.by_id.get(&KeyspaceId(from.u64().ok()?))?;

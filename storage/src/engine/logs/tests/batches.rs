@@ -261,6 +261,20 @@ fn compaction_leaves_the_last_record_of_each_key_also_for_a_replica_that_follows
 }
 
 #[test]
+fn the_same_trims_again_do_not_have_the_starts_of_all_logs_encoded() {
+    let mut storage = open_small(&SimDisk::new(1), &[]);
+    fill(&mut storage, 60);
+    work_all(&mut storage, 1 << 40);
+    // Without stored values to compare with, the start of the expired log is always returned.
+    let mut is_encoded_after = |start| {
+        let trim = LogTrim { start, compaction_lag_ms: None, compaction_lag_ms_max: None };
+        storage.set_log_trims([(LOG, trim)].into());
+        !storage.logs.archive.take_starts(&BTreeMap::new()).is_empty()
+    };
+    assert_eq!([1, 1, 2].map(&mut is_encoded_after), [true, false, true]);
+}
+
+#[test]
 fn a_log_that_is_written_slowly_and_without_a_pause_is_compacted() {
     let config = Config { change_age_ms_max: 1000, reserve_bytes: 0, ..Config::default() };
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
