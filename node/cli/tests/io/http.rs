@@ -142,7 +142,7 @@ async fn the_lag_of_thousands_of_groups_is_reported() {
     let mut start = keyspace.changes().from(Start::Latest).follow(false).await.unwrap().cursor();
     start.offsets.retain(|partition, _| *partition == 0);
     in_time(keyspace.put("key", "value")).await.unwrap();
-    let groups: Vec<_> = (0..GROUPS).map(|number| client.group(&format!("g{number}"))).collect();
+    let groups: Vec<_> = (0..GROUPS).map(|number| client.group(format!("g{number}"))).collect();
     for some in groups.chunks(100) {
         let resets = some.iter().map(|group| group.reset("default", &start));
         in_time(futures_util::future::try_join_all(resets)).await.unwrap();

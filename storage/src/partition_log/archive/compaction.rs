@@ -73,7 +73,7 @@ pub(super) struct Compaction {
 /// What a pass is doing with a segment.
 enum SegmentWork {
     Survey(Survey),
-    Rewrite(Rewrite),
+    Rewrite(Box<Rewrite>),
 }
 
 /// A segment that is being read to find out whether it is worth a copy.
@@ -214,12 +214,12 @@ impl Compaction {
     }
 
     /// Copies the next events of a segment, or finishes the copy.
-    fn rewrite(&mut self, store: &Store, mut rewrite: Rewrite) -> Result<(), Error> {
+    fn rewrite(&mut self, store: &Store, mut rewrite: Box<Rewrite>) -> Result<(), Error> {
         let from = rewrite.copy.next();
         let mut events =
             if from < rewrite.old.offsets.end { self.read(store, from)? } else { Vec::new() };
         if events.is_empty() {
-            return self.finish(store, rewrite);
+            return self.finish(store, *rewrite);
         }
         for logged in &mut events {
             rewrite.is_smaller |= self.compact(logged);
@@ -261,17 +261,17 @@ impl Compaction {
 
     fn note_keys(&mut self, logged: &Logged) {
         let event = &logged.change.event;
-        if !event.is_batch() {
-            if let Some(replaced) = self.last.insert(xxh3_128(&event.key), logged.offset) {
-                self.repeats.remove(&replaced);
-            }
-            if logged.marks.has(Marks::AGAIN) {
-                self.repeats.insert(logged.offset, event.request);
-            }
-        } else {
+        if event.is_batch() {
             for_each_record(self.log, logged, |key, offset| {
                 self.last.insert(xxh3_128(key), offset);
             });
+            return;
+        }
+        if let Some(replaced) = self.last.insert(xxh3_128(&event.key), logged.offset) {
+            self.repeats.remove(&replaced);
+        }
+        if logged.marks.has(Marks::AGAIN) {
+            self.repeats.insert(logged.offset, event.request);
         }
     }
 
@@ -312,7 +312,8 @@ impl Compaction {
         let salt = store.config.log_salt;
         let first = old.offsets.start;
         let copy = SegmentWriter::create(&*store.disk, self.copy_path(), salt, first)?;
-        self.segment = Some(SegmentWork::Rewrite(Rewrite { old, copy, is_smaller: false }));
+        let rewrite = Rewrite { old, copy, is_smaller: false };
+        self.segment = Some(SegmentWork::Rewrite(Box::new(rewrite)));
         Ok(true)
     }
 

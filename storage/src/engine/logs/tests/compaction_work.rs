@@ -39,7 +39,7 @@ fn compact_log_of(keys: impl Iterator<Item = u64>) -> Compacted {
 #[test]
 fn a_log_of_different_keys_is_not_copied() {
     let compacted = compact_log_of(0..KEYS);
-    assert_eq!(compacted.offsets, Vec::from_iter(0..KEYS));
+    assert_eq!(compacted.offsets, (0..KEYS).collect::<Vec<_>>());
     assert_eq!(compacted.bytes_written, 0, "of {} bytes", compacted.archive_bytes);
 }
 
@@ -48,7 +48,7 @@ fn a_log_whose_keys_are_replaced_in_another_order_is_copied_about_once() {
     // The keys of each pass replace records in many segments.
     let Compacted { offsets, archive_bytes, bytes_written } =
         compact_log_of((0..KEYS).chain((0..KEYS).map(|key| key * 31 % KEYS)));
-    assert_eq!(offsets, Vec::from_iter(KEYS..2 * KEYS));
+    assert_eq!(offsets, (KEYS..2 * KEYS).collect::<Vec<_>>());
     // Copies of a half, a quarter and so on add up to the whole, and each has a header and an index.
     assert!(bytes_written <= 2 * archive_bytes, "{bytes_written} bytes for {archive_bytes}");
 }
