@@ -10,6 +10,7 @@ mod error;
 pub mod fuzzing;
 mod load;
 mod members;
+mod named;
 mod names;
 mod print;
 mod typed;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use address::{Address, ParseAddressError};
 pub use error::ConfigError;
 pub use members::{Member, Members, ParseMemberError};
+pub use named::Named;
 
 /// All settings of a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -50,6 +52,14 @@ pub struct Config {
     pub clock: ClockConfig,
     /// Logging.
     pub log: LogConfig,
+    /// Which settings the sources have named. It is no setting itself.
+    #[serde(skip)]
+    pub named: Named,
+}
+
+impl Config {
+    /// The least `node.memory_bytes`.
+    pub(crate) const MEMORY_BYTES_MIN: u64 = 256 << 20;
 }
 
 /// The node's identity and addresses.
@@ -76,8 +86,11 @@ pub struct NodeConfig {
     /// Threads for the encryption and the protocols of connections; 0: the node's main thread does
     /// that. By default two fewer than the node's cores, and at most 8.
     pub threads: Option<usize>,
+    /// The memory that the node stays within, in bytes. Budgets that are not set follow from it. By
+    /// default the node's share of its container's limit, or of the machine's memory.
+    pub memory_bytes: Option<u64>,
     /// How many nodes run on this machine. Each takes its part of the cores and of the memory for the
-    /// defaults of `node.threads` and for `storage.cache_percent`.
+    /// defaults of `node.threads` and `node.memory_bytes`.
     pub nodes_on_machine: usize,
 }
 
@@ -91,6 +104,7 @@ impl Default for NodeConfig {
             zone: String::new(),
             weight: 1,
             threads: None,
+            memory_bytes: None,
             nodes_on_machine: 1,
         }
     }

@@ -24,6 +24,7 @@ pub mod io;
 pub mod json;
 mod listeners;
 pub mod load;
+mod memory;
 #[cfg(test)]
 #[path = "../core/src/testing/page.rs"]
 mod page;

@@ -48,8 +48,6 @@ use crate::listeners::{Budgets, Context};
 use crate::{indexes, tls};
 use recovery::Recovered;
 
-/// Memory for large frames of peers, in bytes.
-const PEER_FRAMES_BYTES: usize = 128 << 20;
 /// How often to retry the files `address` and `pid` while the disk is full.
 const RUNNING_RETRY: Duration = Duration::from_secs(5);
 /// Timeout for sending the last answers when the node stops.
@@ -238,13 +236,14 @@ impl Server {
             tracing::warn!("{warning}");
         }
 
-        let mut core_config = settings::core_config(config, data_dir, bound)?;
+        let memory = settings::memory(config);
+        let mut core_config = settings::core_config(config, &memory, data_dir, bound)?;
         commit.clone_into(&mut core_config.commit);
         if config.kafka.security.has_tls() {
             kafka::check_certificate(credentials, &core_config.kafka, wall_s());
         }
         let Recovered { core, storage, damage, clock } =
-            recovery::recover(config, data_dir, core_config)?;
+            recovery::recover(config, &memory, data_dir, core_config)?;
         let driver_config = DriverConfig {
             run: draw_seed()?,
             node: core.node(),
@@ -256,9 +255,9 @@ impl Server {
             peer_config: RefCell::new(certificates::dialling(credentials)?),
             credentials: watch::Sender::new(credentials.clone()),
             resolver: resolver.clone(),
-            peer_queue_bytes: config.limits.peer_queue_bytes,
+            peer_queue_bytes: memory.peer_queue_bytes,
             key_in_flight_max: config.limits.key_in_flight_max,
-            peer_budget: LargeFrameBudget::new(PEER_FRAMES_BYTES),
+            peer_budget: LargeFrameBudget::of_size(memory.peer_frames_bytes),
         };
         let driver = Driver::new(core, storage, clock, driver_config);
         let (indexes, index_requests) = mpsc::channel(indexes::WAITING_MAX);
@@ -268,14 +267,15 @@ impl Server {
             snapshots: driver.snapshots(),
             time: driver.time(),
             access,
-            limits: settings::limits(config),
+            limits: settings::limits(config, &memory),
             http_url: settings::http_url(config, data_dir.identity().node, bound),
             clock,
             seed: draw_seed()?,
         });
         let credentials = driver.config().credentials.subscribe();
-        let context = Context { handle, credentials, resolver, workers, budgets: Budgets::new() };
-        let quic = Arc::new(QuicListener::new(context.clone(), config.limits.client_queue_bytes));
+        let budgets = Budgets::new(&handle);
+        let context = Context { handle, credentials, resolver, workers, budgets };
+        let quic = Arc::new(QuicListener::new(context.clone(), memory.client_queue_bytes));
         Ok(Self { address, driver, context, quic, http, kafka, index_requests })
     }
 

@@ -38,6 +38,9 @@ pub struct Config {
     /// A request is recognized for at least this many milliseconds after it was applied. Beyond the
     /// change log, that takes 64 bytes of disk for each change.
     pub request_age_ms: u64,
+    /// The filters of the requests that the change log has dropped take at most this many bytes, and
+    /// as much again during a merge. 64 MiB are enough for 50 million requests.
+    pub request_filter_bytes_max: u64,
     /// Hints for one node take at most this many bytes; a write that would exceed it fails with
     /// `HintsFull`.
     pub hint_bytes_max: u64,
@@ -70,6 +73,7 @@ impl Default for Config {
             change_bytes_max: 4 << 30,
             change_age_ms_max: 7 * 24 * 60 * 60 * 1000,
             request_age_ms: 60 * 60 * 1000,
+            request_filter_bytes_max: 64 << 20,
             hint_bytes_max: 1 << 30,
             hint_segment_bytes_max: 16 << 20,
             log_buffer_bytes_max: 1 << 20,

@@ -123,7 +123,10 @@ impl FrameReader {
 
 /// Limits the memory for large frames. All connections of a process share one budget.
 #[derive(Clone, Debug)]
-pub struct LargeFrameBudget(Arc<Semaphore>);
+pub struct LargeFrameBudget {
+    free: Arc<Semaphore>,
+    bytes: usize,
+}
 
 /// A part of a [`LargeFrameBudget`]. Dropping it returns it.
 #[derive(Debug)]
@@ -143,7 +146,12 @@ const BUDGET_UNIT: usize = 1 << 10;
 impl LargeFrameBudget {
     /// A budget of `bytes`, but at least enough for one frame.
     pub fn new(bytes: usize) -> Self {
-        Self(Arc::new(Semaphore::new(bytes.max(FRAME_SIZE_MAX).div_ceil(BUDGET_UNIT))))
+        Self::of_size(bytes.max(FRAME_SIZE_MAX))
+    }
+
+    /// A budget of `bytes`. A frame that is larger takes all of it.
+    pub fn of_size(bytes: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(bytes.div_ceil(BUDGET_UNIT))), bytes }
     }
 
     /// Waits until there is room for `size` bytes, at most [`FRAME_SIZE_MAX`].
@@ -151,13 +159,13 @@ impl LargeFrameBudget {
     /// # Panics
     /// Never: the semaphore is never closed.
     pub async fn take(&self, size: usize) -> BudgetShare {
-        let share = self.0.clone().acquire_many_owned(units(size)).await;
+        let share = self.free.clone().acquire_many_owned(units(size.min(self.bytes))).await;
         BudgetShare(share.expect("never closed"))
     }
 
     /// A share of `size` bytes, if there is room now.
     pub fn try_take(&self, size: usize) -> Option<BudgetShare> {
-        self.0.clone().try_acquire_many_owned(units(size)).ok().map(BudgetShare)
+        self.free.clone().try_acquire_many_owned(units(size.min(self.bytes))).ok().map(BudgetShare)
     }
 }
 

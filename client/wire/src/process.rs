@@ -14,6 +14,7 @@ pub struct NodeProcess {
     pub http_url: Option<Text>,
     /// The memory that the node uses, in bytes. Available only on Linux.
     pub memory_bytes: Option<u64>,
-    /// The memory of the node's machine, or the memory limit of its container, in bytes.
+    /// The memory that the node stays within (`node.memory_bytes`), in bytes. Before release 0.6:
+    /// that of its machine, or the limit of its container.
     pub memory_bytes_max: Option<u64>,
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use config::{Environment, File, FileFormat};
 
-use super::{Config, ConfigError, names, typed};
+use super::{Config, ConfigError, Named, names, typed};
 
 /// Prefix of the environment variables.
 const ENVIRONMENT_PREFIX: &str = "STARLING";
@@ -58,6 +58,7 @@ impl Config {
         }
         let mut merged = builder.build().map_err(setting)?;
         let mut config = Self::of_source(&mut merged).map_err(ConfigError::Setting)?;
+        config.named = Named::in_sources(&merged);
         names::normalize(&mut config)?;
         // `tracing` would take the space after a comma for a part of a module's name.
         config.log.level = config.log.level.split(',').map(str::trim).collect::<Vec<_>>().join(",");

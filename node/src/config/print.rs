@@ -27,6 +27,7 @@ impl Config {
         let address = |text: &str| text.parse::<Address>().expect("it is an address");
         all.node.id.get_or_insert(1);
         all.node.threads.get_or_insert(0);
+        all.node.memory_bytes.get_or_insert(512 << 20);
         all.cluster.format_max.get_or_insert(OLDEST);
         all.node.advertise.get_or_insert_with(|| address("192.0.2.1:7400"));
         let tls = &mut all.tls;

@@ -32,6 +32,9 @@ impl Config {
         if let Some(threads) = self.node.threads {
             range("node.threads", threads as u64, 0, 256)?;
         }
+        if let Some(bytes) = self.node.memory_bytes {
+            range("node.memory_bytes", bytes, Self::MEMORY_BYTES_MIN, 1 << 50)?;
+        }
         range("node.nodes_on_machine", self.node.nodes_on_machine as u64, 1, 256)?;
         range("cluster.name length", self.cluster.name.len() as u64, 1, NAME_SIZE_MAX as u64)?;
         let partitions = self.cluster.partitions;

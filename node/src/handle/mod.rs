@@ -62,6 +62,7 @@ use crate::access::{Access, Need, Principal, Right};
 use crate::audit::Origin;
 use crate::io::process;
 use crate::io::time::Clock;
+use crate::memory::{MemoryGauge, MemoryPlan};
 use connections::Connections;
 use metrics::{Asked, Metrics};
 use missing_topics::MissingTopics;
@@ -73,7 +74,6 @@ const INDEX_REQUEST_BYTES_MAX: usize = 128 << 10;
 
 /// The settings of the node that listeners observe or report.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_field_names, reason = "they are named after their settings")]
 pub(crate) struct Limits {
     /// Longest payload that the core accepts.
     pub(crate) payload_size_max: usize,
@@ -81,6 +81,7 @@ pub(crate) struct Limits {
     pub(crate) changes_age_ms_max: u64,
     /// The maximum number of client connections, indexed by [`Protocol`].
     pub(crate) connections_max: [usize; 2],
+    pub(crate) memory: MemoryPlan,
 }
 
 /// The components from which a [`Handle`] is built.
@@ -109,6 +110,7 @@ pub(crate) struct Handle(Arc<Shared>);
 struct Shared {
     parts: Parts,
     connections: Connections,
+    memory: Arc<MemoryGauge>,
     missing_topics: MissingTopics,
     next_id: AtomicU64,
 }
@@ -136,9 +138,10 @@ fn is_list(request: &Request) -> bool {
 impl Handle {
     pub(crate) fn new(parts: Parts) -> Self {
         let connections = Connections::new(parts.limits.connections_max);
+        let memory = Arc::new(MemoryGauge::new(&parts.limits.memory));
         let missing_topics = MissingTopics::default();
         let next_id = (SHARED_CONNECTION.0 + 1).into();
-        Self(Arc::new(Shared { parts, connections, missing_topics, next_id }))
+        Self(Arc::new(Shared { parts, connections, memory, missing_topics, next_id }))
     }
 
     /// Submits a request at once. The receiver fails if the node stops first.
@@ -192,7 +195,7 @@ impl Handle {
                 let mut told = NodeProcess::default();
                 told.http_url = self.http_url().map(Into::into);
                 told.memory_bytes = process::resident_bytes();
-                told.memory_bytes_max = process::given_bytes();
+                told.memory_bytes_max = self.limits().memory.total_bytes;
                 (submission.reply)(Response::Process(told));
                 None
             }
@@ -289,7 +292,12 @@ impl Handle {
 
     /// Counts a client's connection; `None` if the limit is reached.
     pub(crate) fn admit_connection(&self, protocol: Protocol) -> Option<Admitted> {
-        self.0.connections.admit(protocol)
+        let open = self.0.connections.counts()[protocol as usize];
+        self.0.connections.admit(protocol).filter(|_| self.memory().admits_connection(open))
+    }
+
+    pub(crate) fn memory(&self) -> &Arc<MemoryGauge> {
+        &self.0.memory
     }
 
     /// Whether any client is connected, other than over HTTP.

@@ -54,7 +54,9 @@ impl Rig {
             Access::new(AccessConfig { enabled: true, ..AccessConfig::default() }, false, 7);
         let grants = [(DEFAULT_KEYSPACE.to_owned(), [Right::Read].into())].into();
         access.learn_all([("ann".to_owned(), User { grants, ..User::default() })].into());
-        let limits = Limits { payload_size_max: 1, changes_age_ms_max: 1, connections_max: [1, 2] };
+        let memory = MemoryPlan::on_machine(&crate::config::Config::default(), None);
+        let limits =
+            Limits { payload_size_max: 1, changes_age_ms_max: 1, connections_max: [1, 2], memory };
         let (inbox, snapshots) = (Arc::default(), publisher.subscribe());
         let (indexes, _) = mpsc::channel(1);
         let handle = Handle::new(Parts {

@@ -70,8 +70,6 @@ const TIMEOUT_MS_MAX: u32 = 30_000;
 const BATCHES_MAX: usize = 8;
 /// How many queries may read long rows at the same time.
 const READERS_MAX: usize = 4;
-/// The memory for large answers, in bytes. Changes get the same amount again.
-const LARGE_BYTES: usize = 128 << 20;
 /// How far the cluster time that the core publishes may be from the core's own, in milliseconds.
 const TIME_DOUBT_MS: u64 = 2;
 /// How long the replicas may take to count events. A query that counts must still answer soon.
@@ -118,12 +116,13 @@ pub(crate) fn start(
 
 impl Service {
     async fn client(&self) -> Result<&Client, ClientError> {
+        let large_bytes = self.context.handle.limits().memory.pool_bytes;
         let connect = || {
             Box::pin(local::connect(
                 &self.context,
                 Principal::Node,
-                LARGE_BYTES,
-                LargeFrameBudget::new(LARGE_BYTES),
+                large_bytes,
+                LargeFrameBudget::of_size(large_bytes),
             ))
         };
         self.client.get_or_try_init(connect).await

@@ -33,6 +33,9 @@ use crate::listeners::window::{Window, waits_for_jobs};
 /// Pieces of a subscription that may wait for the library.
 const PIECES_MAX: usize = 2;
 
+/// After larger answers than this, requests are paced while the node is short of memory.
+const SMALL_ANSWER_MAX: usize = 64 << 10;
+
 /// What all nodes may send on a stream before its client reads it, in bytes.
 const STREAM_WINDOW: u32 = 128 << 10;
 
@@ -96,7 +99,8 @@ pub(crate) async fn connect(
         context.handle.snapshot().members.iter().map(|it| it.address.clone()).collect();
     let mut config = ClientConfig::new(addresses, current);
     config.resolver = context.resolver.clone();
-    config.large_bytes_max = large_bytes_max;
+    // The library needs room for one message of any size.
+    config.large_bytes_max = large_bytes_max.max(starling_client::transport::FRAME_SIZE_MAX);
     config.changes_budget = Some(changes);
     config.transport.stream_window = STREAM_WINDOW;
     let client = Client::connect_local(config, Arc::new(Local::new(context.clone(), who))).await?;
@@ -150,6 +154,9 @@ impl Local {
         {
             let _turn = self.turn.lock().await;
             self.window.open().await;
+            if self.window.answer_size() > SMALL_ANSWER_MAX {
+                handle.memory().room().await;
+            }
             handle.room().await;
             self.window.begin(1);
         }
@@ -158,8 +165,13 @@ impl Local {
             *payload = Bytes::copy_from_slice(payload).into();
         }
         let (window, (sender, answer)) = (Arc::clone(&self.window), oneshot::channel());
+        let memory = Arc::clone(handle.memory());
         let reply = Box::new(move |response: Response| {
-            window.answered(response.payload_size());
+            let size = response.payload_size();
+            if size > SMALL_ANSWER_MAX {
+                memory.count(size);
+            }
+            window.answered(size);
             // The client may have left.
             let _ = sender.send(response);
         });
@@ -219,7 +231,12 @@ impl LocalNode for Local {
     fn subscribe(&self, kind: FrameKind, body: &[u8]) -> mpsc::Receiver<Bytes> {
         let (sink, pieces) = mpsc::channel(PIECES_MAX);
         // Each one may be for another client.
-        let relay = Relay::new(&self.context, quota(), Principal::Node, sink);
+        let relay = Relay::new(
+            &self.context,
+            quota(&self.context.handle.limits().memory),
+            Principal::Node,
+            sink,
+        );
         tokio::spawn(relay.serve(kind, body.to_vec()));
         pieces
     }

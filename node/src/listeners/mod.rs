@@ -27,15 +27,14 @@ mod shortage;
 mod tcp;
 mod window;
 
+use std::sync::Arc;
+
 use starling_client::transport::{Credentials, Resolver};
 use tokio::sync::watch;
 
 use crate::handle::Handle;
 use crate::io::workers::Workers;
 use shortage::Pool;
-
-/// Memory for large requests over QUIC, in bytes; the same again for large items of subscriptions.
-const LARGE_FRAMES_BYTES: usize = 128 << 20;
 
 /// What every listener gets from the node.
 #[derive(Clone, Debug)]
@@ -60,11 +59,12 @@ pub(crate) struct Budgets {
 }
 
 impl Budgets {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(handle: &Handle) -> Self {
+        let plan = handle.limits().memory;
         Self {
-            requests: Pool::new(LARGE_FRAMES_BYTES),
-            items: Pool::new(LARGE_FRAMES_BYTES),
-            kafka: kafka::Memory::new(),
+            requests: Pool::new(plan.pool_bytes),
+            items: Pool::new(plan.pool_bytes),
+            kafka: kafka::Memory::new(&plan, Arc::clone(handle.memory())),
         }
     }
 }

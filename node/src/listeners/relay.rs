@@ -27,6 +27,7 @@ use super::Context;
 use super::shortage::Pool;
 use crate::access::Principal;
 use crate::handle::{Handle, Item, Wanted};
+use crate::memory::MemoryPlan;
 
 /// The most bytes of changes in one message.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_SIZE_MAX - 1024;
@@ -74,8 +75,8 @@ impl Memory {
 }
 
 /// The quota of a new connection.
-pub(super) fn quota() -> LargeFrameBudget {
-    LargeFrameBudget::new(super::LARGE_FRAMES_BYTES / 2)
+pub(super) fn quota(plan: &MemoryPlan) -> LargeFrameBudget {
+    LargeFrameBudget::of_size(plan.pool_bytes / 2)
 }
 
 /// Passes one subscription on to a [`Sink`].
@@ -130,6 +131,25 @@ impl<S: Sink> Relay<S> {
         }
     }
 
+    /// Room for a large item, if there is some now.
+    fn try_room(&self, size: usize) -> Option<[BudgetShare; 2]> {
+        let gauge = self.handle.memory();
+        let shares = self.memory.try_take(size).filter(|_| gauge.has_room())?;
+        gauge.count(size);
+        Some(shares)
+    }
+
+    /// Waits for room for a large item.
+    fn room(&self, size: usize) -> impl Future<Output = [BudgetShare; 2]> {
+        // The sink is not borrowed, since it cannot be shared between threads.
+        let (memory, gauge) = (&self.memory, self.handle.memory());
+        async move {
+            let shares = memory.take(size).await;
+            gauge.admit(size).await;
+            shares
+        }
+    }
+
     async fn follow(mut self, mut wanted: Wanted) {
         if matches!(wanted, Wanted::Changes(_)) {
             // Until its disk is confirmed, the node may not know of recent erasures. The wait is
@@ -162,7 +182,7 @@ impl<S: Sink> Relay<S> {
                 if !self.sink.send(frame.into()).await {
                     return;
                 }
-            } else if let Some(_share) = turn.take().or_else(|| self.memory.try_take(size)) {
+            } else if let Some(_share) = turn.take().or_else(|| self.try_room(size)) {
                 read.extend(ends(&item));
                 drop(item);
                 if !send_slowly(&mut self.sink, frame.into(), &self.memory).await {
@@ -173,7 +193,7 @@ impl<S: Sink> Relay<S> {
                 drop((frame, item, subscription));
                 turn = tokio::select! {
                     () = &mut left => return,
-                    turn = self.memory.take(size) => Some(turn),
+                    turn = self.room(size) => Some(turn),
                 };
                 subscription = self.handle.subscribe(&self.who, wanted.clone());
             }
@@ -308,8 +328,9 @@ mod tests {
     #[tokio::test]
     async fn one_connection_leaves_room_and_a_slow_one_gives_it_up() {
         const SIZE: usize = 60 << 20;
-        let all = Pool::new(crate::listeners::LARGE_FRAMES_BYTES);
-        let [one, two, three] = [(); 3].map(|()| Memory { quota: quota(), all: all.clone() });
+        let all = Pool::new(128 << 20);
+        let plan = MemoryPlan::on_machine(&crate::config::Config::default(), None);
+        let [one, two, three] = [(); 3].map(|()| Memory { quota: quota(&plan), all: all.clone() });
         let _first = one.take(SIZE).await;
         assert!(one.try_take(SIZE).is_none());
         let _second = two.try_take(SIZE).unwrap();

@@ -55,7 +55,7 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(bytes: usize) -> Self {
-        Self { budget: LargeFrameBudget::new(bytes), shortage: Shortage::new() }
+        Self { budget: LargeFrameBudget::of_size(bytes), shortage: Shortage::new() }
     }
 
     pub(super) fn try_take(&self, size: usize) -> Option<BudgetShare> {

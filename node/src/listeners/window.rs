@@ -57,6 +57,11 @@ impl Window {
         }
     }
 
+    /// The estimated size of the next answers.
+    pub(super) fn answer_size(&self) -> usize {
+        self.state().answer_size
+    }
+
     pub(super) fn begin(&self, requests: usize) {
         self.state().in_flight += requests;
     }

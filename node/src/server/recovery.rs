@@ -15,6 +15,7 @@ use crate::data_dir::{DataDir, draw_seed, witness};
 use crate::driver::storage::StorageThreads;
 use crate::error::NodeError;
 use crate::io::time::Clock;
+use crate::memory::MemoryPlan;
 
 /// A core that has had no input yet, and its storage.
 pub(super) struct Recovered {
@@ -27,6 +28,7 @@ pub(super) struct Recovered {
 /// `core_config.disk` is the id that storage gets if it is new or a copy.
 pub(super) fn recover(
     config: &Config,
+    memory: &MemoryPlan,
     data_dir: &DataDir,
     mut core_config: CoreConfig,
 ) -> Result<Recovered, NodeError> {
@@ -36,7 +38,7 @@ pub(super) fn recover(
     let is_empty = !disk.root().join("identity").exists();
     let storage_config = starling_storage::Config {
         log_salt: u32::try_from(draw_seed()? >> 32).expect("half of it"),
-        ..storage_config(config)
+        ..storage_config(config, memory)
     };
     let storage = open_storage(&disk, storage_config, identity)?;
     let metas = storage.metas("");

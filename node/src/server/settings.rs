@@ -16,7 +16,7 @@ use crate::data_dir::{DataDir, DataDirError, draw_seed, tls_dir};
 use crate::error::{JoinError, NodeError};
 use crate::handle::Limits;
 use crate::io::time::wall_s;
-
+use crate::memory::MemoryPlan;
 use crate::tls;
 
 /// The node's certificate files. Without settings, development certificates are created, unless it
@@ -84,6 +84,7 @@ pub(super) fn is_spread(config: &Config, data_dir: &DataDir) -> bool {
 /// The core's configuration, without what depends on the state of storage.
 pub(super) fn core_config(
     config: &Config,
+    memory: &MemoryPlan,
     data_dir: &DataDir,
     bound: Listeners,
 ) -> Result<CoreConfig, NodeError> {
@@ -144,30 +145,35 @@ pub(super) fn core_config(
             skew_ms_max: config.clock.skew_ms_max,
             bound_window_ms: config.clock.bound_window_ms,
         },
-        limits: starling_core::limits::Limits {
-            payload_size_max: config.limits.payload_size_max,
-            in_flight_max: config.limits.requests_in_flight_max,
-            subscriptions_max: config.limits.subscriptions_max,
-            request_timeout_ms_max: config.limits.request_timeout_ms_max.into(),
-            anti_entropy_interval_ms: config.limits.anti_entropy_interval_ms,
-            group_idle_ms_max: config.limits.group_idle_ms_max,
-            // Far above the minute in which a coordinator of any node may still decide.
-            status_age_ms: config.storage.request_ids_ms.clamp(600_000, starling_wire::TTL_MS_MAX),
-            topic_history_ms: config.storage.changes_age_ms_max,
-            ..starling_core::limits::Limits::default()
-        },
+        limits: core_limits(config, memory),
     })
 }
 
-pub(super) fn storage_config(config: &Config) -> starling_storage::Config {
+fn core_limits(config: &Config, memory: &MemoryPlan) -> starling_core::limits::Limits {
+    starling_core::limits::Limits {
+        payload_size_max: config.limits.payload_size_max,
+        in_flight_max: config.limits.requests_in_flight_max,
+        subscriptions_max: memory.subscriptions,
+        log_reads_max: memory.log_reads,
+        write_bytes_max: memory.write_bytes,
+        group_bytes_max: memory.group_bytes,
+        request_timeout_ms_max: config.limits.request_timeout_ms_max.into(),
+        anti_entropy_interval_ms: config.limits.anti_entropy_interval_ms,
+        group_idle_ms_max: config.limits.group_idle_ms_max,
+        // Far above the minute in which a coordinator of any node may still decide.
+        status_age_ms: config.storage.request_ids_ms.clamp(600_000, starling_wire::TTL_MS_MAX),
+        topic_history_ms: config.storage.changes_age_ms_max,
+        ..starling_core::limits::Limits::default()
+    }
+}
+
+pub(super) fn storage_config(config: &Config, memory: &MemoryPlan) -> starling_storage::Config {
     let usual = starling_storage::Config::default();
     let settings = &config.storage;
-    let memory_bytes =
-        crate::io::process::given_bytes().unwrap_or(0) / config.node.nodes_on_machine as u64;
     let size = |bytes: u64| usize::try_from(bytes).expect("the configuration was validated");
     starling_storage::Config {
         payload_size_max: config.limits.payload_size_max,
-        memtable_bytes_max: size(settings.memtable_bytes),
+        memtable_bytes_max: size(memory.memtable_bytes),
         // Retention removes whole segments: a quarter of the limit is fine enough.
         change_segment_bytes_max: usual
             .change_segment_bytes_max
@@ -175,17 +181,27 @@ pub(super) fn storage_config(config: &Config) -> starling_storage::Config {
         change_bytes_max: settings.changes_bytes_max,
         change_age_ms_max: settings.changes_age_ms_max,
         request_age_ms: settings.request_ids_ms,
+        request_filter_bytes_max: memory.request_filter_bytes,
+        logs: starling_storage::LogsConfig { held_max: memory.pending_events, ..usual.logs },
         hint_bytes_max: settings.hint_bytes_max,
         reserve_bytes: settings.reserve_bytes,
         hint_segment_bytes_max: usual
             .hint_segment_bytes_max
             .min((settings.hint_bytes_max / 4).max(1)),
-        tree: starling_storage::TreeConfig {
-            block_cache_bytes: settings.cache_bytes_of(memory_bytes),
-            ..usual.tree
-        },
+        tree: starling_storage::TreeConfig { block_cache_bytes: memory.cache_bytes, ..usual.tree },
         ..usual
     }
+}
+
+pub(super) fn memory(config: &Config) -> MemoryPlan {
+    let plan = MemoryPlan::of(config);
+    if plan.is_overbooked() {
+        tracing::warn!(
+            memory_bytes = plan.total_bytes,
+            "the node may exceed node.memory_bytes: four memtables and the cache leave too little of it"
+        );
+    }
+    plan
 }
 
 pub(super) fn access(config: &Config) -> Result<Access, NodeError> {
@@ -197,10 +213,11 @@ pub(super) fn access(config: &Config) -> Result<Access, NodeError> {
     Ok(Access::new(config.access.clone(), config.kafka.security.has_passwords(), draw_seed()?))
 }
 
-pub(super) fn limits(config: &Config) -> Limits {
+pub(super) fn limits(config: &Config, memory: &MemoryPlan) -> Limits {
     Limits {
         payload_size_max: config.limits.payload_size_max,
         changes_age_ms_max: config.storage.changes_age_ms_max,
-        connections_max: [config.limits.connections_max, config.kafka.connections_max],
+        connections_max: [memory.quic_connections, memory.kafka_connections],
+        memory: *memory,
     }
 }

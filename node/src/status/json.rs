@@ -19,6 +19,8 @@ pub fn render(seen: &Seen, now_s: u64) -> Value {
         let mut json = status_json(status, &releases[&status.node.0]);
         json["users"] = users.get(&status.node.0).map(users_json).into();
         json["health"] = seen.health.get(&status.node.0).map(health_json).into();
+        let (bytes, bytes_max) = seen.memory(status.node.0).unzip();
+        (json["memory_bytes"], json["memory_bytes_max"]) = (bytes.into(), bytes_max.into());
         json["disk"]["backfilling"] = seen.is_backfilling(status).into();
         json
     };

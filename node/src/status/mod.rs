@@ -15,7 +15,7 @@ use starling_client::{
     Client, NodeHealth, NodeId, NodeStatus, NodeUsage, Release, RingStatus, Topology, UsersStatus,
 };
 use starling_core::ring::FOUNDING_EPOCH;
-use starling_wire::{Liveness, MemberInfo};
+use starling_wire::{Liveness, MemberInfo, NodeProcess};
 use tokio::time::timeout;
 
 use crate::access::users_trouble;
@@ -49,6 +49,8 @@ pub struct Seen {
     /// The health of those, if their release tells. If all members were asked, also of the members
     /// that store no data yet.
     pub health: BTreeMap<NodeId, NodeHealth>,
+    /// The memory of those that answer, if their release tells.
+    pub processes: BTreeMap<NodeId, NodeProcess>,
     /// `None` if it has never changed, or nobody answers.
     pub ring: Option<RingStatus>,
     /// What keeps keyspaces from being spread evenly.
@@ -63,7 +65,12 @@ impl Seen {
             let (status, release) = timeout(NODE_TIMEOUT, both).await.ok()?.ok()?;
             Some((status, (node, release)))
         };
-        let answers = join_all(members.iter().map(|member| ask(member.node.0))).await;
+        let ask_process = async |node| {
+            Some((node, timeout(NODE_TIMEOUT, client.process(node)).await.ok()?.ok()??))
+        };
+        let nodes = || members.iter().map(|member| member.node.0);
+        let (answers, processes) =
+            tokio::join!(join_all(nodes().map(ask)), join_all(nodes().map(ask_process)));
         let (statuses, releases) = answers.into_iter().flatten().unzip();
         let (users, usage) = (BTreeMap::new(), BTreeMap::new());
         let health = BTreeMap::new();
@@ -75,12 +82,19 @@ impl Seen {
             users,
             usage,
             health,
+            processes: processes.into_iter().flatten().collect(),
             ring: None,
             imbalances: Vec::new(),
         };
         // After the status, because it tells whether that was current.
         seen.health = gather_health(client, seen.answering()).await;
         seen
+    }
+
+    /// The memory that a node takes and its bound, in bytes, if it tells both.
+    pub fn memory(&self, node: NodeId) -> Option<(u64, u64)> {
+        let process = self.processes.get(&node)?;
+        process.memory_bytes.zip(process.memory_bytes_max)
     }
 
     /// The members that have answered, with their addresses.

@@ -26,6 +26,7 @@ pub(crate) fn config() -> Config {
         change_age_ms_max: u64::MAX / 4,
         // These tests measure the other files. `engine/logs/tests/repetitions.rs` has the request ids.
         request_age_ms: 0,
+        request_filter_bytes_max: 64 << 20,
         hint_bytes_max: 1 << 20,
         hint_segment_bytes_max: 2 << 10,
         log_buffer_bytes_max: 2 << 10,

@@ -67,6 +67,7 @@ fn row(seen: &Seen, member: &MemberInfo, status: Option<&NodeStatus>) -> Vec<Str
     if let Some(status) = status {
         let uptime = duration_text(Duration::from_secs(status.uptime_ms / 1000));
         let text::Figures { alive, changes, disk, memory, .. } = text::Figures::of(status);
+        let memory = text::process_memory(seen, status).unwrap_or(memory);
         let uptime = uptime.split(' ').take(2).collect::<Vec<_>>().join(" ");
         cells.extend([uptime, format!("{alive} alive"), changes.to_string(), disk, memory]);
     }

@@ -78,10 +78,17 @@ fn member_line(
         count(changes, "change"),
         format!("{disk} on disk"),
         format!("memtables and cache {memory} of {memory_max}"),
-        release::text(release),
     ];
+    clauses.extend(process_memory(seen, status).map(|memory| format!("memory {memory}")));
+    clauses.push(release::text(release));
     clauses.extend(remarks(status));
     format!("{head}{}\n", clauses.join(", "))
+}
+
+/// The memory of a node's process and its bound, if the node tells them.
+pub(super) fn process_memory(seen: &Seen, status: &NodeStatus) -> Option<String> {
+    let (bytes, bytes_max) = seen.memory(status.node.0)?;
+    Some(format!("{} of {}", size(bytes), size(bytes_max)))
 }
 
 pub(super) fn heading(Seen { topology, releases, .. }: &Seen) -> String {

@@ -132,10 +132,16 @@ pub struct Limits {
     /// Most bytes of keys, attributes and payloads of unfinished writes; one more write is refused
     /// as `Overloaded`. A single write is always accepted.
     pub write_bytes_max: usize,
+    /// About how many bytes of members and offsets of consumer groups a node holds; requests that
+    /// would add more are refused.
+    pub group_bytes_max: usize,
     /// Most requests of one peer that are served at one time; one more is refused as overloaded.
     pub served_per_peer_max: usize,
     /// Most open change subscriptions; one more is refused.
     pub subscriptions_max: usize,
+    /// Most subscriptions that read logs at one time; the others wait. Each read may return a value
+    /// of the largest size.
+    pub log_reads_max: usize,
     /// Longest timeout of a request, whatever its header says, in milliseconds.
     pub request_timeout_ms_max: u64,
     /// How long the status of a transaction stays once no lock needs it, in milliseconds. A retry is
@@ -207,8 +213,10 @@ impl Default for Limits {
             in_flight_max: 8192,
             lingering_max: 65_536,
             write_bytes_max: 256 << 20,
+            group_bytes_max: 64 << 20,
             served_per_peer_max: 16_384,
             subscriptions_max: 1024,
+            log_reads_max: LOG_READS_MAX,
             request_timeout_ms_max: 60_000,
             status_age_ms: 3_600_000,
             hint_after_ms: 1000,
@@ -243,6 +251,7 @@ impl Limits {
         assert!(self.payload_size_max <= PAYLOAD_SIZE_LIMIT);
         assert!(0 < self.in_flight_max);
         assert!(0 < self.write_bytes_max);
+        assert!(self.log_reads_max > 0);
         assert!(0 < self.move_poll_ms);
         assert!(0 < self.served_per_peer_max);
         assert!(0 < self.request_timeout_ms_max);

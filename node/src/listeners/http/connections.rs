@@ -3,7 +3,8 @@
 //! Invariants:
 //!
 //! - There are at most as many connections as the [`Bounds`] say, and [`SPARE_CONNECTIONS`] more for metrics
-//!   and health checks. Those carry one request, and last at most [`SPARE_TIMEOUT`].
+//!   and health checks. Those carry one request, and last at most [`SPARE_TIMEOUT`]. While the node is short of
+//!   memory, new connections count as those too.
 //! - A new connection never waits for silent ones: the oldest spare one makes way for it.
 //! - A client that sends no request for [`IDLE_TIMEOUT`], or takes no byte of an answer for
 //!   [`WRITE_TIMEOUT`], is disconnected.
@@ -40,6 +41,7 @@ use super::unread;
 use crate::io::time::Clock;
 use crate::io::workers::Workers;
 use crate::listeners::tcp::{self, Presence};
+use crate::memory::MemoryGauge;
 
 /// Connections that are kept free for metrics and health checks.
 const SPARE_CONNECTIONS: usize = 64;
@@ -119,6 +121,7 @@ pub(super) async fn serve(
     listener: TcpListener,
     routes: Router,
     bounds: Bounds,
+    memory: Arc<MemoryGauge>,
     workers: Workers,
     mut tls: impl FnMut() -> Option<Arc<ServerConfig>>,
 ) {
@@ -147,7 +150,8 @@ pub(super) async fn serve(
                 continue;
             }
         };
-        let is_spare = bounds.connections <= regular.len();
+        let is_spare = regular.len() >= bounds.connections
+            || !memory.admits_connection(tasks.len().saturating_sub(spare.len()));
         if is_spare && SPARE_CONNECTIONS <= spare.len() && !close_silent(&mut spare).await {
             spare.remove(0).task.abort();
         }

@@ -37,6 +37,10 @@ pub(super) fn render(observed: &Observed, lags: &Lags, expiring: &Lags) -> Strin
     if let Some(bytes) = resident_bytes() {
         out.single("process_resident_memory_bytes", Gauge, "Memory of the whole process.", bytes);
     }
+    if let Some(bytes) = observed.memory_bytes_max {
+        let help = "The memory that the process stays within: node.memory_bytes.";
+        out.single("starling_memory_limit_bytes", Gauge, help, bytes);
+    }
     work(&mut out, metrics.peer_messages);
     if let Ok(status) = &observed.status {
         node(&mut out, status);

@@ -119,7 +119,9 @@ impl HttpListener {
         RuntimeThread::start("http", async move || {
             // It was registered with the runtime of the node.
             let listener = TcpListener::from_std(listener).expect("it was one");
-            let bounds = Bounds::of(&config, getrlimit(Resource::Nofile).current);
+            let (plan, memory) =
+                (context.handle.limits().memory, std::sync::Arc::clone(context.handle.memory()));
+            let bounds = Bounds::of(&config, &plan, getrlimit(Resource::Nofile).current);
             let observer = Observer::start(context.handle.clone(), bounds.connections);
             let tls = tls.map(|tls| Mutex::new((tls, context.credentials.clone())));
             let current_tls = || {
@@ -139,7 +141,7 @@ impl HttpListener {
             let routes = monitoring(observer, lags, data.handle().clone(), metrics_token)
                 .merge(console::routes())
                 .merge(data::routes(data));
-            let serve = connections::serve(listener, routes, bounds, workers, current_tls);
+            let serve = connections::serve(listener, routes, bounds, memory, workers, current_tls);
             tokio::join!(serve, reload);
         })
     }

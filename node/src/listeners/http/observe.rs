@@ -37,6 +37,8 @@ pub(super) struct Observed {
     pub(super) has_given_up_duties: bool,
     /// `None` if nobody needs it, or the node does not report it.
     pub(super) usage: Option<NodeUsage>,
+    /// The bound of its memory, if that is known.
+    pub(super) memory_bytes_max: Option<u64>,
     /// By keyspace, how long ago its last backup ends, in milliseconds.
     pub(super) backups: Vec<(String, u64)>,
 }
@@ -67,7 +69,16 @@ impl Observed {
         let backups = backups.collect();
         let has_given_up_duties = snapshot.has_given_up_duties;
         let metrics = handle.metrics().await?;
-        Some(Self { metrics, status, health, has_given_up_duties, usage, backups })
+        let memory_bytes_max = handle.limits().memory.total_bytes;
+        Some(Self {
+            metrics,
+            status,
+            health,
+            has_given_up_duties,
+            usage,
+            memory_bytes_max,
+            backups,
+        })
     }
 
     /// Whether the node takes writes and answers reads.

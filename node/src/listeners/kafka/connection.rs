@@ -290,6 +290,7 @@ async fn read(
     fill(stream, &mut request, size.min(SMALL_MAX), TRANSFER_TIMEOUT).await?;
     if SMALL_MAX < size {
         share = Some(memory.requests_kib.take(size >> 10).await);
+        memory.gauge.admit(size).await;
         let rest = fill(stream, &mut request, size, PAUSE_MAX);
         memory.transfer(share.as_mut(), size, rest).await??;
     }

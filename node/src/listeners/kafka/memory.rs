@@ -3,6 +3,7 @@
 //! Invariants:
 //!
 //! - No client holds memory that another waits for, while it takes over [`PATIENCE`] to send or receive.
+//! - Nor does such a client hold a large request or answer while the node is short of memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +11,12 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::ConnectionError;
+use crate::memory::{MemoryGauge, MemoryPlan};
 
 /// A client is slow if a request or an answer is on its way for longer.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// A request or an answer of up to this many bytes counts as a part of its connection.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// A pool for each use of memory. Clones share it.
 #[derive(Clone, Debug)]
@@ -34,39 +38,60 @@ pub(in crate::listeners) struct Memory {
     /// Large batches that are decoded at the same time: they may grow a lot, and memory is taken for
     /// what they become.
     pub(super) decoders: Pool,
+    /// Answers for which old events are read at the same time. Their size is not known beforehand.
+    backlog_reads: Pool,
+    pub(super) gauge: Arc<MemoryGauge>,
 }
 
 impl Memory {
-    pub(in crate::listeners) fn new() -> Self {
+    pub(in crate::listeners) fn new(plan: &MemoryPlan, gauge: Arc<MemoryGauge>) -> Self {
+        let pool_kib = u32::try_from(plan.pool_bytes >> 10).expect("it is far below 4 TiB");
         Self {
-            requests_kib: Pool::new(256 << 10),
-            metadata_kib: Pool::new(64 << 10),
-            fetches: Pool::new(32),
-            envelopes: Pool::new(32),
-            slow_kib: Pool::new(256 << 10),
-            batches_kib: Pool::new(128 << 10),
+            requests_kib: Pool::new(2 * pool_kib),
+            metadata_kib: Pool::new(pool_kib / 2),
+            fetches: Pool::new(plan.busy_consumers),
+            envelopes: Pool::new(plan.busy_consumers),
+            slow_kib: Pool::new(2 * pool_kib),
+            batches_kib: Pool::new(pool_kib),
             decoders: Pool::new(2),
+            backlog_reads: Pool::new(plan.busy_consumers),
+            gauge,
         }
+    }
+
+    /// Waits until old events may be read for a consumer. The gauge must be told of their size
+    /// before the turn ends.
+    pub(super) async fn turn_to_read(&self) -> Share {
+        // While memory is short, each read is counted before the next one begins.
+        let turn =
+            self.backlog_reads.take(if self.gauge.is_short() { usize::MAX } else { 1 }).await;
+        self.gauge.room().await;
+        turn
     }
 
     /// Waits for a client to send or receive `size` bytes, for which it has this share.
     pub(super) async fn transfer<T>(
         &self,
-        share: Option<&mut Share>,
+        mut share: Option<&mut Share>,
         size: usize,
         transfer: impl Future<Output = T>,
     ) -> Result<T, ConnectionError> {
         let mut transfer = std::pin::pin!(transfer);
-        let Some(share) = share else { return Ok(transfer.await) };
+        if share.is_none() && size <= SMALL_BYTES_MAX {
+            return Ok(transfer.await);
+        }
         loop {
             if let Ok(done) = tokio::time::timeout(PATIENCE, &mut transfer).await {
                 return Ok(done);
             }
-            if let Some(slow) = self.slow_kib.try_take(size >> 10) {
-                *share = slow;
-                return Ok(transfer.await);
+            if self.gauge.is_short() {
+                return Err(ConnectionError::InTheWay);
             }
-            if 0 < Arc::weak_count(&share.waiters) {
+            let Some(held) = &mut share else { continue };
+            if let Some(slow) = self.slow_kib.try_take(size >> 10) {
+                **held = slow;
+                share = None;
+            } else if Arc::weak_count(&held.waiters) > 0 {
                 return Err(ConnectionError::InTheWay);
             }
         }
@@ -122,9 +147,29 @@ impl Pool {
 mod tests {
     use super::*;
 
+    fn memory_that_is_short_from(bytes: u64) -> Memory {
+        let plan = MemoryPlan::on_machine(&crate::config::Config::default(), None);
+        Memory::new(
+            &plan,
+            Arc::new(MemoryGauge::new(&MemoryPlan { short_from_bytes: bytes, ..plan })),
+        )
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_slow_client_with_a_large_answer_is_dropped_while_memory_is_short() {
+        let memory = memory_that_is_short_from(0);
+        let stall = |size| memory.transfer(None, size, std::future::pending::<()>());
+        tokio::select! {
+            biased;
+            ended = stall(SMALL_BYTES_MAX) => panic!("its answer is small: {ended:?}"),
+            ended = stall(1 << 20) => assert!(matches!(ended, Err(ConnectionError::InTheWay))),
+        }
+    }
+
     #[tokio::test]
     async fn a_slow_client_steps_aside_and_is_dropped_if_there_is_no_room_there() {
-        let memory = Memory::new();
+        let memory = memory_that_is_short_from(u64::MAX);
         let stall = async || {
             let mut share = memory.requests_kib.take(usize::MAX).await;
             memory.transfer(Some(&mut share), usize::MAX, std::future::pending::<()>()).await

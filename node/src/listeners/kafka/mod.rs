@@ -236,7 +236,7 @@ impl KafkaListener {
                             }
                         }));
                     } else if let Some(times) = TURNED_AWAY.note(&"too many") {
-                        tracing::warn!(%address, times, "too many connections of Kafka clients: raise kafka.connections_max");
+                        tracing::warn!(%address, times, "too many connections of Kafka clients: raise kafka.connections_max or node.memory_bytes");
                     }
                 }
                 Err(error) => {

@@ -16,10 +16,13 @@ use starling_wire::{CLIENT_PROTOCOLS, ErrorCode, Response, WireError, protocol_v
 use crate::handle::{Handle, Reply};
 use crate::io::CloseCode;
 use crate::listeners::window::Window;
+use crate::memory::MemoryGauge;
 
 /// Answers to one client that its queue has no room for. Beyond this, reads are refused as
 /// `Overloaded`, and if those errors are not read either, the client is disconnected.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// Answers with larger values are paced while the node is short of memory.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// The sending side of a client's connection.
 pub(super) struct Link {
@@ -29,15 +32,21 @@ pub(super) struct Link {
     pub(super) window: Window,
     /// Answers that wait for room in the outbox.
     backlog_bytes: AtomicUsize,
+    memory: Arc<MemoryGauge>,
     /// The version of the protocol that the client speaks.
     pub(super) protocol: u16,
 }
 
 impl Link {
-    pub(super) fn new(connection: quinn::Connection, outbox: Outbox, window: Window) -> Self {
+    pub(super) fn new(
+        connection: quinn::Connection,
+        outbox: Outbox,
+        window: Window,
+        memory: Arc<MemoryGauge>,
+    ) -> Self {
         let name = negotiated_protocol(&connection).unwrap_or_default();
         let protocol = protocol_version(&CLIENT_PROTOCOLS, &name).unwrap_or(1);
-        Self { connection, outbox, window, backlog_bytes: AtomicUsize::new(0), protocol }
+        Self { connection, outbox, window, backlog_bytes: AtomicUsize::new(0), memory, protocol }
     }
 
     /// Waits until more requests may be read, and returns how many. `None` if the client can get no
@@ -57,7 +66,7 @@ impl Link {
     pub(super) fn reply(self: &Arc<Self>, id: u64) -> Reply {
         let link = Arc::clone(self);
         Box::new(move |response: Response| {
-            let mut response = response.for_protocol(link.protocol);
+            let mut response = link.if_room(response).for_protocol(link.protocol);
             if link.protocol == 1 {
                 response.strip_annotations();
             }
@@ -65,7 +74,26 @@ impl Link {
         })
     }
 
-    /// The same for a request that waits for jobs. It enters the window only with its answer.
+    /// Replaces the large answer to a read with a refusal, if the node has no memory to keep it until
+    /// it is sent. The client then asks again, or asks another node.
+    fn if_room(&self, response: Response) -> Response {
+        let size = response.payload_size();
+        let is_of_read = matches!(
+            response,
+            Response::Value { .. } | Response::History { .. } | Response::Page { .. }
+        );
+        if size <= SMALL_BYTES_MAX || !is_of_read {
+            return response;
+        }
+        if self.memory.has_room() {
+            self.memory.count(size);
+            return response;
+        }
+        let text = "the node is short of memory (node.memory_bytes): try again later";
+        Response::Error(WireError::new(ErrorCode::Overloaded, text))
+    }
+
+    /// The same as [`Self::reply`] for a request that waits for jobs. It enters the window only with its answer.
     pub(super) fn reply_after_wait(self: &Arc<Self>, id: u64) -> Reply {
         let link = Arc::clone(self);
         Box::new(move |response: Response| {

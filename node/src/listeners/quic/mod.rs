@@ -131,7 +131,12 @@ impl QuicListener {
         let (send, receive) = connection.accept_bi().await?;
         let outbox = Outbox::spawn(connection.clone(), send, self.queue_bytes);
         let window = Window::new(context.handle.limits().payload_size_max);
-        let link = Arc::new(Link::new(connection.clone(), outbox, window));
+        let link = Arc::new(Link::new(
+            connection.clone(),
+            outbox,
+            window,
+            Arc::clone(context.handle.memory()),
+        ));
         self.links().insert(connection.stable_id(), Arc::clone(&link));
         let client = Client { context, session: context.handle.session(who), link };
         tokio::select! {
@@ -225,6 +230,7 @@ impl Client<'_> {
         // Reserve the memory before reading the body, so that the wait for memory does not count
         // against the client as slowness.
         let _share = budgets.requests.take(head.size).await;
+        handle.memory().admit(head.size).await;
         let granted = LargeFrameBudget::new(head.size);
         let body = tokio::time::timeout(head.patience(), head.read_body(stream, &granted, || ()));
         let large = tokio::select! {
@@ -266,7 +272,7 @@ impl Client<'_> {
         tasks: &mut Tasks,
     ) -> Result<(), ClientError> {
         let is_first_protocol = self.link.protocol == 1;
-        let quota = quota();
+        let quota = quota(&self.context.handle.limits().memory);
         loop {
             let (send, receive) = connection.accept_bi().await?;
             let relay = Relay::new(self.context, quota.clone(), self.session.who().clone(), send);

@@ -5,7 +5,7 @@
 //!
 //! - A file is durable before its segment is removed.
 //! - Files are merged, so their number grows with the logarithm of the rate of writes.
-//! - Filters take at most [`FILTER_BYTES_MAX`], and as much again during a merge. A file without a
+//! - Filters take at most their budget, and as much again during a merge. A file without a
 //!   filter costs a binary search.
 
 use std::collections::BTreeMap;
@@ -16,13 +16,11 @@ use std::sync::Arc;
 use super::trace::{TRACE_SIZE, Trace, Wanted};
 use crate::batch::SEQUENCES;
 use crate::tree::Bloom;
-use crate::{Disk, DiskFile, Error, RequestId};
+use crate::{Config, Disk, DiskFile, Error, RequestId};
 
 pub(super) const DIR: &str = "requests";
 /// Bits of a filter for each trace, for about 1 % of false positives.
 pub(super) const FILTER_BITS: usize = 10;
-/// Enough for 50 million traces.
-const FILTER_BYTES_MAX: u64 = 64 << 20;
 /// A search narrows a file down to this many traces, and reads earlier ones in pages of this size.
 const PAGE_TRACES: u64 = 64;
 /// The time for which traces are kept has this many periods. No file spans two of them, so a trace
@@ -84,6 +82,7 @@ pub(super) struct TraceFiles {
     obsolete: Vec<Origin>,
     /// How long traces are kept, in milliseconds.
     age_ms: u64,
+    filter_bytes_max: u64,
     /// The changes before this one have their traces in files, or are too old to need any.
     saved_to: u64,
     /// Whether a job saves a segment. It never waits for the other jobs, since the change log waits
@@ -100,7 +99,7 @@ impl TraceFiles {
     ///
     /// # Errors
     /// A failed read.
-    pub(super) fn open(disk: &Arc<dyn Disk>, age_ms: u64, next: u64) -> Result<Self, Error> {
+    pub(super) fn open(disk: &Arc<dyn Disk>, config: &Config, next: u64) -> Result<Self, Error> {
         let mut files = BTreeMap::new();
         if disk.exists(DIR).map_err(Error::io("look for", DIR))? {
             for name in disk.list(DIR).map_err(Error::io("list", DIR))? {
@@ -122,7 +121,8 @@ impl TraceFiles {
             disk: Arc::clone(disk),
             files,
             obsolete: Vec::new(),
-            age_ms,
+            age_ms: config.request_age_ms,
+            filter_bytes_max: config.request_filter_bytes_max,
             saved_to,
             is_saving: false,
             is_tidying: false,
@@ -153,7 +153,7 @@ impl TraceFiles {
             self.files.insert(origin, file);
         }
         // The largest filter spares the fewest searches for its memory.
-        while FILTER_BYTES_MAX < self.filter_bytes()
+        while self.filter_bytes() > self.filter_bytes_max
             && let Some(largest) = self.files.values_mut().max_by_key(|file| file.filter_bytes())
         {
             largest.filter = None;
@@ -207,7 +207,8 @@ impl TraceFiles {
         let replaced = inputs.iter().filter_map(|(origin, _)| self.files.get(origin));
         let freed: u64 = replaced.map(TraceFile::filter_bytes).sum();
         let count: u64 = inputs.iter().map(|it| it.1).sum();
-        self.filter_bytes() - freed + (count * FILTER_BITS as u64).div_ceil(8) <= FILTER_BYTES_MAX
+        self.filter_bytes() - freed + (count * FILTER_BITS as u64).div_ceil(8)
+            <= self.filter_bytes_max
     }
 
     /// The traces of the wanted requests. If a file has more than `enough` of them, its earliest
@@ -328,7 +329,8 @@ mod tests {
         disk.create_dir(DIR).unwrap();
         disk.create(&ORIGIN.path()).unwrap().write_at(&bytes, 0).unwrap();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        TraceFiles::open(&shared, 1000, 30).unwrap()
+        TraceFiles::open(&shared, &Config { request_age_ms: 1000, ..Config::default() }, 30)
+            .unwrap()
     }
 
     #[test]

@@ -100,7 +100,7 @@ impl Repetitions {
     ) -> Result<Self, Error> {
         Ok(Self {
             last_writes: LastWrites::default(),
-            files: TraceFiles::open(disk, config.request_age_ms, changes.next())?,
+            files: TraceFiles::open(disk, config, changes.next())?,
             repeated: Writes::default(),
             copied: Copies::recall(changes)?,
             batches: Batches::new(greatest),

@@ -111,6 +111,7 @@ fn seen(cluster: &str, members: &[MemberInfo], statuses: Vec<NodeStatus>) -> See
         usage,
         health,
         ring: None,
+        processes: [].into(),
         imbalances: Vec::new(),
     }
 }

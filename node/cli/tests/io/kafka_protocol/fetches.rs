@@ -9,7 +9,12 @@ use super::topics::{create, gzipped, read};
 use super::{Rig, each};
 use crate::harness::in_time;
 
-fn request(topic: &str, partitions: &[(u32, u64)], most: usize, most_each: usize) -> Value {
+pub(super) fn request(
+    topic: &str,
+    partitions: &[(u32, u64)],
+    most: usize,
+    most_each: usize,
+) -> Value {
     let part = |it: &(u32, u64)| json!({ "Partition": it.0, "FetchOffset": it.1, "PartitionMaxBytes": most_each });
     let partitions: Value = partitions.iter().map(part).collect();
     json!({ "MaxBytes": most, "Topics": [{ "Topic": topic, "Partitions": partitions }] })

@@ -10,6 +10,7 @@ mod fetches;
 mod groups;
 mod limits;
 mod locks;
+mod memory;
 mod records;
 mod retention;
 mod rights;

@@ -22,7 +22,7 @@ use starling_wire::{LogFrom, LogItem, LogRequest, WireError};
 use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
 use super::{Subscriptions, backup_pace};
 use crate::base::error::Refusal;
-use crate::base::limits::{FETCHES_MAX, LOG_READS_MAX};
+use crate::base::limits::FETCHES_MAX;
 use crate::base::types::{Instant, Output, SubscriptionId};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::{Flights, Next, Purpose};
@@ -80,12 +80,15 @@ pub(super) struct Reads {
     waiting: BTreeSet<u64>,
     /// The flight that last got a turn. Turns go round in the order of the ids.
     last: u64,
+    /// The limit when a flight last wanted to read.
+    open_max: usize,
 }
 
 impl Reads {
     /// Registers a flight that wants to read. Returns `false` if it has to wait.
-    fn begin(&mut self, flight: u64) -> bool {
-        let has_room = self.open.len() < LOG_READS_MAX;
+    fn begin(&mut self, flight: u64, open_max: usize) -> bool {
+        self.open_max = open_max;
+        let has_room = self.open.len() < open_max;
         if has_room { &mut self.open } else { &mut self.waiting }.insert(flight);
         has_room
     }
@@ -94,7 +97,7 @@ impl Reads {
     fn end(&mut self, flights: &mut Flights<LogSubscriptionWork>, flight: u64) {
         self.open.remove(&flight);
         self.waiting.remove(&flight);
-        while self.open.len() < LOG_READS_MAX
+        while self.open.len() < self.open_max
             && let after = self.waiting.range(self.last + 1..).next()
             && let Some(&next) = after.or_else(|| self.waiting.first())
         {
@@ -451,7 +454,7 @@ impl Subscriptions {
                         // Flights that are waiting get their turn before this one reads its next
                         // page.
                         self.reads.end(&mut self.logs, asker.id);
-                        if !self.reads.begin(asker.id) {
+                        if !self.reads.begin(asker.id, asker.kernel.limits.log_reads_max) {
                             machine.postpone(request);
                             continue;
                         }

@@ -50,8 +50,6 @@ pub use subscriptions::CONSUMER;
 
 /// Most groups that a node coordinates.
 const GROUPS_MAX: usize = 10_000;
-/// About how many bytes of members and offsets a node holds.
-const HELD_MAX: usize = 64 << 20;
 /// Most protocols that a member offers.
 const PROTOCOLS_MAX: usize = 32;
 /// Most requests that wait until a group is read.
@@ -254,7 +252,7 @@ impl Groups {
             refuse(kernel, client, GroupRefusal::Moved(coordinator.map(Into::into)));
             return Ok(());
         }
-        if !self.has_memory(size_of(request)) {
+        if !self.has_memory(size_of(request), kernel.limits.group_bytes_max) {
             return Err(Refusal::OutOfBounds("the node holds too much for consumer groups"));
         }
         if !self.open.contains_key(group) {
@@ -279,20 +277,20 @@ impl Groups {
     }
 
     /// Whether there is memory for a request of this size. If not, groups that are idle make room.
-    fn has_memory(&mut self, size: usize) -> bool {
+    fn has_memory(&mut self, size: usize, held_max: usize) -> bool {
         if size == 0 {
             return true;
         }
         self.held += size;
-        if HELD_MAX < self.held {
+        if self.held > held_max {
             let mut held = size + self.open.values().map(Group::size).sum::<usize>();
-            if HELD_MAX < held {
+            if held > held_max {
                 self.open.retain(|_, group| !group.is_idle());
                 held = size + self.open.values().map(Group::size).sum::<usize>();
             }
             self.held = held;
         }
-        self.held <= HELD_MAX
+        self.held <= held_max
     }
 
     /// Whether another group can be coordinated. If not, one that is idle makes room: the database
@@ -464,9 +462,10 @@ mod tests {
 
     #[test]
     fn what_members_say_takes_up_bounded_memory() {
+        const HELD_MAX: usize = 64 << 20;
         let mut groups = Groups::new(1);
         let half = HELD_MAX / 2;
-        assert!((0..5).all(|_| groups.has_memory(half)), "nothing of it was kept");
+        assert!((0..5).all(|_| groups.has_memory(half, HELD_MAX)), "nothing of it was kept");
         let client = Client::new(OWN, 1);
         for name in ["a", "b"] {
             let waiting =
@@ -474,9 +473,9 @@ mod tests {
             groups.open.insert(name.to_owned(), Group { waiting, ..Group::default() });
         }
         groups.held = HELD_MAX;
-        assert!(!groups.has_memory(2000) && groups.has_memory(0));
+        assert!(!groups.has_memory(2000, HELD_MAX) && groups.has_memory(0, HELD_MAX));
         // An idle group makes room.
         groups.open.get_mut("b").unwrap().is_ready = true;
-        assert!(groups.has_memory(2000) && groups.open.len() == 1);
+        assert!(groups.has_memory(2000, HELD_MAX) && groups.open.len() == 1);
     }
 }

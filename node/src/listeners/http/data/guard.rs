@@ -234,7 +234,7 @@ fn admit(config: &HttpConfig, connection: &Connection) -> Result<(), Problem> {
             Err(forbidden("data is served only with TLS (http.tls): use https://"))
         }
         _ if connection.is_spare => Err(Problem::overloaded(
-            "the node has too many HTTP connections (http.connections_max)",
+            "the node has too many HTTP connections (http.connections_max) for its memory (node.memory_bytes)",
         )),
         _ => Ok(()),
     }

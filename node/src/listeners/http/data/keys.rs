@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -165,6 +165,10 @@ pub(super) async fn put(
     let writing = Writing::of(target, query, &headers, Action::Put)?;
     let attributes = headers::of_put(&headers)?;
     let data = &writing.target.data;
+    let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    if (super::room::SMALL + 1..=data.handle().limits().payload_size_max).contains(&declared) {
+        data.handle().memory().admit(declared).await;
+    }
     let payload = data.0.room.read(body, data.handle().limits().payload_size_max).await?;
     let write = writing.target.keyspace.put(writing.target.key.clone(), payload);
     writing.send(write.attributes(attributes)).await

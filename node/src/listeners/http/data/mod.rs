@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //!
-//! - Values that clients send or have not read yet take up at most [`room::ROOM_BYTES`], and so do
+//! - Values that clients send or have not read yet stay within a budget of the node's memory, and so do
 //!   the changes that were received, and those that were sent. Only small ones are not counted.
 //! - Handlers run as the user that `guard.rs` has identified, so the handle checks their requests.
 //! - Every error is a [`Problem`], and says whether a write may have happened.
@@ -122,9 +122,11 @@ impl Data {
         };
         let clients = config.connections_max.div_ceil(STREAMS_MAX);
         let clients = std::iter::repeat_with(client).take(clients).collect();
-        let received = LargeFrameBudget::new(room::ROOM_BYTES);
+        let plan = context.handle.limits().memory;
+        let received = LargeFrameBudget::of_size(plan.pool_bytes);
         let pages = Semaphore::new(PAGES_MAX);
-        let (room, turns, queues, receipts, processes) = Default::default();
+        let (room, turns) = (Room::new(plan.http_bytes), Turns::new(&plan));
+        let (queues, receipts, processes) = Default::default();
         Self(Arc::new(Shared {
             config,
             context,
@@ -186,8 +188,8 @@ impl Data {
 
     async fn connect(&self) -> Result<Client, Problem> {
         let Shared { context, received, .. } = &*self.0;
-        Ok(local::connect(context, Principal::Anonymous, room::ROOM_BYTES, received.clone())
-            .await?)
+        let large_bytes = context.handle.limits().memory.pool_bytes;
+        Ok(local::connect(context, Principal::Anonymous, large_bytes, received.clone()).await?)
     }
 
     /// An answer in JSON.

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //!
-//! - A stream that is behind, or whose client does not read, has one of [`TURNS`] turns. Without
+//! - A stream that is behind, or whose client does not read, has one of a few turns. Without
 //!   one it pauses: it gives up its subscription, and later continues from its cursor.
 //! - A turn is taken away only while another stream waits for one, or after [`HOLD_MAX`] of waiting.
 
@@ -17,12 +17,10 @@ use starling_client::transport::BudgetShare;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
-use super::room::ROOM_BYTES;
 use crate::io::time::Clock;
 use crate::listeners::shortage::Pool;
+use crate::memory::MemoryPlan;
 
-/// Streams that may be behind at once.
-const TURNS: usize = 32;
 /// How long a turn lasts if others wait.
 const SLICE: Duration = Duration::from_secs(1);
 /// The same for a stream that has sent fewer than [`TURN_CHUNKS_MIN`] full chunks in its turn. Each
@@ -50,12 +48,12 @@ pub(super) struct Turns {
     pub(super) room: Pool,
 }
 
-impl Default for Turns {
-    fn default() -> Self {
+impl Turns {
+    pub(super) fn new(plan: &MemoryPlan) -> Self {
         Self {
-            free: Arc::new(Semaphore::new(TURNS)),
+            free: Arc::new(Semaphore::new(plan.busy_consumers as usize)),
             waiting: watch::Sender::new(0),
-            room: Pool::new(ROOM_BYTES),
+            room: Pool::new(plan.pool_bytes),
         }
     }
 }
@@ -205,7 +203,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_turn_lasts_longer_while_its_stream_has_sent_little() {
-        let turns = Turns::default();
+        let turns = Turns::new(&MemoryPlan::on_machine(&crate::config::Config::default(), None));
         let mut busy = Pace::new(turns.clone());
         let mut silent = Pace::new(turns.clone());
         busy.take_turn().await;

@@ -15,8 +15,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::problem::Problem;
 use crate::listeners::shortage::Shortage;
 
-/// Most bytes of all bodies.
-pub(super) const ROOM_BYTES: usize = 128 << 20;
 /// Longest pause of a client that sends a body.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long slow clients may take to free their room, in milliseconds.
@@ -30,12 +28,6 @@ pub(super) struct Room {
     pub(super) shortage: Shortage,
 }
 
-impl Default for Room {
-    fn default() -> Self {
-        Self { free: Arc::new(Semaphore::new(ROOM_BYTES)), shortage: Shortage::new() }
-    }
-}
-
 /// Bytes with the room that they take up.
 pub(super) struct Held<T, R>(pub(super) T, pub(super) R);
 
@@ -46,6 +38,11 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Held<T, R> {
 }
 
 impl Room {
+    /// Room for this many bytes.
+    pub(super) fn new(bytes: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(bytes)), shortage: Shortage::new() }
+    }
+
     /// Takes room from slow clients, unless `size` bytes are free. It does not wait for other
     /// clients, because the caller has these bytes in memory already.
     pub(super) async fn make_way(&self, size: usize) {
@@ -140,7 +137,8 @@ mod tests {
 
     #[tokio::test]
     async fn room_is_taken_until_the_bytes_are_gone() {
-        let room = Room::default();
+        const ROOM_BYTES: usize = 1 << 20;
+        let room = Room::new(ROOM_BYTES);
         let free = || room.free.available_permits();
         let large = Bytes::from(vec![7; ROOM_BYTES / 2 + 1]);
         let held = room.hold(large.clone()).unwrap();

@@ -66,6 +66,7 @@ fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
         health: NodeHealth::default(),
         has_given_up_duties: false,
         usage: None,
+        memory_bytes_max: Some(512 << 20),
         backups: vec![("orders".to_owned(), 1500)],
     }
 }

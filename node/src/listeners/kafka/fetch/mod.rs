@@ -211,9 +211,7 @@ pub(super) async fn fetch(
     {
         part.offsets = offsets;
     }
-    for topic in &mut topics {
-        read_backlog(kafka, topic, &mut budget).await;
-    }
+    read_backlogs(kafka, &mut topics, &mut budget).await;
     follow(kafka, &mut topics, &mut budget, bytes_min, deadline).await;
     let check = |topic| check_ends(kafka, topic);
     stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
@@ -236,6 +234,24 @@ async fn choose_format(kafka: &Kafka, topic: &mut Topic) {
         formats.borrow_mut().insert(topic.keyspace, (format, now.plus_ms(FORMAT_KNOWN_MS)));
     }
     topic.form.format = format;
+}
+
+/// Reads what the topics have waiting, once there is memory for it. If that takes too long, the answer
+/// gets none of it, and the consumer asks again.
+async fn read_backlogs(kafka: &Kafka, topics: &mut [Topic], budget: &mut Budget<'_>) {
+    if !topics.iter().flat_map(|topic| &topic.parts).any(Part::has_backlog) {
+        return;
+    }
+    let turn = tokio::time::timeout(READ_TIMEOUT, kafka.memory.turn_to_read()).await;
+    if turn.is_err() {
+        budget.size = budget.size_max;
+    }
+    for topic in topics {
+        read_backlog(kafka, topic, budget).await;
+    }
+    if turn.is_ok() {
+        kafka.memory.gauge.count(budget.size);
+    }
 }
 
 /// Reads the partitions that have events waiting, one after the other.

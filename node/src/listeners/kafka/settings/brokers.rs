@@ -52,7 +52,7 @@ pub(super) fn describe(kafka: &Kafka, broker: &str) -> Result<Vec<DescribedSetti
         ("log.cleanup.policy", LIST, shown(&"delete")),
         ("log.message.timestamp.type", TEXT, shown(&"CreateTime")),
         ("log.retention.ms", Kind::Long(-1), shown(&limits.changes_age_ms_max)),
-        ("max.connections", INT, shown(&config.connections_max)),
+        ("max.connections", INT, shown(&limits.memory.kafka_connections)),
         ("message.max.bytes", INT, shown(&limits.payload_size_max)),
         ("min.insync.replicas", INT, shown(&majority(replicas))),
         ("node.id", INT, shown(&id)),

@@ -1,0 +1,140 @@
+//! [`MemoryGauge`]: tells whether the process is near its bound of memory, and paces large values
+//! while it is.
+//!
+//! Invariants:
+//!
+//! - Work goes on even if the memory is never freed: large values at [`FULL_BYTES_PER_US`], and a
+//!   few connections of each protocol.
+//! - It reads the size of the process only when it is asked, so an idle node does no work for it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use super::MemoryPlan;
+use crate::io::process;
+use crate::io::time::Clock;
+
+/// How long a reading is used, in microseconds. A new one costs some system calls.
+const FRESH_US: u64 = 2000;
+/// The rate of large values while memory is short: 32 MB a second.
+const SHORT_BYTES_PER_US: u64 = 32;
+/// The same while the process is over its higher mark.
+const FULL_BYTES_PER_US: u64 = 8;
+/// The pause of one who waits for room.
+const PAUSE: Duration = Duration::from_millis(2);
+/// So many connections of each protocol are always taken: operators need some.
+const CONNECTIONS_MIN: usize = 32;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct MemoryGauge {
+    short_from_bytes: u64,
+    full_from_bytes: u64,
+    clock: Clock,
+    /// The latest reading, and until when it is used.
+    resident_bytes: AtomicU64,
+    fresh_until_us: AtomicU64,
+    /// While memory is short, the next large value may come at this time.
+    next_value_us: AtomicU64,
+    /// Held by the first of those who wait.
+    queue: Mutex<()>,
+}
+
+impl MemoryGauge {
+    pub(crate) fn new(plan: &MemoryPlan) -> Self {
+        Self {
+            short_from_bytes: plan.short_from_bytes,
+            full_from_bytes: plan.full_from_bytes,
+            clock: Clock::start(),
+            resident_bytes: AtomicU64::new(0),
+            fresh_until_us: AtomicU64::new(0),
+            next_value_us: AtomicU64::new(0),
+            queue: Mutex::default(),
+        }
+    }
+
+    /// 0 if the system does not tell.
+    fn resident_bytes(&self) -> u64 {
+        let now_us = self.clock.mono().0;
+        if now_us >= self.fresh_until_us.load(Ordering::Relaxed) {
+            self.fresh_until_us.store(now_us + FRESH_US, Ordering::Relaxed);
+            self.resident_bytes.store(process::resident_bytes().unwrap_or(0), Ordering::Relaxed);
+        }
+        self.resident_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether large values are paced, and slow clients have to give theirs up.
+    pub(crate) fn is_short(&self) -> bool {
+        self.resident_bytes() >= self.short_from_bytes
+    }
+
+    /// Whether a protocol that has `open` connections may take another.
+    pub(crate) fn admits_connection(&self, open: usize) -> bool {
+        open < CONNECTIONS_MIN || self.resident_bytes() < self.full_from_bytes
+    }
+
+    /// Whether a large value may come into memory now. If one does, call [`Self::count`].
+    pub(crate) fn has_room(&self) -> bool {
+        self.clock.mono().0 >= self.next_value_us.load(Ordering::Relaxed) || !self.is_short()
+    }
+
+    /// Waits until [`Self::has_room`].
+    pub(crate) async fn room(&self) {
+        let _first = self.queue.lock().await;
+        while !self.has_room() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Notes that a value of `size` bytes comes into memory.
+    pub(crate) fn count(&self, size: usize) {
+        let is_full = self.resident_bytes() >= self.full_from_bytes;
+        let rate = if is_full { FULL_BYTES_PER_US } else { SHORT_BYTES_PER_US };
+        let next_us = self.clock.mono().0 + size as u64 / rate;
+        self.next_value_us.fetch_max(next_us, Ordering::Relaxed);
+    }
+
+    /// Waits until a value of `size` bytes may come into memory, and counts it.
+    pub(crate) async fn admit(&self, size: usize) {
+        self.room().await;
+        self.count(size);
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::config::Config;
+
+    fn gauge(short_from_bytes: u64, full_from_bytes: u64) -> MemoryGauge {
+        let plan = MemoryPlan::on_machine(&Config::default(), None);
+        MemoryGauge::new(&MemoryPlan { short_from_bytes, full_from_bytes, ..plan })
+    }
+
+    #[test]
+    fn nothing_waits_while_the_process_is_small_enough() {
+        let gauge = gauge(1 << 50, 1 << 50);
+        gauge.count(usize::MAX);
+        assert!(!gauge.is_short() && gauge.admits_connection(1 << 20));
+        assert_eq!(gauge.admit(1).now_or_never(), Some(()));
+    }
+
+    #[tokio::test]
+    async fn a_shortage_that_never_ends_lets_values_through_one_by_one() {
+        let gauge = gauge(1 << 20, 1 << 50);
+        assert!(gauge.is_short() && gauge.admits_connection(1 << 20));
+        gauge.admit(1 << 20).await;
+        gauge.admit(usize::MAX).await;
+        assert_eq!(gauge.admit(1).now_or_never(), None);
+    }
+
+    #[test]
+    fn a_node_that_is_full_takes_only_a_few_connections() {
+        let gauge = gauge(1 << 20, 1 << 20);
+        assert!(gauge.admits_connection(0) && !gauge.admits_connection(CONNECTIONS_MIN));
+    }
+}
