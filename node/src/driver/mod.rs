@@ -175,6 +175,7 @@ impl Driver {
     ) -> Self {
         let requirement = config.vitals.requirement.clone();
         requirement.follow(&core);
+        let storage_queue = StorageQueue::new(core.limits().write_bytes_max);
         let state = State {
             publisher: Publisher::new(&core),
             requirement,
@@ -187,7 +188,7 @@ impl Driver {
             dialling: BTreeSet::new(),
             inputs: VecDeque::new(),
             draining: false,
-            storage_queue: StorageQueue::default(),
+            storage_queue,
             armed_for: None,
             peer_messages_sent: 0,
             peer_messages_unsent: 0,

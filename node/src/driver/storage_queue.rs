@@ -15,8 +15,6 @@ use super::storage::{StorageThreads, Ticketed};
 
 /// Most unanswered requests while there is room.
 const REQUESTS_MAX: usize = 32 << 10;
-/// Most bytes in unanswered requests while there is room.
-const BYTES_MAX: usize = 256 << 20;
 
 /// Unsent requests, and the weights of all unanswered ones.
 #[derive(Debug, Default)]
@@ -29,9 +27,15 @@ pub(super) struct StorageQueue {
     weights: BTreeMap<Ticket, VecDeque<usize>>,
     requests: usize,
     bytes: usize,
+    /// Most bytes in unanswered requests while there is room.
+    bytes_max: usize,
 }
 
 impl StorageQueue {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
     /// Adds a request.
     pub(super) fn push(&mut self, ticket: Ticket, request: StorageRequest) {
         let bytes = weight(&request);
@@ -67,7 +71,7 @@ impl StorageQueue {
 
     /// Whether more requests may be made.
     pub(super) fn has_room(&self) -> bool {
-        self.requests < REQUESTS_MAX && self.bytes < BYTES_MAX
+        self.requests < REQUESTS_MAX && self.bytes < self.bytes_max
     }
 }
 

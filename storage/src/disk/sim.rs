@@ -160,6 +160,11 @@ impl SimDisk {
         self.state().traffic[work as usize]
     }
 
+    /// The bytes that all kinds of work have written to files.
+    pub fn bytes_written(&self) -> u64 {
+        self.state().traffic.iter().map(|traffic| traffic.written).sum()
+    }
+
     /// Injects `fault` at the call with this number; the first call is number 0.
     pub fn inject(&self, call: u64, fault: Fault) {
         self.state().faults.insert(call, fault);

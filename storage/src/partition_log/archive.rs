@@ -20,6 +20,7 @@ mod handover;
 mod holding;
 mod job;
 mod lacks;
+mod offset_set;
 mod purge;
 mod record;
 mod recovery;
@@ -148,6 +149,10 @@ impl Archive {
     pub(crate) fn set_trims(&mut self, trims: BTreeMap<LogId, LogTrim>) {
         for (&log, trim) in trims.iter().filter(|(_, trim)| 0 < trim.start) {
             self.store.change(log, |holding| holding.set_deleted(trim.start));
+        }
+        // This is called whenever any keyspace changes, and what follows looks at every log.
+        if trims == self.trims {
+            return;
         }
         self.schedule.cancel(|log| trims.get(&log) != self.trims.get(&log));
         self.schedule.hurry();
