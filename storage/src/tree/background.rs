@@ -165,7 +165,7 @@ impl Tree {
         let placer = Placer::of_flush(self.placeable.get(&up_to).cloned());
         let writer = self.run_writer().placing(placer);
         let flush = Flush::new(memtable, up_to, self.drop_rules(now_ms, retentions), writer);
-        Some(self.job(Task::Flush(flush)))
+        Some(self.job(Task::Flush(Box::new(flush))))
     }
 
     /// Queues a job's result to be installed, or lets a later job retry it.
@@ -199,7 +199,7 @@ impl Tree {
                 outcome.map_or(Ok(()), |result| result.map(|_| ()))
             }
             (Task::Survey(survey), outcome) => {
-                self.end_survey(survey, outcome.is_some());
+                self.end_survey(*survey, outcome.is_some());
                 Ok(())
             }
             (Task::Notes(_), outcome) => {

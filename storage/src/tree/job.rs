@@ -33,9 +33,9 @@ pub(crate) struct TreeJob {
 
 /// The work of a job.
 pub(super) enum Task {
-    Flush(Flush),
+    Flush(Box<Flush>),
     Merge(Box<Merge>),
-    Survey(Survey),
+    Survey(Box<Survey>),
     /// Files that are in no version any more.
     Remove(VecDeque<String>),
     /// The contents of the notes.

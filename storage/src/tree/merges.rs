@@ -77,7 +77,7 @@ impl Tree {
         }
         // Before other merges, which may fail for ever on a full disk.
         if !is_full && let Some(survey) = self.begin_survey(now_ms, retentions) {
-            return Some(self.job(Task::Survey(survey)));
+            return Some(self.job(Task::Survey(Box::new(survey))));
         }
         let is_fresh = |(looked_ms, revision): (u64, u64)| {
             revision == retentions.revision() && now_ms < looked_ms.saturating_add(LOOK_INTERVAL_MS)
