@@ -256,6 +256,7 @@ impl Server {
             credentials: watch::Sender::new(credentials.clone()),
             resolver: resolver.clone(),
             peer_queue_bytes: memory.peer_queue_bytes,
+            storage_queue_bytes: memory.write_bytes,
             key_in_flight_max: config.limits.key_in_flight_max,
             peer_budget: LargeFrameBudget::of_size(memory.peer_frames_bytes),
         };

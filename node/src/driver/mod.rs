@@ -90,6 +90,8 @@ pub(crate) struct DriverConfig {
     pub(crate) resolver: Resolver,
     /// The most bytes of messages that may be queued for one peer.
     pub(crate) peer_queue_bytes: usize,
+    /// The most bytes of unanswered requests to storage.
+    pub(crate) storage_queue_bytes: usize,
     /// See `limits.key_in_flight_max`.
     pub(crate) key_in_flight_max: usize,
     /// What storage has found damaged.
@@ -175,7 +177,6 @@ impl Driver {
     ) -> Self {
         let requirement = config.vitals.requirement.clone();
         requirement.follow(&core);
-        let storage_queue = StorageQueue::new(core.limits().write_bytes_max);
         let state = State {
             publisher: Publisher::new(&core),
             requirement,
@@ -188,7 +189,7 @@ impl Driver {
             dialling: BTreeSet::new(),
             inputs: VecDeque::new(),
             draining: false,
-            storage_queue,
+            storage_queue: StorageQueue::new(config.storage_queue_bytes),
             armed_for: None,
             peer_messages_sent: 0,
             peer_messages_unsent: 0,
