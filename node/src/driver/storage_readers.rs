@@ -6,7 +6,7 @@
 //! Invariant: every read that is sent before [`Readers::close`] is carried out, in any order.
 
 use std::collections::VecDeque;
-use std::sync::mpsc::{self, Sender};
+use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Condvar, Mutex, MutexGuard};
 
 use starling_core::executor::{Lookup, Reader};
@@ -22,7 +22,7 @@ use crate::io::time::Clock;
 enum Read {
     Request(Ticketed),
     /// Brings a key's blocks into the cache. The writer waits until all senders are dropped.
-    Prefetch(Lookup, #[expect(dead_code, reason = "it is only dropped")] Sender<()>),
+    Prefetch(Lookup, #[expect(dead_code, reason = "it is only dropped")] SyncSender<()>),
 }
 
 /// See the module documentation.
@@ -64,7 +64,7 @@ impl Readers {
         if lookups.len() < 2 || queue.is_closed {
             return;
         }
-        let (sender, all_done) = mpsc::channel();
+        let (sender, all_done) = mpsc::sync_channel(0);
         for lookup in lookups {
             // Ahead of other reads, because all writes wait for these.
             queue.reads.push_front(Read::Prefetch(lookup, sender.clone()));
