@@ -36,7 +36,9 @@ fn put_all(world: &mut Script, keyspace: &str, puts: impl Iterator<Item = (u64, 
             world.send(1, world.header(5_000), put)
         };
         let pending: Vec<_> = batch.iter().map(&mut send).collect();
-        pending.into_iter().for_each(|put| _ = written(world.wait(put)));
+        for put in pending {
+            written(world.wait(put));
+        }
     }
 }
 
