@@ -40,6 +40,8 @@ pub(in crate::listeners) struct Memory {
     pub(super) decoders: Pool,
     /// Answers for which old events are read at the same time. Their size is not known beforehand.
     backlog_reads: Pool,
+    /// Held by the first of those who wait for a turn to read.
+    first_reader: Pool,
     pub(super) gauge: Arc<MemoryGauge>,
 }
 
@@ -55,6 +57,7 @@ impl Memory {
             batches_kib: Pool::new(pool_kib),
             decoders: Pool::new(2),
             backlog_reads: Pool::new(plan.busy_consumers),
+            first_reader: Pool::new(1),
             gauge,
         }
     }
@@ -62,6 +65,8 @@ impl Memory {
     /// Waits until old events may be read for a consumer. The gauge must be told of their size
     /// before the turn ends.
     pub(super) async fn turn_to_read(&self) -> Share {
+        // Memory may get short during the wait, so only the first in line looks at the gauge.
+        let _first = self.first_reader.take(1).await;
         // While memory is short, each read is counted before the next one begins.
         let turn =
             self.backlog_reads.take(if self.gauge.is_short() { usize::MAX } else { 1 }).await;
