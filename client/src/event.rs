@@ -176,6 +176,9 @@ pub struct NodeChange {
     /// How the event reached the node.
     pub provenance: Provenance,
     /// The stamp of the key's newest version at this node before this event.
+    ///
+    /// The node may look it up only when the change is read. It is then `None` if the node no longer
+    /// stores the key's history, and may be that of an older event which arrived later.
     pub previous: Option<Stamp>,
     /// Set if the change log already has events of the same write, because the write was repeated
     /// or got a new stamp. Holds the greatest stamp of those events.

@@ -359,6 +359,9 @@ pub struct StorageConfig {
     /// Largest size of the change log. Each keyspace that is no topic and has no retention of its
     /// own also keeps this much of its older events at this node.
     pub changes_bytes_max: u64,
+    /// Whether a write to a keyspace with a limited history reads its key's previous stamp for the
+    /// node's change log. Without that, overwrites do not wait for the disk.
+    pub changes_keep_previous: bool,
     /// How long a repeated write is recognized by its request id, in milliseconds. Beyond the change
     /// log, that takes 64 bytes of disk for each write.
     pub request_ids_ms: u64,
@@ -374,6 +377,9 @@ pub struct StorageConfig {
     /// Rate at which everything on disk is read again, to find damage before a request does, in MiB
     /// per second; 0: never. A round starts at most once an hour.
     pub scrub_mib_per_second: u64,
+    /// Limit on what merges and the upkeep of logs read and write together, in MiB per second; 0:
+    /// none. It is lifted while they are so far behind that writes are slowed down.
+    pub background_mib_per_second: u64,
 }
 
 impl Default for StorageConfig {
@@ -384,11 +390,13 @@ impl Default for StorageConfig {
             cache_percent: 5,
             changes_age_ms_max: 7 * 24 * 60 * 60 * 1000,
             changes_bytes_max: 4 << 30,
+            changes_keep_previous: true,
             request_ids_ms: 60 * 60 * 1000,
             interval_ms: 100,
             hint_bytes_max: 1 << 30,
             reserve_bytes: 8 << 20,
             scrub_mib_per_second: 1,
+            background_mib_per_second: 0,
         }
     }
 }

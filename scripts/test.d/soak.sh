@@ -107,6 +107,7 @@ tier_soak() {
   prepare "build the optimized node" cargo build --locked --profile quick --bin starling
   sync # Writing back the builds' files meanwhile could stall the disks of all nodes.
   step progress "$target/debug/starling-chaos" progress --program "$target/quick/starling"
+  step size scripts/bench size --profile quick --keys 500000 --rounds 1
   lane when_idle soak_computations "$seed"
   lane when_idle prepare "build the fuzzers" build_fuzzers
   lane soak_real_nodes "$seed" $share

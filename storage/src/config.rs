@@ -41,6 +41,10 @@ pub struct Config {
     /// The filters of the requests that the change log has dropped take at most this many bytes, and
     /// as much again during a merge. 64 MiB are enough for 50 million requests.
     pub request_filter_bytes_max: u64,
+    /// Whether writes to a keyspace with a limited history look up their key's previous stamp for the
+    /// change log. Without that they are blind too, and a reader of the change log gets no previous
+    /// stamp once the history has dropped both versions.
+    pub keeps_previous_stamps: bool,
     /// Hints for one node take at most this many bytes; a write that would exceed it fails with
     /// `HintsFull`.
     pub hint_bytes_max: u64,
@@ -74,6 +78,7 @@ impl Default for Config {
             change_age_ms_max: 7 * 24 * 60 * 60 * 1000,
             request_age_ms: 60 * 60 * 1000,
             request_filter_bytes_max: 64 << 20,
+            keeps_previous_stamps: true,
             hint_bytes_max: 1 << 30,
             hint_segment_bytes_max: 16 << 20,
             log_buffer_bytes_max: 1 << 20,

@@ -70,7 +70,7 @@ fn event() -> Event {
 }
 
 fn arrival() -> packed::Arrival {
-    let (provenance, previous) = (Provenance::ReadRepair, Some(stamp("999.0@1")));
+    let (provenance, previous) = (Provenance::ReadRepair, crate::Previous::Known(stamp("999.0@1")));
     packed::Arrival { provenance, previous, again: None }
 }
 

@@ -89,7 +89,8 @@ pub use tree::Writes;
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, DIGEST_STEP_EVENTS, Deadline, Digest, HintPage, Horizon,
     Identity, KeyspaceDigest, META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order,
-    Outcome, PartitionCursor, Progress, Scan, ScanBudget, ScanPage, SpanPage, Status, Sync, Write,
+    Outcome, PartitionCursor, Previous, Progress, Scan, ScanBudget, ScanPage, SpanPage, Status,
+    Sync, Write,
 };
 pub use view::{NotCached, Page, View};
 

@@ -12,13 +12,18 @@
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 
-use crate::{Event, KEY_SIZE_MAX, KeyspaceId, PAYLOAD_SIZE_LIMIT, Provenance, RequestId, varint};
+use crate::{
+    Event, KEY_SIZE_MAX, KeyspaceId, PAYLOAD_SIZE_LIMIT, Previous, Provenance, RequestId, varint,
+};
 use starling_event::{DecodeError, EventRef, Kind, Reader, array, put_array};
 
 /// Bit of a change's first byte: the key had an earlier event here.
 const HAS_PREVIOUS: u8 = 0x08;
 /// Bit of a change's first byte: the request had an earlier event here.
 const IS_AGAIN: u8 = 0x10;
+/// Bit of a change's first byte: the write was blind, so only a bound of the key's earlier stamps is
+/// known.
+const IS_BLIND: u8 = 0x20;
 
 /// The kind of write-ahead record that holds a change. It is defined here because the change log
 /// reads such records from shared segments. DO NOT CHANGE it: it is on disk.
@@ -32,7 +37,7 @@ pub(crate) const PACKED_OVERHEAD_MAX: usize = 90;
 pub(crate) struct Arrival {
     pub(crate) provenance: Provenance,
     /// The key's newest stamp before this change.
-    pub(crate) previous: Option<Stamp>,
+    pub(crate) previous: Previous,
     /// The greatest stamp of the request's earlier events.
     pub(crate) again: Option<Stamp>,
 }
@@ -93,8 +98,13 @@ pub(crate) fn put_event(event: &Event, out: &mut Vec<u8>) {
 pub(crate) fn put_change(arrival: Arrival, event: &Event, out: &mut Vec<u8>) {
     let Arrival { provenance, previous, again } = arrival;
     let mut head = Head::new();
-    let bit = |stamp: Option<Stamp>, bit| if stamp.is_some() { bit } else { 0 };
-    head.put([provenance as u8 | bit(previous, HAS_PREVIOUS) | bit(again, IS_AGAIN)]);
+    let (previous_bit, previous) = match previous {
+        Previous::Absent => (0, None),
+        Previous::Known(stamp) => (HAS_PREVIOUS, Some(stamp)),
+        Previous::AtMost(bound) => (IS_BLIND, Some(bound)),
+    };
+    let again_bit = if again.is_some() { IS_AGAIN } else { 0 };
+    head.put([provenance as u8 | previous_bit | again_bit]);
     for stamp in [previous, again].into_iter().flatten() {
         head.put_stamp(stamp);
     }
@@ -189,9 +199,15 @@ pub(crate) fn change(bytes: &Bytes) -> Result<(Arrival, Event), DecodeError> {
 pub(crate) fn change_in(bytes: &[u8]) -> Result<(Arrival, EventRef<'_>), DecodeError> {
     let mut from = Reader(bytes);
     let first = from.u8()?;
-    let provenance = Provenance::from_u8(first & !(HAS_PREVIOUS | IS_AGAIN));
+    let provenance = Provenance::from_u8(first & !(HAS_PREVIOUS | IS_AGAIN | IS_BLIND));
     let provenance = provenance.ok_or(DecodeError::Corrupt("provenance"))?;
-    let previous = take_optional_stamp(&mut from, first & HAS_PREVIOUS != 0)?;
+    let stamp = take_optional_stamp(&mut from, first & (HAS_PREVIOUS | IS_BLIND) != 0)?;
+    let previous = match (stamp, first & (HAS_PREVIOUS | IS_BLIND)) {
+        (None, _) => Previous::Absent,
+        (Some(stamp), HAS_PREVIOUS) => Previous::Known(stamp),
+        (Some(bound), IS_BLIND) => Previous::AtMost(bound),
+        (Some(_), _) => return Err(DecodeError::Corrupt("previous stamp")),
+    };
     let again = take_optional_stamp(&mut from, first & IS_AGAIN != 0)?;
     Ok((Arrival { provenance, previous, again }, take_event(from)?))
 }
@@ -221,10 +237,18 @@ mod tests {
     use proptest::prelude::*;
     use starling_event::testing::{any_event, any_stamp};
 
+    fn any_previous() -> impl Strategy<Value = Previous> {
+        prop_oneof![
+            Just(Previous::Absent),
+            any_stamp().prop_map(Previous::Known),
+            any_stamp().prop_map(Previous::AtMost),
+        ]
+    }
+
     proptest! {
         #[test]
         fn changes_roundtrip(
-            provenance in 0..=7u8, previous in prop::option::of(any_stamp()),
+            provenance in 0..=7u8, previous in any_previous(),
             again in prop::option::of(any_stamp()), packed in any_event(),
         ) {
             let provenance = Provenance::from_u8(provenance).unwrap();

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - After a crash at any instant the file holds either the old contents or the new.
+//! - After a crash at any instant a replaced file holds either the old contents or the new.
 //! - Nothing is trusted before its checksum has been verified.
 
 use std::io;
@@ -91,6 +91,23 @@ pub(crate) fn read(disk: &dyn Disk, path: &str, magic: [u8; 8]) -> Result<Option
     let read = file.read_full_at(&mut bytes, 0).map_err(Error::io("read", path))?;
     bytes.truncate(read);
     decode(path, magic, &Bytes::from(bytes)).map(Some)
+}
+
+/// Overwrites a file that is only a hint. It is not synced, so it cannot delay a commit or hide a
+/// failed sync from one. After a crash it may be missing, old or damaged.
+///
+/// # Errors
+/// Any error of the system.
+pub(crate) fn overwrite(
+    disk: &dyn Disk,
+    path: &str,
+    magic: [u8; 8],
+    contents: &[u8],
+) -> io::Result<()> {
+    let file = if disk.exists(path)? { disk.open(path)? } else { disk.create(path)? };
+    let bytes = encode(magic, contents);
+    file.write_at(&bytes, 0)?;
+    file.truncate(bytes.len() as u64)
 }
 
 /// Replaces the file's contents durably. They are computed once the new file exists.

@@ -104,7 +104,7 @@ pub enum Outcome {
         /// Whether it is the newest of its key.
         newest: bool,
         /// The key's newest stamp before it.
-        previous: Option<Stamp>,
+        previous: Previous,
     },
     /// The event was already here. Nothing was written.
     Duplicate,
@@ -150,6 +150,32 @@ pub enum Progress {
     Did,
 }
 
+/// The newest stamp that a key had at this replica before an event was applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Previous {
+    /// The key had no event.
+    Absent,
+    /// The key's newest event had this stamp.
+    Known(Stamp),
+    /// The write was blind: it did not search the tables, whose greatest stamp was this one.
+    /// [`View::changes`](crate::View::changes) makes up for the search.
+    AtMost(Stamp),
+}
+
+impl Previous {
+    /// The stamp, if it is known.
+    #[must_use]
+    pub fn known(self) -> Option<Stamp> {
+        if let Self::Known(stamp) = self { Some(stamp) } else { None }
+    }
+}
+
+impl From<Option<Stamp>> for Previous {
+    fn from(found: Option<Stamp>) -> Self {
+        found.map_or(Self::Absent, Self::Known)
+    }
+}
+
 /// One event as this replica applied it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
@@ -160,7 +186,7 @@ pub struct Change {
     /// How the event arrived.
     pub provenance: Provenance,
     /// The key's newest stamp here before this change.
-    pub previous: Option<Stamp>,
+    pub previous: Previous,
     /// The greatest stamp of earlier events of the same request in this log, if any. Consumers that
     /// count or act on writes have already seen this one; those that keep the value with the
     /// greatest stamp can ignore this field.

@@ -23,7 +23,7 @@ use crate::partition_log::LogsReader;
 use crate::tree::{Limits, TreeView};
 use crate::{
     Action, Change, Digest, Error, Event, EventId, Horizon, KeyspaceDigest, KeyspaceId, LogId,
-    LogSlice, Order, PartitionCursor, Scan, ScanPage, SpanPage,
+    LogSlice, Order, PartitionCursor, Previous, Scan, ScanPage, SpanPage,
 };
 
 pub use crate::tree::{NotCached, Page};
@@ -326,12 +326,18 @@ impl View {
     }
 
     /// Changes from sequence `from` on: at most `limit`, and at most about `bytes_max` bytes, but
-    /// at least one. Empty at the end.
+    /// at least one. Empty at the end. None has [`Previous::AtMost`]: those stamps are looked up now.
     ///
     /// # Errors
     /// [`Error::Gap`] if `from` is past retention, or a repair has lost it; otherwise as [`Self::get`].
     pub fn changes(&self, from: u64, limit: usize, bytes_max: usize) -> Result<Vec<Change>, Error> {
         let mut changes = self.changes.read(from, limit, bytes_max)?;
+        for Change { event, previous, .. } in &mut changes {
+            if let Previous::AtMost(bound) = *previous {
+                let Event { partition, keyspace, ref key, .. } = *event;
+                *previous = self.tree.stamp_up_to(partition, keyspace, key, bound)?.into();
+            }
+        }
         if !mutation::is(Mutation::ErasedInChanges) {
             self.logs.erasures().redact_all(changes.iter_mut().map(|it| &mut it.event));
         }

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use starling_clock::{DiskId, HybridTime, NodeId, Stamp};
 use starling_core::executor::{Reader as StorageReader, Writer};
+use starling_core::format::{Features, NEWEST};
 use starling_core::storage::{StorageAnswer, StorageRequest};
 use starling_core::types::Ticket;
 use starling_storage::{
@@ -130,22 +131,23 @@ pub(super) fn open(dir: &Path, settings: Settings) -> Result<Box<dyn Engine>, En
         config.wal_segment_bytes_max.max(4 * settings.memtable_bytes as u64);
     // The engine alone makes no cuts to wait for.
     config.logs.pending_bytes_max = 0;
+    // As the manual recommends for limited histories.
+    config.keeps_previous_stamps = false;
     config.tree.block_cache_bytes = settings.cache_bytes as u64;
     config.tree.bloom_bits_per_key = settings.bloom_bits_per_key;
     let identity = Identity { cluster: "bench".to_owned(), node: NODE, disk: DiskId(1) };
     let disk = Arc::new(OsDisk::new(dir).map_err(failed)?);
     let mut storage = Storage::open(disk, config, identity).map_err(failed)?;
     storage.set_log_retentions([].into());
-    if !settings.history {
-        let only_the_newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
-        storage.set_keyspaces([(KEYSPACE, only_the_newest)].into());
-    }
+    let history =
+        HistoryRetention { versions_max: (!settings.history).then_some(1), age_ms_max: None };
+    storage.set_keyspaces([(KEYSPACE, history)].into());
     let newest = storage.recovered_stamp().time.packed().max(BEGINNING);
     let mut writer = Writer::new(storage);
     // Commits must have the time of the background work, or each segment would seem old at once.
     writer.execute(vec![(
         Ticket(0),
-        StorageRequest::AgeTime { now_ms: NOW_MS, may_share: true, may_store_tails: true },
+        StorageRequest::AgeTime { now_ms: NOW_MS, features: Features::of(NEWEST) },
     )]);
     let shared = Arc::new(Shared {
         queue: Mutex::default(),

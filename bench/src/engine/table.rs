@@ -28,12 +28,15 @@ const fn info(workload: &'static str, title: &'static str) -> Goal {
 }
 
 /// The lines, in order.
-pub(super) const GOALS: [Goal; 32] = [
+pub(super) const GOALS: [Goal; 35] = [
     goal("fill-sequential", "fill sequential", 1.0),
     goal("fill-random", "fill random", 1.5),
     goal("fill-random-1k", "fill random, 1 KiB", 1.3),
     goal("fill-random-2-threads", "fill random, 2 threads", 1.5),
     goal("fill-random-4-threads", "fill random, 4 threads", 1.5),
+    goal("fill-commits", "fill random, 32 in a commit", 1.0),
+    goal("overwrite-commits", "overwrite, 32 in a commit", 1.1),
+    goal("overwrite-from-disk", "overwrite 1 KiB, files on the disk", 0.85),
     goal("sync-1", "fsync a write, 1 writer", 1.0),
     goal("sync-16", "fsync a write, 16 writers", 2.0),
     goal("sync-64", "fsync a write, 64 writers", 3.0),

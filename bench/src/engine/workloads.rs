@@ -77,9 +77,11 @@ pub(crate) enum Group {
     FillSequential,
     /// Fill in random order; then read, scan, read while writing.
     Random,
+    /// Fill in random order, and overwrite, with 32 writes in each commit.
+    Commits,
     /// Fill with values of 1 KiB.
     FillLarge,
-    /// Read from 5 GB, at scale 1: from the disk, and from the memory of the system.
+    /// Read from 5 GB, at scale 1: from the disk, and from the memory of the system. Then overwrite.
     BeyondCache,
     /// Fill with two threads.
     TwoWriters,
@@ -154,9 +156,10 @@ type StageFn = fn(&mut Stage<'_>) -> Result<(), EngineError>;
 
 impl Group {
     /// All groups, in running order.
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::FillSequential,
         Self::Random,
+        Self::Commits,
         Self::FillLarge,
         Self::BeyondCache,
         Self::TwoWriters,
@@ -177,10 +180,15 @@ impl Group {
                 |stage| stage.scan(),
                 |stage| stage.read_while_writing(),
             ],
-            Self::FillLarge => &[|stage| stage.fill_large()],
-            Self::BeyondCache => {
-                &[|stage| stage.fill_beyond_cache(), |stage| stage.read_beyond_cache()]
+            Self::Commits => {
+                &[|stage| stage.fill_in_commits(), |stage| stage.overwrite_in_commits()]
             }
+            Self::FillLarge => &[|stage| stage.fill_large()],
+            Self::BeyondCache => &[
+                |stage| stage.fill_beyond_cache(),
+                |stage| stage.read_beyond_cache(),
+                |stage| stage.overwrite_beyond_cache(),
+            ],
             Self::TwoWriters => &[|stage| stage.fill_with_threads(2)],
             Self::FourWriters => &[|stage| stage.fill_with_threads(4)],
             Self::Sync => &[|stage| stage.sync_each()],
@@ -205,7 +213,9 @@ impl Group {
         let settings = Settings::default();
         match self {
             Self::Reopen => Settings { memtable_bytes: LOG_MEMTABLE_BYTES, ..settings },
-            Self::Overwrite | Self::Deletes => Settings { history: false, ..settings },
+            Self::Commits | Self::Overwrite | Self::Deletes => {
+                Settings { history: false, ..settings }
+            }
             _ => settings,
         }
     }

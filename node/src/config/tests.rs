@@ -166,6 +166,7 @@ fn a_setting_means_what_was_typed() {
         ("storage.changes_age_ms_max", "30D", "2592000000"),
         ("storage.request_ids_ms", "2h", "7200000"),
         ("storage.scrub_mib_per_second", "8MiB", "8"),
+        ("storage.background_mib_per_second", "50MiB", "50"),
         ("storage.scrub_mib_per_second", "off", "0"),
         ("limits.payload_size_max", "1 MB", "1000000"),
         ("limits.connections_max", "20_000", "20000"),

@@ -151,6 +151,7 @@ impl Config {
         range("storage.interval_ms", storage.interval_ms, 1, 60_000)?;
         range("storage.hint_bytes_max", storage.hint_bytes_max, 0, i64::MAX as u64)?;
         range("storage.reserve_bytes", storage.reserve_bytes, 0, 1 << 40)?;
+        range("storage.background_mib_per_second", storage.background_mib_per_second, 0, 1 << 20)?;
         range("storage.scrub_mib_per_second", storage.scrub_mib_per_second, 0, 1 << 20)
     }
 

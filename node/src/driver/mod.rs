@@ -42,6 +42,7 @@ pub(crate) mod storage;
 mod storage_jobs;
 mod storage_queue;
 mod storage_readers;
+mod storage_throttle;
 pub(crate) mod vitals;
 
 use std::cell::{Ref, RefCell};

@@ -33,6 +33,7 @@ use super::mailbox::{Mailbox, Taken};
 use super::storage_jobs::Jobs;
 use super::storage_queue::weight;
 use super::storage_readers::Readers;
+use super::storage_throttle::Throttle;
 use crate::io::repeats::Repeats;
 use crate::io::time::Clock;
 use starling_core::executor::{Reader, Writer};
@@ -118,7 +119,8 @@ impl Events {
 }
 
 impl StorageThreads {
-    /// Starts the threads. `scrub` is the scrub and its rate in bytes per second.
+    /// Starts the threads. `scrub` is the scrub and its rate in bytes per second. `background_rate`
+    /// limits merges and archives in the same unit; 0: no limit.
     ///
     /// # Errors
     /// The system's error if it cannot create a thread.
@@ -127,11 +129,12 @@ impl StorageThreads {
         clock: Clock,
         sync_interval: Duration,
         scrub: Option<(Scrub, u64)>,
+        background_rate: u64,
     ) -> std::io::Result<Self> {
         let writes = Arc::new(Mailbox::new());
         let [points, ranges] = [(); 2].map(|()| Arc::new(Readers::new(are_reads_slow)));
         let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
-        let jobs = Arc::new(Jobs::new(writes.clone(), clock));
+        let jobs = Arc::new(Jobs::new(writes.clone(), clock, Throttle::new(background_rate)));
         let (reader, damage) = (writer.reader(), writer.storage().damage_log());
         let lane = WriteLane {
             writer,
@@ -285,7 +288,7 @@ impl WriteLane {
                     self.job_retry = Retry::default();
                     self.work_due = self.clock.mono();
                 }
-                self.points.prefetch(&batch);
+                self.points.prefetch(&batch, self.writer.storage());
                 self.writer.submit(batch);
             }
             if taken == Taken::Closed {
@@ -301,6 +304,7 @@ impl WriteLane {
                 steps -= 1;
             }
             let pressure = u32::from(self.writer.storage().pressure());
+            self.jobs.throttle.set_behind(0 < pressure);
             if taken == Taken::Items && 0 < pressure {
                 self.exchange_jobs(PAUSE_MAX * pressure / 100);
             }

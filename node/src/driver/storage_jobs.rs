@@ -11,6 +11,7 @@ use starling_storage::{Job, Progress};
 
 use super::mailbox::{Mailbox, Taken};
 use super::storage::Ticketed;
+use super::storage_throttle::Throttle;
 use crate::io::time::Clock;
 
 /// While syncs usually take less than this many microseconds, the writer runs them itself. On busy cores, the way to
@@ -29,6 +30,7 @@ pub(super) struct Jobs {
     usual_sync_us: AtomicU64,
     writer: Arc<Mailbox<Ticketed>>,
     clock: Clock,
+    pub(super) throttle: Throttle,
 }
 
 impl Jobs {
@@ -42,7 +44,7 @@ impl Jobs {
     ];
 
     /// `writer` is nudged whenever a job ends.
-    pub(super) fn new(writer: Arc<Mailbox<Ticketed>>, clock: Clock) -> Self {
+    pub(super) fn new(writer: Arc<Mailbox<Ticketed>>, clock: Clock, throttle: Throttle) -> Self {
         Self {
             syncs: Mailbox::new(),
             yielding: Mailbox::new(),
@@ -52,6 +54,7 @@ impl Jobs {
             usual_sync_us: AtomicU64::new(0),
             writer,
             clock,
+            throttle,
         }
     }
 
@@ -106,15 +109,22 @@ impl Jobs {
 
     /// Runs jobs in steps by rank, alternating between those of equal rank.
     fn run(&self, queue: &Mailbox<Job>, on_end: impl Fn()) {
-        let mut out = Vec::new();
+        let (mut out, mut pause) = (Vec::new(), Duration::ZERO);
         loop {
-            let wait = if out.is_empty() { None } else { Some(Duration::ZERO) };
+            let wait = (!out.is_empty()).then_some(std::mem::take(&mut pause));
             if queue.take(&mut out, wait) == Taken::Closed {
                 return;
             }
             let Some(next) = (0..out.len()).min_by_key(|&index| out[index].rank()) else {
                 continue;
             };
+            if out[next].can_wait()
+                && let Some(owed) = self.throttle.pause(self.clock.mono())
+            {
+                // A new job ends the pause, since it may be urgent.
+                pause = owed;
+                continue;
+            }
             let mut job = out.remove(next);
             match job.step() {
                 Progress::Did => out.push(job),

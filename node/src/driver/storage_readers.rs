@@ -12,7 +12,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use starling_core::executor::{Lookup, Reader};
 use starling_core::limits::PAGE_MS;
 use starling_core::types::Instant;
-use starling_storage::Deadline;
+use starling_storage::{Deadline, Storage};
 
 use super::storage::{StorageEvent, Ticketed};
 use crate::io::time::Clock;
@@ -54,12 +54,12 @@ impl Readers {
 
     /// If the disk is slow, reads what the writer will look up for these requests, and waits for
     /// that. The writer would otherwise wait for one key after the other.
-    pub(super) fn prefetch(&self, requests: &[Ticketed]) {
+    pub(super) fn prefetch(&self, requests: &[Ticketed], storage: &Storage) {
         if !(self.is_disk_slow)() {
             return;
         }
         let lookups: Vec<Lookup> =
-            requests.iter().flat_map(|(_, request)| Lookup::all_of(request)).collect();
+            requests.iter().flat_map(|(_, request)| Lookup::all_of(request, storage)).collect();
         let mut queue = self.queue();
         if lookups.len() < 2 || queue.is_closed {
             return;

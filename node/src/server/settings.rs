@@ -180,6 +180,7 @@ pub(super) fn storage_config(config: &Config, memory: &MemoryPlan) -> starling_s
             .min((settings.changes_bytes_max / 4).max(1)),
         change_bytes_max: settings.changes_bytes_max,
         change_age_ms_max: settings.changes_age_ms_max,
+        keeps_previous_stamps: settings.changes_keep_previous,
         request_age_ms: settings.request_ids_ms,
         request_filter_bytes_max: memory.request_filter_bytes,
         logs: starling_storage::LogsConfig { held_max: memory.pending_events, ..usual.logs },

@@ -160,6 +160,9 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Any error of the system.
     fn truncate(&self, len: u64) -> io::Result<()>;
 
+    /// Asks the system not to read ahead in this file.
+    fn advise_random_reads(&self) {}
+
     /// Reads `length` bytes into a new buffer, or fewer if the file ends before.
     ///
     /// # Errors

@@ -274,6 +274,12 @@ impl DiskFile for OsFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn advise_random_reads(&self) {
+        // If the advice is refused, reads only cost more.
+        let _ = rustix::fs::fadvise(self.file(), 0, None, rustix::fs::Advice::Random);
+    }
+
     /// Does not fill the buffer with zeros first, which would take half as long as the read.
     fn read_new_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(length);

@@ -28,7 +28,7 @@ use crate::tree::TreeView;
 use crate::types::{META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX};
 use crate::{
     ATTRIBUTES_SIZE_MAX, Action, Error, Event, EventId, HistoryRetention, KEY_SIZE_MAX, KeyspaceId,
-    Mode, Outcome, Provenance, RequestId, Write,
+    Mode, Outcome, Previous, Provenance, RequestId, Write,
 };
 use starling_event::{Annotation, Role};
 
@@ -54,8 +54,10 @@ struct Planned<'a> {
     /// The index of the next event's address. `sequence` is the next sequence number.
     address: usize,
     sequence: u64,
-    keeps_ids: bool,
-    /// The ids of the events that will be applied, if `keeps_ids` is set.
+    /// The hashes of the keys that have several events in the commit, in order.
+    repeated_keys: Vec<u64>,
+    /// The ids of the events of those keys that will be applied, so that later writes of the commit
+    /// see earlier ones.
     ids: BTreeSet<EventId<'a>>,
     /// Whether to fill `attempts`. Only a commit with retried or copied events can contain several
     /// attempts of one request.
@@ -64,10 +66,10 @@ struct Planned<'a> {
 }
 
 impl<'a> Planned<'a> {
-    /// Records that the commit will apply this event.
-    fn add(&mut self, event: &'a Event) {
+    /// Records that the commit will apply this event, whose key has this hash.
+    fn add(&mut self, event: &'a Event, key_hash: u64) {
         self.sequence += 1;
-        if self.keeps_ids {
+        if self.repeated_keys.binary_search(&key_hash).is_ok() {
             self.ids.insert(event.id());
         }
         if self.keeps_attempts {
@@ -239,8 +241,7 @@ impl Storage {
         let mut planned = Planned {
             address: 0,
             sequence: self.changes.next(),
-            // The ids are only needed so that later writes of the commit see earlier ones.
-            keeps_ids: 1 < writes.len(),
+            repeated_keys: self.addresses.repeated_key_hashes(),
             ids: BTreeSet::new(),
             keeps_attempts: 1 < writes.len() && !writes.iter().all(first),
             attempts: Attempts::new(),
@@ -293,7 +294,7 @@ impl Storage {
         if let Outcome::Applied { previous, .. } = outcome {
             let role = event.role();
             let again = if role.is_logged_version()
-                && (previous.is_some() || self.may_follow_dropped(event))
+                && (previous != Previous::Absent || self.may_follow_dropped(event))
             {
                 self.other_attempt(event, mode, &planned.attempts)?
             } else {
@@ -311,15 +312,16 @@ impl Storage {
             // index entries are in the tree already.
             let previous = match role {
                 Role::Batch { .. } => Some(event.first_stamp())
-                    .filter(|_| self.repetitions.batches.may_have_records(event)),
-                Role::Expiry { of } => Some(of),
+                    .filter(|_| self.repetitions.batches.may_have_records(event))
+                    .into(),
+                Role::Expiry { of } => Previous::Known(of),
                 Role::Plain | Role::Record | Role::Expired { .. } | Role::Lock => previous,
             };
-            let entries = new_entries(view, event, previous.is_some());
+            let entries = new_entries(view, event, previous != Previous::Absent);
             let arrival = Arrival { provenance, previous, again };
             let payload = self.wal.push_event(sequence, arrival, event);
             self.logged.push(Logged::Event { index, address, payload, again, provenance, entries });
-            planned.add(event);
+            planned.add(event, self.addresses.get(address).key_hash());
             if Some(event.stamp) < again {
                 outcome = Outcome::Replaced;
             }
@@ -389,14 +391,13 @@ impl Storage {
         }
         let of_key = EventId { stamp: Stamp::ZERO, ..id }..=EventId { stamp: Stamp::MAX, ..id };
         let in_batch = batch.range(of_key).next_back().map(|id| id.stamp);
-        let in_tree = view.newest_stamp_at(event.partition, self.addresses.get(address))?;
-        let previous = in_tree.max(in_batch);
+        let previous = self.previous(view, (self.addresses.get(address), event), mode, in_batch)?;
         let restamp = !mutation::is(Mutation::NoRestamp);
         let floor = self.floor_for(event.log(), mode, provenance);
         let below = event.stamp <= floor
             && logged_at(event.stamp, &event.attributes) <= floor
             && (mode == Mode::Copy || restamp);
-        let Some(newest) = previous.filter(|newest| *newest >= event.stamp) else {
+        let Some(newest) = previous.known().filter(|newest| *newest >= event.stamp) else {
             if !below {
                 return Ok(Outcome::Applied { sequence, newest: true, previous });
             }

@@ -66,6 +66,11 @@ impl Job {
         matches!(self.task, Task::Sync(_))
     }
 
+    /// Whether writers depend on it only in the long run, once [`crate::Storage::pressure`] rises.
+    pub fn can_wait(&self) -> bool {
+        !self.is_flush() && matches!(self.task, Task::Tree(_) | Task::Archive(_) | Task::Traces(_))
+    }
+
     /// The priority of the job, lowest first: what writers will wait for soonest.
     pub fn rank(&self) -> u8 {
         match &self.task {

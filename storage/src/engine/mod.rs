@@ -17,6 +17,7 @@
 //! Storage decides nothing about replication, and reads no clock.
 
 mod background;
+mod blind;
 mod commit;
 mod expiries;
 pub(crate) mod floors;
@@ -118,6 +119,8 @@ pub struct Storage {
     /// Whether other threads run jobs. If so, a commit that finds no room is refused instead of
     /// doing the background work itself.
     has_background_workers: bool,
+    /// See [`Self::allow_blind_writes`].
+    allows_blind_writes: bool,
     /// Whether the last write of changes or hints failed for lack of space.
     are_logs_out_of_space: bool,
     /// Whether the last flush or merge job ran out of space.
@@ -207,7 +210,7 @@ impl Storage {
         let gone = tree.floors().values().max().copied().unwrap_or(Stamp::ZERO);
         let recovered = greatest.max(tree.tables_greatest()).max(gone);
         logs.end_recovery(disk_id, recovered);
-        let repetitions = Repetitions::open(&disk, &config, &changes, recovered)?;
+        let repetitions = Repetitions::open((&disk, disk_id), &config, &changes, recovered)?;
         Ok(Self {
             disk,
             disk_id,
@@ -229,6 +232,7 @@ impl Storage {
             swept_last: LogId::default(),
             has_had_locks: BTreeMap::new(),
             has_background_workers: false,
+            allows_blind_writes: false,
             are_logs_out_of_space: false,
             are_tables_out_of_space: false,
             reserve,

@@ -31,7 +31,7 @@ use crate::tree::inspect::inspect_manifest;
 use crate::tree::{Addresses, Bulk, Tree, is_dropped, replaced_mark};
 use crate::wal::Wal;
 use crate::wal::record::WalRecordRef;
-use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Retentions};
+use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Previous, Retentions};
 use starling_event::{Annotation, EventRef};
 
 const MANIFEST: &str = "tables/MANIFEST";
@@ -213,7 +213,7 @@ impl Recovery {
                 if self.tree.flushed() < lsn && !is_gone {
                     let bulk = self.bulk.get_or_insert_with(|| self.tree.bulk());
                     if Annotation::of(event.attributes).role.is_log_only() {
-                        add_records(bulk, &self.tree, event, arrival.previous.is_some());
+                        add_records(bulk, &self.tree, event, arrival.previous != Previous::Absent);
                     } else {
                         bulk.add_at(address, event);
                         schedule(bulk, event);

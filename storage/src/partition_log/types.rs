@@ -7,7 +7,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_event::{Ballot, Cut, LogId, Marks};
 
 use super::{ConditionOutcome, StampedWrite};
-use crate::{Change, Event};
+use crate::{Change, Event, Previous};
 
 /// How far a replica has followed a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -405,7 +405,7 @@ impl Logged {
             sequence: 0,
             event,
             provenance: crate::Provenance::Log,
-            previous: None,
+            previous: Previous::Absent,
             again: None,
         };
         Self { offset, marks: Marks::LATE.with(Marks::HIDDEN), change }
@@ -418,7 +418,8 @@ impl Logged {
     ) -> Vec<Self> {
         let copy = |(event, marks, sequence)| {
             let provenance = crate::Provenance::Log;
-            let change = Change { sequence, event, provenance, previous: None, again: None };
+            let change =
+                Change { sequence, event, provenance, previous: Previous::Absent, again: None };
             let logged = Self { offset: first, marks, change };
             first = logged.next();
             logged

@@ -1,8 +1,7 @@
 //! The file that says with which file the scrub goes on after a restart. See FORMAT.md, "Scrub
 //! position".
 //!
-//! It is only a hint: a lost one costs some reading, and no data. So it is overwritten in place and
-//! never synced, and cannot delay a commit or hide a failed sync from one.
+//! It is only a hint: a lost one costs some reading, and no data.
 
 use std::io;
 
@@ -21,8 +20,5 @@ pub(crate) fn read(disk: &dyn Disk) -> Result<Option<String>, Error> {
 }
 
 pub(super) fn write(disk: &dyn Disk, path: &str) -> io::Result<()> {
-    let file = if disk.exists(PATH)? { disk.open(PATH)? } else { disk.create(PATH)? };
-    let bytes = small_file::encode(MAGIC, path.as_bytes());
-    file.write_at(&bytes, 0)?;
-    file.truncate(bytes.len() as u64)
+    small_file::overwrite(disk, PATH, MAGIC, path.as_bytes())
 }

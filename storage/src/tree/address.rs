@@ -61,6 +61,16 @@ impl Addresses {
         Address { key: &self.keys, key_hash, id_hash: id.hash() }
     }
 
+    /// The key hashes that several addresses have, in order.
+    pub(crate) fn repeated_key_hashes(&self) -> Vec<u64> {
+        if self.entries.len() < 2 {
+            return Vec::new();
+        }
+        let mut hashes: Vec<u64> = self.entries.iter().map(|(_, key_hash, _)| *key_hash).collect();
+        hashes.sort_unstable();
+        hashes.chunk_by(u64::eq).filter(|equal| 1 < equal.len()).map(|equal| equal[0]).collect()
+    }
+
     pub(crate) fn clear(&mut self) {
         self.keys.clear();
         self.entries.clear();

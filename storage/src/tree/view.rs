@@ -265,6 +265,30 @@ impl TreeView {
         Ok(self.locate_in(partition, place, target)?.map(|found| found.stamp()))
     }
 
+    /// As [`Self::newest_stamp_at`], without the tables.
+    pub(crate) fn newest_in_memtables(&self, address: Address<'_>) -> Option<Stamp> {
+        let prefix = internal_key::prefix_of(address.key);
+        let memtables = self.snapshot.memtables_of(prefix);
+        let newest = memtables.filter_map(|it| it.get(prefix, address.key_hash, Stamp::MAX));
+        newest.map(|entry| entry.stamp()).max().filter(|stamp| !marks::is_mark(*stamp))
+    }
+
+    /// The key's greatest stamp up to `bound`, among its versions and the newest dropped one.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn stamp_up_to(
+        &self,
+        partition: u32,
+        keyspace: KeyspaceId,
+        key: &[u8],
+        bound: Stamp,
+    ) -> Result<Option<Stamp>, Error> {
+        let kept = self.locate(partition, keyspace, key, bound)?.map(|found| found.stamp());
+        let dropped = self.horizon(partition, keyspace, key)?.map(|horizon| horizon.gone);
+        Ok(kept.max(dropped.filter(|gone| *gone <= bound)))
+    }
+
     /// Prefetches what [`Self::newest_stamp_at`] will read.
     pub(crate) fn prefetch(&self, address: Address<'_>) {
         for memtable in self.snapshot.memtables() {

@@ -19,7 +19,11 @@ fn an_event_is_readable_published_and_survives_a_restart() {
     let second = event(b"key", 20, b"two");
     let outcomes =
         storage.commit(vec![apply(&first), apply(&second), apply(&first)], Sync::Now, 1).unwrap();
-    let applied = |sequence, previous| Outcome::Applied { sequence, newest: true, previous };
+    let applied = |sequence, previous: Option<Stamp>| Outcome::Applied {
+        sequence,
+        newest: true,
+        previous: previous.into(),
+    };
     assert_eq!(
         outcomes,
         [
@@ -43,7 +47,7 @@ fn an_event_is_readable_published_and_survives_a_restart() {
         let changes = view.changes(1, 9, 999).unwrap();
         assert_eq!(changes.len(), 2);
         assert_eq!((changes[1].sequence, &changes[1].event), (2, &second));
-        assert_eq!(changes[1].previous, Some(first.stamp));
+        assert_eq!(changes[1].previous, Some(first.stamp).into());
         assert_eq!(changes[1].provenance, Provenance::Write);
         assert_eq!(view.changes_at(stamp(15)).unwrap(), 2);
         assert_eq!(view.digest(1).unwrap().events, 2);
@@ -63,7 +67,7 @@ fn direct_writes_lose_to_newer_ones_and_copies_do_not() {
     storage.commit(vec![apply(&new)], Sync::Now, 1).unwrap();
     let outcomes = storage.commit(vec![apply(&old), copy(&mid), copy(&mid)], Sync::Now, 1).unwrap();
     assert_eq!(outcomes[0], Outcome::Superseded { newest: new.stamp });
-    let applied = Outcome::Applied { sequence: 2, newest: false, previous: Some(new.stamp) };
+    let applied = Outcome::Applied { sequence: 2, newest: false, previous: Some(new.stamp).into() };
     assert_eq!(outcomes[1..], [applied, Outcome::Duplicate]);
     let again = storage.commit(vec![apply(&mid)], Sync::Now, 1).unwrap();
     let superseded = Outcome::Superseded { newest: new.stamp };

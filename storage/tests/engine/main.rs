@@ -3,6 +3,7 @@
 
 mod attempts;
 mod basics;
+mod blind;
 mod dead_values;
 mod export;
 mod files;

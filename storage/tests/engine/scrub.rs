@@ -68,7 +68,7 @@ fn every_damage_of_what_no_longer_changes_is_found() {
             let path = if dir.is_empty() { name.clone() } else { format!("{dir}/{name}") };
             let kind = name.rsplit_once('.').map_or(name.as_str(), |(_, ending)| ending);
             let changes = Some(&name) == newest(dir).as_ref()
-                || ["lock", "ids", "NOTES", "reserve"].contains(&kind);
+                || ["lock", "ids", "NOTES", "copies", "reserve"].contains(&kind);
             let Some(bytes) = disk.contents(&path).filter(|bytes| !changes && !bytes.is_empty())
             else {
                 continue;

@@ -218,12 +218,13 @@ fn a_failing_or_full_disk_at_every_call_never_makes_storage_lie() {
 
 #[test]
 fn random_scripts_with_random_crashes_agree_with_the_model() {
-    for seed in 0..60 {
-        let (mut numbers, shares) = (Numbers(seed), 30 <= seed);
+    for seed in 0..80 {
+        let (mut numbers, shares, is_blind) = (Numbers(seed), (30..70).contains(&seed), 60 <= seed);
         let kept = if shares { 4 << 10 } else { 2 << 10 };
-        let config = tiny_config(if seed % 2 == 0 { 1 << 30 } else { kept });
+        let mut config = tiny_config(if seed % 2 == 0 { 1 << 30 } else { kept });
+        config.keeps_previous_stamps = !is_blind;
         let disk = SimDisk::new(seed);
-        let mut model = Model::new(seed % 3 == 0).sharing(shares);
+        let mut model = Model::new(seed % 3 == 0).sharing(shares).blind(is_blind);
         for life in 0..6 {
             let steps = script(seed * 100 + life, 40);
             disk.inject(disk.calls() + numbers.below(400), Fault::Crash);

@@ -80,7 +80,8 @@ pub(crate) fn lines(storage: &Storage) -> Result<Vec<String>, Error> {
     let (first, end) = storage.change_range();
     lines.push(format!(r#"{{"changes":[{first},{end}]}}"#));
     for change in view.changes(first, usize::MAX, usize::MAX)? {
-        let previous = change.previous.map_or("null".to_owned(), |stamp| format!("\"{stamp}\""));
+        let previous =
+            change.previous.known().map_or("null".to_owned(), |stamp| format!("\"{stamp}\""));
         lines.push(format!(
             r#"{{"change":{},"provenance":"{:?}","previous":{previous},"event":{{{}}}}}"#,
             change.sequence,

@@ -27,6 +27,7 @@ pub(crate) fn config() -> Config {
         // These tests measure the other files. `engine/logs/tests/repetitions.rs` has the request ids.
         request_age_ms: 0,
         request_filter_bytes_max: 64 << 20,
+        keeps_previous_stamps: true,
         hint_bytes_max: 1 << 20,
         hint_segment_bytes_max: 2 << 10,
         log_buffer_bytes_max: 2 << 10,

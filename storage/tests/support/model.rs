@@ -39,6 +39,7 @@ pub(crate) struct Model {
     jobs: Option<Vec<Job>>,
     /// Whether the write-ahead log shares its segments.
     shares: bool,
+    allows_blind: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -157,6 +158,11 @@ impl Model {
         Self { shares, ..self }
     }
 
+    /// The same, with or without blind writes.
+    pub(crate) fn blind(self, allows_blind: bool) -> Self {
+        Self { allows_blind, ..self }
+    }
+
     /// A copy without the jobs in progress, which end with the process.
     pub(crate) fn fork(&self) -> Self {
         Self {
@@ -170,6 +176,7 @@ impl Model {
             metas: self.metas.clone(),
             jobs: self.jobs.is_some().then(Vec::new),
             shares: self.shares,
+            allows_blind: self.allows_blind,
         }
     }
 
@@ -227,6 +234,9 @@ impl Model {
             storage.set_sharing(Sharing { live_percent: 20, ..Sharing::tiny() });
             storage.allow_sharing();
         }
+        if self.allows_blind {
+            storage.allow_blind_writes();
+        }
         Some(storage)
     }
 
@@ -276,7 +286,10 @@ impl Model {
         for (write, outcome) in writes.iter().zip(outcomes) {
             match (write, outcome) {
                 (Write::Apply { event, .. }, Outcome::Applied { newest, previous, .. }) => {
-                    assert_eq!(*newest, previous.is_none_or(|previous| previous < event.stamp));
+                    assert_eq!(
+                        *newest,
+                        previous.known().is_none_or(|previous| previous < event.stamp)
+                    );
                     assert!(!self.is_known(event), "applied twice: {event:?}");
                     self.attempted.insert(id(event), event.clone());
                     self.unsynced.insert(id(event));
@@ -389,7 +402,16 @@ impl Model {
                 assert_eq!(*before, id(&change.event), "readers saw another change here");
             }
             if first == 1 {
-                assert_eq!(change.previous, newest.get(&change.event.key).copied());
+                let expected = newest.get(&change.event.key).copied();
+                // A blind write may name an older event that has arrived after it.
+                let is_late_arrival = change.previous.known().is_some_and(|stamp| {
+                    let older = (change.event.key.clone(), stamp);
+                    (expected < Some(stamp) && stamp < change.event.stamp)
+                        && visible.contains_key(&older)
+                });
+                if !(self.allows_blind && is_late_arrival) {
+                    assert_eq!(change.previous, expected.into());
+                }
             }
             let known = newest.entry(change.event.key.clone()).or_insert(change.event.stamp);
             *known = change.event.stamp.max(*known);

@@ -20,6 +20,8 @@ const LARGE_VALUE_SIZE: usize = 1024;
 const FILL_SECONDS_MAX: f64 = 30.0;
 const READ_SECONDS_MAX: f64 = 10.0;
 const BATCH: u64 = 1000;
+/// Writes in each commit of the workloads that imitate a busy node.
+const COMMIT: u64 = 32;
 /// Versions of each key in the overwrite workload.
 const ROUNDS: u64 = 4;
 
@@ -81,6 +83,51 @@ impl Stage<'_> {
             self.put_all(missing, &mut values.clone(), number)?;
         }
         Ok(timed)
+    }
+
+    /// Puts the keys `number(0..count)` in commits of [`COMMIT`], and adds their rate as a row.
+    fn commit_all(
+        &mut self,
+        workload: &str,
+        (count, value_size): (u64, usize),
+        number: impl Fn(u64) -> u64 + Sync,
+    ) -> Result<(), EngineError> {
+        let values = Values::new(value_size, SEED);
+        let limit =
+            Limit { operations: count / COMMIT, seconds: FILL_SECONDS_MAX, sample_every: 1 };
+        let (engine, number) = (self.engine, &number);
+        let timed = timed(1, limit, |_| {
+            let mut values = values.clone();
+            Box::new(move |index| {
+                let row = |i| (key(number(index * COMMIT + i)), values.next().to_vec());
+                let rows: Vec<_> = (0..COMMIT).map(row).collect();
+                let changes: Vec<_> =
+                    rows.iter().map(|(key, value)| Change::Put(&key[..], value)).collect();
+                engine.write(&changes, Durability::Process)
+            })
+        })?;
+        self.push_rows(workload, &timed, COMMIT);
+        Ok(())
+    }
+
+    pub(super) fn fill_in_commits(&mut self) -> Result<(), EngineError> {
+        let order = Permutation::new(self.sizes.keys, SEED);
+        self.commit_all("fill-commits", (self.sizes.keys, VALUE_SIZE), |index| order.get(index))?;
+        self.engine.settle()
+    }
+
+    pub(super) fn overwrite_in_commits(&mut self) -> Result<(), EngineError> {
+        let order = Permutation::new(self.sizes.keys, SEED ^ 0xc);
+        self.commit_all("overwrite-commits", (self.sizes.keys, VALUE_SIZE), |index| {
+            order.get(index)
+        })
+    }
+
+    pub(super) fn overwrite_beyond_cache(&mut self) -> Result<(), EngineError> {
+        evict(self.dir).map_err(|error| EngineError::new("disk", error))?;
+        let order = Permutation::new(self.sizes.beyond_cache, SEED ^ 0xd);
+        let writes = (self.sizes.large, LARGE_VALUE_SIZE);
+        self.commit_all("overwrite-from-disk", writes, |index| order.get(index))
     }
 
     /// Puts keys in batches.

@@ -192,7 +192,13 @@ impl Builder {
         replica.events.push(event.clone());
         let sequence = replica.changes.len() as u64 + 1;
         let (provenance, event) = (Provenance::Write, event.clone());
-        replica.changes.push(Change { sequence, event, provenance, previous: None, again: None });
+        replica.changes.push(Change {
+            sequence,
+            event,
+            provenance,
+            previous: starling_storage::Previous::Absent,
+            again: None,
+        });
         replica.change_range = (1, sequence + 1);
     }
 

@@ -8,7 +8,7 @@ use starling_node::io::time::utc;
 use starling_node::json;
 use starling_storage::offline::{self, DumpFilter, DumpKind, DumpLogStep, DumpRecord, DumpTable};
 use starling_storage::{
-    Attributes, Change, Cut, Event, Identity, KeyspaceId, LogId, LogPosition, Marks,
+    Attributes, Change, Cut, Event, Identity, KeyspaceId, LogId, LogPosition, Marks, Previous,
 };
 
 use super::{DirArg, Directory};
@@ -181,7 +181,10 @@ fn record_json(record: &DumpRecord) -> Value {
 fn change_json(mut head: Value, change: &Change) -> Value {
     head["change"] = json!(change.sequence);
     head["provenance"] = json!(provenance_name(change.provenance));
-    head["previous"] = json!(change.previous.map(|stamp| stamp.to_string()));
+    head["previous"] = json!(change.previous.known().map(|stamp| stamp.to_string()));
+    if let Previous::AtMost(bound) = change.previous {
+        head["previous_at_most"] = json!(bound.to_string());
+    }
     head["again"] = json!(change.again.map(|stamp| stamp.to_string()));
     with(head, &change.event)
 }

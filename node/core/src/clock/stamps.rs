@@ -357,8 +357,6 @@ pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
 
 /// Tells storage the time, for retention by age, and what the data format allows.
 pub(crate) fn tell_storage(kernel: &mut Kernel) {
-    let may_share = kernel.features().has_shared_segments();
-    let may_store_tails = kernel.features().has_removed_tails();
     let now_ms = kernel.time.age_ms(kernel.now);
-    kernel.store(StorageRequest::AgeTime { now_ms, may_share, may_store_tails });
+    kernel.store(StorageRequest::AgeTime { now_ms, features: kernel.features() });
 }

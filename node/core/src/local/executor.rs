@@ -35,6 +35,7 @@ use crate::clock::time::KeptClock;
 use crate::keyspaces::Retentions;
 use crate::local::storage::META_CLOCK;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
+use crate::topology::format::Features;
 use held::Held;
 pub use lookups::Lookup;
 pub use predecessors::{Predecessor, Successor, find_predecessors};
@@ -285,8 +286,8 @@ impl Writer {
             }
             StorageRequest::Usage => self.answer(self.storage.usage(), StorageAnswer::Usage),
             StorageRequest::LogSizes => self.log_sizes(),
-            StorageRequest::AgeTime { now_ms, may_share, may_store_tails } => {
- self.tell_time(now_ms, may_share, may_store_tails) }
+            StorageRequest::AgeTime { now_ms, features } => {
+ self.tell_time(now_ms, features) }
             StorageRequest::Hints { target, after, bytes_max } => {
                 self.answer(self.storage.hints(target, after, bytes_max), |page| {
                     let HintPage { hints, up_to, lost, held } = page;
@@ -335,12 +336,15 @@ impl Writer {
         }
     }
 
-    fn tell_time(&mut self, age_ms: u64, may_share: bool, may_store_tails: bool) -> StorageAnswer {
+    fn tell_time(&mut self, age_ms: u64, features: Features) -> StorageAnswer {
         self.age_ms = age_ms;
-        if may_share {
+        if features.has_shared_segments() {
             self.storage.allow_sharing();
         }
-        if may_store_tails {
+        if features.has_blind_writes() {
+            self.storage.allow_blind_writes();
+        }
+        if features.has_removed_tails() {
             self.storage.allow_storing_removed_tails();
         }
         let given_way: u64 = self.storage.given_way().values().sum();

@@ -21,6 +21,7 @@ use starling_storage::{
 
 use crate::keyspaces::Retentions;
 use crate::peer::{GetAcross, RangeAcross, RangeQuery};
+use crate::topology::format::Features;
 
 /// Name of the stored clock state: the clock's bound (8 bytes, the packed time, little-endian),
 /// then the age clock ([`starling_clock::AgeClock::to_bytes`]).
@@ -98,10 +99,8 @@ pub enum StorageRequest {
     AgeTime {
         /// Milliseconds since the Unix epoch.
         now_ms: u64,
-        /// Whether the data format lets storage share segments by now.
-        may_share: bool,
-        /// Whether it lets storage store the removed tails of logs.
-        may_store_tails: bool,
+        /// What the data format lets storage write by now.
+        features: Features,
     },
     /// Read lane: the greatest event of a key at or before a stamp. Answer: `Event`. If the payload
     /// is longer than `payload_size_max`, the event comes without it and `cut` is set (a digest

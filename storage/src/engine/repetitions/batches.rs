@@ -22,7 +22,7 @@ use crate::batch::{self, SEQUENCES};
 use crate::cut_rules::{EarlierBatch, LastRecord};
 use crate::engine::Storage;
 use crate::tree::TreeView;
-use crate::{Error, Outcome, RequestId};
+use crate::{Error, Outcome, Previous, RequestId};
 
 /// Maximum number of producers whose last batch is cached.
 const PRODUCERS_MAX: usize = if cfg!(test) { 2 } else { 16 << 10 };
@@ -85,7 +85,7 @@ impl Storage {
         } else if batch.stamp <= floor {
             Outcome::BelowFloor { floor }
         } else {
-            Outcome::Applied { sequence, newest: true, previous: None }
+            Outcome::Applied { sequence, newest: true, previous: Previous::Absent }
         })
     }
 

@@ -1,11 +1,18 @@
 //! [`Copies`]: remembers the requests of copied events, in bounded memory.
+//!
+//! A start finds them again in the file `copies`, and in the changes that came after it was written.
+//! See FORMAT.md, "Copies".
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_clock::Stamp;
+use starling_clock::{DiskId, Stamp};
+use starling_event::{DecodeError, Reader};
 
 use crate::changes::ChangeLog;
-use crate::{Change, Error, ErrorKind, Provenance, RequestId};
+use crate::{Change, Disk, Error, ErrorKind, Provenance, RequestId, small_file};
+
+const PATH: &str = "copies";
+const MAGIC: [u8; 8] = *b"STARCOP\0";
 
 /// Copied events remembered.
 const COPIES_MAX: usize = 8192;
@@ -28,11 +35,15 @@ impl Copies {
     ///
     /// # Errors
     /// A failed read.
-    pub(super) fn recall(changes: &ChangeLog) -> Result<Self, Error> {
-        let mut copies = Self::default();
+    pub(super) fn recall(disk: &dyn Disk, id: DiskId, changes: &ChangeLog) -> Result<Self, Error> {
         let reader = changes.reader();
         let (first, end) = (reader.kept().whole_from(), reader.range().1);
-        let first = first.max(end.saturating_sub(COPIES_MAX as u64));
+        // Without a usable file, more of the change log is read.
+        let file = small_file::read(disk, PATH, MAGIC).ok().flatten();
+        let saved = file.and_then(|bytes| Self::decode(&bytes).ok());
+        let saved = saved.filter(|(saved_by, saved_to, _)| *saved_by == id && *saved_to <= end);
+        let (saved_to, mut copies) = saved.map(|(_, to, copies)| (to, copies)).unwrap_or_default();
+        let first = first.max(saved_to).max(end.saturating_sub(COPIES_MAX as u64));
         let (mut start, mut bytes) = (end, 0);
         while first < start && bytes < RECALL_BYTES_MAX {
             let stop = start;
@@ -57,6 +68,28 @@ impl Copies {
         Ok(copies)
     }
 
+    /// Spares the next start the changes before `end`, which must be durable. The file is only a hint,
+    /// so a failure is ignored.
+    pub(super) fn save(&self, disk: &dyn Disk, id: DiskId, end: u64) {
+        let mut bytes = [id.0, end].map(u64::to_le_bytes).concat();
+        for (stamp, request) in &self.stamps {
+            bytes.extend(stamp.to_bytes());
+            bytes.extend([request.client, request.sequence].map(u64::to_le_bytes).as_flattened());
+        }
+        _ = small_file::overwrite(disk, PATH, MAGIC, &bytes);
+    }
+
+    /// The disk that saved them, the first change that they do not cover, and the copies.
+    fn decode(bytes: &[u8]) -> Result<(DiskId, u64, Self), DecodeError> {
+        let mut from = Reader(bytes);
+        let (id, end, mut copies) = (DiskId(from.u64()?), from.u64()?, Self::default());
+        while !from.0.is_empty() {
+            let stamp = from.stamp()?;
+            copies.add(RequestId { client: from.u64()?, sequence: from.u64()? }, stamp);
+        }
+        Ok((id, end, copies))
+    }
+
     pub(super) fn add(&mut self, request: RequestId, stamp: Stamp) {
         let is_full = COPIES_MAX <= self.stamps.len();
         let is_old = self.stamps.first().is_some_and(|oldest| stamp < oldest.0);
@@ -74,6 +107,13 @@ impl Copies {
         }
         self.known.insert(request, stamp);
         self.stamps.insert((stamp, request));
+    }
+
+    /// The newest of these and of `others`.
+    pub(super) fn joined(&self, others: &Self) -> Self {
+        let mut all = self.clone();
+        others.stamps.iter().for_each(|(stamp, request)| all.add(*request, *stamp));
+        all
     }
 
     pub(super) fn contains(&self, request: RequestId) -> bool {

@@ -33,11 +33,11 @@ mod upkeep;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use starling_clock::Stamp;
+use starling_clock::{DiskId, Stamp};
 
 use crate::changes::ChangeLog;
 use crate::tree::Addresses;
-use crate::{Config, Disk, Error, Event, Mode, Writes};
+use crate::{Config, Disk, Error, Event, Mode};
 use batches::Batches;
 pub(super) use batches::new_entries;
 use copies::Copies;
@@ -79,7 +79,7 @@ pub(super) struct Repetitions {
     last_writes: LastWrites,
     files: TraceFiles,
     /// Recent requests that arrived with `Mode::Again`.
-    repeated: Writes,
+    repeated: Copies,
     /// The requests of the newest events that arrived with `Mode::Copy`, and of events that arrived
     /// with `Mode::Again` before the last restart.
     copied: Copies,
@@ -93,7 +93,7 @@ impl Repetitions {
     /// # Errors
     /// A failed read.
     pub(super) fn open(
-        disk: &Arc<dyn Disk>,
+        (disk, disk_id): (&Arc<dyn Disk>, DiskId),
         config: &Config,
         changes: &ChangeLog,
         greatest: Stamp,
@@ -101,10 +101,15 @@ impl Repetitions {
         Ok(Self {
             last_writes: LastWrites::default(),
             files: TraceFiles::open(disk, config, changes.next())?,
-            repeated: Writes::default(),
-            copied: Copies::recall(changes)?,
+            repeated: Copies::default(),
+            copied: Copies::recall(&**disk, disk_id, changes)?,
             batches: Batches::new(greatest),
         })
+    }
+
+    /// Saves the requests whose first attempt may still arrive. `end` is the next change.
+    pub(super) fn save(&self, disk: &dyn Disk, disk_id: DiskId, end: u64) {
+        self.copied.joined(&self.repeated).save(disk, disk_id, end);
     }
 
     /// Bytes on disk.
@@ -121,7 +126,7 @@ impl Repetitions {
     pub(super) fn note_planned(&mut self, event: &Event, mode: Mode) {
         match mode {
             Mode::Direct => {}
-            Mode::Again => _ = self.repeated.take(event.request),
+            Mode::Again => self.repeated.add(event.request, event.stamp),
             Mode::Copy => self.copied.add(event.request, event.stamp),
         }
     }

@@ -7,10 +7,14 @@
 //! - Table numbers are never reused, so a cached block never belongs to another table.
 //! - Filters have priority: per byte, they save the most reads. They are cached apart from their
 //!   indexes, which are up to ten times as large.
+//! - Pinned filters and indexes (`pinned.rs`) are kept elsewhere, but count against the bound.
+//! - A full cache takes a data block only at its second use. A block that is used once then evicts
+//!   nothing, and its buffer is reused while the processor still has it cached.
 //! - The hasher has no random seed: the same reads cause the same evictions.
 
-use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
+use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
@@ -52,15 +56,24 @@ impl CachedBlock {
 pub(crate) struct BlockCache {
     cache: Cache<BlockKey, CachedBlock, BlockWeighter, BuildHasherDefault<BlockHasher>>,
     buffers: Arc<Buffers>,
+    bytes_max: u64,
+    /// The bytes of pinned filters and indexes. The capacity of `cache` changes under this lock.
+    pinned_bytes: Mutex<u64>,
+    /// How many more bytes of data blocks are taken at their first use. A cache that has once been
+    /// full stays full, since only new blocks evict others.
+    room: AtomicU64,
+    /// Hashes of the data blocks that were refused lately, about as many as the cache holds.
+    refused: Box<[AtomicU32]>,
 }
 
 impl BlockCache {
     /// A cache of at most `bytes`, for blocks of about `block_bytes`.
     pub(crate) fn new(bytes: u64, block_bytes: usize) -> Self {
         let blocks = usize::try_from(bytes / (block_bytes.max(1) as u64)).unwrap_or(usize::MAX);
+        let blocks = blocks.clamp(1, 1 << 24);
         let options = OptionsBuilder::new()
             .shards(SHARDS)
-            .estimated_items_capacity(blocks.clamp(1, 1 << 24))
+            .estimated_items_capacity(blocks)
             .weight_capacity(bytes)
             .build()
             .expect("capacity and item count are set");
@@ -68,7 +81,45 @@ impl BlockCache {
         let lifecycle = DefaultLifecycle::default();
         let buffers = Arc::new(Buffers::new(block_bytes));
         let weighter = BlockWeighter { buffers: Arc::clone(&buffers) };
-        Self { cache: Cache::with_options(options, weighter, hasher, lifecycle), buffers }
+        Self {
+            cache: Cache::with_options(options, weighter, hasher, lifecycle),
+            buffers,
+            bytes_max: bytes,
+            pinned_bytes: Mutex::new(0),
+            room: AtomicU64::new(bytes),
+            refused: std::iter::repeat_with(AtomicU32::default).take(blocks).collect(),
+        }
+    }
+
+    /// Sets `bytes` aside for a pinned value, unless all of those would then exceed this percentage
+    /// of the cache.
+    pub(super) fn reserve(&self, bytes: u64, percent_max: u64) -> bool {
+        let mut pinned = self.pinned_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let fits = *pinned + bytes <= self.bytes_max / 100 * percent_max;
+        if fits {
+            *pinned += bytes;
+            self.cache.set_capacity(self.bytes_max - *pinned);
+        }
+        fits
+    }
+
+    /// Gives back what [`Self::reserve`] has set aside.
+    pub(super) fn release(&self, bytes: u64) {
+        let mut pinned = self.pinned_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        *pinned -= bytes;
+        self.cache.set_capacity(self.bytes_max - *pinned);
+    }
+
+    /// Notes a use of a data block of this size that is not cached, and returns whether to insert it.
+    pub(super) fn admits(&self, table: u64, offset: u64, size: usize) -> bool {
+        let take = |room: u64| room.checked_sub(size as u64);
+        if self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+            return true;
+        }
+        let hash = BuildHasherDefault::<BlockHasher>::default().hash_one((table, offset));
+        let place = usize::try_from(hash % self.refused.len() as u64).expect("below a length");
+        let tag = u32::try_from(hash >> 32).expect("32 bits are left");
+        self.refused[place].swap(tag, Ordering::Relaxed) == tag
     }
 
     /// The buffers for blocks.
@@ -91,7 +142,7 @@ impl BlockCache {
 
     /// Bytes held now.
     pub(crate) fn bytes(&self) -> u64 {
-        self.cache.weight()
+        self.cache.weight() + *self.pinned_bytes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -174,6 +225,21 @@ mod tests {
         let cache = BlockCache::new(1 << 20, 4 << 10);
         cache.insert(1, 0, block(3700));
         assert_eq!(cache.bytes(), (4 << 10) + BLOCK_OVERHEAD);
+    }
+
+    #[test]
+    fn a_full_cache_takes_a_block_at_its_second_use() {
+        let cache = BlockCache::new(1 << 20, 4 << 10);
+        assert!((0..256).all(|block| cache.admits(1, block << 12, 4 << 10)));
+        assert_eq!([(); 2].map(|()| cache.admits(2, 0, 4 << 10)), [false, true]);
+    }
+
+    #[test]
+    fn pinned_values_take_the_room_of_blocks() {
+        let cache = BlockCache::new(1 << 20, 8 << 10);
+        (0..1000).for_each(|offset| cache.insert(1, offset, block(8 << 10)));
+        assert!(cache.reserve(500 << 10, 50));
+        assert!(cache.bytes() <= (1 << 20) + SHARDS as u64);
     }
 
     #[test]

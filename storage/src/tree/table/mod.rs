@@ -17,11 +17,11 @@ mod footer;
 mod index;
 mod logs;
 mod partitions;
+mod pinned;
 mod readahead;
 mod reader;
 mod salvage;
 mod section;
-mod slot;
 #[cfg(test)]
 pub(super) mod tests;
 

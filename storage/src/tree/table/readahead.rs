@@ -21,8 +21,8 @@ const WINDOW_MIN: usize = 4 << 10;
 const WINDOW_FIRST_MAX: usize = 16 << 10;
 /// The largest window, in bytes.
 const WINDOW_MAX: usize = 256 << 10;
-/// Consecutive blocks before the first window is read.
-const IN_SEQUENCE_MIN: u32 = 2;
+/// Consecutive blocks before the first window is read. A short page of rows ends before that.
+const IN_SEQUENCE_MIN: u32 = 4;
 /// Blocks this close count as consecutive: an index and a filter may be between them.
 const GAP_MAX: u64 = 64 << 10;
 

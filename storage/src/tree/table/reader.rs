@@ -3,11 +3,12 @@
 //! Invariants:
 //!
 //! - An open table keeps only its footer and its list of sections in memory; all other blocks,
-//!   including indexes and filters, go through the cache and count against its bound.
+//!   including pinned indexes and filters, count against the bound of the cache.
 //! - Nothing read is trusted before its checksum has been verified and its lengths checked against
 //!   the file's.
 //! - Damage is an [`Error::Corrupt`] with file and offset, never a panic or a wrong event.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -25,8 +26,8 @@ use super::footer::{Bounds, FOOTER_SIZE, Footer, FooterError, Handle, VERSION};
 use super::index::Index;
 use super::logs::Owners;
 use super::partitions::{self, PartitionSummary};
+use super::pinned::Pinned;
 use super::section::SectionHandle;
-use super::slot::Slot;
 use crate::LogId;
 use crate::disk::{Disk, OpenFile};
 use crate::error::Error;
@@ -35,6 +36,11 @@ use crate::tree::hidden::Hidden;
 use crate::tree::internal_key;
 use crate::tree::stored::{Stored, StoredRef};
 use crate::tree::values::{Share, ValueFiles, Values, decode_shares};
+
+/// Indexes are pinned while all pinned values take at most this percentage of the cache.
+const INDEXES_PERCENT_MAX: u64 = 60;
+/// The same for filters, which save more reads for each byte.
+const FILTERS_PERCENT_MAX: u64 = 80;
 
 /// An event found by a point read, but not decoded yet.
 pub(crate) struct FoundEvent {
@@ -90,9 +96,8 @@ pub(crate) struct Table {
     pub(super) file: OpenFile,
     bounds: Bounds,
     sections: Index<SectionHandle>,
-    /// One per section.
-    filters: Box<[Slot<Bloom>]>,
-    indexes: Box<[Slot<Index<Handle>>]>,
+    filters: Pinned<Bloom>,
+    indexes: Pinned<Index<Handle>>,
     /// The least key above all keys.
     upper: Box<[u8]>,
     /// The place of the list of sections, which follows the data.
@@ -121,6 +126,8 @@ impl Table {
     ) -> Result<Self, Error> {
         let path = super::path(dir, number);
         let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
+        // Cursors read ahead by themselves, and only when they will use it.
+        file.advise_random_reads();
         let found = file.len().map_err(Error::io("measure", &path))?;
         if found != size {
             return Err(Error::corrupt(&path, found.min(size), "the table's length"));
@@ -145,8 +152,8 @@ impl Table {
             path,
             file,
             bounds: footer.bounds,
-            filters: Slot::list(sections.len()),
-            indexes: Slot::list(sections.len()),
+            filters: Pinned::new(sections.len(), FILTERS_PERCENT_MAX, Arc::clone(&cache)),
+            indexes: Pinned::new(sections.len(), INDEXES_PERCENT_MAX, Arc::clone(&cache)),
             sections,
             upper,
             sections_at: footer.sections,
@@ -185,11 +192,11 @@ impl Table {
         &self.bounds
     }
 
-    /// Memory held while it is open, in bytes.
+    /// Memory held while it is open that does not count against the cache, in bytes.
     pub(crate) fn pinned_bytes(&self) -> usize {
         self.sections.size()
-            + size_of_val(&*self.filters)
-            + size_of_val(&*self.indexes)
+            + self.filters.list_bytes()
+            + self.indexes.list_bytes()
             + self.upper.len()
             + self.path.len()
             + size_of::<Self>()
@@ -286,7 +293,7 @@ impl Table {
         }
         let index = match (self.cached_index(number)?, reach) {
             (Some(index), _) => index,
-            (None, Reach::Disk) => self.read_index(number, true)?,
+            (None, Reach::Disk) => Cow::Owned(self.read_index(number, true)?),
             (None, Reach::Cache) => return Ok(Err(NotCached)),
         };
         let place = index.floor(target);
@@ -403,20 +410,19 @@ impl Table {
 
     /// The index of a section; `keep` says whether it stays in the cache.
     pub(super) fn index(&self, section: usize, keep: bool) -> Result<Arc<Index<Handle>>, Error> {
-        self.cached_index(section)?.map_or_else(|| self.read_index(section, keep), Ok)
+        match self.cached_index(section)? {
+            Some(index) => Ok(index.into_owned()),
+            None => self.read_index(section, keep),
+        }
     }
 
-    fn cached_index(&self, section: usize) -> Result<Option<Arc<Index<Handle>>>, Error> {
-        let slot = &self.indexes[section];
-        if let Some(index) = slot.get() {
-            return Ok(Some(index));
+    fn cached_index(&self, section: usize) -> Result<Option<Cow<'_, Arc<Index<Handle>>>>, Error> {
+        if let Some(index) = self.indexes.get(section) {
+            return Ok(Some(Cow::Borrowed(index)));
         }
         let at = self.sections.value(section).index;
         match self.cache.get(self.number, at.offset) {
-            Some(CachedBlock::Index(index)) => {
-                slot.found(&index);
-                Ok(Some(index))
-            }
+            Some(CachedBlock::Index(index)) => Ok(Some(Cow::Owned(index))),
             Some(_) => Err(self.damaged(at)),
             None => Ok(None),
         }
@@ -426,40 +432,40 @@ impl Table {
         let at = self.sections.value(section).index;
         let index = Index::new(self.contents(at, Kind::Index)?, Handle::from_bytes);
         let index = Arc::new(index.map_err(|_| self.damaged(at))?);
-        if keep {
+        if keep && !self.indexes.try_pin(section, &index, index.size()) {
             self.cache.insert(self.number, at.offset, CachedBlock::Index(Arc::clone(&index)));
-            self.indexes[section].read(&index);
         }
         Ok(index)
     }
 
-    fn cached_filter(&self, section: usize) -> Result<Option<Arc<Bloom>>, Error> {
-        let slot = &self.filters[section];
-        if let Some(filter) = slot.get() {
-            return Ok(Some(filter));
+    fn cached_filter(&self, section: usize) -> Result<Option<Cow<'_, Arc<Bloom>>>, Error> {
+        if let Some(filter) = self.filters.get(section) {
+            return Ok(Some(Cow::Borrowed(filter)));
         }
         let at = self.sections.value(section).filter;
         match self.cache.get(self.number, at.offset) {
-            Some(CachedBlock::Filter(filter)) => {
-                slot.found(&filter);
-                Ok(Some(filter))
-            }
+            Some(CachedBlock::Filter(filter)) => Ok(Some(Cow::Owned(filter))),
             Some(_) => Err(self.damaged(at)),
             None => Ok(None),
         }
     }
 
-    fn read_filter(&self, section: usize) -> Result<Arc<Bloom>, Error> {
+    fn read_filter(&self, section: usize) -> Result<Cow<'_, Arc<Bloom>>, Error> {
         let at = self.sections.value(section).filter;
         let filter = Arc::new(Bloom::from_bytes(&self.contents(at, Kind::Filter)?));
-        self.cache.insert(self.number, at.offset, CachedBlock::Filter(Arc::clone(&filter)));
-        self.filters[section].read(&filter);
-        Ok(filter)
+        if !self.filters.try_pin(section, &filter, filter.bytes().len()) {
+            self.cache.insert(self.number, at.offset, CachedBlock::Filter(Arc::clone(&filter)));
+        }
+        Ok(Cow::Owned(filter))
     }
 
-    /// Reads the data block at `handle`; `keep` says whether it stays in the cache.
+    /// Reads the data block at `handle`; `keep` says whether to offer it to the cache.
     pub(super) fn read_data(&self, handle: Handle, keep: bool) -> Result<Entries, Error> {
-        self.read(handle, Kind::Data, keep)
+        let entries = self.read(handle, Kind::Data)?;
+        if keep && self.cache.admits(self.number, handle.offset, entries.size()) {
+            self.cache.insert(self.number, handle.offset, CachedBlock::Entries(entries.clone()));
+        }
+        Ok(entries)
     }
 
     /// The block at `handle`, if it is in the cache.
@@ -473,19 +479,16 @@ impl Table {
 
     /// The block at `handle`, from the cache or the file.
     fn entries(&self, handle: Handle, kind: Kind) -> Result<Entries, Error> {
-        match self.cached(handle)? {
-            Some(entries) => Ok(entries),
-            None => self.read(handle, kind, true),
+        if let Some(entries) = self.cached(handle)? {
+            return Ok(entries);
         }
+        let entries = self.read(handle, kind)?;
+        self.cache.insert(self.number, handle.offset, CachedBlock::Entries(entries.clone()));
+        Ok(entries)
     }
 
-    fn read(&self, handle: Handle, kind: Kind, keep: bool) -> Result<Entries, Error> {
-        let contents = self.contents(handle, kind)?;
-        let entries = EntriesBlock::open(contents).map_err(|_| self.damaged(handle))?;
-        if keep {
-            self.cache.insert(self.number, handle.offset, CachedBlock::Entries(entries.clone()));
-        }
-        Ok(entries)
+    fn read(&self, handle: Handle, kind: Kind) -> Result<Entries, Error> {
+        EntriesBlock::open(self.contents(handle, kind)?).map_err(|_| self.damaged(handle))
     }
 
     fn contents(&self, handle: Handle, kind: Kind) -> Result<Bytes, Error> {

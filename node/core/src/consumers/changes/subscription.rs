@@ -407,7 +407,7 @@ fn change_to_wire(change: &Change, keyspace: Text, partition: u32) -> wire::Chan
         partition,
         version: version_of(event),
         provenance: change.provenance,
-        previous: change.previous.map(WireStamp),
+        previous: change.previous.known().map(WireStamp),
         again: change.again.map(WireStamp),
     }
 }

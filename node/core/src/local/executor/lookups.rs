@@ -2,7 +2,7 @@
 //! them from the disk first.
 
 use bytes::Bytes;
-use starling_storage::{Event, LogId, LogRequest, Work};
+use starling_storage::{Event, LogId, LogRequest, Mode, Storage, Work};
 
 use super::{Reader, lock};
 use crate::local::storage::StorageRequest;
@@ -16,9 +16,9 @@ pub struct Lookup {
 
 impl Lookup {
     /// The lookups for a request of the write lane. Rare ones may be missing.
-    pub fn all_of(request: &StorageRequest) -> Vec<Self> {
+    pub fn all_of(request: &StorageRequest, storage: &Storage) -> Vec<Self> {
         match request {
-            StorageRequest::Apply { events, .. } => Self::of_events(events),
+            StorageRequest::Apply { events, mode, .. } => Self::of_events(events, *mode, storage),
             StorageRequest::Logs { requests, .. } => {
                 requests.iter().flat_map(Self::of_log).collect()
             }
@@ -26,8 +26,9 @@ impl Lookup {
         }
     }
 
-    fn of_events(events: &[Event]) -> Vec<Self> {
-        let of_keys = events.iter().filter(|event| !event.role().is_log_only());
+    fn of_events(events: &[Event], mode: Mode, storage: &Storage) -> Vec<Self> {
+        let reads = |event: &&Event| !event.role().is_log_only() && !storage.is_blind(event, mode);
+        let of_keys = events.iter().filter(reads);
         of_keys.map(|event| Self { log: event.log(), key: event.key.clone() }).collect()
     }
 
@@ -53,6 +54,9 @@ impl Reader {
         let view = lock(&self.view).clone();
         // If a block is unreadable, the writer's own lookup reports that.
         let Lookup { log, key } = lookup;
-        _ = Work::Commit.run(|| view.newest_stamp(log.partition, log.keyspace, key));
+        // A full cache takes a block only at its second use.
+        for _ in 0..2 {
+            _ = Work::Commit.run(|| view.newest_stamp(log.partition, log.keyspace, key));
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! Unpacks producers' batches for consumers, on the threads that read them.
 
-use starling_storage::{Change, Error, LogId, LogSlice, Logged, SHORT_SPAN_MAX, View, batch};
+use starling_storage::{
+    Change, Error, LogId, LogSlice, Logged, Previous, SHORT_SPAN_MAX, View, batch,
+};
 
 use crate::base::limits::{CHANGE_BATCH_BYTES_MAX, CHANGE_BATCH_MAX};
 use crate::local::storage::StorageAnswer;
@@ -63,7 +65,7 @@ pub(super) fn of_changes(stored: Vec<Change>, bytes_max: usize) -> Vec<Change> {
         }
         for (_, event) in records {
             size += RECORD_BYTES + event.data_size();
-            changes.push(Change { event, previous: None, ..change });
+            changes.push(Change { event, previous: Previous::Absent, ..change });
         }
         if bytes_max <= size {
             break;

@@ -201,6 +201,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// A change may hold a bound instead of its key's previous stamp.
+    pub const fn has_blind_writes(self) -> bool {
+        6 <= self.format
+    }
+
     /// An index marks and counts the keys of which it leaves out elements of an array.
     pub const fn has_partial_key_counts(self) -> bool {
         6 <= self.format

@@ -25,7 +25,8 @@ impl Log {
         let offset = self.end();
         let event = event(key, ms, Action::Put, b"payload");
         self.up_to = self.up_to.max(event.stamp);
-        let (provenance, previous, again) = (Provenance::Write, None, None);
+        let (provenance, previous, again) =
+            (Provenance::Write, starling_storage::Previous::Absent, None);
         let change = Change { sequence: offset, event, provenance, previous, again };
         self.events.push(Logged { offset, marks, change });
     }

@@ -21,7 +21,7 @@ impl Log {
             sequence,
             event: event(&[b'a' + (sequence % 3) as u8], sequence + 1, Action::Put, b"payload"),
             provenance: Provenance::Write,
-            previous: None,
+            previous: starling_storage::Previous::Absent,
             again: None,
         };
         Self { first, changes: (first..first + length).map(change).collect(), page_max }
