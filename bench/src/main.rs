@@ -17,6 +17,10 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+/// The allocator of a node. The engines in Rust that it is compared with get it too.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Measures a Starling cluster, or its storage engine.
 #[derive(Debug, Parser)]
 #[command(name = "starling-bench", version)]

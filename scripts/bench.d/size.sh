@@ -65,7 +65,7 @@ size_beside_load() { # title, command
   size_row "$1: worst p99 of 5 s, ms" "$(sort -g "$work/p99" | tail -1)"
 }
 
-size_replace() { cluster kill 3 && cluster replace 3 --yes; }
+size_replace() { cluster kill 3 && cluster replace 3; }
 
 # The number of keys, and a checksum of the last thousand with their values.
 size_contents() {

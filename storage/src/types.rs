@@ -294,7 +294,7 @@ pub struct Scan<'a> {
     /// page on a slow disk.
     pub deadline: Option<&'a dyn Deadline>,
     /// Omit deletes below the tombstone floor, as if they were dropped already. A run of them takes
-    /// steps only the first time. Applies to ascending scans of the newest events.
+    /// steps only the first time. Applies to scans of the newest events.
     pub skips_dead: bool,
 }
 

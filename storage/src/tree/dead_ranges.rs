@@ -32,15 +32,25 @@ struct DeadRange {
 }
 
 impl DeadRanges {
+    /// The start of the range that contains `key`.
+    pub(super) fn start_of(&mut self, key: &[u8]) -> Option<Vec<u8>> {
+        self.find(key).map(|(start, _)| start.to_vec())
+    }
+
     /// The end of the range that contains `key`.
     pub(super) fn end_of(&mut self, key: &[u8]) -> Option<Vec<u8>> {
-        let (_, range) =
+        self.find(key).map(|(_, end)| end.to_vec())
+    }
+
+    fn find(&mut self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+        let (start, range) =
             self.by_start.range_mut::<[u8], _>((Unbounded, Included(key))).next_back()?;
-        (*key < *range.end).then(|| {
-            self.uses += 1;
-            range.last_use = self.uses;
-            range.end.clone()
-        })
+        if *range.end <= *key {
+            return None;
+        }
+        self.uses += 1;
+        range.last_use = self.uses;
+        Some((start, &range.end))
     }
 
     /// Adds `start..end`, joined with the ranges that it touches.

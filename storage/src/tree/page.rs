@@ -18,6 +18,9 @@ pub(super) const SMALL_PAYLOAD_MAX: usize = 2048;
 /// A buffer that reaches this size is closed.
 const BUFFER_SIZE: usize = 16 << 10;
 
+/// The first buffer begins with this size, which is enough for a short page.
+const FIRST_SIZE: usize = 2560;
+
 /// See the module documentation.
 #[derive(Default)]
 pub(super) struct PageBuilder {
@@ -31,6 +34,11 @@ pub(super) struct PageBuilder {
 impl PageBuilder {
     /// Appends an event; `payload` is its payload if it can be shared.
     pub(super) fn push(&mut self, event: EventRef<'_>, payload: Option<Bytes>) {
+        if self.buffer.capacity() == 0 {
+            // Growing by doubling would copy everything once more.
+            let is_long = !self.events.is_empty();
+            self.buffer.reserve(if is_long { BUFFER_SIZE + SMALL_PAYLOAD_MAX } else { FIRST_SIZE });
+        }
         self.buffer.extend_from_slice(event.key);
         let key_end = self.buffer.len();
         self.buffer.extend_from_slice(event.attributes);

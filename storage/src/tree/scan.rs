@@ -43,8 +43,9 @@ impl TreeView {
         match scan.order {
             Order::Ascending => walk.ascend(&range, self)?,
             Order::Descending => {
+                let floor = walk.floor(self);
                 while walk.enter_key(&range)? {
-                    walk.step_down(self)?;
+                    walk.step_down(&range, floor, self)?;
                 }
             }
         }
@@ -113,6 +114,10 @@ fn is_dead(cursor: &mut MergeCursor<'_>, floor: Stamp) -> Result<bool, Error> {
     cursor.arrive()?;
     Ok(cursor.borrowed()?.kind.action() == Action::Delete
         && cursor.key().and_then(internal_key::stamp_of).is_some_and(|stamp| stamp < floor))
+}
+
+fn is_dead_event(newest: &Event, floor: Stamp) -> bool {
+    newest.action == Action::Delete && newest.stamp < floor
 }
 
 /// A scan in progress.
@@ -236,7 +241,7 @@ impl<'a> Walk<'a> {
         std::mem::swap(&mut self.cursor, cursor);
         let stepped = match self.scan.order {
             Order::Ascending => self.step_up(&log, self.floor(view), view),
-            Order::Descending => self.step_down(view),
+            Order::Descending => self.step_down(&log, self.floor(view), view),
         };
         std::mem::swap(&mut self.cursor, cursor);
         stepped
@@ -296,7 +301,7 @@ impl<'a> Walk<'a> {
                 passed += 1;
             }
             pass_locks(&mut self.cursor, Order::Ascending)?;
-            let is_in_range = self.cursor.key().is_some_and(|it| words::starts_with(it, range));
+            let is_in_range = self.next_key(range).is_some();
             if !is_in_range || self.is_full() || !is_dead(&mut self.cursor, floor)? {
                 break;
             }
@@ -304,14 +309,79 @@ impl<'a> Walk<'a> {
                 break;
             }
         }
-        if (has_skipped || DEAD_KEYS_MIN <= passed) && start <= self.key {
-            view.note_dead(start, past_key(&self.key), floor)?;
+        // The range reaches up to the next key, so that it joins a range that begins there.
+        let end = self.next_key(range).map_or_else(|| past_key(&self.key), <[u8]>::to_vec);
+        if (has_skipped || self.is_worth_noting(passed)) && start < end {
+            view.note_dead(start, end, floor)?;
         }
         Ok(())
     }
 
+    /// Whether to remember a run of dead keys. A run that a limit has cut short may be part of a long one.
+    fn is_worth_noting(&self, passed: usize) -> bool {
+        DEAD_KEYS_MIN <= passed || self.run_steps_max.min(self.scan.steps_max) <= self.steps
+    }
+
+    /// The prefix of the key that the cursor is on, if that is in `range`.
+    fn next_key(&self, range: &[u8]) -> Option<&[u8]> {
+        self.cursor.key().filter(|it| words::starts_with(it, range)).map(internal_key::prefix_of)
+    }
+
     /// As [`Self::step_up`], backwards.
-    fn step_down(&mut self, view: &TreeView) -> Result<(), Error> {
+    fn step_down(
+        &mut self,
+        range: &[u8],
+        floor: Option<Stamp>,
+        view: &TreeView,
+    ) -> Result<(), Error> {
+        let Some(event) = self.find_down(view)? else { return Ok(()) };
+        if let Some(floor) = floor.filter(|floor| is_dead_event(&event, *floor)) {
+            return self.pass_dead_down(range, floor, view);
+        }
+        let shared = (SMALL_PAYLOAD_MAX < event.payload.len()).then(|| event.payload.clone());
+        self.shown.count(&event.borrow());
+        self.page.push(event.borrow(), shared);
+        Ok(())
+    }
+
+    /// As [`Self::pass_dead`], backwards. The cursor has passed the current key already.
+    fn pass_dead_down(&mut self, range: &[u8], floor: Stamp, view: &TreeView) -> Result<(), Error> {
+        // Where the keys end that were passed one by one.
+        let mut end = past_key(&self.key);
+        let (mut passed, mut has_skipped) = (1, false);
+        let mut last_dead = Vec::new();
+        loop {
+            let known = view.snapshot.dead().start_of(&self.key);
+            if let Some(start) = known {
+                let stepped_from = past_key(&self.key);
+                if stepped_from < end {
+                    view.note_dead(stepped_from, end, floor)?;
+                }
+                self.steps += 1;
+                self.cursor.seek_before(&start)?;
+                (end, has_skipped) = (start, true);
+            }
+            last_dead.clone_from(&self.key);
+            if self.is_full() || self.run_steps_max <= self.steps || !self.enter_key(range)? {
+                break;
+            }
+            if !self.find_down(view)?.is_some_and(|event| is_dead_event(&event, floor)) {
+                // Other partitions may have keys that come first, so the key is left for the next step.
+                self.cursor.seek_before(&past_key(&self.key))?;
+                self.key = last_dead;
+                break;
+            }
+            passed += 1;
+        }
+        let start = self.next_key(range).map_or_else(|| self.key.clone(), past_key);
+        if (has_skipped || self.is_worth_noting(passed)) && start < end {
+            view.note_dead(start, end, floor)?;
+        }
+        Ok(())
+    }
+
+    /// Finds the wanted event of the current key, and moves backwards past the key.
+    fn find_down(&mut self, view: &TreeView) -> Result<Option<Event>, Error> {
         let newest = internal_key::inverted(self.scan.at);
         // Here older versions come first: the wanted one is the last that is not too new.
         let mut found: Option<Event> = None;
@@ -332,11 +402,7 @@ impl<'a> Walk<'a> {
         if self.on_key() {
             self.cursor.seek_before(&self.key)?;
         }
-        let Some(event) = found.filter(|event| !marks::is_mark(event.stamp)) else { return Ok(()) };
-        let shared = (SMALL_PAYLOAD_MAX < event.payload.len()).then(|| event.payload.clone());
-        self.shown.count(&event.borrow());
-        self.page.push(event.borrow(), shared);
-        Ok(())
+        Ok(found.filter(|event| !marks::is_mark(event.stamp)))
     }
 
     /// Makes the cursor's key the current one; false if the range or a limit ends the scan.
@@ -348,7 +414,9 @@ impl<'a> Walk<'a> {
             return Ok(false);
         };
         let (least, before) = &self.bounds;
-        if *internal < **least || before.as_ref().is_some_and(|before| **before <= *internal) {
+        // A comparison with an empty vector is slow on some processors: its address is not mapped.
+        let is_below = !least.is_empty() && *internal < **least;
+        if is_below || before.as_ref().is_some_and(|before| **before <= *internal) {
             return Ok(false);
         }
         if self.is_full() {

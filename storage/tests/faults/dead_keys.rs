@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::support::*;
 use proptest::prelude::*;
-use starling_storage::{Action, Config, Event, Scan, SimDisk, Storage, Sync, View};
+use starling_storage::{Action, Config, Event, Order, Scan, SimDisk, Storage, Sync, View};
 
 /// A storage that keeps all history, and what its scans should find.
 struct Model {
@@ -46,6 +46,30 @@ impl Model {
         assert_eq!(pages.concat(), self.shown.values().cloned().collect::<Vec<_>>());
         pages.len()
     }
+
+    /// The same in either order, through scans of one partition and of several in turn.
+    fn check_in(&self, order: Order, steps_max: usize) -> usize {
+        let (view, mut after) = (self.storage.view(), None::<bytes::Bytes>);
+        let (mut events, mut pages) = (Vec::new(), 0);
+        while pages == 0 || after.is_some() {
+            let scan = Scan { steps_max, skips_dead: true, ..Scan::new(1, KEYSPACE, b"") };
+            let scan = Scan { order, after: after.as_deref(), ..scan };
+            // Both ways to scan use the same dead ranges.
+            let page = if pages % 2 == 0 {
+                view.scan_page(&scan)
+            } else {
+                view.scan_interleaved(&scan, &[1, 2])
+            };
+            let page = page.unwrap();
+            events.extend(page.events);
+            (after, pages) = (page.resume, pages + 1);
+        }
+        if order == Order::Descending {
+            events.reverse();
+        }
+        assert_eq!(events, self.shown.values().cloned().collect::<Vec<_>>());
+        pages
+    }
 }
 
 fn scan(view: &View, steps_max: usize) -> Vec<Vec<Event>> {
@@ -71,6 +95,20 @@ fn a_queue_with_history_and_a_stuck_item_stays_short() {
             model.flush();
         }
         assert_eq!(model.check(50), 1, "after {first} keys");
+    }
+}
+
+#[test]
+fn a_mass_delete_is_passed_only_once_however_short_the_pages() {
+    for order in [Order::Ascending, Order::Descending] {
+        let mut model = Model::new();
+        model.write(0..20_000, Action::Put);
+        model.write(1..19_999, Action::Delete);
+        model.raise_floor();
+        model.flush();
+        // More pages than the storage remembers ranges.
+        assert!(1024 < model.check_in(order, 12));
+        assert_eq!(model.check_in(order, 12), 1, "{order:?}");
     }
 }
 
@@ -107,6 +145,11 @@ proptest! {
                 _ => earlier = model.storage.view(),
             }
             scan(&earlier, usize::MAX);
+            match key % 3 {
+                0 => _ = model.check_in(Order::Descending, key as usize),
+                1 => _ = model.check_in(Order::Ascending, key as usize),
+                _ => {}
+            }
             model.check(key as usize);
         }
     }

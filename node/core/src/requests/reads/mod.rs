@@ -97,7 +97,7 @@ impl Reads {
             Reader::Range(range) => {
                 self.tombstone_heavy.extend(range.tombstone_heavy(kernel.limits.scan_deletes_many));
             }
-            Reader::Spread(_) => {}
+            Reader::Spread(spread) => self.tombstone_heavy.extend(&spread.tombstone_heavy),
             Reader::Scan(scan) => {
                 self.tombstone_heavy.extend(scan.tombstone_heavy(kernel.limits.scan_deletes_many));
             }

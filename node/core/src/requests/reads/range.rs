@@ -174,11 +174,10 @@ impl Plan for RangePlan {
 }
 
 impl Range {
-    /// Its ring partition, if a replica has sent `many` deletes that nobody asked for.
-    pub(super) fn tombstone_heavy(&self, many: usize) -> Option<u32> {
-        let plan = self.plan();
-        let hidden =
-            |found: &Found| found.events.iter().filter(|event| !plan.wanted.shows(event)).count();
-        self.counting().any(|found| many <= hidden(found)).then_some(plan.source.partitions()[0])
+    /// The ring partitions of the deletes that nobody asked for, if a replica has sent `many`.
+    pub(super) fn tombstone_heavy(&self, many: usize) -> impl Iterator<Item = u32> {
+        let is_hidden = |event: &&Event| !self.plan().wanted.shows(event);
+        let hidden = self.counting().map(move |found| found.events.iter().filter(is_hidden));
+        hidden.filter(move |it| many <= it.clone().count()).flatten().map(|event| event.partition)
     }
 }

@@ -10,7 +10,7 @@
 //!   once, so memory is bounded.
 //! - Records without keys take a round for each partition, so their page ends after [`PAGE_MS`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -57,6 +57,8 @@ pub(crate) struct Spread {
     readers: Vec<(u16, Vec<u32>, Reader)>,
     next: u16,
     merged: Merged,
+    /// The ring partitions in which the finished parts of a range have passed many deletes.
+    pub(super) tombstone_heavy: BTreeSet<u32>,
 }
 
 #[derive(Debug)]
@@ -152,6 +154,7 @@ impl Spread {
             readers,
             next: 0,
             merged,
+            tombstone_heavy: BTreeSet::new(),
         }
     }
 
@@ -197,6 +200,10 @@ impl Spread {
             self.readers.retain_mut(|(number, partitions, reader)| {
                 let result = reader.drive_part(asker, u32::from(*number) << ASK_BITS, partitions);
                 let goes_on = result.is_none();
+                if let (false, Reader::Range(range)) = (goes_on, reader) {
+                    let many = asker.kernel.limits.scan_deletes_many;
+                    self.tombstone_heavy.extend(range.tombstone_heavy(many));
+                }
                 results.extend(result);
                 goes_on
             });
