@@ -70,7 +70,7 @@ size_replace() { cluster kill 3 && cluster replace 3; }
 # The number of keys, and a checksum of the last thousand with their values.
 size_contents() {
   cluster starling scan -k $size_keyspace --keys | wc -l
-  cluster starling scan -k $size_keyspace --json --prefix "$(printf %013d $(((size_keys - 1) / 1000)))" | cksum
+  cluster starling scan -k $size_keyspace --json "$(printf %013d $(((size_keys - 1) / 1000)))" | cksum
 }
 
 size_writes_and_reads() {

@@ -63,6 +63,7 @@ pub use repetitions::Earlier;
 use repetitions::Repetitions;
 #[cfg(test)]
 pub(crate) use repetitions::TRACE_LAYOUT;
+pub(crate) use repetitions::copies;
 pub use usage::{KeyspaceUsage, LogBytes, Usage};
 
 const WAL_DIR: &str = "wal";

@@ -27,6 +27,7 @@ pub use repair::{KeyPlace, Loss, Repair, RepairOptions, Step, repair};
 
 pub use crate::damage::{Damage, FINDINGS_MAX};
 pub use crate::damaged_files::DAMAGED_SUFFIX;
+use crate::engine::copies;
 use crate::erasure_file::{self, ErasureFile};
 use crate::{DamageLog, Disk, Error, Identity, identity, scrub};
 
@@ -139,6 +140,11 @@ pub fn verify(disk: &dyn Disk, mut progress: impl FnMut(&str, u64)) -> Result<Re
     if disk.exists(erasure_file::PATH).map_err(Error::io("look for", erasure_file::PATH))? {
         progress(erasure_file::PATH, report.bytes);
         verify_erasures(disk, &mut report);
+    }
+    match copies::read_file(disk) {
+        Ok(None) => {}
+        Ok(Some(_)) => report.read(examine::file_size(disk, copies::PATH)),
+        Err(_) => report.note(copies::PATH, "cannot be read; a start reads the change log instead"),
     }
     if scrub::position::read(disk).is_err() {
         report

@@ -432,7 +432,7 @@ fn any_missing_file_is_told_and_repaired() {
         if file.starts_with("hints/") {
             continue; // The same, for consumed hints.
         }
-        if file == "tables/NOTES" {
+        if file == "tables/NOTES" || file == "copies" {
             continue; // They only spare work.
         }
         let copy = disk.fork();

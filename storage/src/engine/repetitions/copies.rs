@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use starling_clock::{DiskId, Stamp};
 use starling_event::{DecodeError, Reader};
 
 use crate::changes::ChangeLog;
 use crate::{Change, Disk, Error, ErrorKind, Provenance, RequestId, small_file};
 
-const PATH: &str = "copies";
+pub(crate) const PATH: &str = "copies";
 const MAGIC: [u8; 8] = *b"STARCOP\0";
 
 /// Copied events remembered.
@@ -19,6 +20,14 @@ const COPIES_MAX: usize = 8192;
 /// Changes read at a time at a start, newest first, and about how many bytes of them in all.
 const RECALL_STEP: u64 = 64;
 const RECALL_BYTES_MAX: usize = 64 << 20;
+
+/// The contents of the file, if it exists.
+///
+/// # Errors
+/// As [`small_file::read`].
+pub(crate) fn read_file(disk: &dyn Disk) -> Result<Option<Bytes>, Error> {
+    small_file::read(disk, PATH, MAGIC)
+}
 
 /// The requests of the newest events that arrived as copies. Events are forgotten by their stamps
 /// and not by their arrival: a first attempt that a copy of its repetition overtakes is recent, and
@@ -38,8 +47,11 @@ impl Copies {
     pub(super) fn recall(disk: &dyn Disk, id: DiskId, changes: &ChangeLog) -> Result<Self, Error> {
         let reader = changes.reader();
         let (first, end) = (reader.kept().whole_from(), reader.range().1);
-        // Without a usable file, more of the change log is read.
-        let file = small_file::read(disk, PATH, MAGIC).ok().flatten();
+        let file = match read_file(disk) {
+            Err(error @ Error::Io { .. }) => return Err(error),
+            // Without a usable file, more of the change log is read.
+            file => file.ok().flatten(),
+        };
         let saved = file.and_then(|bytes| Self::decode(&bytes).ok());
         let saved = saved.filter(|(saved_by, saved_to, _)| *saved_by == id && *saved_to <= end);
         let (saved_to, mut copies) = saved.map(|(_, to, copies)| (to, copies)).unwrap_or_default();

@@ -21,7 +21,7 @@
 //!   traces, except after a false positive of a filter.
 
 mod batches;
-mod copies;
+pub(crate) mod copies;
 mod duplicates;
 mod files;
 mod job;

@@ -158,6 +158,9 @@ impl Learner {
     pub(super) fn tick(&mut self, kernel: &Kernel, holdings: &mut Holdings) {
         let now = kernel.now.mono;
         self.throttle.tick(now);
+        if self.left.is_empty() {
+            self.throttle.end_change();
+        }
         if std::mem::replace(&mut self.limit, throttle::limit(kernel)) != self.limit {
             self.throttle.forgive();
         }

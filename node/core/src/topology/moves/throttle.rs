@@ -7,8 +7,14 @@ use crate::runtime::kernel::Kernel;
 
 /// How often the rate is measured and adapted, in milliseconds.
 const WINDOW_MS: u64 = 250;
-/// Strain does not lower the rate below this many bytes per second: a change must end.
+/// A change must end, so strain does not lower the rate below a floor. That begins at this many
+/// bytes per second.
 const RATE_MIN: u64 = 2 << 20;
+/// The floor rises to what the change has copied, divided by this many seconds. At [`RATE_MIN`], a
+/// node with a terabyte would lack a replica for six days.
+const FLOOR_SECONDS: u64 = 60;
+/// The highest floor, in bytes per second.
+const FLOOR_MAX: u64 = 32 << 20;
 
 /// How many pages a rate that strain has lowered is divided into.
 const PAGES_PER_SECOND: u64 = 128;
@@ -33,6 +39,8 @@ pub(super) struct Throttle {
     since: Instant,
     /// Bytes per second, over the last few windows.
     measured: u64,
+    /// The bytes of the current change.
+    copied: u64,
 }
 
 impl Throttle {
@@ -55,6 +63,7 @@ impl Throttle {
     /// Counts what has arrived.
     pub(super) fn charge(&mut self, now: Instant, limit: Option<u64>, bytes: u64) {
         self.bytes += bytes;
+        self.copied += bytes;
         if let Some(rate) = limit.into_iter().chain(self.ceiling).min().filter(|rate| 0 < *rate) {
             // Time in which nothing was copied buys no burst, but a page's round trip counts.
             let from = self.paid_at.0.max(now.0.saturating_sub(WINDOW_MS * 1000 / 10));
@@ -65,6 +74,11 @@ impl Throttle {
     /// The operator has set another limit, to which old debts do not apply.
     pub(super) fn forgive(&mut self) {
         self.paid_at = Instant::default();
+    }
+
+    /// Nothing is left to copy, so the next change begins at the lowest floor.
+    pub(super) fn end_change(&mut self) {
+        self.copied = 0;
     }
 
     /// Bytes per second, recently.
@@ -82,7 +96,8 @@ impl Throttle {
         (self.measured, self.since) = ((3 * self.measured + rate) / 4, now);
         self.is_starting &= !self.is_strained;
         self.ceiling = if self.is_strained {
-            Some((self.ceiling.unwrap_or(rate) / 2).max(RATE_MIN))
+            let floor = (self.copied / FLOOR_SECONDS).clamp(RATE_MIN, FLOOR_MAX);
+            Some((self.ceiling.unwrap_or(rate) / 2).max(floor))
         } else if rate == 0 {
             // A pause says nothing about the rate that writes can bear.
             self.ceiling
@@ -127,6 +142,7 @@ mod tests {
         let (throttle, now) = (&mut Throttle::default(), &mut Instant(0));
         assert_eq!(copy(throttle, now, Some(0), 1), 0);
         assert_eq!(copy(throttle, now, Some(20 << 20), 10), 20);
+        throttle.end_change();
         throttle.is_strained = true;
         copy(throttle, now, None, 2);
         assert_eq!(copy(throttle, now, None, 10), RATE_MIN >> 20);
@@ -135,5 +151,15 @@ mod tests {
         copy(throttle, now, None, 15);
         assert_eq!(copy(throttle, now, None, 2), 250);
         assert_eq!(throttle.page_bytes(), LOG_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_large_change_ends_although_writes_stay_slow() {
+        let (throttle, now) = (&mut Throttle::new(), &mut Instant(0));
+        throttle.is_strained = true;
+        assert_eq!(copy(throttle, now, None, 50), 2);
+        copy(throttle, now, None, 190);
+        assert_eq!(copy(throttle, now, None, 10), 32);
+        assert_eq!(copy(throttle, now, Some(5 << 20), 10), 5);
     }
 }
