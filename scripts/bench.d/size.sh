@@ -65,7 +65,8 @@ size_beside_load() { # title, command
   size_row "$1: worst p99 of 5 s, ms" "$(sort -g "$work/p99" | tail -1)"
 }
 
-size_replace() { cluster kill 3 && cluster replace 3; }
+# The dead node's data is removed, to leave its space to the new one.
+size_replace() { cluster kill 3 && rm -r "$STARLING_CLUSTER_DIR/node-3/data" && cluster replace 3; }
 
 # The number of keys, and a checksum of the last thousand with their values.
 size_contents() {
