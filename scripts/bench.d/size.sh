@@ -7,7 +7,7 @@ size_value_bytes=400
 size_keyspace=bench-interval
 size_settings=(node.memory_bytes=512MiB storage.changes_bytes_max=1GiB storage.changes_keep_previous=false)
 
-# Shows a row at once too, since a round is long.
+# Records a row and prints it right away, because a round takes long.
 size_row() { row "size, $1" "$2"; echo "$1: $2" >&2; }
 
 size_fail() {
@@ -76,6 +76,7 @@ size_contents() {
 
 size_writes_and_reads() {
   local began=$SECONDS filling
+  # The generator writes all missing keys first. Its second of gets is incidental.
   size_load get --filled 0 --clients 512 --seconds 1
   filling=$((SECONDS - began))
   size_row "new keys, 512 clients: per second" $((size_keys / filling))
@@ -91,11 +92,12 @@ size_writes_and_reads() {
 
 size_deletes() { # how many
   local began=$SECONDS
+  # The generator deletes that many keys first.
   size_load get --deleted "$1" --clients 512 --seconds 1
   size_row "deletes, 512 clients: per second" $(($1 / (SECONDS - began)))
   began=${EPOCHREALTIME/./}
   cluster starling scan -k $size_keyspace --keys -n 1 >/dev/null
-  size_row "scan for the first key behind the deleted ones: ms" $(((${EPOCHREALTIME/./} - began) / 1000))
+  size_row "scan for the first key after the deleted ones: ms" $(((${EPOCHREALTIME/./} - began) / 1000))
 }
 
 size_backup_and_restore() { # the number of keys that are left

@@ -37,6 +37,7 @@ mod lz4;
 pub mod offline;
 mod packed;
 mod partition_log;
+mod previous;
 mod reserve;
 mod retention;
 mod scrub;
@@ -76,6 +77,7 @@ pub use partition_log::{
     Committed, Effect, LockTerms, Operation, Phase, Step, StepFailure, StepResult, Transacted,
     TransactionWrite,
 };
+pub use previous::Previous;
 pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, Scrubbed};
 pub use starling_event::{
@@ -89,8 +91,7 @@ pub use tree::Writes;
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, DIGEST_STEP_EVENTS, Deadline, Digest, HintPage, Horizon,
     Identity, KeyspaceDigest, META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order,
-    Outcome, PartitionCursor, Previous, Progress, Scan, ScanBudget, ScanPage, SpanPage, Status,
-    Sync, Write,
+    Outcome, PartitionCursor, Progress, Scan, ScanBudget, ScanPage, SpanPage, Status, Sync, Write,
 };
 pub use view::{NotCached, Page, View};
 

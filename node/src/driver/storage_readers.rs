@@ -1,7 +1,7 @@
 //! [`Readers`]: a queue of reads, and the threads that take from it.
 //!
 //! While the page cache answers, one thread takes all waiting reads, because waking another costs
-//! more than a read. While reads wait for the disk, each thread takes one, so that they wait together.
+//! more than a read. While reads wait for the disk, each thread takes one, so that their waits overlap.
 //!
 //! Invariant: every read that is sent before [`Readers::close`] is carried out, in any order.
 

@@ -1,4 +1,4 @@
-//! [`Throttle`]: limits the bytes that merges and the other jobs that can wait read and write.
+//! [`Throttle`]: limits the disk traffic of merges and other background jobs.
 //!
 //! Invariant: the limit does not apply while storage slows writers down. Otherwise a low limit would
 //! let tables pile up, or the disk fill.
@@ -14,7 +14,7 @@ use starling_storage::Work;
 const LIMITED: [Work; 3] = [Work::Merge, Work::Archive, Work::RequestIds];
 /// The longest pause, after which a thread asks again.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Unused time up to this many microseconds may be caught up, so that short stalls cost no rate.
+/// Up to this many unused microseconds carry over, so that short stalls do not lower the mean rate.
 const CATCH_UP_US: u64 = 100_000;
 
 /// See the module documentation.
@@ -40,7 +40,7 @@ impl Throttle {
         Self { bytes_per_second, is_behind: AtomicBool::new(false), account: Mutex::new(account) }
     }
 
-    /// Tells whether storage is so far behind that it slows writers down.
+    /// Records whether storage is so far behind that it slows writers down.
     pub(super) fn set_behind(&self, is_behind: bool) {
         self.is_behind.store(is_behind, Ordering::Relaxed);
     }

@@ -1,7 +1,8 @@
 //! [`OutsideCommits`]: keeps the routine commits of Kafka's consumers out of the audit trail.
 //!
 //! A consumer that assigns its own partitions commits from outside its group every few seconds, with the
-//! same request as a tool that resets the group. So only the first success of a connection is an act.
+//! same request as a tool that resets the group. So a commit is audited only if the connection's previous
+//! successful commit was to another group.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

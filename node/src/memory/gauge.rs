@@ -20,11 +20,11 @@ use crate::io::time::Clock;
 const FRESH_US: u64 = 2000;
 /// The rate of large values while memory is short: 32 MB a second.
 const SHORT_BYTES_PER_US: u64 = 32;
-/// The same while the process is over its higher mark.
+/// The rate once the process has reached `full_from_bytes`.
 const FULL_BYTES_PER_US: u64 = 8;
-/// The pause of one who waits for room.
+/// How long a waiting task sleeps between its checks for room.
 const PAUSE: Duration = Duration::from_millis(2);
-/// So many connections of each protocol are always taken: operators need some.
+/// This many connections of each protocol are always accepted, so that operators can get in.
 const CONNECTIONS_MIN: usize = 32;
 
 /// See the module documentation.

@@ -48,7 +48,7 @@ pub(crate) struct MemoryPlan {
     pub(crate) peer_frames_bytes: usize,
     pub(crate) peer_queue_bytes: usize,
     pub(crate) client_queue_bytes: usize,
-    /// Large answers or turns of consumers that are behind, at the same time, for each of Kafka's
+    /// How many lagging consumers may get large answers at once, counted separately for Kafka's
     /// protocol and HTTP.
     pub(crate) busy_consumers: u32,
     pub(crate) subscriptions: usize,
@@ -117,7 +117,7 @@ impl MemoryPlan {
             client_queue_bytes: unless_set("limits.client_queue_bytes", limits.client_queue_bytes),
             busy_consumers: u32::try_from(scaled(32)).expect("it is small"),
             subscriptions: unless_set("limits.subscriptions_max", limits.subscriptions_max),
-            // A small node has the least to spare for values that are not counted yet.
+            // A read's size is unknown until it returns, so a small node gets half of its proportion.
             log_reads: if total >= AMPLE_BYTES { LOG_READS_MAX } else { scaled(LOG_READS_MAX / 2) },
             group_bytes: usize::try_from(part(64 << 20, AMPLE_FOR_STATE_BYTES))
                 .expect("it is small"),

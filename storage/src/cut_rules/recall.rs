@@ -1,7 +1,8 @@
 //! Recognizes a transaction that has happened before, by the events that it has written to the keys of
 //! one log, and finds the results of its steps again.
 //!
-//! Invariant: a request is refused for reusing an id only on evidence that the first one was different.
+//! Invariant: a request is refused for reusing an id only on evidence that the earlier request
+//! was different.
 
 use starling_clock::Stamp;
 use starling_event::known_to_differ;

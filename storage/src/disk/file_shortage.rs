@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::os::uptime;
 
-/// How long a shortage is reported after its end. The verdict of a stall lasts for less than that.
+/// How long a shortage is reported after its end. A disk counts as stalled for a shorter time.
 const REMEMBERED: Duration = Duration::from_secs(5);
 
 static LAST: Mutex<Option<Duration>> = Mutex::new(None);

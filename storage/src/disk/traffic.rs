@@ -1,7 +1,7 @@
 //! [`Work`]: counts the bytes that this process reads from and writes to files, by their purpose.
 //!
-//! The counts are only for the operator: nothing in storage depends on them. They include reads that
-//! the page cache of the operating system answers.
+//! The counts feed the metrics and a node's limit on background work. Nothing in storage depends on
+//! them. They include reads that the page cache of the operating system answers.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,8 @@
 //! Blind writes: writes that do not search the tables for their key.
 //!
-//! A write needs its key's newest stamp for two purposes. A newer event refuses the write, but an
-//! event that is newer than all tables cannot meet one there. And the change log tells the stamp to
-//! its readers, who can look it up themselves as long as the tree keeps the key's history.
+//! A write looks up its key's newest stamp for two reasons. First, a newer event would refuse the
+//! write, but no table has one if the write is newer than everything in the tables. Second, the change
+//! log reports that stamp, but its readers can look it up themselves while the key's history is kept.
 
 use starling_clock::Stamp;
 
@@ -11,13 +11,14 @@ use crate::tree::{Address, TreeView};
 use crate::{Error, Event, HistoryRetention, Mode, Previous, Role};
 
 impl Storage {
-    /// Lets writes be blind; must be called after each start. Releases before data format 6 cannot
-    /// read their changes.
+    /// Enables blind writes until the next start. Releases before data format 6 cannot read the
+    /// entries that such writes leave in the change log.
     pub fn allow_blind_writes(&mut self) {
         self.allows_blind_writes = true;
     }
 
-    /// Whether applying this event needs no search of the tables.
+    /// Whether this event may skip the search of the tables. It still needs one in the rare case that
+    /// the memtables have only a late, old event of its key.
     pub fn is_blind(&self, event: &Event, mode: Mode) -> bool {
         let keeps_history = || {
             self.retentions.knows_keyspaces()
@@ -41,6 +42,7 @@ impl Storage {
         in_commit: Option<Stamp>,
     ) -> Result<Previous, Error> {
         let bound = self.tree.tables_greatest();
+        // Without tables, the exact search costs nothing.
         if Stamp::ZERO < bound && self.is_blind(event, mode) {
             match view.newest_in_memtables(address).max(in_commit) {
                 None => return Ok(Previous::AtMost(bound)),

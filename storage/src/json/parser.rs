@@ -58,7 +58,7 @@ impl Parser {
         Number::of_json(self.value(text)?)
     }
 
-    /// The steps of a patch, in the form that [`Patch::encode`](super::Patch::encode) gives them.
+    /// The size limit and the steps of a patch, as [`Patch::encode`](super::Patch::encode) gives them.
     pub(super) fn steps(&mut self, bytes: &[u8]) -> Option<(usize, Vec<EncodedStep>)> {
         serde_json::from_str(self.count(str::from_utf8(bytes).ok()?)).ok()
     }

@@ -1,7 +1,7 @@
 //! Counts the events between two offsets of a log.
 //!
-//! The difference of two offsets is no number of events: locks, hidden events and emptied offsets
-//! lie in between. So every backlog, lag and wait is counted here.
+//! Subtracting two offsets does not give the number of events: locks, hidden events and emptied
+//! offsets lie in between. So every backlog, lag and wait is counted here.
 //!
 //! Invariants:
 //!
@@ -44,7 +44,7 @@ pub struct Counting {
 pub struct EventCount {
     /// The log no longer has the offsets of the range before this one. They are not counted.
     pub first: u64,
-    /// So many of those offsets, from the start of the range on, may have had events.
+    /// This many of those offsets, from the start of the range on, may have had events.
     pub lost: u64,
     /// The first offset from `first` on that may have an event; the end of the range if none has.
     pub next: u64,
@@ -144,6 +144,7 @@ impl Counter {
         let mut cost_of_new = 0;
         while self.at < to {
             let from = self.at;
+            // Until the first event is found, counts must not be summed: that would lose its offset.
             let (until, cost, is_new) =
                 match census.look_up(from..to, self.audience, self.next.is_some()) {
                     Knowledge::Counted { until, events } => {

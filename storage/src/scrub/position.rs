@@ -1,4 +1,4 @@
-//! The file that says with which file the scrub goes on after a restart. See FORMAT.md, "Scrub
+//! Records at which file the scrub resumes after a restart. See FORMAT.md, "Scrub
 //! position".
 //!
 //! It is only a hint: a lost one costs some reading, and no data.

@@ -22,12 +22,12 @@ pub(super) const MERGES_MAX: usize = 2;
 /// If there is nothing to merge, only time can change that: look again after this many
 /// milliseconds.
 const LOOK_INTERVAL_MS: u64 = 1000;
-/// A range of a merge takes up to this part of the free space. The rest is for another merge, and
-/// for the writes that arrive meanwhile.
-const RANGE_PART: u64 = 3;
-/// A table takes up to this part of the space that the tables could fill. The smallest range of a
-/// merge has about one table of each run.
-const TABLE_PART: u64 = 128;
+/// A range of a merge takes at most the free space divided by this. The rest is for another merge,
+/// and for the writes that arrive meanwhile.
+const RANGE_DIVISOR: u64 = 3;
+/// A table takes at most the space that the tables could fill, divided by this. The smallest range of
+/// a merge has about one table of each run.
+const TABLE_DIVISOR: u64 = 128;
 /// However small the disk is, a table may have this many blocks.
 const TABLE_BLOCKS_MIN: u64 = 256;
 /// While a merge frees space, writers are held up if there is only room for this many tables.
@@ -56,7 +56,7 @@ impl Tree {
     fn table_bytes_max(&self) -> u64 {
         let config = &self.space.config;
         let used: u64 = self.snapshot.version.runs().iter().map(|run| run.bytes).sum();
-        let fitting = used.saturating_add(self.free_bytes) / TABLE_PART;
+        let fitting = used.saturating_add(self.free_bytes) / TABLE_DIVISOR;
         fitting.max(TABLE_BLOCKS_MIN * config.block_bytes as u64).min(config.table_bytes_max)
     }
 
@@ -67,16 +67,16 @@ impl Tree {
         if are_inputs_removed && let Some(plan) = self.unfinished.pop_front() {
             return Some(self.begin_range(plan, now_ms, retentions));
         }
-        let is_full = self.merge_all.is_some_and(|up_to| up_to <= self.flushed());
-        if self.merges == MERGES_MAX || (is_full && self.merges > 0) {
+        let is_merging_all = self.merge_all.is_some_and(|up_to| up_to <= self.flushed());
+        if self.merges == MERGES_MAX || (is_merging_all && self.merges > 0) {
             return None;
         }
-        if !is_full && let Some(pick) = self.pick_sweep().or_else(|| self.pick_reclaim()) {
+        if !is_merging_all && let Some(pick) = self.pick_sweep().or_else(|| self.pick_reclaim()) {
             let plan = self.plan(pick, retentions);
             return Some(self.begin_plan(plan, now_ms, retentions));
         }
         // Before other merges, which may fail for ever on a full disk.
-        if !is_full && let Some(survey) = self.begin_survey(now_ms, retentions) {
+        if !is_merging_all && let Some(survey) = self.begin_survey(now_ms, retentions) {
             return Some(self.job(Task::Survey(Box::new(survey))));
         }
         let is_fresh = |(looked_ms, revision): (u64, u64)| {
@@ -85,7 +85,7 @@ impl Tree {
         if self.looked.is_some_and(is_fresh) {
             return None;
         }
-        let plan = self.choose_plan(is_full, now_ms, retentions);
+        let plan = self.choose_plan(is_merging_all, now_ms, retentions);
         if plan.is_none() {
             self.looked = Some((now_ms, retentions.revision()));
         }
@@ -94,7 +94,7 @@ impl Tree {
 
     fn choose_plan(
         &mut self,
-        is_full: bool,
+        is_merging_all: bool,
         now_ms: u64,
         retentions: &Retentions,
     ) -> Option<MergePlan> {
@@ -103,7 +103,7 @@ impl Tree {
         };
         let runs: Vec<Run> = self.snapshot.version.runs().iter().filter(is_free).copied().collect();
         let is_alone = self.merges == 0;
-        let pick = if is_full {
+        let pick = if is_merging_all {
             self.merge_all = None;
             Picker::whole(&runs, retentions, now_ms)
         } else if let Some(keyspaces) = self.keyspaces_to_purge() {
@@ -114,7 +114,7 @@ impl Tree {
             self.picker.pick(&runs, is_alone, self.free_bytes, config, retentions, now_ms)
         };
         let mut plan = self.plan(pick, retentions);
-        if !is_full
+        if !is_merging_all
             && matches!(plan.pick.inputs, Inputs::Everything(_))
             && let Some(largest) = runs.iter().max_by_key(|run| run.bytes)
             // The merge itself reports an unreadable table.
@@ -186,7 +186,7 @@ impl Tree {
         retentions: &Retentions,
     ) -> TreeJob {
         let writer = self.run_writer();
-        let tables = plan.begin_range(self.free_bytes / RANGE_PART);
+        let tables = plan.begin_range(self.free_bytes / RANGE_DIVISOR);
         let writer = plan.direct(writer);
         let rules = self.drop_rules(now_ms, retentions);
         let emptied = self.sparse().into_iter().chain(self.purged_segments()).collect();

@@ -7,6 +7,9 @@
 //!   page over millions of tombstones costs no more than any other.
 //! - The locks of transactions are passed with one seek, and are neither shown nor named.
 //! - Skipped events are not retained, and their payloads are not copied.
+//!
+//! A key is *dead* if its newest event is a tombstone below its partition's floor. Runs of dead keys
+//! are remembered, so that later scans skip them with one seek.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -56,7 +59,7 @@ impl TreeView {
     /// Remembers that a scan found only dead keys in `start..end`.
     fn note_dead(&self, start: Vec<u8>, end: Vec<u8>, floor: Stamp) -> Result<(), Error> {
         let mut dead = self.snapshot.dead();
-        // Keys may have been written behind the scan's back.
+        // A key in the range may have been written since the scan passed it.
         let active = &*self.snapshot.active;
         let mut cursor = MergeCursor::new(vec![Source::Memtable(active, active.none())]);
         cursor.seek(&start)?;
@@ -124,11 +127,11 @@ fn is_dead_event(newest: &Event, floor: Stamp) -> bool {
 pub(super) struct Walk<'a> {
     scan: &'a Scan<'a>,
     limits: Limits,
-    /// The least internal key, and one that is greater than all.
+    /// The scan's inclusive lower bound and its exclusive upper bound, as internal keys.
     bounds: (Vec<u8>, Option<Vec<u8>>),
     cursor: MergeCursor<'a>,
     steps: usize,
-    /// A run of dead keys is left once there have been this many steps.
+    /// Skipping dead keys stops when `steps` reaches this value.
     run_steps_max: usize,
     /// Prefix of the current key.
     key: Vec<u8>,
@@ -226,8 +229,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Shows the key that another cursor is on, and moves that past it. If the key is dead, it also passes
-    /// the dead ones behind it, for about `steps` steps.
+    /// Shows the key that `cursor` is on, and advances `cursor`. If the key is dead, this also passes
+    /// the dead keys after it, for about `steps` steps.
     pub(super) fn step_with(
         &mut self,
         cursor: &mut MergeCursor<'a>,
@@ -285,7 +288,7 @@ impl<'a> Walk<'a> {
 
     /// Moves past the current key, which is dead, and the dead keys that follow it.
     fn pass_dead(&mut self, range: &[u8], floor: Stamp, view: &TreeView) -> Result<(), Error> {
-        // Where the keys begin that were passed one by one.
+        // The start of the dead keys that are not recorded yet.
         let mut start = self.key.clone();
         let (mut passed, mut has_skipped) = (0, false);
         loop {
@@ -346,7 +349,7 @@ impl<'a> Walk<'a> {
 
     /// As [`Self::pass_dead`], backwards. The cursor has passed the current key already.
     fn pass_dead_down(&mut self, range: &[u8], floor: Stamp, view: &TreeView) -> Result<(), Error> {
-        // Where the keys end that were passed one by one.
+        // The end of the dead keys that are not recorded yet.
         let mut end = past_key(&self.key);
         let (mut passed, mut has_skipped) = (1, false);
         let mut last_dead = Vec::new();
@@ -366,7 +369,7 @@ impl<'a> Walk<'a> {
                 break;
             }
             if !self.find_down(view)?.is_some_and(|event| is_dead_event(&event, floor)) {
-                // Other partitions may have keys that come first, so the key is left for the next step.
+                // This key is not dead. Step back, since another partition's key may have to come first.
                 self.cursor.seek_before(&past_key(&self.key))?;
                 self.key = last_dead;
                 break;

@@ -270,7 +270,7 @@ impl TreeView {
         let prefix = internal_key::prefix_of(address.key);
         let memtables = self.snapshot.memtables_of(prefix);
         let newest = memtables.filter_map(|it| it.get(prefix, address.key_hash, Stamp::MAX));
-        newest.map(|entry| entry.stamp()).max().filter(|stamp| !marks::is_mark(*stamp))
+        newest.map(Entry::stamp).max().filter(|stamp| !marks::is_mark(*stamp))
     }
 
     /// The key's greatest stamp up to `bound`, among its versions and the newest dropped one.

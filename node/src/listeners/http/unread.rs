@@ -35,7 +35,7 @@ pub(super) struct Rest {
     expects_continue: bool,
 }
 
-/// Watches the body of a request. There is no [`Rest`] if nothing can be left in the way.
+/// Watches the body of a request. There is no [`Rest`] if unread data cannot block the next request.
 pub(super) fn watch(request: Request<Incoming>) -> (Request<Watched>, Option<Rest>) {
     if request.version() == Version::HTTP_2 || request.body().is_end_stream() {
         return (request.map(|body| Watched { body: Some(body), rest: None }), None);
@@ -49,6 +49,7 @@ impl Rest {
     /// Reads the rest of the body, or has the answer announce the end of the connection.
     pub(super) async fn settle(mut self, response: &mut Response) {
         let is_read = match self.left.try_recv() {
+            // The sender is dropped unused only once the body has been read to its end.
             Err(oneshot::error::TryRecvError::Closed) => true,
             Ok(Some(body)) if !self.expects_continue => {
                 tokio::time::timeout(REST_TIMEOUT, skip(body)).await.unwrap_or(false)

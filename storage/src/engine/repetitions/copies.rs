@@ -1,7 +1,7 @@
 //! [`Copies`]: remembers the requests of copied events, in bounded memory.
 //!
-//! A start finds them again in the file `copies`, and in the changes that came after it was written.
-//! See FORMAT.md, "Copies".
+//! A start finds them again in the file `copies`, and in up to [`COPIES_MAX`] of the newest changes
+//! that came after it was written. See FORMAT.md, "Copies".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +29,9 @@ pub(crate) fn read_file(disk: &dyn Disk) -> Result<Option<Bytes>, Error> {
     small_file::read(disk, PATH, MAGIC)
 }
 
-/// The requests of the newest events that arrived as copies. Events are forgotten by their stamps
-/// and not by their arrival: a first attempt that a copy of its repetition overtakes is recent, and
-/// a disk that catches up gets many old events at once.
+/// The requests of the newest events that arrived as copies. They are evicted by stamp, not by
+/// arrival. The entries that matter are recent ones, where the copy of a retry has arrived before the
+/// first attempt, and a disk that catches up must not push those out with old events.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Copies {
     stamps: BTreeSet<(Stamp, RequestId)>,
@@ -39,8 +39,8 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    /// Those at the end of the change log, with repetitions: a first attempt may still come.
-    /// Changes before a damaged place are left out: who needs that place reports it.
+    /// Rebuilds the set from the file and the end of the change log. Retries are included, because their
+    /// first attempts may still arrive. It stops silently at damage, which other readers report.
     ///
     /// # Errors
     /// A failed read.
@@ -80,8 +80,8 @@ impl Copies {
         Ok(copies)
     }
 
-    /// Spares the next start the changes before `end`, which must be durable. The file is only a hint,
-    /// so a failure is ignored.
+    /// Saves the set, so that the next start need not read the changes before `end`, which must be
+    /// durable. The file is only a hint, so a failure is ignored.
     pub(super) fn save(&self, disk: &dyn Disk, id: DiskId, end: u64) {
         let mut bytes = [id.0, end].map(u64::to_le_bytes).concat();
         for (stamp, request) in &self.stamps {

@@ -12,7 +12,7 @@ const BITMAPS_MAX: usize = 1 << 16;
 /// See the module documentation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OffsetSet {
-    /// By the first offset that each covers. None is all zeros.
+    /// By the first offset that each covers. Empty bitmaps are removed.
     bitmaps: BTreeMap<u64, [u64; 16]>,
 }
 

@@ -1,10 +1,10 @@
-//! [`RemovedTail`]: the last offsets that retention has removed from a log, as far as they had nothing
-//! for consumers. See FORMAT.md, "Removed tails of logs".
+//! [`RemovedTail`]: among the offsets that retention has removed from a log, the final run that held
+//! nothing for consumers. See FORMAT.md, "Removed tails of logs".
 //!
 //! A consumer that has read the last event of a log may stop before the locks or hidden events that
 //! follow. When retention removes those, the consumer has missed nothing, and must not get a gap.
 //!
-//! Invariant: a tail never has an offset that was not examined. If it is too short or forgotten, a
+//! Invariant: a tail contains only offsets that were examined. If it is too short or forgotten, a
 //! consumer only gets a gap that was not necessary.
 
 use std::collections::BTreeMap;
@@ -144,7 +144,8 @@ pub(super) fn restore(holdings: &mut BTreeMap<LogId, Holding>, metas: &BTreeMap<
     for (_, value) in metas.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
         let from = &mut Reader(value);
         while let Ok((log, tail)) = decode(from) {
-            // Otherwise a repair has shortened the log, and its offsets may get other events.
+            // A tail that ends elsewhere is ignored: a repair has shortened the log, and its offsets
+            // may get other events.
             if let Some(holding) = holdings.get_mut(&log).filter(|it| it.expired == tail.end) {
                 holding.removed_tail = tail;
             }

@@ -9,7 +9,7 @@
 //!   indexes, which are up to ten times as large.
 //! - Pinned filters and indexes (`pinned.rs`) are kept elsewhere, but count against the bound.
 //! - A full cache takes a data block only at its second use. A block that is used once then evicts
-//!   nothing, and its buffer is reused while the processor still has it cached.
+//!   nothing, and its buffer is reused while it is still in the CPU's cache.
 //! - The hasher has no random seed: the same reads cause the same evictions.
 
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
@@ -59,8 +59,8 @@ pub(crate) struct BlockCache {
     bytes_max: u64,
     /// The bytes of pinned filters and indexes. The capacity of `cache` changes under this lock.
     pinned_bytes: Mutex<u64>,
-    /// How many more bytes of data blocks are taken at their first use. A cache that has once been
-    /// full stays full, since only new blocks evict others.
+    /// How many more bytes of data blocks are taken at their first use. It starts at the size of the
+    /// cache, and is never refilled.
     room: AtomicU64,
     /// Hashes of the data blocks that were refused lately, about as many as the cache holds.
     refused: Box<[AtomicU32]>,
@@ -135,7 +135,7 @@ impl BlockCache {
         let is_filter = matches!(block, CachedBlock::Filter(_));
         self.cache.insert((table, offset), block);
         if is_filter {
-            // Blocks that are used only once are evicted first.
+            // This counts as a second use. Blocks that are used only once are evicted first.
             self.get(table, offset);
         }
     }

@@ -13,7 +13,7 @@ pub(super) struct Pinned<T> {
     /// One for each section.
     values: Box<[OnceLock<Arc<T>>]>,
     bytes: AtomicU64,
-    /// A value is pinned only while all pinned values take less than this percentage of the cache.
+    /// A value is pinned only if the pinned values of all tables then fit in this percentage of the cache.
     percent_max: u64,
     cache: Arc<BlockCache>,
 }

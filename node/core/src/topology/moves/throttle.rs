@@ -1,5 +1,6 @@
 //! [`Throttle`]: how fast a learner copies. It keeps to the operator's limit, and below that halves
-//! its rate while writes are slow anywhere in the cluster. It starts slowly, as TCP does.
+//! its rate while writes are slow anywhere in the cluster (*strain*). The first ring change after a
+//! node's start begins slowly, as TCP does.
 
 use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
@@ -7,16 +8,16 @@ use crate::runtime::kernel::Kernel;
 
 /// How often the rate is measured and adapted, in milliseconds.
 const WINDOW_MS: u64 = 250;
-/// A change must end, so strain does not lower the rate below a floor. That begins at this many
-/// bytes per second.
+/// Strain does not lower the rate below a floor, so that a ring change still finishes. The floor
+/// begins at this many bytes per second.
 const RATE_MIN: u64 = 2 << 20;
-/// The floor rises to what the change has copied, divided by this many seconds. At [`RATE_MIN`], a
+/// The floor rises to what the ring change has copied, divided by this many seconds. At [`RATE_MIN`], a
 /// node with a terabyte would lack a replica for six days.
 const FLOOR_SECONDS: u64 = 60;
 /// The highest floor, in bytes per second.
 const FLOOR_MAX: u64 = 32 << 20;
 
-/// How many pages a rate that strain has lowered is divided into.
+/// While the rate has a ceiling, a second's worth of bytes is divided into this many pages.
 const PAGES_PER_SECOND: u64 = 128;
 
 /// The operator's limit, in bytes per second.
@@ -27,7 +28,7 @@ pub(super) fn limit(kernel: &Kernel) -> Option<u64> {
 /// A learner's rate limiter.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// What was copied is paid for then.
+    /// When the bytes copied so far are paid off.
     paid_at: Instant,
     /// The rate that the slow start or strain has led to.
     ceiling: Option<u64>,
@@ -39,7 +40,7 @@ pub(super) struct Throttle {
     since: Instant,
     /// Bytes per second, over the last few windows.
     measured: u64,
-    /// The bytes of the current change.
+    /// The bytes copied for the current ring change.
     copied: u64,
 }
 
@@ -104,7 +105,7 @@ impl Throttle {
         } else if self.is_starting {
             self.ceiling.map(|it| 2 * it).filter(|it| *it <= 16 * rate.max(RATE_MIN))
         } else {
-            // One that is far above the rate limits nothing.
+            // A ceiling that is far above the actual rate is dropped.
             self.ceiling.map(|it| it + it / 8).filter(|it| *it < 4 * self.measured.max(RATE_MIN))
         };
     }

@@ -45,7 +45,7 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// The lags, and how much of each retention is about to remove.
+    /// Each group's lag, and the part of that lag that retention will soon remove.
     pub(super) async fn read(&self, groups: &GroupLags, observed: &Arc<Observed>) -> (Lags, Lags) {
         if let Ok(running) = Arc::clone(&self.running).try_lock_owned() {
             let (rounds, groups, observed) = (self.clone(), groups.clone(), Arc::clone(observed));
