@@ -37,7 +37,6 @@ mod lz4;
 pub mod offline;
 mod packed;
 mod partition_log;
-mod previous;
 mod reserve;
 mod retention;
 mod scrub;
@@ -77,15 +76,14 @@ pub use partition_log::{
     Committed, Effect, LockTerms, Operation, Phase, Step, StepFailure, StepResult, Transacted,
     TransactionWrite,
 };
-pub use previous::Previous;
 pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, Scrubbed};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
     EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Erasure, ErasureReport, Event, EventId,
     EventRef, KEY_SIZE_MAX, KeyspaceId, Lock, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError,
-    Part, Partitioning, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, Scope,
-    TTL_HEADER, TTL_MS_MAX, Ttl, known_to_differ, sibling, tombstone_stamp,
+    Part, Partitioning, Previous, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX,
+    SPAN_MAX, Scope, TTL_HEADER, TTL_MS_MAX, Ttl, known_to_differ, sibling, tombstone_stamp,
 };
 pub use tree::Writes;
 pub use types::{

@@ -20,6 +20,7 @@ mod expiry;
 mod kind;
 mod lock;
 mod partitioning;
+mod previous;
 mod quote;
 mod reader;
 mod role;
@@ -46,6 +47,7 @@ pub use lock::{
     Holder, LOCK_PREFIX, LOCKED_KEY_SIZE_MAX, Lock, is_lock_key, lock_key, without_lock_prefix,
 };
 pub use partitioning::Partitioning;
+pub use previous::Previous;
 pub use quote::{QUOTE_PREFIX, Quote};
 pub use reader::Reader;
 pub use role::Role;

@@ -10,7 +10,7 @@ pub enum Previous {
     /// The key's newest event had this stamp.
     Known(Stamp),
     /// The write was blind: it did not search the tables, whose greatest stamp was this one.
-    /// [`View::changes`](crate::View::changes) makes up for the search.
+    /// Reading the change through a view of storage makes up for the search.
     AtMost(Stamp),
 }
 
