@@ -143,9 +143,10 @@ mod tests {
         let (throttle, now) = (&mut Throttle::default(), &mut Instant(0));
         assert_eq!(copy(throttle, now, Some(0), 1), 0);
         assert_eq!(copy(throttle, now, Some(20 << 20), 10), 20);
-        throttle.end_change();
         throttle.is_strained = true;
         copy(throttle, now, None, 2);
+        // What was copied so far would raise the floor.
+        throttle.end_change();
         assert_eq!(copy(throttle, now, None, 10), RATE_MIN >> 20);
         assert_eq!(throttle.page_bytes(), 16 << 10);
         throttle.is_strained = false;
