@@ -10,7 +10,7 @@ use starling_storage::Action;
 use super::durability::{is_missing, is_owed};
 use super::reads::{stale_reads, violation};
 use super::{Facts, Guarantee, REPORTED_MAX, Violation};
-use crate::history::{IncidentKind, Reply, Seen};
+use crate::history::{IncidentKind, Operation, Reply, Seen};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -51,9 +51,14 @@ fn without_agreement(facts: &Facts<'_>) -> Option<Violation> {
 fn of_dropped_keyspaces(facts: &Facts<'_>) -> Option<Violation> {
     let operations = &facts.history.operations;
     let healed_at_us = facts.history.healed_at_us.unwrap_or(u64::MAX);
-    let drops: Vec<(usize, u64)> = (operations.iter().enumerate())
+    // A drop happens once, at any of its attempts. A retry leaves a keyspace alone that is new by then.
+    let began_us = |drop: &Operation| {
+        let attempts = operations.iter().filter(|it| it.request == drop.request);
+        attempts.map(|it| it.from_us).fold(drop.from_us, u64::min)
+    };
+    let drops: Vec<(usize, u64, u64)> = (operations.iter().enumerate())
         .filter(|(_, operation)| matches!(operation.reply, Reply::Dropped { .. }))
-        .filter_map(|(index, operation)| Some((index, operation.to_us?)))
+        .filter_map(|(index, operation)| Some((index, began_us(operation), operation.to_us?)))
         .collect();
     if drops.is_empty() {
         return None;
@@ -68,7 +73,7 @@ fn of_dropped_keyspaces(facts: &Facts<'_>) -> Option<Violation> {
             else {
                 continue;
             };
-            let forbids = |&&(drop, dropped_us): &&(usize, u64)| {
+            let forbids = |&&(drop, began_us, dropped_us): &&(usize, u64, u64)| {
                 let drop = &operations[drop];
                 let is_wiped = || {
                     facts.history.incidents_of(read.coordinator).any(|incident| {
@@ -77,12 +82,12 @@ fn of_dropped_keyspaces(facts: &Facts<'_>) -> Option<Violation> {
                     })
                 };
                 drop.keyspace == read.keyspace
-                    && over_us < drop.from_us
+                    && over_us < began_us
                     && dropped_us <= read.from_us
                     && (healed_at_us <= read.from_us
                         || (drop.coordinator == read.coordinator && !is_wiped()))
             };
-            if let Some((drop, _)) = drops.iter().find(forbids) {
+            if let Some((drop, ..)) = drops.iter().find(forbids) {
                 let mut evidence: Vec<String> =
                     write.attempts.iter().map(|&attempt| facts.line(attempt)).collect();
                 evidence.extend([facts.line(*drop), facts.line(index)]);
@@ -185,6 +190,21 @@ mod tests {
         same.passes(check);
         let healed_us = builder.history.healed_at_us.unwrap();
         builder.get("k", 2, healed_us..healed_us + 1, Some(old));
+        builder.fails(check, Guarantee::Delete, "came back in a dropped keyspace");
+    }
+
+    #[test]
+    fn the_retry_of_a_drop_removes_only_what_came_before_its_first_attempt() {
+        let mut builder = Builder::new();
+        let old = builder.put("old", 1, 0..10, 100);
+        let first = builder.operation(1, 20..30, Ask::Drop, Reply::None);
+        let new = builder.put("new", 1, 40..50, 200);
+        let retry = builder.operation(1, 60..70, Ask::Drop, Reply::Dropped { nodes: 3 });
+        builder.history.operations[retry].request = builder.history.operations[first].request;
+        builder.history.keyspaces.clear();
+        builder.get("new", 1, 80..90, Some(new));
+        builder.passes(check);
+        builder.get("old", 1, 100..110, Some(old));
         builder.fails(check, Guarantee::Delete, "came back in a dropped keyspace");
     }
 
