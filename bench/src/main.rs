@@ -17,7 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// The allocator of a node. The engines in Rust that it is compared with get it too.
+/// Nodes use this allocator, so the benchmarks do too. It also serves fjall, but not RocksDB.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -106,7 +106,7 @@ fn a_mass_delete_is_passed_only_once_however_short_the_pages() {
         model.write(1..19_999, Action::Delete);
         model.raise_floor();
         model.flush();
-        // More pages than the storage remembers ranges.
+        // Storage remembers at most 1,024 dead ranges, so those of the pages must be joined.
         assert!(1024 < model.check_in(order, 12));
         assert_eq!(model.check_in(order, 12), 1, "{order:?}");
     }

@@ -174,7 +174,8 @@ impl Plan for RangePlan {
 }
 
 impl Range {
-    /// The ring partitions of the deletes that nobody asked for, if a replica has sent `many`.
+    /// The ring partitions of the tombstones that this read filters out, from each replica whose
+    /// answer has at least `many` of them. A partition may repeat.
     pub(super) fn tombstone_heavy(&self, many: usize) -> impl Iterator<Item = u32> {
         let is_hidden = |event: &&Event| !self.plan().wanted.shows(event);
         let hidden = self.counting().map(move |found| found.events.iter().filter(is_hidden));

@@ -14,7 +14,7 @@ const RATE_MIN: u64 = 2 << 20;
 /// The floor rises to what the ring change has copied, divided by this many seconds. At [`RATE_MIN`], a
 /// node with a terabyte would lack a replica for six days.
 const FLOOR_SECONDS: u64 = 60;
-/// The highest floor, in bytes per second.
+/// The floor of the rate stops rising at this many bytes per second.
 const FLOOR_MAX: u64 = 32 << 20;
 
 /// While the rate has a ceiling, a second's worth of bytes is divided into this many pages.
