@@ -15,6 +15,7 @@
 //! - A partition is walked only if it differs in settled events of a keyspace that both are home
 //!   of. The walk passes over each large keyspace that has no such difference, or exactly the
 //!   `Difference` in which the last walk found nothing to copy. So new writes alone cause no walk.
+//! - A long walk waits while the difference changes, because hints and logs may still remove it.
 //! - The digests of keyspaces also count what retention has dropped, so merges cause no walk either.
 //!   A harmless difference that two sessions in a row have found is taken out of this node's digest,
 //!   so that no restart brings it back. All home replicas align with the one that has the greatest id.
@@ -32,6 +33,7 @@
 //! when tombstones are dropped.
 
 pub(crate) mod comparing;
+mod recheck;
 mod session;
 mod walk;
 
@@ -47,6 +49,7 @@ use crate::base::asks::AskId;
 use crate::clock::instant::{Instant, Times};
 use crate::local::replica::{Declined, Place, ReplicaAnswer};
 use crate::peer::ReadQuery;
+use recheck::Recheck;
 use walk::Walk;
 
 /// Event identities in one page of a comparison.
@@ -189,6 +192,22 @@ struct Difference {
     floor_start: Stamp,
 }
 
+impl Difference {
+    fn of(
+        own: KeyspaceSum,
+        peer: KeyspaceSum,
+        retention: HistoryRetention,
+        floor_start: Stamp,
+    ) -> Self {
+        Self { events: own.0.wrapping_sub(peer.0), hash: own.1 ^ peer.1, retention, floor_start }
+    }
+
+    /// Whether both replicas have the same settled events.
+    fn is_none(&self) -> bool {
+        self.events == 0 && self.hash == 0
+    }
+}
+
 /// What the session is waiting for.
 #[derive(Debug)]
 enum Step {
@@ -219,6 +238,7 @@ struct Session {
     /// The first partition whose digests have not been requested.
     next: u32,
     walk: Option<Walk>,
+    recheck: Recheck,
     step: Step,
     asks: BTreeMap<AskId, Side>,
     deadline: Instant,
@@ -491,6 +511,7 @@ impl AntiEntropy {
             differing: VecDeque::new(),
             next: 0,
             walk: None,
+            recheck: Recheck::default(),
             step: Step::Pause,
             asks: BTreeMap::new(),
             deadline: now.mono.plus_ms(self.config.timeout_ms),

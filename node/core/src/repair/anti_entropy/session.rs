@@ -8,6 +8,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Action, Event, KeyspaceDigest, KeyspaceId, LogId, Provenance, RequestId};
 use starling_wire::codec::WireStamp;
 
+use super::recheck::RECHECK_MS;
 use super::walk::{Transfer, Walk, compare, order};
 use super::{
     AntiEntropy, AntiEntropyOutput, COMPARE_EVENTS_MAX, DIGEST_PARTITIONS_MAX, Difference, Digest,
@@ -22,7 +23,25 @@ use crate::peer::ReadQuery;
 /// nodes share nothing in a partition.
 const SKIPPED_ROUNDS_MAX: u32 = 8;
 
+/// The sums of each keyspace in a partition: this node's, and the peer's.
+type KeyspaceSums = BTreeMap<KeyspaceId, [KeyspaceSum; 2]>;
+
 impl Session {
+    /// Takes the keyspace digests that both sides have sent.
+    fn take_keyspace_sums(&mut self) -> KeyspaceSums {
+        let step = std::mem::replace(&mut self.step, Step::Pause);
+        let Step::Keyspaces { own: Some(own), peer: Some(peer) } = step else {
+            panic!("both were asked and nothing is outstanding");
+        };
+        let mut sides = KeyspaceSums::new();
+        for (side, digests) in [own, peer].into_iter().enumerate() {
+            for KeyspaceDigest { keyspace, settled, newer } in digests {
+                sides.entry(keyspace).or_default()[side] = (settled.events, settled.hash, newer);
+            }
+        }
+        sides
+    }
+
     /// Skips the rounds of digests that have no partition of both nodes, which in a large cluster are
     /// nearly all. Returns whether it has reached a round that has one.
     fn find_shared(&mut self, own: NodeId, placement: &impl Placement) -> bool {
@@ -73,7 +92,12 @@ impl AntiEntropy {
                     return;
                 }
             } else if matches!(session.step, Step::Keyspaces { own: Some(_), peer: Some(_) }) {
-                self.compare_keyspaces(placement);
+                let sides = session.take_keyspace_sums();
+                if self.pauses_before_walk(&sides, placement) {
+                    self.session().deadline = now.mono.plus_ms(RECHECK_MS);
+                    return;
+                }
+                self.compare_keyspaces(sides, placement);
             } else if matches!(session.step, Step::Keyspaces { .. }) {
                 let walk = session.walk.as_mut().expect("its keyspaces were asked for");
                 walk.needs_digests = true;
@@ -162,23 +186,38 @@ impl AntiEntropy {
         self.ask(Side::Peer, query);
     }
 
+    /// Whether the walk's digests are to be requested again after a pause; see [`super::recheck`].
+    fn pauses_before_walk(&mut self, sides: &KeyspaceSums, placement: &impl Placement) -> bool {
+        let session = self.session.as_mut().expect("a session is under way");
+        if session.copying {
+            return false;
+        }
+        let walk = session.walk.as_mut().expect("its keyspaces were asked for");
+        let lasting = self.lasting.get(&(session.peer, walk.partition));
+        let (mut differences, mut events) = (BTreeMap::new(), 0);
+        for (&keyspace, &[own, peer]) in sides {
+            let sharing = placement.sharing(keyspace, walk.partition, self.own, session.peer);
+            let Sharing::Both(retention) = sharing else { continue };
+            let difference = Difference::of(own, peer, retention, placement.floor_start(keyspace));
+            let is_lasting = lasting.and_then(|known| known.get(&keyspace)) == Some(&difference);
+            if !difference.is_none() && !is_lasting {
+                differences.insert(keyspace, difference);
+                events = own.0.max(peer.0).saturating_add(events);
+            }
+        }
+        // The partition's digests are from before the change, so they must not be remembered as equal.
+        walk.unsettled |= session.recheck.has_changed(walk.partition, &differences);
+        walk.needs_digests = session.recheck.should_pause(walk.partition, differences, events);
+        walk.needs_digests
+    }
+
     /// Both sides have sent their keyspace digests: ends the walk if everything that they share is
     /// equal, except for young events and lasting differences. Otherwise notes which keyspaces it can
     /// skip.
-    fn compare_keyspaces(&mut self, placement: &impl Placement) {
+    fn compare_keyspaces(&mut self, sides: KeyspaceSums, placement: &impl Placement) {
         let own_node = self.own;
         let session = self.session.as_mut().expect("a session is under way");
-        let step = std::mem::replace(&mut session.step, Step::Pause);
-        let Step::Keyspaces { own: Some(own), peer: Some(peer) } = step else {
-            panic!("both were asked and nothing is outstanding");
-        };
         let walk = session.walk.as_mut().expect("its keyspaces were asked for");
-        let mut sides: BTreeMap<KeyspaceId, [KeyspaceSum; 2]> = BTreeMap::new();
-        for (side, digests) in [own, peer].into_iter().enumerate() {
-            for KeyspaceDigest { keyspace, settled, newer } in digests {
-                sides.entry(keyspace).or_default()[side] = (settled.events, settled.hash, newer);
-            }
-        }
         let lasting = self.lasting.remove(&(session.peer, walk.partition));
         let lasting = lasting.filter(|_| !session.copying).unwrap_or_default();
         let mut differ = false;
@@ -189,13 +228,9 @@ impl AntiEntropy {
             match placement.sharing(keyspace, walk.partition, own_node, session.peer) {
                 Sharing::Both(retention) => {
                     walk.unsettled |= 0 < own.2 + peer.2;
-                    let difference = Difference {
-                        events: own.0.wrapping_sub(peer.0),
-                        hash: own.1 ^ peer.1,
-                        retention,
-                        floor_start: placement.floor_start(keyspace),
-                    };
-                    let is_equal = (own.0, own.1) == (peer.0, peer.1);
+                    let floor_start = placement.floor_start(keyspace);
+                    let difference = Difference::of(own, peer, retention, floor_start);
+                    let is_equal = difference.is_none();
                     needs_walk = !is_equal && lasting.get(&keyspace) != Some(&difference);
                     let log = LogId { keyspace, partition: walk.partition };
                     let aligns = !is_equal

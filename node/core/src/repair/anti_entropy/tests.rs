@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use starling_storage::{Action, DIGEST_STEP_EVENTS};
 
+use super::recheck::{RECHECK_EVENTS_MIN, RECHECK_MS, RECHECKS_MAX};
 use super::*;
 use crate::local::replica::testing::{KEYSPACE, Model, PARTITIONS, event, stamp};
 
@@ -491,6 +492,51 @@ fn the_digests_of_a_large_partition_are_requested_again_a_few_times() {
         };
         assert_eq!((complete, left), (is_complete, 0));
     }
+}
+
+/// Runs a session on one large partition, of which the peer lacks `lacking(ms)` events that long after the
+/// session's start. Returns the time of the first request for a page, if there is one.
+fn first_page_ms(lacking: impl Fn(u64) -> u64) -> Option<u64> {
+    let (mut machine, mut now_ms) = (started(), CONFIG.first_ms);
+    loop {
+        let passed_ms = now_ms - CONFIG.first_ms;
+        match machine.poll_output() {
+            None => {
+                now_ms = machine.poll_timeout().unwrap().0.div_ceil(1000).max(now_ms);
+                machine.handle_timeout(at(now_ms), &RING);
+            }
+            Some(AntiEntropyOutput::Ask { ask, to, query }) => {
+                let events = RECHECK_EVENTS_MIN - if to == PEER { lacking(passed_ms) } else { 0 };
+                let settled = starling_storage::Digest { events, hash: events };
+                let answer = match query {
+                    ReadQuery::Digests { .. } => ReplicaAnswer::Digests(vec![(1, events, events)]),
+                    ReadQuery::KeyspaceDigests { .. } => {
+                        let digest = KeyspaceDigest { keyspace: KEYSPACE, settled, newer: 0 };
+                        ReplicaAnswer::KeyspaceDigests(vec![digest])
+                    }
+                    _ => return Some(passed_ms),
+                };
+                machine.handle_answer(at(now_ms), ask, answer, &RING);
+            }
+            Some(AntiEntropyOutput::Ended { complete: true, .. }) => {
+                assert!(machine.settled.is_empty(), "a crash may bring the difference back");
+                return None;
+            }
+            Some(other) => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_large_partition_is_not_walked_while_a_replica_catches_up() {
+    assert_eq!(first_page_ms(|ms| 10u64.saturating_sub(ms / 1000)), None);
+}
+
+#[test]
+fn a_large_partition_is_walked_if_its_difference_stays_or_never_stops_changing() {
+    assert_eq!(first_page_ms(|_| 1), Some(CONFIG.pause_ms + RECHECK_MS));
+    let longest_ms = CONFIG.pause_ms + u64::from(RECHECKS_MAX) * RECHECK_MS;
+    assert_eq!(first_page_ms(|ms| 1 + ms / 1000), Some(longest_ms));
 }
 
 proptest! {
