@@ -92,8 +92,14 @@ impl MemoryGauge {
     pub(crate) fn count(&self, size: usize) {
         let is_full = self.resident_bytes() >= self.full_from_bytes;
         let rate = if is_full { FULL_BYTES_PER_US } else { SHORT_BYTES_PER_US };
-        let next_us = self.clock.mono().0 + size as u64 / rate;
-        self.next_value_us.fetch_max(next_us, Ordering::Relaxed);
+        let (now_us, cost_us) = (self.clock.mono().0, size as u64 / rate);
+        // Answers to reads are counted when they arrive, often many at once, so their times add up.
+        // Values that came while there was room leave no debt.
+        let is_short = self.is_short();
+        _ = self.next_value_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| {
+            let from_us = if is_short { next_us.max(now_us) } else { now_us };
+            Some(from_us.saturating_add(cost_us))
+        });
     }
 
     /// Waits until a value of `size` bytes may come into memory, and counts it.
@@ -130,6 +136,15 @@ mod tests {
         gauge.admit(1 << 20).await;
         gauge.admit(usize::MAX).await;
         assert_eq!(gauge.admit(1).now_or_never(), None);
+    }
+
+    #[test]
+    fn values_that_arrive_together_in_a_shortage_all_count() {
+        let gauge = gauge(1 << 20, 1 << 50);
+        for _ in 0..1000 {
+            gauge.count(32_000_000);
+        }
+        assert!(gauge.next_value_us.load(Ordering::Relaxed) >= 1_000_000_000);
     }
 
     #[test]
