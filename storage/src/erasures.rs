@@ -231,6 +231,9 @@ impl Erasures {
 
     /// Applies [`Self::redact`] to each event.
     pub(crate) fn redact_all<'a>(&self, events: impl IntoIterator<Item = &'a mut Event>) {
+        if !self.0.has_any.load(Ordering::Acquire) {
+            return;
+        }
         for event in events {
             self.redact(event);
         }

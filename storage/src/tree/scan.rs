@@ -101,7 +101,11 @@ pub(super) fn start_of(scan: &Scan<'_>) -> Vec<u8> {
 /// has no byte that internal keys escape.
 #[inline]
 pub(super) fn pass_locks(cursor: &mut MergeCursor<'_>, order: Order) -> Result<(), Error> {
-    let is_lock = |internal: &&[u8]| internal[internal_key::HEAD_SIZE..].starts_with(LOCK_PREFIX);
+    let is_lock = |internal: &&[u8]| {
+        let key = &internal[internal_key::HEAD_SIZE..];
+        // This runs for every key of a scan, and the first byte nearly always decides.
+        key.first() == LOCK_PREFIX.first() && key.starts_with(LOCK_PREFIX)
+    };
     let Some(internal) = cursor.key().filter(is_lock) else { return Ok(()) };
     let first = internal[..internal_key::HEAD_SIZE + LOCK_PREFIX.len()].to_vec();
     match order {
@@ -417,9 +421,8 @@ impl<'a> Walk<'a> {
             return Ok(false);
         };
         let (least, before) = &self.bounds;
-        // A comparison with an empty vector is slow on some processors: its address is not mapped.
-        let is_below = !least.is_empty() && *internal < **least;
-        if is_below || before.as_ref().is_some_and(|before| **before <= *internal) {
+        let is_below = words::compare(internal, least).is_lt();
+        if is_below || before.as_ref().is_some_and(|end| words::compare(end, internal).is_le()) {
             return Ok(false);
         }
         if self.is_full() {

@@ -29,7 +29,8 @@ pub(super) fn compare(left: &[u8], right: &[u8]) -> Ordering {
         }
         at += WORD;
     }
-    left[at..].cmp(&right[at..])
+    // One of the rests is shorter than a word.
+    left[at..].iter().cmp(&right[at..])
 }
 
 #[inline]

@@ -192,7 +192,8 @@ impl EntriesBlock {
             if shared <= matched {
                 let (rest, wanted) = (&self.bytes[suffix.clone()], &target[shared..]);
                 let common = common_prefix(rest, wanted);
-                if wanted[common..] <= rest[common..] {
+                // The first byte that differs decides, and a key that ends there is the lower one.
+                if wanted.get(common) <= rest.get(common) {
                     return Ok(Some(Found { at, shared, suffix, value }));
                 }
                 matched = shared + common;

@@ -36,6 +36,7 @@ use crate::tree::hidden::Hidden;
 use crate::tree::internal_key;
 use crate::tree::stored::{Stored, StoredRef};
 use crate::tree::values::{Share, ValueFiles, Values, decode_shares};
+use crate::tree::words;
 
 /// Indexes are pinned while all pinned values take at most this percentage of the cache.
 const INDEXES_PERCENT_MAX: u64 = 60;
@@ -287,7 +288,7 @@ impl Table {
         };
         let prefix = internal_key::prefix_of(target);
         // The versions of a key may continue in the next section, and in the next block.
-        let after = || self.lower_of(number + 1).starts_with(prefix);
+        let after = || words::starts_with(self.lower_of(number + 1), prefix);
         if !filter.may_contain(hash) && !after() {
             return Ok(Ok(None));
         }
@@ -368,7 +369,7 @@ impl Table {
     /// The section with the first event at or after `target`, or the one before that; `None` past
     /// the end.
     pub(super) fn section_of(&self, target: &[u8]) -> Option<usize> {
-        if *self.upper <= *target {
+        if words::compare(&self.upper, target).is_le() {
             return None;
         }
         Some(self.sections.floor(target))
