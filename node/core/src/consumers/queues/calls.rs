@@ -1,5 +1,7 @@
-//! [`Calls`]: questions to the nodes that serve some partitions of a queue. Each is repeated, at
-//! another node if need be, until it has an answer. All of them can be repeated without harm.
+//! [`Calls`]: a set of requests to the nodes that serve the partitions of a queue.
+//!
+//! Each request is retried until it is answered, at another node if the partition's server has
+//! changed. This is safe because all these requests are idempotent.
 
 use starling_clock::NodeId;
 use starling_wire::{ErrorKind, WireError};
@@ -10,14 +12,15 @@ use crate::keyspaces::Keyspace;
 use crate::peer::{QueueAnswer, QueueAsk, QueueName};
 use crate::runtime::asker::Asker;
 
-/// A question without an answer is sent again after this many milliseconds.
+/// An unanswered request is sent again after this many milliseconds.
 const REPEAT_MS: u64 = 2000;
 
 #[derive(Debug)]
 struct Call {
     partition: u32,
     ask: QueueAsk,
-    /// The node that was asked last, unless that has failed.
+    /// The node that the request was last sent to. `None` before the first attempt and after a
+    /// failure.
     asked: Option<NodeId>,
     due: Instant,
     answer: Option<QueueAnswer>,
@@ -27,7 +30,7 @@ struct Call {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     calls: Vec<Call>,
-    /// The last failure that may pass.
+    /// The most recent transient error. It is reported if the client's request times out.
     pub(super) failure: Option<WireError>,
 }
 
@@ -38,7 +41,8 @@ impl Calls {
         Self { calls: asks.into_iter().map(call).collect(), failure: None }
     }
 
-    /// Takes the answer to the call with this index.
+    /// Records the response to the request with this index. A transient error schedules a retry
+    /// instead.
     pub(super) fn handle_answer(&mut self, now: Instant, index: u32, answer: QueueAnswer) {
         let Some(call) = self.calls.get_mut(index as usize) else { return };
         match answer {
@@ -51,13 +55,13 @@ impl Calls {
         }
     }
 
-    /// Sends all open questions again.
+    /// Makes all unanswered requests due, so that they are sent again immediately.
     pub(super) fn restart(&mut self) {
         self.calls.iter_mut().for_each(|call| call.due = Instant::default());
     }
 
-    /// Sends the questions that are due, or whose node is no longer on duty. Returns when to call
-    /// again, or `None` once all have their answers.
+    /// Sends the requests that are due, and those whose partition is now served by another node.
+    /// Returns when to call this method again, or `None` once all requests are answered.
     pub(super) fn send(
         &mut self,
         asker: &mut Asker<'_>,
@@ -80,7 +84,7 @@ impl Calls {
         self.calls.iter().filter(|call| call.answer.is_none()).map(|call| call.due).min()
     }
 
-    /// The answers, in the order of the questions.
+    /// Removes and returns the responses, in the order of the requests.
     pub(super) fn take_answers(&mut self) -> impl Iterator<Item = QueueAnswer> {
         std::mem::take(&mut self.calls).into_iter().filter_map(|call| call.answer)
     }

@@ -1,6 +1,8 @@
-//! Deletes the stored state that a dropped queue or a purged keyspace has left, page by page.
+//! Deletes the stored state that remains after a queue is dropped or its keyspace is permanently
+//! deleted. The keys are listed and deleted one page at a time.
 //!
-//! Nothing refers to that state any more, so a failure only wastes space, and is not retried.
+//! Nothing refers to that state any more, so a failed request only wastes space, and is not
+//! retried.
 
 use bytes::Bytes;
 use starling_wire::Response;
@@ -8,15 +10,17 @@ use starling_wire::Response;
 use super::Asker;
 use crate::consumers::state_table::{self, StateTable};
 
-/// The most keys with one prefix that are deleted at a time.
+/// The number of keys in a page, which is also the most keys with one prefix that are deleted
+/// concurrently.
 const PAGE_ROWS: u32 = 128;
 
-/// What a request of a cleanup is for.
+/// Why the cleanup has sent a request to the database.
 #[derive(Debug)]
 pub(crate) enum Purpose {
     /// Reading a page of the keys with this prefix.
     List(String),
-    /// Deleting a key, or the last key of a page that another page follows.
+    /// Deleting a key. The last key of a page uses `DeleteLast` instead if more pages follow, and
+    /// its response triggers the read of the next page.
     Delete,
     DeleteLast {
         prefix: String,
@@ -24,7 +28,7 @@ pub(crate) enum Purpose {
     },
 }
 
-/// Begins to delete all keys with a prefix.
+/// Starts deleting all keys with this prefix.
 pub(super) fn begin(table: &mut StateTable<Asker>, prefix: String) {
     list(table, prefix, None);
 }
@@ -39,7 +43,7 @@ fn list(table: &mut StateTable<Asker>, prefix: String, after: Option<&[u8]>) {
     table.ask(Asker::Cleanup(Purpose::List(prefix)), request);
 }
 
-/// Takes the database's answer to a request of a cleanup.
+/// Handles the database's response to a request of the cleanup.
 pub(super) fn handle_answer(table: &mut StateTable<Asker>, purpose: Purpose, answer: Response) {
     match (purpose, answer) {
         (Purpose::List(prefix), Response::Page { mut rows, cursor }) => {

@@ -1,4 +1,7 @@
-//! The dead letters that an errand has read: a page that it lists, or those that it removes.
+//! Holds the dead letters that a client's request lists, retries or drops.
+//!
+//! A *dead letter* is the stored record of a job that has failed permanently. Its error message is
+//! stored under a separate key, so that the message can be erased together with the job's event.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +13,18 @@ use super::records;
 use crate::consumers::state_table;
 use crate::peer::{EventName, QueueAsk};
 
-/// A page of letters, whose errors are stored apart.
+/// A page of dead letters, whose error messages are filled in by further reads.
 #[derive(Debug)]
 pub(super) struct LetterPage {
-    /// By the keys of their errors, which have the order of the letters.
+    /// The letters, indexed by the keys of their error messages. Those keys sort in the same order
+    /// as the letters.
     letters: BTreeMap<Bytes, DeadJob>,
     errors_prefix: String,
     next: Option<(u32, u64)>,
 }
 
 impl LetterPage {
-    /// Takes the rows of the queue with this keyspace and id.
+    /// Decodes a page of stored letters of the queue with this keyspace id and queue id.
     pub(super) fn new((keyspace, id): (u64, u64), rows: &[Row], cursor: Option<Cursor>) -> Self {
         let letters = rows.iter().filter_map(|row| records::decode(&row.version.payload));
         Self {
@@ -30,13 +34,14 @@ impl LetterPage {
         }
     }
 
-    /// The first request for the errors; `None` if the page is empty.
+    /// The request that reads the first page of error messages. `None` if there are no letters.
     pub(super) fn first_errors(&self) -> Option<Request> {
         let (first, _) = self.letters.first_key_value()?;
         self.errors_after(&first[..first.len() - 1])
     }
 
-    /// Takes a page of errors, and returns the request for the next one if that is needed.
+    /// Copies a page of error messages into their letters. Returns the request for the next page if
+    /// one is needed.
     pub(super) fn handle_errors(
         &mut self,
         rows: &[Row],
@@ -62,7 +67,8 @@ impl LetterPage {
     }
 }
 
-/// The letters that a request retries or drops, each with the stamp of its record.
+/// The dead letters that a request retries or drops, each with the version stamp of its stored
+/// record.
 #[derive(Debug, Default)]
 pub(super) struct FoundLetters {
     by_partition: BTreeMap<u32, Vec<(DeadJob, WireStamp)>>,
@@ -75,12 +81,13 @@ impl FoundLetters {
         }
     }
 
-    /// The letters, in the order in which the servers answer for them.
+    /// The letters, in the order in which the partitions' servers report their outcomes.
     pub(super) fn letters(&self) -> impl Iterator<Item = &DeadJob> {
         self.by_partition.values().flatten().map(|(letter, _)| letter)
     }
 
-    /// What the server of each partition is asked.
+    /// Builds the request for each partition's server that retries or drops the letters of that
+    /// partition.
     pub(super) fn asks(&self, request: &QueueRequest) -> impl Iterator<Item = (u32, QueueAsk)> {
         self.by_partition.iter().map(move |(&partition, found)| {
             let ask = if matches!(request, QueueRequest::ReviveDead(_)) {

@@ -1,10 +1,16 @@
-//! [`Errand`]: carries out a client's request about a queue, other than one for jobs.
+//! [`Errand`]: carries out any client request about a queue, except a request for jobs.
+//!
+//! Most errands first read the queue's *record*, which holds its id and settings. They then write
+//! that record, read *dead letters* (the records of permanently failed jobs), or send requests to
+//! the nodes that serve the queue's partitions. Records and dead letters are stored in an internal
+//! keyspace, the *state table*.
 //!
 //! Invariants:
 //!
 //! - A request that is invalid in any part is refused before any part is carried out.
-//! - The settings of a queue change only by a conditional write within the attempt's limit.
-//! - A queue is reported as created only once each partition has stored where it begins.
+//! - The settings of a queue change only by a conditional write, and only within the time limit
+//!   that the client has set for its attempt.
+//! - A queue is reported as created only after each partition has stored its starting offset.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,26 +38,26 @@ use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
-/// Queues are listed in pages of this many.
+/// The number of queues that are read in one page when queues are listed.
 const LIST_ROWS: u32 = 1000;
 
-/// What an errand waits for.
+/// What an errand is waiting for.
 #[derive(Debug)]
 enum Stage {
     New,
-    /// The queue's record, or a page of the list of queues.
+    /// Waiting for the queue's record, or for a page of the list of queues.
     Reading,
-    /// The keyspace of the stored state, to be created or found.
+    /// Waiting for the keyspace of the state table to be created or looked up.
     Preparing,
-    /// The write of this record, or with `None` the delete of the queue.
+    /// Waiting for this record to be written. `None` means that the queue is being deleted.
     Writing(Option<QueueRecord>),
-    /// A page of dead letters.
+    /// Waiting for a page of dead letters.
     Listing,
-    /// The errors of those letters.
+    /// Waiting for the error messages of this page of dead letters, which are stored separately.
     ReadingErrors(LetterPage),
-    /// The dead letters that the request names. This many are still being read.
+    /// Waiting for the dead letters that the request names. Holds the number of outstanding reads.
     Finding(usize),
-    /// The nodes that serve the partitions.
+    /// Waiting for responses from the nodes that serve the partitions.
     Calling,
     Done,
 }
@@ -59,7 +65,7 @@ enum Stage {
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Errand {
-    /// `None` once it is answered.
+    /// The client to respond to. `None` once the response has been sent.
     client: Option<Client>,
     header: Header,
     deadline: Instant,
@@ -70,7 +76,7 @@ pub(crate) struct Errand {
     listed: Vec<(Text, Text)>,
     found: FoundLetters,
     calls: Calls,
-    /// The database's answers that are not handled yet.
+    /// The responses from the state table that have not been handled yet.
     pub(super) inbox: VecDeque<Response>,
 }
 
@@ -88,8 +94,8 @@ impl Means<'_, '_> {
 }
 
 impl Errand {
-    /// An errand for a request that has been validated. For a list, `queue` has the name of the
-    /// keyspace, which is empty to list all.
+    /// Creates an errand for a validated request. If the request lists or counts queues,
+    /// `queue.name` holds the name of the keyspace instead, and an empty name means all keyspaces.
     pub(super) fn new(
         kernel: &Kernel,
         client: Client,
@@ -156,7 +162,8 @@ impl Errand {
         self.finish(means.asker.kernel, Response::Queue(response));
     }
 
-    /// Takes all steps that are possible. Returns when the nodes have to be asked again.
+    /// Makes as much progress as possible. Returns when the requests to the partitions' servers
+    /// must be sent again, if any are unanswered.
     fn proceed(&mut self, means: &mut Means<'_, '_>) -> Result<Option<Instant>, WireError> {
         if matches!(self.stage, Stage::New) {
             if let QueueRequest::Settle(verdicts) = &self.request {
@@ -193,7 +200,7 @@ impl Errand {
         }
     }
 
-    /// Takes an answer of the database.
+    /// Handles a response from the state table.
     fn handle(&mut self, means: &mut Means<'_, '_>, response: Response) -> Result<(), WireError> {
         let is_create = matches!(self.request, QueueRequest::Create(_));
         let is_unknown = |error: &WireError| error.code == ErrorCode::KeyspaceUnknown;
@@ -336,7 +343,8 @@ impl Errand {
         Ok(())
     }
 
-    /// Replaces the record that has the stamp `known`, or deletes it.
+    /// Writes the queue's record, or deletes it if `record` is `None`. The write succeeds only if
+    /// the stored record still has the version stamp `known`, or is still absent if that is `None`.
     fn write(
         &mut self,
         means: &mut Means<'_, '_>,
@@ -367,7 +375,8 @@ impl Errand {
             self.describe(&keyspace);
             return Ok(());
         }
-        // Each hand-out reads the settings anyway. This only tells the workers that are waiting.
+        // Servers read the settings before they hand out jobs, so this message may be lost. It only
+        // lets workers that are already waiting notice the change sooner.
         let nodes = (0..keyspace.partitions()).filter_map(|it| server_of(kernel, &keyspace, it));
         for node in nodes.collect::<std::collections::BTreeSet<NodeId>>() {
             means.link.send(kernel, node, 0, &self.queue, QueueAsk::Reload);
@@ -393,7 +402,7 @@ impl Errand {
         self.stage = Stage::Calling;
     }
 
-    /// Deletes the errors of the letters that have been removed.
+    /// Deletes the separately stored error messages of the dead letters that were removed.
     fn delete_errors(&self, means: &mut Means<'_, '_>, outcomes: &[bool]) {
         let has_errors = means.asker.kernel.features().has_extended_queues();
         let Some(record) = self.record.filter(|_| has_errors) else { return };
@@ -406,7 +415,7 @@ impl Errand {
         }
     }
 
-    /// The response that follows from the answers of all nodes.
+    /// Combines the responses of all partitions' servers into the response for the client.
     fn conclude(&mut self, means: &mut Means<'_, '_>) -> Result<QueueResponse, WireError> {
         let mut outcomes = Vec::new();
         let mut partitions = Vec::new();
@@ -427,7 +436,7 @@ impl Errand {
             QueueRequest::Create(_) => QueueResponse::Settings(settings),
             QueueRequest::Describe => described(settings, partitions),
             QueueRequest::Settle(verdicts) => {
-                // The outcomes came by partition.
+                // The outcomes are grouped by partition. Restore the order of the client's request.
                 let mut order: Vec<usize> = (0..verdicts.len()).collect();
                 order.sort_by_key(|&index| verdicts[index].0.partition);
                 let mut in_order = vec![false; verdicts.len()];
@@ -465,7 +474,7 @@ fn by_partition(
     parts.into_iter().map(|(partition, verdicts)| (partition, QueueAsk::Settle(verdicts.into())))
 }
 
-/// Checks that a queue has the settings that a request to create it names.
+/// Checks that an existing queue has the settings that a request to create it asks for.
 fn check_same(
     queue: &QueueName,
     known: QueueSettings,

@@ -1,9 +1,19 @@
-//! Work queues: they hand out single events of a log to any number of workers.
+//! Work queues, which hand out the events of a log as individual jobs to any number of workers.
 //!
-//! Any node takes a client's request (`requests`), and carries it out as a `Receive` or an `Errand`.
-//! Those ask the nodes that serve the queue's partitions. At such a node, a `Server` keeps a
-//! `Partition` for each: the stored state, and the newest leases, which are only in memory.
-//! `docs/internals/queues.md` explains why that is right while several nodes serve one partition.
+//! Any node accepts a client's request (`requests`), and runs it as a `Receive` if it asks for
+//! jobs, or else as an `Errand`. Both forward the work to the nodes that serve the queue's
+//! partitions. Such a node has one `Server` for the queue. The server keeps a `Partition` for each
+//! partition, with a copy of the stored state and the newest leases, which exist only in memory.
+//! `docs/internals/queues.md` explains why this stays correct while several nodes serve the same
+//! partition.
+//!
+//! Terms:
+//!
+//! - A *lease* reserves a job for one worker for a limited time.
+//! - A *flight* is an operation in progress at this node, such as a `Receive` or an `Errand`.
+//! - A *watch* is a request that waits at a server until jobs are ready.
+//! - The *state table* is the internal keyspace in which queues store their settings and progress.
+//!   This node reads and writes it with ordinary database requests.
 
 mod calls;
 mod cleanup;
@@ -36,34 +46,37 @@ use errand::Errand;
 use receive::Receive;
 use server::{Io, LogRead, Server, ServerId, Waiter};
 
-/// The pause after a failure, in milliseconds.
+/// How long to wait before retrying after a failure, in milliseconds.
 const PAUSE_MS: u64 = 50;
-/// The longest time for which a node watches partitions on one question, in milliseconds.
+/// The longest time that one watch request waits for jobs, in milliseconds.
 const WATCH_MS: u64 = 5000;
-/// The longest time for which storing the leases delays a stop, in milliseconds.
+/// The longest time that a server may spend storing its leases when its node stops or loses a
+/// partition, in milliseconds.
 const HANDOVER_MS: u64 = 1000;
-/// Most queues that a node serves at a time.
+/// The maximum number of queues that a node serves at the same time.
 const SERVERS_MAX: usize = 10_000;
-/// About how many bytes of events all queues of a node keep in memory.
+/// The approximate limit on the size of the events that all queues of a node cache, in bytes.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 
-/// Who has asked the database.
+/// The sender of a request to the state table. The response is routed back to it.
 #[derive(Debug)]
 pub(crate) enum Asker {
-    /// The errand with this flight.
+    /// The `Errand` with this flight id.
     Errand(u64),
     Server(ServerId, server::Purpose),
     Cleanup(cleanup::Purpose),
 }
 
-/// Carries questions to the nodes that serve partitions, of which this node may be one.
+/// Sends requests to the nodes that serve partitions. Requests to this node itself go through a
+/// local queue instead of the network.
 #[derive(Debug, Default)]
 struct Link {
     own: VecDeque<(u64, QueueName, QueueAsk)>,
 }
 
 impl Link {
-    /// Asks a question of a flight, and returns its `op`. The answer comes with `index`.
+    /// Sends a request on behalf of a flight, and returns the request's id (`op`). The flight gets
+    /// `index` back with the response, so that it can tell its requests apart.
     fn ask(
         &mut self,
         asker: &mut asker::Asker<'_>,
@@ -87,7 +100,7 @@ impl Link {
     }
 }
 
-/// The owner of all that this node does for queues.
+/// The queue subsystem of a node: the client requests in progress, and the servers of queues.
 #[derive(Debug)]
 pub(crate) struct Queues {
     pub(crate) receives: Flights<Receive>,
@@ -95,24 +108,24 @@ pub(crate) struct Queues {
     pub(crate) reads: Flights<StorageCall<LogRead>>,
     pub(crate) io: Io,
     link: Link,
-    /// Counts the requests for jobs.
+    /// Counts the requests for jobs, so that they take turns in which node they ask first.
     turn: usize,
     servers: BTreeMap<QueueName, Server>,
     last_serial: u64,
     seed: u64,
-    /// The servers that have news.
+    /// The servers that have new input, and must be advanced.
     due: BTreeSet<QueueName>,
-    /// The servers at which workers wait for new events.
+    /// The servers at which workers are waiting for new events.
     watched: BTreeSet<QueueName>,
-    /// When a server has to advance; it may be later.
+    /// The earliest timer of any server. It may be outdated, and then fires too early.
     wake_at: Option<Instant>,
-    /// At least as many bytes as the servers' events take.
+    /// An upper bound on the size of the events that the servers cache, in bytes.
     event_bytes: usize,
 }
 
 impl Queues {
     pub(crate) fn new(seed: u64, ids: &mut FlightIds) -> Self {
-        // Groups use the seed itself for their request ids.
+        // Consumer groups derive their request ids from `seed`. Invert it to get different ids.
         let table = StateTable::new(OWN_QUEUES, !seed);
         Self {
             receives: Flights::new(ids),
@@ -137,7 +150,8 @@ impl Queues {
         }
     }
 
-    /// Takes a node's question about partitions that this node serves.
+    /// Handles a node's request for partitions that this node serves. Starts a server for the queue
+    /// if necessary.
     pub(crate) fn serve(
         &mut self,
         kernel: &Kernel,
@@ -168,7 +182,7 @@ impl Queues {
         self.due.insert(queue);
     }
 
-    /// Takes the answer to a question of this node.
+    /// Handles a server's response to a request that this node has sent.
     pub(crate) fn handle_answer(
         &mut self,
         kernel: &mut Kernel,
@@ -179,7 +193,8 @@ impl Queues {
         let delivered = if self.receives.is_open(op, from) {
             self.receives.deliver(kernel, op, from, Reply::Queue(answer))
         } else if let Some((queue, jobs)) = answer.jobs() {
-            // The client is gone or has its answer, so other workers get these jobs at once.
+            // The client has left or has already been answered. Release the jobs, so that other
+            // workers get them without waiting for the leases to expire.
             for same in jobs.chunk_by(|one, next| one.receipt.partition == next.receipt.partition) {
                 let verdicts = same.iter().map(|job| (job.receipt, Verdict::Release)).collect();
                 self.link.send(kernel, from, 0, queue, QueueAsk::Settle(verdicts));
@@ -193,7 +208,8 @@ impl Queues {
         kernel.counters.malformed += u64::from(delivered.is_err());
     }
 
-    /// Takes the database's answer to a request of [`Io::table`]. A deleted record counts as absent.
+    /// Routes the response to a request of [`Io::table`] to the request's sender. A deleted record
+    /// is reported as absent.
     pub(crate) fn handle_stored(&mut self, kernel: &Kernel, number: u64, response: Response) {
         let asker = self.io.table.answered(number);
         let is_job = matches!(asker, Asker::Server(_, server::Purpose::ReadRevived { .. }));
@@ -221,7 +237,8 @@ impl Queues {
         }
     }
 
-    /// A keyspace is gone for good. One of the members deletes its queues.
+    /// Called when a keyspace has been permanently deleted. One member of the cluster then deletes
+    /// the stored state of the keyspace's queues.
     pub(crate) fn handle_purged(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
         let may_have_queues =
             kernel.features().has_queues() && kernel.keyspaces.get(GROUPS).is_some();
@@ -232,7 +249,7 @@ impl Queues {
         }
     }
 
-    /// A log has grown here, and ends at the offset `end`.
+    /// Called when this node's replica of a log has grown, and now ends at the offset `end`.
     pub(crate) fn handle_log_grew(&mut self, kernel: &Kernel, log: LogId, end: u64) {
         let first = QueueName { keyspace: log.keyspace.0, name: "".into() };
         for (name, server) in
@@ -247,7 +264,8 @@ impl Queues {
         }
     }
 
-    /// Storage may have erased values, so the events in memory must be read again.
+    /// Called when storage may have erased values. Drops the cached events, so that no erased value
+    /// is handed out.
     pub(crate) fn handle_erased(&mut self) {
         self.io.erasures += 1;
         self.servers.values_mut().for_each(Server::forget_events);
@@ -259,8 +277,8 @@ impl Queues {
         self.due.extend(self.servers.keys().cloned());
     }
 
-    /// Ends the waits of a connection's clients, so that no jobs are leased to them. With `None`,
-    /// the node stops, and all waits end.
+    /// Ends the requests for jobs that came over `connection`, so that no more jobs are leased to
+    /// its clients. `None` means that the node is stopping, and ends all such requests.
     pub(crate) fn end_waits(&mut self, connection: Option<ConnectionId>) {
         self.receives.tell_all(|flight| {
             let ends = connection.is_none_or(|it| it == flight.work.client.connection);
@@ -271,20 +289,21 @@ impl Queues {
         });
     }
 
-    /// The node has been told to stop. Its servers store their leases, and hand out no more jobs.
+    /// Called when the node is told to stop. Its servers then store their leases, and hand out no
+    /// more jobs.
     pub(crate) fn begin_handover(&mut self, now: Instant) {
         self.io.stops_at.get_or_insert(now.plus_ms(HANDOVER_MS));
         self.due.extend(self.servers.keys().cloned());
     }
 
-    /// Returns `true` once, when the node may tell its peers that it stops. They then take over its
-    /// partitions at once.
+    /// Returns `true` once, when the leases are stored or the time for that is up. The node may
+    /// then tell its peers that it is stopping, and they take over its partitions immediately.
     pub(crate) fn poll_handed_over(&mut self, now: Instant) -> bool {
         let is_stored = || !self.servers.values().any(Server::has_unstored_work);
         self.io.stops_at.take_if(|at| *at <= now || is_stored()).is_some()
     }
 
-    /// Whether a worker waits for the next event of any log.
+    /// Whether any worker is waiting at this node for new events.
     pub(crate) fn are_logs_followed(&self) -> bool {
         !self.watched.is_empty()
     }
@@ -294,7 +313,8 @@ impl Queues {
         has_messages || !self.due.is_empty() || self.io.table.has_requests()
     }
 
-    /// Drives the flights that are ready, and the servers that have news.
+    /// Advances the flights that are ready and the servers that have new input, and passes on their
+    /// output.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
         drive_ready!(self.receives, kernel, |asker, receive| receive.drive(asker, &mut self.link));
         drive_ready!(self.errands, kernel, |asker, errand| {
@@ -377,12 +397,14 @@ impl Queues {
     }
 }
 
-/// The node that serves a partition of the keyspace's queues, as this node sees it.
+/// The node that serves a partition for all queues of the keyspace: the partition's first healthy
+/// replica, in this node's view.
 fn server_of(kernel: &Kernel, keyspace: &Keyspace, partition: u32) -> Option<NodeId> {
     kernel.on_duty(kernel.cluster.homes_of(keyspace, partition).iter().copied())
 }
 
-/// Refuses the clients of queues if other nodes can serve them better.
+/// Refuses a client's request if this node's disk is stalled, or if the node is cut off from most
+/// of the cluster. Another node can then serve the client better.
 fn check_entry(kernel: &Kernel) -> Result<(), Refusal> {
     kernel.check_duties()?;
     if kernel.is_cut_off { Err(Refusal::CutOff) } else { Ok(()) }

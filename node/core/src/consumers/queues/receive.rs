@@ -1,12 +1,13 @@
 //! [`Receive`]: gets jobs for a client from the nodes that serve a queue's partitions.
 //!
-//! It first asks one of those nodes for jobs, each time another one. If that has none, it has all of
-//! them watch their partitions, and takes jobs from the first that has some.
+//! It first asks one of those nodes for jobs, and successive requests begin at different nodes. If
+//! that node has no jobs, it asks all nodes to *watch* their partitions, that is, to respond as
+//! soon as jobs are ready. It then takes jobs from the first node that has some.
 //!
 //! Invariants:
 //!
-//! - Jobs are taken from one node at a time, so none are leased that the client does not get.
-//! - The answer is empty only if every node was asked, or has failed.
+//! - Jobs are taken from one node at a time, so no jobs are leased that the client does not get.
+//! - The client gets an empty response only if every node has been asked or has failed.
 
 use std::collections::BTreeMap;
 
@@ -24,24 +25,25 @@ use crate::runtime::flights::Next;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
-/// A node that has not answered this long after its answer was due has failed, in milliseconds.
+/// A node counts as failed if its response is this many milliseconds late.
 const OVERDUE_MS: u64 = 3000;
 
-/// What is going on with a node that serves some of the partitions.
+/// The state of the exchange with one node that serves some of the partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It is asked to watch at this time.
+    /// The node will be asked to watch its partitions at this time.
     Due(Instant),
     Watching {
         op: u64,
         overdue: Instant,
     },
-    /// It has said that it has jobs, or is the first to be asked.
+    /// The node can be asked for jobs: it has reported that it has some, or it was chosen to be
+    /// asked first.
     Ready,
     Taking {
         overdue: Instant,
     },
-    /// The wait is over, and it has no jobs.
+    /// The client's wait has ended, and the node has supplied no jobs.
     Over,
 }
 
@@ -57,15 +59,15 @@ pub(crate) struct Receive {
     pub(super) client: Client,
     queue: QueueName,
     max: u32,
-    /// Which of the nodes is asked first.
+    /// Selects the node that is asked first. It differs from request to request.
     turn: usize,
-    /// The end of the wait, and the latest time for the answer.
+    /// When the wait for jobs ends. `deadline` is the latest time for responding to the client.
     until: Instant,
     deadline: Instant,
     sources: BTreeMap<NodeId, Source>,
-    /// The nodes on duty may have changed.
+    /// Whether the nodes that serve the partitions may have changed, and must be looked up again.
     is_outdated: bool,
-    /// The last failure, unless a node has answered since.
+    /// The most recent failure. The client gets it only if no node has responded successfully.
     failure: Option<WireError>,
     has_answers: bool,
     response: Option<Response>,
@@ -94,7 +96,8 @@ impl Receive {
         }
     }
 
-    /// Ends the wait at once.
+    /// Ends the wait immediately. The client gets this refusal, unless its response is already
+    /// determined.
     pub(super) fn end(&mut self, refusal: Refusal) {
         self.response.get_or_insert(Response::Error(refusal.into()));
     }
@@ -130,7 +133,7 @@ impl Receive {
         Next::Done
     }
 
-    /// Finds the nodes on duty, and starts over if they have changed.
+    /// Looks up which node serves each partition, and starts over if that assignment has changed.
     fn place(&mut self, asker: &mut Asker<'_>, link: &mut Link) -> Result<(), Refusal> {
         let kernel = &*asker.kernel;
         super::check_entry(kernel)?;
@@ -150,7 +153,8 @@ impl Receive {
         }
         self.cancel(asker, link);
         asker.questions.forget_all();
-        // Nodes with more partitions are asked first more often.
+        // Rotate over partitions rather than nodes, so that a node with more partitions is asked
+        // first more often.
         let first =
             server_of(asker.kernel, &keyspace, turn_partition(self.turn, keyspace.partitions()));
         let now = asker.kernel.now.mono;
@@ -162,7 +166,8 @@ impl Receive {
         Ok(())
     }
 
-    /// Asks the nodes whose turn it is, and returns when to look again.
+    /// Sends the requests that are due: one for jobs to a node that is ready, or else watches.
+    /// Returns when to call this method again.
     fn ask(&mut self, asker: &mut Asker<'_>, link: &mut Link) -> Instant {
         let now = asker.kernel.now.mono;
         let max = self.max;
@@ -220,7 +225,7 @@ impl Receive {
     }
 }
 
-/// The partition whose node is asked first in this turn.
+/// The partition whose server is asked first by the request with this `turn`.
 fn turn_partition(turn: usize, partitions: u32) -> u32 {
     u32::try_from(turn % partitions.max(1) as usize).expect("it is less than a u32")
 }
@@ -240,7 +245,9 @@ impl Work for Receive {
             Reply::Queue(answer @ (QueueAnswer::Jobs { .. } | QueueAnswer::Idle)) => {
                 self.has_answers = true;
                 self.set(node, if now < self.until { Stage::Due(now) } else { Stage::Over });
-                // Nothing else tells that a node is back, that a topic has grown, or that it is gone.
+                // Look up the servers again after a watch that found nothing. This request has no
+                // other way to learn that a node has recovered, or that the topic has gained
+                // partitions or been dropped.
                 self.is_outdated |= answer == QueueAnswer::Idle && now < self.until;
             }
             Reply::Queue(QueueAnswer::Ready) => self.set(node, Stage::Ready),
@@ -260,7 +267,8 @@ impl Work for Receive {
     }
 
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) -> bool {
-        // A node that is replaced never answers, and its questions are forgotten.
+        // The node's process was replaced. The requests to the old one are forgotten and will never
+        // be answered, so ask again.
         if event == PeerEvent::Replaced {
             self.set(node, Stage::Due(now));
         }

@@ -1,4 +1,5 @@
-//! What a queue stores in the keyspace [`GROUPS`](crate::keyspaces::GROUPS).
+//! The keys and values that queues store in the keyspace [`GROUPS`](crate::keyspaces::GROUPS), and
+//! the encoding of receipts.
 //!
 //! | key | value | written |
 //! |---|---|---|
@@ -7,11 +8,15 @@
 //! | `dead/KEYSPACE/ID/PARTITION/OFFSET` | a dead letter | likewise |
 //! | `quote/KEYSPACE/ID/PARTITION/OFFSET/TIME:`, and the event | the letter's error, as plain text | likewise |
 //!
-//! Numbers in keys have 16 hexadecimal digits, and `KEYSPACE` is the keyspace's id. Other values have the
-//! encoding of messages, after a byte with the version of their layout. No value names the keyspace,
-//! so a restore changes only the keys.
+//! Numbers in keys have 16 hexadecimal digits, and `KEYSPACE` is the keyspace's id. All values
+//! except errors consist of a version byte, followed by fields in the encoding of the wire
+//! protocol. No value names the keyspace, so a restore only has to rewrite the keys.
 //!
-//! Invariant: every write is conditional, except those of errors and the deletes of a cleanup.
+//! A *dead letter* is the record of a job that has failed permanently. A *receipt* is the token
+//! that a worker gets with a job, and sends back with the result. A *reopening* turns a partition's
+//! finished offsets into jobs again, for example when an operator rewinds the queue.
+//!
+//! Invariant: every write is conditional, except the writes of errors and the deletes of a cleanup.
 
 use bytes::Bytes;
 use starling_event::{KeyspaceId, QUOTE_PREFIX, Quote};
@@ -24,9 +29,9 @@ use super::partition::{Attempt, LeaseId};
 use crate::base::fields::Writer;
 use crate::peer::QueueName;
 
-/// The first byte of each value.
+/// The version of the value layout, which is the first byte of each value.
 const VERSION: u8 = 1;
-/// What the keys of queues, of partitions' states and of dead letters begin with.
+/// The key prefixes of queue settings, partition states and dead letters.
 const QUEUE: &str = "queue/";
 const JOBS: &str = "jobs/";
 const DEAD: &str = "dead/";
@@ -35,10 +40,10 @@ const KINDS: [&str; 4] = [QUEUE, JOBS, DEAD, QUOTE_PREFIX];
 /// A queue's id and settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct QueueRecord {
-    /// Drawn when the queue is created.
+    /// Chosen at random when the queue is created.
     pub(super) id: u64,
-    /// The number of partitions that its keyspace had then. The queue reads later ones from their
-    /// start.
+    /// The number of partitions that the keyspace had when the queue was created. Partitions that
+    /// are added later are always read from their first event.
     pub(super) first_partitions: u32,
     pub(super) settings: QueueSettings,
 }
@@ -64,12 +69,12 @@ pub(super) fn decode<T: for<'de> BorrowDecode<'de, ()>>(value: &[u8]) -> Option<
     codec::decode(value.strip_prefix(&[VERSION])?).ok()
 }
 
-/// What the keys of the queues of a keyspace begin with, or those of all keyspaces.
+/// The key prefix of the settings of a keyspace's queues. `None` covers all keyspaces.
 pub(super) fn queues_prefix(keyspace: Option<u64>) -> String {
     keyspace.map_or_else(|| QUEUE.to_owned(), |id| format!("{QUEUE}{id:016x}/"))
 }
 
-/// What all keys of a keyspace's queues begin with.
+/// The prefixes of all keys that the queues of a keyspace store.
 pub(super) fn prefixes_of(keyspace: u64) -> [String; 4] {
     KINDS.map(|kind| format!("{kind}{keyspace:016x}/"))
 }
@@ -104,23 +109,25 @@ pub(super) fn errors_prefix(keyspace: u64, id: u64) -> String {
     format!("{QUOTE_PREFIX}{keyspace:016x}/{id:016x}/")
 }
 
-/// The key of a dead letter's error. An error often quotes the job's value, so this key makes
-/// storage erase the error together with the job's event.
+/// The key of a dead letter's error message.
+///
+/// The message often quotes the job's value. The key therefore names the job's event, which makes
+/// storage erase the message together with that event.
 pub(super) fn error_key(keyspace: u64, id: u64, letter: &DeadJob) -> Bytes {
     let DeadJob { partition, offset, died_ms, .. } = letter;
     let quote = Quote { keyspace: KeyspaceId(keyspace), stamp: letter.stamp.0, key: &letter.key };
     quote.to_key(&format!("{id:016x}/{partition:016x}/{offset:016x}/{died_ms:016x}"))
 }
 
-/// The partition and the offset in a [`dead_key`].
+/// Parses the partition and the offset from a [`dead_key`].
 pub(super) fn dead_place(key: &[u8]) -> Option<(u32, u64)> {
     let mut numbers = str::from_utf8(key).ok()?.rsplit('/');
     let offset = u64::from_str_radix(numbers.next()?, 16).ok()?;
     Some((u32::from_str_radix(numbers.next()?, 16).ok()?, offset))
 }
 
-/// If this is a key of a queue of the keyspace with the id `from`: the key that it has once that
-/// keyspace is restored with the id `to`.
+/// Rewrites a queue's key for a keyspace that had the id `from`, and is restored with the id `to`.
+/// Returns `None` if the key belongs to no queue of that keyspace.
 pub fn restored_key(key: &[u8], from: u64, to: u64) -> Option<Bytes> {
     KINDS.into_iter().find_map(|kind| {
         let rest = key.strip_prefix(format!("{kind}{from:016x}").as_bytes())?;
@@ -134,25 +141,26 @@ pub fn holds_settings(key: &[u8]) -> bool {
     key.starts_with(QUEUE.as_bytes())
 }
 
-/// The part of a queue's id that its receipts have.
+/// The lower half of a queue's id, which is the part that receipts carry.
 #[expect(clippy::cast_possible_truncation, reason = "half of the random bits are enough")]
 fn short(id: u64) -> u32 {
     id as u32
 }
 
-/// What a receipt says about its queue: the [`short`] id, whose lowest byte also carries the count of the
-/// partition's reopenings.
+/// The value that identifies the queue in a receipt: the [`short`] id, with the partition's count
+/// of reopenings mixed into its lowest byte.
 pub(super) fn receipt_id(id: u64, reopenings: u8) -> u32 {
     short(id) ^ u32::from(reopenings)
 }
 
-/// Reverses [`receipt_id`]; `None` if the receipt is of a queue with another id.
+/// Extracts the count of reopenings from a receipt's [`receipt_id`]. Returns `None` if the receipt
+/// belongs to a queue with another id.
 pub(super) fn reopenings_of(id: u64, given: &JobReceipt) -> Option<u8> {
     u8::try_from(given.queue ^ short(id)).ok()
 }
 
-/// The receipt for an attempt at a job. `id` is a [`receipt_id`]. The upper half of
-/// the checksum also carries the lease.
+/// Builds the receipt for an attempt at a job. `id` is a [`receipt_id`]. The id of the lease is
+/// mixed into the upper half of the checksum.
 pub(super) fn receipt(queue: &QueueName, id: u32, partition: u32, attempt: Attempt) -> JobReceipt {
     let Attempt { offset, number, lease } = attempt;
     let mut fields = Writer::default();
@@ -161,7 +169,8 @@ pub(super) fn receipt(queue: &QueueName, id: u32, partition: u32, attempt: Attem
     JobReceipt::new(partition, offset, number, id, check ^ (u32::from(lease.0) << 16))
 }
 
-/// Reverses [`receipt`]; `None` unless a queue of this name and keyspace has issued the receipt.
+/// Reverses [`receipt`]. Returns `None` if the checksum shows that no queue of this name and
+/// keyspace has issued the receipt.
 pub(super) fn attempt_of(queue: &QueueName, given: &JobReceipt) -> Option<Attempt> {
     let plain = Attempt { offset: given.offset, number: given.attempt, lease: LeaseId::UNNAMED };
     let difference = given.check ^ receipt(queue, given.queue, given.partition, plain).check;

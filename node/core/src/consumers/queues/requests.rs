@@ -1,4 +1,4 @@
-//! Validates a client's request about a queue, and starts its flight.
+//! Validates a client's request about a queue, and starts the operation that carries it out.
 
 use starling_storage::RetentionRule;
 use starling_wire::{
@@ -19,14 +19,16 @@ use crate::peer::QueueName;
 use crate::runtime::kernel::Kernel;
 use crate::topology::format::Features;
 
-/// Most requests that wait for jobs at one node. They do not count as requests in flight, because
-/// idle workers must not crowd out reads and writes.
+/// The maximum number of requests that wait for jobs at one node. They do not count towards the
+/// node's limit on requests in flight, because idle workers must not crowd out reads and writes.
 const RECEIVES_MAX: usize = 16_384;
-/// A wait for jobs ends this long before its request times out, or at half of the timeout.
+/// A wait for jobs ends this many milliseconds before its request times out, to leave time for the
+/// response. At least half of the timeout remains for waiting.
 const ANSWER_MS: u64 = 1000;
 
 impl Queues {
-    /// Takes a client's request. `Err` is a refusal that the caller must still send.
+    /// Validates and starts a client's request. On `Err`, the caller must send the refusal to the
+    /// client.
     pub(crate) fn handle(
         &mut self,
         kernel: &mut Kernel,
@@ -38,7 +40,8 @@ impl Queues {
         if let QueueRequest::Create(settings) | QueueRequest::Alter(settings) = &mut request
             && !kernel.features().has_extended_queues()
         {
-            // Every queue of an earlier format has this value.
+            // Older data formats lack this setting, but their queues behave as if it were 0. So
+            // drop it instead of refusing the request.
             settings.0.retain(|setting| *setting != QueueSetting::RetryForMs(0));
         }
         if request.protocol() > 4 {
@@ -82,7 +85,8 @@ impl Queues {
     }
 }
 
-/// Refuses to retry jobs for longer than the log keeps them: they would be lost without a dead letter.
+/// Refuses a setting that would retry jobs for longer than the log keeps their events. Such jobs
+/// would be lost without leaving a dead letter (the record of a permanently failed job).
 fn check_retry_time(
     kernel: &Kernel,
     keyspace: &Keyspace,
@@ -106,7 +110,7 @@ fn check_retry_time(
     Ok(())
 }
 
-/// Checks a request, and shortens the errors in it.
+/// Validates a request, and truncates the error messages that workers have put into it.
 fn check(
     keyspace: &Keyspace,
     queue: &QueueName,
