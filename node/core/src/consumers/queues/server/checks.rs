@@ -1,11 +1,13 @@
-//! [`Checks`]: the rounds in which a node reads the stored settings of a queue, and the states of
-//! some of its partitions.
+//! [`Checks`]: schedules the rounds in which a server reads the stored settings of a queue, and the
+//! stored states of some of its partitions.
 //!
-//! Another node may serve the same partition for a while. So whoever relies on the stored state, as
-//! a hand-out of jobs does, waits for a round that begins later. All who wait share that round.
+//! Another node may serve the same partition for a while, so the copy in memory may be stale. An
+//! operation that relies on the stored state, such as handing out jobs, therefore requests a round
+//! and waits for it. Rounds are numbered, and all operations that request one at about the same
+//! time share it.
 //!
-//! Invariant: once round `n` has ended, all that was wanted before it began has been read since it
-//! was wanted.
+//! Invariant: once round `n` has succeeded, everything that was requested before it began has been
+//! read at some time after it was requested.
 
 use std::collections::BTreeSet;
 
@@ -21,18 +23,18 @@ pub(super) struct Checks {
     /// The number of the last round that has succeeded.
     ended: u64,
     is_wanted: bool,
-    /// The partitions for the next round.
+    /// The partitions whose states the next round will read.
     wanted: BTreeSet<u32>,
     round: Option<Round>,
     paused_until: Instant,
-    /// The last failure since a round has succeeded.
+    /// The most recent failure. A successful round clears it.
     pub(super) error: Option<WireError>,
 }
 
 #[derive(Debug)]
 struct Round {
     partitions: BTreeSet<u32>,
-    /// The reads without an answer.
+    /// The number of reads that are still outstanding.
     open: usize,
     is_complete: bool,
 }
@@ -47,28 +49,33 @@ impl Checks {
         self.ended
     }
 
-    /// Asks for a round that reads the settings.
+    /// Requests a round that reads the settings.
     pub(super) fn want_settings(&mut self) {
         self.is_wanted = true;
     }
 
-    /// Asks for a round that also reads a partition, and returns its number.
+    /// Requests a round that reads the settings and this partition's state. Returns the number of
+    /// the round to wait for.
     pub(super) fn want(&mut self, partition: u32) -> u64 {
         self.is_wanted = true;
         self.wanted.insert(partition);
         self.begun + 1
     }
 
-    /// Notes that the database has failed, and lets the next round wait a little.
+    /// Records that a request to the database has failed, and briefly delays the next round.
     pub(super) fn pause(&mut self, now: Instant, error: &WireError) {
         self.paused_until = now.plus_ms(PAUSE_MS);
-        // Whatever its code, the failure is not the fault of the client, which should try again.
+        // Report every such failure as `Unavailable`: it is not the client's fault, and the client
+        // should retry.
         let text = format!("the stored state of the queue is unavailable: {error}");
         self.error = Some(WireError::new(ErrorCode::Unavailable, text));
     }
 
-    /// Begins a round if one is due, and returns the partitions to read beside the settings. Their
-    /// keys have the queue's id, so none is read unless `is_id_known`.
+    /// Begins a round if one is due, and returns the partitions whose states must be read along
+    /// with the settings.
+    ///
+    /// The keys of those states contain the queue's id, so no partition is returned unless
+    /// `is_id_known`.
     pub(super) fn begin(&mut self, now: Instant, is_id_known: bool) -> Option<BTreeSet<u32>> {
         if !self.is_wanted || self.round.is_some() || now < self.paused_until {
             return None;
@@ -82,7 +89,8 @@ impl Checks {
         Some(partitions)
     }
 
-    /// One read of the round has ended.
+    /// Records the result of one of the round's reads. If the round ends incomplete, another round
+    /// is requested.
     pub(super) fn handle_read(&mut self, now: Instant, result: Result<(), WireError>) {
         let Some(round) = &mut self.round else { return };
         round.open -= 1;

@@ -1,13 +1,19 @@
 //! [`Handouts`]: gives the ready jobs of a queue's partitions to the nodes that ask for them.
 //!
+//! A *take* is a request for jobs. A *watch* is a request to be woken when jobs are ready, after
+//! which the watcher sends a take. A *lease* reserves a job for one worker. A *check* is a numbered
+//! round in which the server reads the queue's stored settings and states again.
+//!
 //! Invariants:
 //!
-//! - Jobs leave only after a check that began after they were chosen. So a job that another node has
-//!   stored as finished is not handed out again, and a paused or dropped queue hands out nothing.
-//! - A node that expects a successor also waits for the jobs' leases to be stored. If that takes too
-//!   long, the jobs leave nevertheless: a slow disk must not stop the queue.
-//! - A job whose last lease has run out is the only one in its answer.
-//! - Partitions take turns, and those who watch are woken in the order of their arrival.
+//! - Jobs are sent only after a check that began after they were chosen. So a job that another node
+//!   has stored as finished is not handed out again, and a paused or dropped queue hands out
+//!   nothing.
+//! - If another node may soon take over the partition, jobs also wait until their leases are
+//!   stored. If that takes too long, they are sent anyway, because a slow disk must not stop the
+//!   queue.
+//! - A job whose previous lease has expired is the only job in its response.
+//! - Partitions take turns, and watchers are woken in the order of their arrival.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,16 +28,19 @@ use crate::consumers::queues::partition::{Attempt, Layout, Step};
 use crate::consumers::queues::records;
 use crate::peer::QueueAnswer;
 
-/// An answer ends with the job that brings it to this many bytes.
+/// No more jobs are added to a response once it has reached this many bytes.
 const BYTES_MAX: usize = 1 << 20;
-/// How long a question waits for partitions that are being read, in milliseconds.
+/// How long a take or a watch waits for partitions that are still loading, in milliseconds.
 pub(super) const LOADING_MS: u64 = 1000;
-/// How long jobs wait for their check before they are released, in milliseconds.
+/// How long chosen jobs wait for their check, in milliseconds. If it has not finished by then, the
+/// jobs are released.
 const CHECK_MS: u64 = 1500;
-/// How long jobs are kept for a watcher that was woken, beside a round trip, in milliseconds.
+/// How long ready jobs stay reserved for a watcher that was woken, in milliseconds. An allowance
+/// for the network's round trip is added to this.
 const PROMISE_MS: u64 = 5;
 
-/// A node that wants up to `max` jobs of some partitions, and waits `until` then.
+/// A take or a watch: a node wants up to `max` jobs from these partitions, and waits no longer than
+/// `until`.
 #[derive(Debug)]
 pub(super) struct Demand {
     pub(super) waiter: Waiter,
@@ -40,7 +49,8 @@ pub(super) struct Demand {
     pub(super) until: Instant,
 }
 
-/// Jobs that are leased, and wait for the check with this number.
+/// Jobs that have been leased for a take, and are sent once the check with the number `check` has
+/// finished.
 #[derive(Debug)]
 struct Chosen {
     waiter: Waiter,
@@ -55,7 +65,7 @@ struct ChosenJob {
     partition: u32,
     attempt: Attempt,
     event: LogEvent,
-    /// Whether it waits for its lease to be stored.
+    /// Whether the job should be held back until its lease is stored.
     awaits_storage: bool,
 }
 
@@ -74,9 +84,10 @@ pub(super) struct Handouts {
     takes: VecDeque<Demand>,
     watches: VecDeque<Demand>,
     chosen: Vec<Chosen>,
-    /// Counts the takes, to rotate the partitions.
+    /// Counts the takes that got jobs, so that each take starts at another partition.
     turn: usize,
-    /// How many jobs the woken watchers are about to take, and until when that is believed.
+    /// The number of jobs that are reserved for watchers that have been woken. The reservation
+    /// lapses at `promised_until`.
     promised: usize,
     promised_until: Instant,
 }
@@ -114,7 +125,7 @@ impl Handouts {
         demands.chain(self.chosen.into_iter().map(|it| it.waiter))
     }
 
-    /// Answers all who can be answered.
+    /// Responds to all takes and watches that can be answered now.
     pub(super) fn advance(&mut self, context: &mut Context<'_>, slots: &mut Slots) {
         self.send_checked(context, slots);
         for demand in std::mem::take(&mut self.takes) {
@@ -128,7 +139,8 @@ impl Handouts {
 
     fn take(&mut self, context: &mut Context<'_>, slots: &mut Slots, demand: Demand) {
         let now = context.now.mono;
-        // The real lease begins when the job leaves, so this one must not run out before.
+        // The worker's lease begins only when the job is sent. This provisional lease is longer, so
+        // that it cannot expire while the job waits for its check.
         let lease_ms = CHECK_MS + context.record.settings.lease_ms;
         let mut jobs = Vec::new();
         let mut is_lone = false;

@@ -1,4 +1,10 @@
-//! What the server of a queue asks of the database and the log, and whom it answers.
+//! The input and output of a queue's server: its requests to the database, its reads of the log,
+//! and its responses to other nodes.
+//!
+//! A *server* serves the partitions of one queue at this node. A *check* is a numbered round in
+//! which it reads the queue's stored settings and states again. A *lease* reserves a job for one
+//! worker. The *home replicas* of a partition are the nodes that are assigned to store it, in order
+//! of preference.
 
 use std::collections::VecDeque;
 
@@ -17,27 +23,29 @@ use crate::local::storage::StorageRequest;
 use crate::peer::{QueueAnswer, QueueName};
 use crate::runtime::kernel::Kernel;
 
-/// A node that waits for the answer to its question `op`.
+/// A node that is waiting for the response to its request with the id `op`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Waiter {
     pub(crate) node: NodeId,
     pub(crate) op: u64,
-    /// The number of the latest check that had begun when the question arrived.
+    /// The number of the latest check that had begun when the request arrived.
     pub(super) arrived_in: u64,
 }
 
-/// Names a server. A queue that is closed and opened again has another one.
+/// Identifies a server. If a queue's server closes and a new one starts, the new one has another
+/// `serial`, so it gets no responses that were meant for the old one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServerId {
     pub(crate) name: QueueName,
     pub(crate) serial: u64,
 }
 
-/// What a server's request to the database is for.
+/// Why a server has sent a request to the database.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
     ReadSettings,
-    /// `known`: the version of the state that the server had when it asked.
+    /// Reading a partition's state. `known` is the version that the server had when it sent the
+    /// request.
     ReadState {
         partition: u32,
         known: u64,
@@ -54,7 +62,8 @@ pub(crate) enum Purpose {
         partition: u32,
         sweep: SweepId,
     },
-    /// The event of a revived job. `erasures` is [`Io::erasures`] when the read began.
+    /// Reading, from its key's history, the event of a retried job that the log no longer has.
+    /// `erasures` is the value of [`Io::erasures`] when the read began.
     ReadRevived {
         partition: u32,
         offset: u64,
@@ -62,20 +71,21 @@ pub(crate) enum Purpose {
     },
 }
 
-/// What a read of the log is for.
+/// Why a server reads the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadKind {
     /// Finding the offset at which a new queue begins.
     Begin,
     /// Finding the oldest job, and counting the jobs up to the end of the log.
     Count,
-    /// Finding the age of the oldest job.
+    /// Reading the oldest job's event, to report its age.
     Look,
-    /// Getting events.
+    /// Reading a page of events, to hand them out as jobs or to write their dead letters.
     Page,
-    /// Finding the first event from a time on.
+    /// Finding the offset of the first event at or after a given time.
     Seek,
-    /// Getting the events that may show that the log was lost.
+    /// Reading events that the queue has already passed, to find out whether the log was lost and
+    /// their offsets were reused.
     Compare,
 }
 
@@ -85,21 +95,23 @@ pub(crate) struct LogRead {
     pub(crate) server: ServerId,
     pub(super) partition: u32,
     pub(super) purpose: (ReadKind, u64),
-    /// [`Io::erasures`] when the read began.
+    /// The value of [`Io::erasures`] when the read began. If that has changed by the end of the
+    /// read, the result is discarded.
     pub(super) erasures: u64,
-    /// Taken when it is sent.
+    /// The request for storage. `None` once it has been sent.
     pub(crate) request: Option<StorageRequest>,
 }
 
-/// The outputs of all servers.
+/// The output queues that all servers of this node share.
 #[derive(Debug)]
 pub(crate) struct Io {
     pub(crate) table: StateTable<Asker>,
     pub(crate) reads: VecDeque<LogRead>,
     pub(crate) answers: VecDeque<(Waiter, QueueAnswer)>,
-    /// Counts the times at which this node's storage may have erased values.
+    /// Incremented whenever this node's storage may have erased values.
     pub(crate) erasures: u64,
-    /// The node is about to stop, and waits until then for its leases to be stored.
+    /// Set while the node is about to stop. It waits until this time at the latest for its leases
+    /// to be stored.
     pub(crate) stops_at: Option<Instant>,
 }
 
@@ -119,14 +131,16 @@ impl Waiter {
     }
 }
 
-/// What the parts of a server share, once the queue's settings are known.
+/// The context that the components of a server share. It exists only once the queue's settings are
+/// known.
 pub(super) struct Context<'a> {
     pub(super) kernel: &'a Kernel,
     pub(super) keyspace: &'a Keyspace,
     pub(super) now: Times,
     pub(super) name: &'a QueueName,
     pub(super) serial: u64,
-    /// The server stores its leases before it closes: its node stops, or has lost a partition.
+    /// Whether the server is storing its leases in order to close, because its node is stopping or
+    /// has lost a partition.
     pub(super) is_handing_over: bool,
     pub(super) record: &'a QueueRecord,
     pub(super) checks: &'a mut Checks,
@@ -160,8 +174,9 @@ impl Context<'_> {
         !self.record.settings.is_paused && !self.is_handing_over
     }
 
-    /// Whether a planned takeover of a partition may come: this server is handing over, it stands in for
-    /// the first home replica, or the ring is changing.
+    /// Whether another node may soon take over the partition in a planned way. That is so if this
+    /// server is closing, if the ring is changing, or if this node only stands in for the first
+    /// home replica.
     pub(super) fn expects_successor(&self, partition: u32) -> bool {
         let cluster = &self.kernel.cluster;
         self.is_handing_over
@@ -169,7 +184,8 @@ impl Context<'_> {
             || cluster.homes_of(self.keyspace, partition).first() != Some(&self.kernel.node())
     }
 
-    /// Whether this node would send its own clients' requests for a partition to itself.
+    /// Whether this node considers itself the partition's current server, and is not cut off from
+    /// the cluster.
     pub(super) fn is_on_duty(&self, partition: u32) -> bool {
         let node = server_of(self.kernel, self.keyspace, partition);
         node == Some(self.kernel.node()) && !self.kernel.is_cut_off

@@ -1,8 +1,13 @@
-//! [`Letters`]: writes and deletes the dead letters of one partition, as its stored state demands.
+//! [`Letters`]: writes and deletes the dead letters of one partition.
 //!
-//! A *sweep* finds the letters at some offsets, and takes them off the list.
+//! A *dead letter* is the record of a job that has failed permanently. The partition's stored state
+//! says which letters must be written (`dying`) and which must be deleted (`leaving`). After each
+//! such write, a *step*, which is a change to that state, records that the write is done.
 //!
-//! Invariant: the error of a letter is stored before the letter, so a letter that is listed has it.
+//! A *sweep* lists the letters in a set of offsets, and drops them.
+//!
+//! Invariant: a letter's error message is stored before the letter itself, so a client that lists
+//! the letter also finds the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +21,12 @@ use crate::consumers::queues::partition::{Partition, Ranges, State, Step};
 use crate::consumers::queues::{PAUSE_MS, cleanup, records};
 use crate::consumers::state_table;
 
-/// Most dead letters of a partition that are written or deleted at a time.
+/// The maximum number of a partition's dead letters that are written or deleted concurrently.
 const WRITES_MAX: usize = 64;
-/// Most letters that a sweep lists at a time.
+/// The number of letters that a sweep reads in one page.
 const SWEEP_ROWS: u32 = 256;
 
-/// A write about the dead letter at an offset.
+/// A write to the database for the dead letter at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LetterWrite {
     PutError { offset: u64, died_ms: u64 },
@@ -29,14 +34,14 @@ pub(crate) enum LetterWrite {
     Delete { offset: u64, stamp: Stamp },
 }
 
-/// Names a sweep.
+/// Identifies a sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SweepId(u64);
 
 #[derive(Debug)]
 struct Sweep {
     offsets: Ranges,
-    /// The offset from which letters are listed next; `None` after the last page.
+    /// The offset at which the next page of letters begins. `None` after the last page.
     next: Option<u64>,
     is_listing: bool,
 }
@@ -46,11 +51,12 @@ struct Sweep {
 pub(super) struct Letters {
     /// The number of the partition.
     number: u32,
-    /// The writes that are under way, or whose next step is being stored.
+    /// The writes that are in progress, or that have succeeded but are not yet recorded in the
+    /// stored state.
     writes: BTreeSet<LetterWrite>,
     sweeps: BTreeMap<SweepId, Sweep>,
     last_sweep: SweepId,
-    /// After a failure, nothing is sent before this time.
+    /// After a failure, no request is sent before this time.
     pub(super) paused_until: Instant,
 }
 
@@ -63,7 +69,7 @@ impl Letters {
         !self.writes.is_empty()
     }
 
-    /// Begins to drop the letters at these offsets.
+    /// Starts a sweep that drops the letters at these offsets.
     pub(super) fn sweep(&mut self, offsets: Ranges) -> SweepId {
         self.last_sweep.0 += 1;
         let next = offsets.next_present(0);
@@ -82,7 +88,8 @@ impl Letters {
         write: LetterWrite,
         answer: &Response,
     ) {
-        // A conflict means that an earlier attempt has done it.
+        // A conflict counts as success, because it means that an earlier attempt has already made
+        // this write.
         if !matches!(answer, Response::Written { .. } | Response::Conflict { .. }) {
             self.writes.remove(&write);
             self.paused_until = now.plus_ms(PAUSE_MS);
@@ -101,7 +108,8 @@ impl Letters {
         }
     }
 
-    /// Takes a page of letters that a sweep has asked for.
+    /// Handles a page of letters that a sweep has read: queues a step to drop each letter that the
+    /// sweep covers.
     pub(super) fn handle_page(
         &mut self,
         context: &mut Context<'_>,
@@ -148,7 +156,8 @@ impl Letters {
         }
     }
 
-    /// Notes that a write begins, unless it is under way or has to wait.
+    /// Registers a write, and returns whether to send it. Returns `false` if the write is already
+    /// in progress, or if too many others are.
     fn may_begin(&mut self, write: LetterWrite) -> bool {
         self.writes.len() < WRITES_MAX && self.writes.insert(write)
     }

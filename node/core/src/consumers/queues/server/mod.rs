@@ -1,13 +1,22 @@
-//! [`Server`]: serves the partitions of one queue that other nodes ask this node about.
+//! [`Server`]: serves those partitions of one queue for which this node gets requests.
 //!
-//! A node asks the first fit home replica of a partition. Nodes may disagree about that for a while,
-//! so any home replica serves whoever asks. The conditional writes of the state, and the checks
-//! before each hand-out, keep two servers from undoing each other's work.
+//! Nodes send their requests to the first healthy *home replica* of a partition, that is, of the
+//! nodes that are assigned to store it. They may disagree for a while about which replica that is,
+//! so every home replica serves any request that reaches it. Two servers cannot undo each other's
+//! work, because they write the partition's state conditionally, and run a check before they hand
+//! out jobs.
+//!
+//! Terms:
+//!
+//! - A *check* reads the queue's stored settings and the stored states of some partitions again.
+//! - A *take* is a request for jobs. A *watch* is a request to be told when jobs are ready.
+//! - A *lease* reserves a job for one worker for a limited time.
+//! - A *dead letter* is the record of a job that has failed permanently.
 //!
 //! Invariants:
 //!
-//! - Every question gets at most one answer. Its asker has a timeout of its own.
-//! - Without a question or a lease, a server reads and writes nothing, and soon closes.
+//! - Every request gets at most one response. Its sender has a timeout of its own.
+//! - A server that has no requests and no leases reads and writes nothing, and soon closes.
 
 mod checks;
 mod handouts;
@@ -38,20 +47,22 @@ use io::Context;
 pub(crate) use io::{Io, LogRead, Purpose, ServerId, Waiter};
 use slot::Slot;
 
-/// A partition is forgotten this long after the last question about it, in milliseconds.
+/// An idle partition is dropped from memory this long after the last request for it, in
+/// milliseconds.
 const IDLE_MS: u64 = 30_000;
-/// While workers wait, the stored state is read again after this many milliseconds, in case another
-/// node has changed it unnoticed.
+/// While workers are waiting, the stored state is read again after this many milliseconds, in case
+/// another node has changed it.
 const RECHECK_MS: u64 = 60_000;
-/// The same for a paused queue, in case the message that it goes on was lost.
+/// The shorter interval for such reads while the queue is paused, in case the message that it has
+/// been resumed was lost.
 const PAUSED_RECHECK_MS: u64 = 2000;
-/// Most takes and watches of one queue.
+/// The maximum number of pending takes and watches for one queue.
 const DEMANDS_MAX: usize = 16_384;
 
 /// Why a server closes.
 #[derive(Debug)]
 enum End {
-    /// The check that is under way has found no such queue.
+    /// The current check has found that the queue does not exist.
     Missing,
     Refused(WireError),
 }
@@ -60,18 +71,18 @@ enum End {
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) id: ServerId,
-    /// `None` until it is read.
+    /// The queue's id and settings. `None` until the first check has read them.
     record: Option<QueueRecord>,
     checks: Checks,
     slots: BTreeMap<u32, Slot>,
     handouts: Handouts,
-    /// Where the ids of its leases begin.
+    /// The state of the pseudorandom generator that picks the first lease id of each partition.
     lease_seed: u16,
     end: Option<End>,
-    /// This node has lost a partition. The server closes with this error once its leases are stored, or
-    /// at this time.
+    /// Set when this node is no longer a home replica of one of the partitions. The server then
+    /// closes with this error as soon as its leases are stored, or at this time at the latest.
     leaving: Option<(WireError, Instant)>,
-    /// When it has to advance next.
+    /// When the server must be advanced next.
     pub(super) wake_at: Option<Instant>,
 }
 
@@ -90,7 +101,7 @@ impl Server {
         }
     }
 
-    /// Takes a node's question. `Err` is a refusal that the caller must still send.
+    /// Handles a node's request. On `Err`, the caller must send the refusal to that node.
     pub(super) fn handle(
         &mut self,
         kernel: &Kernel,
@@ -172,7 +183,7 @@ impl Server {
     ) -> Result<&mut Slot, Refusal> {
         let slot = match self.slots.entry(number) {
             Entry::Occupied(known) => known.into_mut(),
-            // The topic has grown, and this node has not heard of it yet.
+            // The topic has gained partitions, and this node has not learned of that yet.
             Entry::Vacant(_) if keyspace.partitions() <= number => {
                 return Err(Refusal::KeyspacesMissing);
             }
@@ -180,7 +191,8 @@ impl Server {
                 check_home(kernel, keyspace, number)?;
                 let partition = kernel.cluster.partitioning(keyspace).ring_partition(number);
                 let log = LogId { keyspace: keyspace.id, partition };
-                // A partition that is opened again must not repeat the ids of its leases.
+                // Use a new seed, so that a partition that is opened again does not reuse its
+                // earlier lease ids.
                 self.lease_seed = self.lease_seed.wrapping_mul(31_421).wrapping_add(6927);
                 place.insert(Slot::new(number, log, self.checks.want(number), self.lease_seed))
             }
@@ -189,7 +201,8 @@ impl Server {
         Ok(slot)
     }
 
-    /// Calls `work` with what the parts share, if the settings are known and the keyspace exists.
+    /// Calls `work` with the context that the server's components share. Does nothing if the
+    /// queue's settings have not been read yet, or if the keyspace no longer exists.
     fn with_context(
         &mut self,
         kernel: &Kernel,
@@ -216,7 +229,8 @@ impl Server {
         work(&mut context, slots, handouts);
     }
 
-    /// As [`Self::with_context`], for a partition that is still open.
+    /// Like [`Self::with_context`], but for one partition. Does nothing if that partition is no
+    /// longer open.
     fn with_slot(
         &mut self,
         kernel: &Kernel,
@@ -231,7 +245,7 @@ impl Server {
         });
     }
 
-    /// Takes the database's answer to a request.
+    /// Handles the database's response to one of this server's requests.
     pub(super) fn handle_answer(
         &mut self,
         kernel: &Kernel,
@@ -283,7 +297,8 @@ impl Server {
     ) -> Result<(), WireError> {
         let Some(slot) = self.slots.get_mut(&partition) else { return Ok(()) };
         let version = read.map_or(Some(0), |read| slot.handle_state(kernel.times(), read));
-        // The queue is being dropped, or the database has lost writes with most of its disks.
+        // The stored state is older than one that this server has already seen. Either the queue is
+        // being dropped, or the database has lost most of its disks, and writes with them.
         if version.ok_or_else(unknown_layout)? < known {
             self.end.get_or_insert(End::Refused(has_changed()));
         }
@@ -304,7 +319,8 @@ impl Server {
         Ok(())
     }
 
-    /// Takes storage's answer to a read of a log.
+    /// Handles storage's response to a read of a log. The result is discarded if values may have
+    /// been erased during the read.
     pub(super) fn handle_read(
         &mut self,
         kernel: &Kernel,
@@ -318,18 +334,21 @@ impl Server {
         });
     }
 
-    /// Notes that a log has grown. Returns whether workers wait for it.
+    /// Records that a partition's log has grown. Returns whether workers are waiting for jobs from
+    /// that partition.
     pub(super) fn handle_grew(&mut self, kernel: &Kernel, partition: u32, end: u64) -> bool {
         let Some(slot) = self.slots.get_mut(&partition) else { return false };
         slot.partition.handle_grew(Some(end));
         kernel.now.mono <= slot.wanted_until
     }
 
-    /// Another epoch has begun. The server closes if this node has lost one of its partitions.
+    /// Called when a new version of the ring (an epoch) takes effect. The server begins to close if
+    /// this node is no longer a home replica of one of its partitions.
     pub(super) fn handle_epoch(&mut self, kernel: &Kernel) {
         let Ok(keyspace) = kernel.keyspace_with(KeyspaceId(self.id.name.keyspace)) else { return };
         for (&number, slot) in &mut self.slots {
-            // The request that made a log grow may have ended with the epoch.
+            // The new epoch may have ended a request that made the log grow, before the growth was
+            // reported. So treat the end of the log as unknown.
             slot.partition.handle_grew(None);
             if let Err(refusal) = check_home(kernel, &keyspace, number) {
                 self.leaving.get_or_insert((refusal.into(), kernel.now.mono.plus_ms(HANDOVER_MS)));
@@ -337,7 +356,7 @@ impl Server {
         }
     }
 
-    /// Drops the events in memory.
+    /// Drops the cached events.
     pub(super) fn forget_events(&mut self) {
         for slot in self.slots.values_mut() {
             slot.partition.forget_events();
@@ -348,18 +367,20 @@ impl Server {
         self.slots.values().map(|slot| slot.partition.event_bytes()).sum()
     }
 
-    /// Whether a node that took over now would lack a lease or the error of a dead letter.
+    /// Whether a lease or the error message of a dead letter exists only in memory, and would be
+    /// lost if another node took over now.
     pub(super) fn has_unstored_work(&self) -> bool {
         self.handouts.has_chosen()
             || self.slots.values().any(|slot| slot.partition.has_unstored_work())
     }
 
-    /// Whether a worker waits for new events.
+    /// Whether any worker is waiting for new events.
     pub(super) fn is_watched(&self) -> bool {
         self.handouts.is_watched()
     }
 
-    /// Does all that can be done now. Returns `false` if the server has to be [closed](Self::close).
+    /// Makes as much progress as possible. Returns `false` if the server must be
+    /// [closed](Self::close).
     pub(super) fn advance(&mut self, kernel: &Kernel, io: &mut Io) -> bool {
         let now = kernel.now.mono;
         if let Err(refusal) = serving(kernel, &self.id.name) {
@@ -389,7 +410,8 @@ impl Server {
         !self.has_left(now)
     }
 
-    /// Ends the server if it has lost a partition, and its handover is complete.
+    /// Whether a server that has lost a partition may close now, because its leases are stored or
+    /// its time is up. If so, records the reason for closing.
     fn has_left(&mut self, now: Instant) -> bool {
         let Some((error, at)) = &self.leaving else { return false };
         let has_left = *at <= now || !self.has_unstored_work();
@@ -413,12 +435,13 @@ impl Server {
         }
     }
 
-    /// Answers everybody who waits.
+    /// Closes the server, and responds to all pending requests.
     pub(super) fn close(self, io: &mut Io) {
         let waiters = self.slots.into_values().flat_map(Slot::into_waiters);
         for waiter in waiters.chain(self.handouts.into_waiters()) {
             let answer = match &self.end {
-                // The queue may have been created for a question that came during the check.
+                // Report a missing queue only to requests that arrived before the check began. For
+                // a later request, the queue may have been created in the meantime.
                 Some(End::Missing) if waiter.arrived_in < self.checks.begun() => {
                     QueueAnswer::Missing
                 }
@@ -430,14 +453,15 @@ impl Server {
     }
 }
 
-/// The keyspace of a queue, if this node may serve its logs.
+/// Returns the queue's keyspace, or a refusal if this node is currently unable to serve its logs.
 fn serving(kernel: &Kernel, queue: &QueueName) -> Result<Arc<Keyspace>, Refusal> {
     kernel.check_serving()?;
     kernel.check_duties()?;
     if !kernel.answers_reads() {
         return Err(Refusal::Incomplete);
     }
-    // The asker knows the keyspace. If it is really gone, the asker will soon know that too.
+    // The sender knows the keyspace, so this node may merely be behind. If the keyspace has really
+    // been dropped, the sender will soon learn that too.
     let keyspace = kernel.keyspaces.get_live(KeyspaceId(queue.keyspace));
     keyspace.cloned().ok_or(Refusal::KeyspacesMissing)
 }

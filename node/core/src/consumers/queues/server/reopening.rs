@@ -1,11 +1,16 @@
-//! [`Reopener`]: makes jobs of a partition's finished offsets again. That has two causes: an operator
-//! rewinds the queue to a time, or the end of the log was lost with its disks, and its offsets were
-//! given to new events.
+//! [`Reopener`]: *reopens* a partition's finished offsets, that is, turns them into jobs again.
 //!
-//! Both look for the first event after some time. A loss shows as such an event before the offset of
-//! the stored [`LogMark`].
+//! This has two causes. Either an operator rewinds the queue to an earlier time, or disk failures
+//! have destroyed the end of the log, and its offsets have been reused for new events.
 //!
-//! Invariant: the dead letters of reopened offsets are dropped first, so a job can die again.
+//! Both cases begin with a search for the first event after some *stamp* (an event's timestamp). To
+//! detect a lost log, the stored state has a *mark* ([`LogMark`]): the offset up to which the queue
+//! has read, and a stamp that none of those events exceeds. An event before that offset with a
+//! later stamp proves that offsets were reused. The mark is *verified* once this replica's log is
+//! known to have no such event.
+//!
+//! Invariant: the dead letters (records of permanently failed jobs) at the offsets are dropped
+//! before the offsets are reopened, so that a new job there can get a dead letter of its own.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{LogId, Logged};
@@ -16,20 +21,22 @@ use crate::clock::instant::Instant;
 use crate::consumers::queues::partition::{LogMark, Partition, Ranges, Reopening, Step};
 use crate::local::storage::StorageRequest;
 
-/// While this replica has not reached the mark, it is compared again after this many milliseconds.
+/// While this replica's log ends before the mark, verifying the mark is retried after this many
+/// milliseconds.
 const RECHECK_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Stage {
     #[default]
     Idle,
-    /// Looking for the first event from this stamp on.
+    /// Searching the log for the first event at or after this stamp.
     Seeking(Reopening, Stamp),
-    /// The event at this offset may contradict the mark.
+    /// The search has ended at this offset, which is before the mark. Reading the events there to
+    /// see whether they prove a lost log.
     Suspecting(LogMark, u64),
-    /// Dropping the letters from this offset on.
+    /// Dropping the dead letters from this offset on.
     Sweeping(Reopening, u64, SweepId),
-    /// Waiting until the stored state no longer has this mark.
+    /// Waiting for the reopening to be stored, which replaces this mark.
     Storing(LogMark),
 }
 
@@ -37,9 +44,10 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct Reopener {
     stage: Stage,
-    /// The node that has asked for the rewind under way.
+    /// The node that has requested the current rewind, and waits for the response.
     pub(super) waiter: Option<Waiter>,
-    /// Up to this offset, this replica is known to have the events that the queue has read.
+    /// Up to this offset, this replica's log is known to have the same events that the queue has
+    /// read.
     verified_end: u64,
     recheck_at: Instant,
 }
@@ -70,7 +78,8 @@ impl Reopener {
         self.waiter = Some(waiter);
     }
 
-    /// Moves on as far as no read is needed. Returns the step that reopens the offsets, once it is due.
+    /// Makes the progress that needs no read of the log. Returns the change to the stored state
+    /// that reopens the offsets, once their dead letters are dropped.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -98,7 +107,8 @@ impl Reopener {
         }
     }
 
-    /// The read of the log that it waits for, with the offset at which that begins.
+    /// The read of the log that the current stage needs, if any, with the offset at which the read
+    /// begins.
     pub(super) fn wanted_read(&self, log: LogId) -> Option<(ReadKind, u64, StorageRequest)> {
         match self.stage {
             Stage::Seeking(_, stamp) => {
@@ -111,7 +121,7 @@ impl Reopener {
         }
     }
 
-    /// Takes the offset that a seek has found.
+    /// Handles the offset that the search by stamp has found.
     pub(super) fn handle_offset(&mut self, letters: &mut Letters, offset: u64) {
         match self.stage {
             Stage::Seeking(Reopening::LogLost(mark), _) if offset < mark.end => {
@@ -123,7 +133,8 @@ impl Reopener {
         }
     }
 
-    /// Takes the events from the suspected offset on. This replica's log ends at `end`.
+    /// Compares the events from the suspected offset on with the mark. `end` is the end of this
+    /// replica's log.
     pub(super) fn handle_events(
         &mut self,
         now: Instant,
@@ -141,7 +152,8 @@ impl Reopener {
         } else if mark.end <= end {
             self.verify(mark);
         } else {
-            // The replica is behind, or the lost log has no new event yet.
+            // The mark cannot be verified yet: either this replica lags, or the log was lost and
+            // has no new event so far. Try again later.
             self.stage = Stage::Idle;
             self.recheck_at = now.plus_ms(RECHECK_MS);
         }

@@ -1,11 +1,24 @@
-//! [`Slot`]: does the reads and writes that one [`Partition`] needs, and answers the questions that
-//! concern only that partition.
+//! [`Slot`]: does the reads and writes that one [`Partition`] needs, and responds to the requests
+//! that concern only that partition.
+//!
+//! Terms:
+//!
+//! - A *verdict* is a worker's report on a job, such as done, retry or release.
+//! - A *step* is one change to the partition's stored state. Steps are queued, and written in
+//!   batches.
+//! - A *check* is a numbered round in which the server reads the stored state again.
+//! - A *dead letter* is the record of a job that has failed permanently. The job is *dying* until
+//!   its letter is written. A *sweep* finds and drops the letters at given offsets.
+//! - A *revived* job is a retried dead letter whose event is no longer in the log. The event is
+//!   read from the history of its key instead.
+//! - To *rewind* a queue is to turn all events from some time on into jobs again. Finished offsets
+//!   are then *reopened*.
 //!
 //! Invariants:
 //!
 //! - A verdict is answered only once it is stored, or once a read that began after its arrival has
 //!   shown that it changes nothing.
-//! - At most one read of the log and one write of the state are under way.
+//! - At most one read of the log and one write of the state are in progress at a time.
 
 use std::collections::BTreeMap;
 
@@ -30,28 +43,31 @@ use crate::consumers::state_table;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::{QueueAnswer, QueueAsk, QueueName};
 
-/// Most questions and verdicts that wait for a partition.
+/// The maximum number of requests and verdicts that may be pending for one partition.
 const WAITING_MAX: usize = 30_000;
 
-/// A question that waits until the stored state is known.
+/// A request that cannot be served until the stored state has been read.
 #[derive(Debug)]
 struct Unserved {
     waiter: Waiter,
     ask: QueueAsk,
-    /// The number of the check that must have ended.
+    /// The number of the check that must finish before the request is served.
     check: u64,
 }
 
-/// What a waiter is told once its steps are stored.
+/// What to respond to a request once its steps are stored.
 #[derive(Debug)]
 enum Then {
-    /// Their outcomes, as soon as the dead letters are as the steps demand.
+    /// Respond with the outcomes of the steps, after the affected dead letters have been written or
+    /// deleted.
     Outcomes(LetterWait),
-    /// How far the partition is, with this count of its unread jobs and this time of its oldest one.
+    /// Respond with the partition's progress. Holds the count of unread jobs, and the time of the
+    /// oldest job in milliseconds.
     Progress(EventCount, Option<u64>),
 }
 
-/// A description of the partition that lacks only the time of the oldest job.
+/// Requests for the partition's progress whose jobs have been counted. They still wait for the read
+/// that finds the time of the oldest job.
 #[derive(Debug)]
 struct Counted {
     waiters: Vec<Waiter>,
@@ -60,17 +76,19 @@ struct Counted {
     unread: EventCount,
 }
 
-/// What has to happen to dead letters before an answer is sent.
+/// The changes to dead letters that must finish before a response is sent.
 #[derive(Debug, Default)]
 struct LetterWait {
-    /// The letters at these offsets must be written or deleted, if that has begun.
+    /// If the dead letter at any of these offsets is being written or deleted, that must finish
+    /// first.
     offsets: Vec<u64>,
-    /// Jobs that were acknowledged after they may have died. Their letters are dropped next.
+    /// Jobs that were acknowledged when they may already have been dead letters. A sweep must drop
+    /// those letters.
     acknowledged: Ranges,
     sweep: Option<SweepId>,
 }
 
-/// The outcomes of steps that are stored.
+/// A response whose steps are stored, but which may still wait for changes to dead letters.
 #[derive(Debug)]
 struct PendingAnswer {
     waiter: Waiter,
@@ -84,32 +102,36 @@ pub(super) struct Slot {
     number: u32,
     log: LogId,
     pub(super) partition: Partition,
-    /// The stamp of the stored state; `None` while there is none.
+    /// The version stamp of the stored state, on which the next write is conditional. `None` while
+    /// no state is stored.
     stamp: Option<Stamp>,
-    /// The state may be written once the check with this number has ended.
+    /// The state must not be written until the check with this number has finished.
     writable_from: u64,
     is_reading: bool,
     is_beginning: bool,
-    /// After a failure, the log is not read before this time.
+    /// After a read that failed or made no progress, the log is not read again before this time.
     paused_until: Instant,
     pub(super) letters: Letters,
     reopener: Reopener,
     unserved: Vec<Unserved>,
-    /// Those who want the partition described, and wait for a count of its jobs.
+    /// The requests for the partition's progress that wait for storage to count the jobs.
     describing: Vec<Waiter>,
     counted: Option<Counted>,
     storing: BTreeMap<u64, (Waiter, Then)>,
     last_ticket: u64,
     awaiting_dead_letters: Vec<PendingAnswer>,
-    /// Workers want jobs of it until then.
+    /// Until this time, workers are assumed to want jobs from this partition, so its log is read
+    /// for them.
     pub(super) wanted_until: Instant,
     pub(super) used_at: Instant,
-    /// When a check last read its state.
+    /// When the partition's stored state was last read, or such a read was last requested for
+    /// waiting workers.
     pub(super) checked_at: Instant,
 }
 
 impl Slot {
-    /// A partition whose state is read by the check with this number.
+    /// Creates the slot of a partition. `check` is the number of the check that will read its
+    /// stored state.
     pub(super) fn new(number: u32, log: LogId, check: u64, random: u16) -> Self {
         Self {
             number,
@@ -161,7 +183,7 @@ impl Slot {
             && self.partition.is_idle()
     }
 
-    /// Everybody who waits for an answer.
+    /// Returns the senders of all requests that have not been answered.
     pub(super) fn into_waiters(self) -> impl Iterator<Item = Waiter> {
         let unserved = self.unserved.into_iter().map(|it| it.waiter);
         let storing = self.storing.into_values().map(|(waiter, _)| waiter);
@@ -175,9 +197,11 @@ impl Slot {
             .chain(self.reopener.waiter)
     }
 
-    /// Whether a question can be served without reading the state first. A verdict on a current
-    /// attempt can, because its write fails if the state is outdated. The release of an unknown lease
-    /// writes nothing.
+    /// Whether a request can be served without reading the stored state first.
+    ///
+    /// That is safe for verdicts on current attempts, because their conditional write fails if the
+    /// state in memory is stale. A release qualifies only if this server knows the lease: otherwise
+    /// it would write nothing, and a stale state would go unnoticed.
     pub(super) fn can_serve_unchecked(&self, queue: &QueueName, id: u64, ask: &QueueAsk) -> bool {
         let QueueAsk::Settle(verdicts) = ask else { return false };
         let is_current = |(receipt, verdict): &(JobReceipt, Verdict)| {
@@ -190,12 +214,13 @@ impl Slot {
         self.partition.has_begun() && verdicts.iter().all(is_current)
     }
 
-    /// Takes a question, to be served once the check with this number has ended.
+    /// Queues a request, to be served once the check with the number `check` has finished.
     pub(super) fn add(&mut self, waiter: Waiter, ask: QueueAsk, check: u64) {
         self.unserved.push(Unserved { waiter, ask, check });
     }
 
-    /// Takes the state that a check has read, and returns its version; `None` if its layout is unknown.
+    /// Adopts the state that a check has read, unless a newer one is known. Returns the version
+    /// that was read, or `None` if the value cannot be decoded.
     pub(super) fn handle_state(&mut self, now: Times, read: &Version) -> Option<u64> {
         self.checked_at = now.mono;
         let known = self.partition.stored().version;
@@ -203,7 +228,8 @@ impl Slot {
             return Some(known);
         }
         let (state, layout) = State::decode(&read.payload)?;
-        // Another node may learn of a new data format before this one does.
+        // The state may use the newer layout already, because its writer learned of a new data
+        // format before this node did.
         if layout == Layout::Extended {
             self.partition.extend_layout();
         }
@@ -215,7 +241,8 @@ impl Slot {
         Some(version)
     }
 
-    /// Takes the answer to the write of the state with this version.
+    /// Handles the response to the write of the state with this version. After a conflict or a
+    /// failure, the state is read again before the next write.
     pub(super) fn handle_write(
         &mut self,
         context: &mut Context<'_>,
@@ -236,7 +263,8 @@ impl Slot {
         }
     }
 
-    /// Takes the answer to the read of a revived job's event; `None` if an erasure has overtaken it.
+    /// Handles the response to the read of a revived job's event. `answer` is `None` if values may
+    /// have been erased during the read, which makes its result unusable.
     pub(super) fn handle_revived(
         &mut self,
         context: &Context<'_>,
@@ -254,14 +282,15 @@ impl Slot {
             }
         };
         if version.is_none() {
-            // A dying job asks for its event until its loss is stored.
+            // The event is gone. A dying job keeps requesting its event until that loss is stored,
+            // so pause to avoid a busy loop.
             self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
         }
         self.partition.handle_revived(offset, version, &context.record.settings, context.now);
     }
 
-    /// Takes storage's answer to a read of the log from the offset `from`; `None` if an erasure has
-    /// overtaken the read.
+    /// Handles storage's response to a read of the log from the offset `from`. `answer` is `None`
+    /// if values may have been erased during the read, which makes its result unusable.
     pub(super) fn handle_read(
         &mut self,
         context: &Context<'_>,
@@ -311,7 +340,8 @@ impl Slot {
                 }
                 let page = Page { from, first, lost_before, events, end: end.next };
                 self.partition.handle_page(page, &record.settings, context.now);
-                // This replica is behind, or a loss is not stored yet.
+                // The read made no progress, because this replica lags or because the step that
+                // records lost offsets is not stored yet. Pause before reading again.
                 if self.wanted_page(context) == Some(from) {
                     self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
                 }
@@ -319,7 +349,8 @@ impl Slot {
         }
     }
 
-    /// Takes the counts of [`Partition::ranges_to_count`], the first of which began at `from`.
+    /// Handles storage's job counts for the two ranges of [`Partition::ranges_to_count`]. The first
+    /// range began at the offset `from`.
     fn handle_counts(&mut self, from: u64, oldest: EventCount, unread: EventCount) {
         self.partition.handle_oldest(from, oldest);
         let waiters = std::mem::take(&mut self.describing);
@@ -329,16 +360,18 @@ impl Slot {
         }
     }
 
-    /// Answers those whose jobs are counted, once what the reads have found is stored.
+    /// Schedules the responses to the progress requests whose jobs have been counted. They are sent
+    /// once the steps that resulted from the reads are stored.
     fn describe(&mut self, oldest_ms: Option<u64>) {
         let Some(Counted { waiters, unread, .. }) = self.counted.take() else { return };
         for waiter in waiters {
-            // This step changes nothing, but ends only after the earlier ones are stored.
+            // The empty step acts as a barrier: it changes nothing, but completes only after the
+            // earlier steps are stored.
             self.submit(waiter, vec![Step::Skip(0..0)], Then::Progress(unread, oldest_ms));
         }
     }
 
-    /// Does all that is due, except for reading the log.
+    /// Does all work that is due, except reading the log.
     pub(super) fn advance(&mut self, context: &mut Context<'_>) {
         let now = context.now.mono;
         if context.kernel.features().has_extended_queues() {
@@ -356,7 +389,8 @@ impl Slot {
         if context.expects_successor(self.number) {
             self.partition.store_leases(now);
         }
-        // Repeat, because a new sweep or reopening step gives the first calls more to do.
+        // Loop, because a new sweep or a step that reopens offsets creates more work for the calls
+        // at the top of the loop.
         loop {
             if self.writable_from <= context.checks.ended() {
                 self.write_state(context);
@@ -369,7 +403,7 @@ impl Slot {
         }
     }
 
-    /// Returns whether a step has been queued.
+    /// Advances a rewind or the recovery from a lost log. Returns whether that has queued a step.
     fn reopen(&mut self, now: Instant) -> bool {
         let Some(step) = self.reopener.advance(now, &self.partition, &self.letters) else {
             return false;
@@ -407,7 +441,8 @@ impl Slot {
     ) {
         let id = context.record.id;
         if verdicts.iter().any(|(receipt, _)| records::reopenings_of(id, receipt).is_none()) {
-            // This node may have missed that the queue was dropped and created again.
+            // This node may have missed that the queue was dropped and created again, so read the
+            // settings again.
             context.checks.want(self.number);
             let text = "the receipt is of an earlier queue of this name, which was dropped";
             return context.io.refuse(waiter, Refusal::OutOfBounds(text));
@@ -415,7 +450,8 @@ impl Slot {
         let mut wait = LetterWait::default();
         let mut steps = Vec::with_capacity(verdicts.len());
         for (receipt, verdict) in verdicts {
-            // The node that took the request has checked the receipts.
+            // The node that accepted the client's request has validated the receipts, so this
+            // should not fail.
             let Some(attempt) = records::attempt_of(context.name, &receipt) else {
                 steps.push(Step::Decided(false));
                 continue;
@@ -424,7 +460,8 @@ impl Slot {
             let reopenings = self.partition.stored().reopenings;
             let then = records::reopenings_of(id, &receipt).unwrap_or(reopenings.count);
             if reopenings.has_renewed(offset, then) {
-                // The receipt's job is over, and the offset has a new one.
+                // The offset was reopened after the receipt was issued. The verdict is about the
+                // old job, and must not affect the new one.
                 steps.push(Step::Decided(verdict == Verdict::Done));
                 continue;
             }
@@ -440,7 +477,8 @@ impl Slot {
         self.submit(waiter, steps, Then::Outcomes(wait));
     }
 
-    /// A job that ended during a rewind would overtake the earlier jobs of its key, so none may run.
+    /// Starts a rewind, or refuses it. No job may be running, because a job that finished during
+    /// the rewind would overtake the earlier jobs of its key.
     fn rewind(&mut self, context: &mut Context<'_>, waiter: Waiter, to_ms: u64, id: u64) {
         let partition = &self.partition;
         if partition.stored().reopenings.last_rewind == id {
@@ -483,7 +521,8 @@ impl Slot {
         context.ask(Purpose::WriteState { partition: self.number, version: state.version }, write);
     }
 
-    /// Sends the answers that are due. Returns whether an answer that still waits has begun a sweep.
+    /// Sends the responses that are ready. Returns whether it has started a sweep for one of the
+    /// responses.
     fn answer(&mut self, context: &mut Context<'_>) -> bool {
         for (ticket, outcomes) in self.partition.take_settled() {
             match self.storing.remove(&ticket) {
@@ -534,25 +573,27 @@ impl Slot {
         }
     }
 
-    /// The offset of the first event that is needed and not in memory.
+    /// The offset of the next event that must be read because it is not in memory. The events of
+    /// dying jobs come first.
     fn wanted_page(&mut self, context: &Context<'_>) -> Option<u64> {
         let mut dying = self.partition.stored().dying.keys().copied();
         let unread = dying.find(|offset| self.partition.event(*offset).is_none());
-        // A page may push other events out of memory, so the letters that are under way end first.
+        // Reading a page may evict the cached events that letters in progress need, so let those
+        // letters finish first.
         let unread = unread.filter(|_| !self.letters.is_writing());
         let settings = &context.record.settings;
         let is_wanted = context.now.mono <= self.wanted_until && !settings.is_paused;
         unread.or_else(|| is_wanted.then(|| self.partition.wanted_page(settings)).flatten())
     }
 
-    /// Whether it may have jobs as soon as its reads have ended.
+    /// Whether the partition is still loading, and so may have jobs as soon as its reads finish.
     pub(super) fn is_loading(&mut self, context: &Context<'_>) -> bool {
         !self.partition.has_begun()
             || !self.reopener.is_idle()
             || self.wanted_page(context).is_some()
     }
 
-    /// Begins the most urgent read of the log, if any is needed.
+    /// Starts the most urgent read of the log, if any is needed.
     pub(super) fn read(&mut self, context: &mut Context<'_>) {
         if self.is_reading || context.now.mono < self.paused_until {
             return;
