@@ -11,13 +11,15 @@ use super::state::{Counts, Dying, Failed, Leaving, LogMark, Reopenings, State};
 use crate::consumers::queues::records;
 use crate::peer::EventName;
 
-/// The first byte of a state that has extensions. One without is an ordinary [record](records).
+/// The first byte of a state in the extended layout. A state in the basic layout is an ordinary
+/// [record](records).
 const EXTENDED: u8 = 2;
 
-/// What the cluster's data format lets a state contain.
+/// The layout in which a state is stored. It depends on the cluster's data format, which is the
+/// version of what nodes may store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Layout {
-    /// That of data format 5, without extensions.
+    /// The layout of data format 5, which has no `Extension` fields.
     #[default]
     Basic,
     Extended,
@@ -84,7 +86,8 @@ impl State {
         all.into_iter().filter(|(is_empty, _)| !is_empty).map(|(_, extension)| extension).collect()
     }
 
-    /// The state and its layout; `None` if the value is damaged, or of a later release.
+    /// Decodes a stored state, and reports its layout. Returns `None` if the value is damaged, or
+    /// was written by a later release.
     pub(crate) fn decode(value: &[u8]) -> Option<(Self, Layout)> {
         let ((basics, extensions), layout): ((Basics, List<Extension>), _) = match value {
             [EXTENDED, rest @ ..] => (codec::decode(rest).ok()?, Layout::Extended),

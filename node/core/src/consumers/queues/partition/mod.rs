@@ -1,14 +1,28 @@
-//! [`Partition`]: one partition of one queue, at the node that serves it. It is a value: its owner
-//! reads the log and the stored state for it, and writes that state. `workers.rs` has the methods
-//! about leases and verdicts.
+//! [`Partition`]: one partition of one queue, at the node that serves it.
+//!
+//! It does no I/O: its owner reads the log and the stored state for it, and writes that state.
+//! `workers.rs` has the methods for leases and verdicts.
+//!
+//! Terms:
+//!
+//! - A *lease* reserves a job for one worker. A *verdict* is the worker's report on the job.
+//! - A *step* is one change to the stored state. Steps are queued, and written in batches.
+//! - An offset is *finished* once it needs no more work: its job is done, has failed permanently or
+//!   is lost, or the offset never had a job.
+//! - The *window* holds the unfinished jobs that have been read from the log.
+//! - A *dead letter* is the record of a job that has failed permanently. A *revived* job is a
+//!   retried dead letter whose event the log no longer has.
+//! - A *reopening* turns finished offsets into jobs again, after a rewind or the loss of the log.
+//!   The stored *mark* says how far the log has been read, and is used to detect such a loss.
 //!
 //! Invariants:
 //!
-//! - What is handed out follows from the *stored* state. A verdict changes nothing until it is
-//!   stored, except that its job is not handed out meanwhile.
-//! - Steps are kept until a write of them is confirmed. After a conflict or a failure, they are
-//!   applied again to the state that is read next.
-//! - The memory of a partition is bounded by its unfinished jobs, whatever the backlog.
+//! - Only the *stored* state determines which jobs are handed out. A verdict changes nothing until
+//!   it is stored, except that its job is not handed out in the meantime.
+//! - Steps are kept until their write is confirmed. After a conflict or a failure, they are applied
+//!   again to the state that is read next.
+//! - A partition's memory is bounded by the limit on its unfinished jobs, however long its backlog
+//!   is.
 
 mod encoding;
 mod lease;
@@ -37,21 +51,23 @@ pub(super) use ranges::Ranges;
 pub(super) use state::{LogMark, Reopening, State, Step, shortened};
 use window::{Stage, Window};
 
-/// The events in memory are dropped before more are read, if they have this many bytes.
+/// Once the cached events take this many bytes, they are dropped before more are added.
 const EVENT_BYTES_MAX: usize = 1 << 20;
-/// The log is not read further while this many steps wait to be stored.
+/// No new jobs are read from the log while this many batches of steps wait to be stored.
 const STEPS_MAX: usize = 20_000;
 
-/// Steps that are stored together. `ticket` names who waits for their outcomes.
+/// Steps that are stored together. `ticket` identifies the request that waits for their outcomes,
+/// if any.
 #[derive(Debug)]
 struct Batch {
     ticket: Option<u64>,
     steps: Vec<Step>,
-    /// The count of reopenings in the state that the steps are about.
+    /// The state's count of reopenings when the steps were queued. Steps for offsets that have been
+    /// reopened since then are ignored.
     reopenings: u8,
 }
 
-/// The outcome of each step of the batch with this ticket.
+/// The ticket of a batch, and for each of its steps whether the step took effect.
 pub(super) type Settled = (u64, Vec<bool>);
 
 /// A page of the log, which was read from the offset `from`.
@@ -60,14 +76,18 @@ pub(super) struct Page {
     pub(super) from: u64,
     /// The log no longer has the offsets before this one.
     pub(super) first: u64,
-    /// Of those, the offsets from this one on had no jobs.
+    /// Of the offsets before `first`, those before this one may have had jobs, which are lost. The
+    /// others had none.
     pub(super) lost_before: u64,
     pub(super) events: Vec<Logged>,
     pub(super) end: u64,
 }
 
-/// The events that are jobs. The last job of a key must have the key's value, unless the queue has
-/// no order in which a job could be the last.
+/// Selects which events of the log are jobs.
+///
+/// The first event of each write is always a job. In an ordered queue, so is a later event of the
+/// same write that becomes the key's value, because the last job of a key must carry the key's
+/// current value. An unordered queue has no last job.
 pub(super) fn audience(settings: &QueueSettings) -> Audience {
     if settings.is_unordered { Audience::Writes } else { Audience::WritesAndValues }
 }
@@ -78,30 +98,34 @@ pub(super) struct Partition {
     layout: Layout,
     stored: State,
     window: Window,
-    /// Each offset before this one is finished, in the window, or in a step.
+    /// Where reading the log continues. Each earlier offset is finished, in the window, or covered
+    /// by a queued step.
     scanned: u64,
     /// The end of the log; `None` until it is known.
     end: Option<u64>,
-    /// The events of some unfinished jobs, and their size.
+    /// A cache of the events of unfinished jobs, by offset. `event_bytes` is its size.
     events: BTreeMap<u64, LogEvent>,
     event_bytes: usize,
-    /// Leases that another node has given, with their attempts, until their jobs are read.
+    /// Leases that workers have extended here before this node has read their jobs from the log.
+    /// Another node granted them. They move into the window with their jobs.
     early_leases: BTreeMap<u64, (Attempt, Instant)>,
     last_lease: LeaseId,
-    /// When the oldest lease was given that may be only in memory.
+    /// When the oldest lease that may not be stored yet was granted.
     unstored_since: Option<Instant>,
-    /// The errors of failed attempts, kept until the retry is stored or the dead letter has its error.
+    /// The error messages of failed attempts, by offset. Each is kept until the job's retry is
+    /// stored, or until the message is stored for the job's dead letter.
     errors: BTreeMap<u64, Text>,
-    /// How far this node has read the log. The next write stores that.
+    /// How far this node has read the log. The next write of the state includes this mark.
     mark: LogMark,
     batches: Vec<Batch>,
-    /// The state that is being written, and the outcomes of the first batches, which it contains.
+    /// The state that is being written, and the outcomes of the batches that it includes. Those are
+    /// the first ones in `batches`.
     writing: Option<(State, Vec<Vec<bool>>)>,
     settled: Vec<Settled>,
 }
 
 impl Partition {
-    /// `random` makes it unlikely that two nodes give their leases the same ids.
+    /// `random` seeds the lease ids, so that two nodes are unlikely to use the same ones.
     pub(super) fn new(random: u16) -> Self {
         Self { last_lease: LeaseId(random), ..Self::default() }
     }
@@ -110,7 +134,7 @@ impl Partition {
         self.layout
     }
 
-    /// The cluster's data format allows [`Layout::Extended`] from now on.
+    /// Switches to [`Layout::Extended`]. Called once the cluster's data format allows that layout.
     pub(super) fn extend_layout(&mut self) {
         self.layout = Layout::Extended;
     }
@@ -119,23 +143,26 @@ impl Partition {
         &self.stored
     }
 
-    /// Whether a state is stored. Until then nothing is handed out.
+    /// Whether the partition has a stored state. No jobs are handed out until it has one.
     pub(super) fn has_begun(&self) -> bool {
         0 < self.stored.version
     }
 
-    /// Takes a state that was read or written, unless a later one is known.
+    /// Adopts a state that was just read or written, unless the current one is at least as new.
     pub(super) fn adopt(&mut self, state: State, now: Times) {
         if state.version <= self.stored.version {
             return;
         }
-        // A retried dead letter is behind what was scanned. Another node may have retried any.
+        // Retrying a dead letter makes an offset before `scanned` unfinished again, so scan from
+        // the start if that may have happened. If versions were skipped, another node may have
+        // retried any letter.
         let is_next = state.version == self.stored.version + 1;
         if !is_next || !self.stored.leaving.is_empty() {
             self.scanned = 0;
         }
         if state.reopenings != self.stored.reopenings {
-            // The window takes jobs only in the order of the log, so it begins anew.
+            // Offsets were reopened. The window accepts jobs only in log order, so it must be
+            // rebuilt.
             self.scanned = 0;
             self.window = Window::default();
             self.early_leases.clear();
@@ -159,12 +186,14 @@ impl Partition {
         self.errors.retain(|offset, _| dying.contains_key(offset) || settling.contains(*offset));
     }
 
-    /// Notes that the log has grown to `end`, or with `None` that it may have.
+    /// Records that the log has grown to `end`. `None` means that it may have grown, and its end is
+    /// unknown.
     pub(super) fn handle_grew(&mut self, end: Option<u64>) {
         self.end = end.map(|end| end.max(self.end.unwrap_or(0)));
     }
 
-    /// Notes how far the log has been read. The caller has checked the log against the stored mark.
+    /// Records how far the log has been read. The caller must have verified the log against the
+    /// stored mark.
     pub(super) fn note_mark(&mut self, mark: LogMark) {
         if self.layout == Layout::Extended && self.mark.end < mark.end {
             let stamp = mark.stamp.0.max(self.mark.stamp.0).max(self.stored.mark.stamp.0);
@@ -172,13 +201,13 @@ impl Partition {
         }
     }
 
-    /// How many jobs can be handed out.
+    /// The number of jobs that can be handed out now.
     pub(super) fn ready(&self) -> usize {
         self.window.ready().len()
     }
 
-    /// The offset of the next event to read, so that more jobs can be handed out: from the log, or for a
-    /// revived job from its key's history.
+    /// The offset of the next event that must be read before more jobs can be handed out. The event
+    /// comes from the log, or for a revived job from the history of its key.
     pub(super) fn wanted_page(&mut self, settings: &QueueSettings) -> Option<u64> {
         let is_new = |offset: &u64| {
             !self.window.contains(*offset) && !self.stored.finished.contains(*offset)
@@ -206,7 +235,8 @@ impl Partition {
         }
     }
 
-    /// Takes a page of the log: adds its jobs as far as there is room, and keeps their events.
+    /// Handles a page of the log: adds its jobs to the window while there is room, and caches their
+    /// events.
     pub(super) fn handle_page(&mut self, page: Page, settings: &QueueSettings, now: Times) {
         let Page { from, first, lost_before, events, end } = page;
         self.handle_grew(Some(end));
@@ -248,7 +278,8 @@ impl Partition {
         }
     }
 
-    /// Takes the event of a revived job; `None` if the history of its key no longer has it.
+    /// Handles the event that was read for a revived job. `version` is `None` if the key's history
+    /// no longer has the event, in which case the job is lost.
     pub(super) fn handle_revived(
         &mut self,
         offset: u64,
@@ -290,7 +321,8 @@ impl Partition {
         }
     }
 
-    /// These offsets have locks, or compaction has emptied them. That loses a job only if the job was known.
+    /// Skips offsets that have no visible event, because they hold transaction locks or compaction
+    /// has emptied them. An offset counts as lost only if it was already known to have a job.
     fn pass_hole(&mut self, offsets: Range<u64>, is_next: bool) {
         let in_window = self.window.stages(offsets.start).map(|(offset, _)| offset);
         let in_window = in_window.take_while(|offset| *offset < offsets.end);
@@ -306,7 +338,8 @@ impl Partition {
         }
     }
 
-    /// The log has no jobs at these offsets. Those before `lost_before` may have had some.
+    /// Finishes offsets at which the log has no jobs. Those before `lost_before` may once have had
+    /// jobs, and count as lost.
     pub(super) fn pass_without_jobs(&mut self, offsets: Range<u64>, lost_before: u64) {
         self.lose(offsets.start..lost_before);
         let empty = offsets.start.max(lost_before)..offsets.end;
@@ -317,7 +350,7 @@ impl Partition {
         }
     }
 
-    /// The log no longer has these offsets.
+    /// Finishes offsets that the log no longer has, and counts them as lost.
     fn lose(&mut self, offsets: Range<u64>) {
         if self.stored.finished.next_absent(offsets.start) < offsets.end {
             self.skip_known();
@@ -328,8 +361,8 @@ impl Partition {
         }
     }
 
-    /// Finishes offsets by a step, except revived jobs and those that workers have: they may still
-    /// succeed.
+    /// Queues steps that finish these offsets. Leaves out revived jobs, and jobs that are leased or
+    /// whose verdict is being stored, because those may still succeed.
     fn end_without_workers(&mut self, offsets: Range<u64>, step: fn(Range<u64>) -> Step) {
         let Range { mut start, end } = offsets;
         let jobs: Vec<_> =
@@ -346,7 +379,7 @@ impl Partition {
         self.push(step(start..end));
     }
 
-    /// Drops the events in memory. They are read again when they are needed.
+    /// Drops the cached events. They are read again when they are needed.
     pub(super) fn forget_events(&mut self) {
         self.events.clear();
         self.event_bytes = 0;
@@ -361,13 +394,14 @@ impl Partition {
         self.events.get(&offset)
     }
 
-    /// Queues a step that nobody waits for.
+    /// Queues a step whose outcome no request waits for.
     pub(super) fn push(&mut self, step: Step) {
         let reopenings = self.stored.reopenings.count;
         self.batches.push(Batch { ticket: None, steps: vec![step], reopenings });
     }
 
-    /// Queues steps, whose outcomes [`Self::take_settled`] returns with this ticket.
+    /// Queues steps. Once they are stored, [`Self::take_settled`] returns their outcomes with this
+    /// ticket.
     pub(super) fn submit(&mut self, ticket: u64, steps: Vec<Step>) {
         let is_early = mutation::is(Mutation::AckBeforeStored);
         let decided = |step: &Step| match step {
@@ -392,7 +426,7 @@ impl Partition {
         self.batches.iter().flat_map(|batch| &batch.steps)
     }
 
-    /// Whether a dead letter at one of these offsets is being taken off the list.
+    /// Whether a dead letter at any of these offsets is being removed.
     pub(super) fn is_removing(&self, offsets: &Ranges) -> bool {
         let mut steps = self.steps();
         self.stored.leaving.keys().any(|offset| offsets.contains(*offset))
@@ -406,8 +440,11 @@ impl Partition {
         self.batches.iter().map(|batch| batch.steps.len()).sum()
     }
 
-    /// The next state to write, on condition that the stored one is unchanged. Only one write is
-    /// under way at a time: report its end to [`Self::handle_written`] or [`Self::handle_unwritten`].
+    /// Applies the queued steps, and returns the resulting state if it must be written.
+    ///
+    /// The caller must make the write conditional on the stored state being unchanged. Only one
+    /// write is in progress at a time: report its result to [`Self::handle_written`] or
+    /// [`Self::handle_unwritten`].
     pub(super) fn poll_write(&mut self, settings: &QueueSettings, now: Times) -> Option<&State> {
         let is_begin = |batch: &Batch| matches!(batch.steps[..], [Step::Begin { .. }]);
         let may_write = self.has_begun() || self.batches.iter().any(is_begin);
@@ -448,7 +485,8 @@ impl Partition {
         }
     }
 
-    /// The write has conflicted, or its outcome is unknown. Read the state before the next write.
+    /// Called when the write has conflicted or failed, or its outcome is unknown. The caller must
+    /// read the state again before the next write.
     pub(super) fn handle_unwritten(&mut self) {
         self.writing = None;
     }
@@ -459,17 +497,18 @@ impl Partition {
             .extend(batches.filter_map(|(batch, outcomes)| Some((batch.ticket?, outcomes))));
     }
 
-    /// The outcomes of the batches that are stored.
+    /// Removes and returns the outcomes of the batches that have been stored.
     pub(super) fn take_settled(&mut self) -> Vec<Settled> {
         std::mem::take(&mut self.settled)
     }
 
-    /// Whether forgetting the partition would lose nothing.
+    /// Whether the partition can be dropped from memory without losing a queued step or a lease.
     pub(super) fn is_idle(&self) -> bool {
         self.batches.is_empty() && self.window.leases().next().is_none()
     }
 
-    /// The offset of the oldest unfinished job, or else of the next one.
+    /// The first unfinished offset: that of the oldest unfinished job, or else the one at which the
+    /// next job may appear.
     pub(super) fn oldest(&self) -> u64 {
         self.stored.finished.next_absent(0)
     }
@@ -483,16 +522,20 @@ impl Partition {
         [oldest..finished.next_present(oldest).unwrap_or(u64::MAX), unread..u64::MAX]
     }
 
-    /// Takes the count of the unfinished offsets from `from` on, and finishes those that come before
-    /// the first job. So a queue without workers gets past the locks at the end of its log.
+    /// Handles storage's count for the first run of unfinished offsets, which begins at `from`, and
+    /// finishes the offsets before the first job.
+    ///
+    /// This lets a queue without workers advance past transaction locks at the end of its log.
     pub(super) fn handle_oldest(&mut self, from: u64, count: EventCount) {
         self.handle_grew(Some(count.end));
         self.pass_without_jobs(from..count.next, from + count.lost);
     }
 
-    /// How far the queue is, but for the partition's number and the time of its oldest job. `unread`
-    /// is the count of the offsets that may not have been read. Each unfinished offset before those
-    /// is a job.
+    /// The queue's progress in this partition. The caller fills in the partition's number and the
+    /// time of the oldest job.
+    ///
+    /// `unread` is storage's count for the offsets that may not have been read yet. Each unfinished
+    /// offset before those is a job.
     pub(super) fn progress(
         &self,
         settings: &QueueSettings,
@@ -507,7 +550,7 @@ impl Partition {
             partition: 0,
             offset: self.oldest(),
             end,
-            // Workers may have finished jobs since they were counted.
+            // Cap the backlog, because workers may have finished jobs since storage counted them.
             backlog: backlog.min(unfinished_before(end)),
             leased: self.leased(now.cluster_ms).len() as u64,
             retrying: failed.len() as u64,

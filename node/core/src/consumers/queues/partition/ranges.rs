@@ -1,4 +1,4 @@
-//! [`Ranges`]: a set of offsets that mostly follow each other.
+//! [`Ranges`]: a compact set of offsets, most of which are consecutive.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::ops::Range;
 /// A set of offsets, as ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ranges {
-    /// The end of each range, by its start.
+    /// Maps the start of each range to its exclusive end.
     ends: BTreeMap<u64, u64>,
 }
 
@@ -77,7 +77,8 @@ impl Ranges {
         }
     }
 
-    /// The distance of each range from the one before, and its length. Those are small numbers.
+    /// Encodes each range as its distance from the previous range and its length. Those numbers are
+    /// small, so they take little space.
     pub(crate) fn to_steps(&self) -> Vec<(u64, u64)> {
         let mut before = 0;
         let step = |(&start, &end): (&u64, &u64)| {

@@ -1,13 +1,26 @@
 //! [`State`]: what is stored about one partition of a queue, and the [`Step`]s that change it.
 //!
+//! Terms:
+//!
+//! - A *lease* reserves a job for one worker, for one *attempt* at the job.
+//! - A *dead letter* is the record of a job that has failed permanently. It is stored under a key
+//!   of its own. The job is *dying* until its letter is written. A letter that is being retried or
+//!   dropped is *leaving* until it is deleted.
+//! - A *revived* job is a retried dead letter whose event the log no longer has. The event is read
+//!   from the history of its key instead.
+//! - To *reopen* offsets is to turn them into jobs again after they were finished.
+//! - A *stamp* is the timestamp that identifies a version of a key. *Cluster time* is the time that
+//!   the nodes share, of which each node has its own estimate.
+//!
 //! Invariants:
 //!
-//! - A step can be applied twice, and to a state that another node has written meanwhile.
+//! - A step can safely be applied twice, and to a state that another node has written in the
+//!   meantime.
 //! - A finished offset stays finished, unless an operator retries its dead letter or rewinds the
-//!   queue, or the log has lost the offset and given it to another event.
-//! - Dead letters are stored apart. A job is first marked as dying, then its letter is written, and
-//!   only then is it finished. A letter is first marked as leaving, then deleted, and only then is
-//!   it forgotten or its job reopened. So a crash neither loses nor doubles a letter.
+//!   queue, or the log has lost the offset and reused it for another event.
+//! - A job is first marked as dying, then its letter is written, and only then is the job finished.
+//!   A letter is first marked as leaving, then deleted, and only then is it forgotten or its job
+//!   reopened. So a crash neither loses nor duplicates a letter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,75 +36,85 @@ use super::lease::{Attempt, StoredLease};
 use super::ranges::Ranges;
 use crate::peer::EventName;
 
-/// A state has to fit into a conditional write. So while this many jobs are dying, further ones keep
-/// only [`SHORT_ERROR_SIZE`] bytes of their errors.
+/// While this many jobs are dying, further ones keep only [`SHORT_ERROR_SIZE`] bytes of their error
+/// messages, so that the state still fits into one conditional write.
 const LONG_ERRORS_MAX: usize = 256;
 const SHORT_ERROR_SIZE: usize = 32;
-/// For the same reason, at most this many letters are leaving at a time, and as many are remembered as
-/// removed.
+/// The maximum number of leaving letters, and also of letters that are remembered as removed. This
+/// keeps the state small enough for one write.
 const LEAVING_MAX: usize = 2048;
-/// How long a removed letter is remembered, in milliseconds: longer than any request takes.
+/// How long a removed letter is remembered, in milliseconds. This is longer than any request takes.
 const REMOVED_MS: u64 = 120_000;
-/// Receipts that no node has issued could split the finished offsets without end. Real jobs leave
-/// about as many ranges as there are unfinished jobs.
+/// The maximum number of ranges of finished offsets, and also of failed jobs.
+///
+/// Without a limit, workers could fragment the finished offsets endlessly by acknowledging jobs
+/// that were never handed out. Real jobs leave about as many ranges as there are unfinished jobs.
 const RANGES_MAX: usize = 30_000;
 
-/// Most stored leases of a partition, so that the state fits into one write.
+/// The maximum number of stored leases in a partition, so that the state fits into one write.
 const LEASES_MAX: usize = 12_000;
-/// The most bytes of revived jobs, each of which counts its key and [`REVIVED_OVERHEAD`].
+/// The limit on the total size of the revived jobs, in bytes. Each counts as the length of its key
+/// plus [`REVIVED_OVERHEAD`].
 const REVIVED_BYTES_MAX: usize = 128 << 10;
 const REVIVED_OVERHEAD: usize = 32;
 
 /// The stored state of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
-    /// Counts the writes of the state; 0 until the first.
+    /// The number of times that the state has been written. 0 means that it is not stored yet.
     pub(crate) version: u64,
-    /// The offsets that are done, dead, lost, or no jobs at all.
+    /// The offsets that need no more work: their jobs are done, dead letters or lost, or they never
+    /// had jobs.
     pub(crate) finished: Ranges,
-    /// The jobs that have failed, and get another attempt.
+    /// The jobs that have failed and will get another attempt, by offset.
     pub(crate) failed: BTreeMap<u64, Failed>,
     pub(crate) dying: BTreeMap<u64, Dying>,
     pub(crate) leaving: BTreeMap<u64, Leaving>,
-    /// The letters that were removed lately, by the time of that: each with its offset and the stamp
-    /// of its record. A repeated removal must not reopen a job that is done by now.
+    /// The recently removed letters, oldest first, as (time of removal, offset, stamp of the
+    /// letter's record).
+    ///
+    /// They are remembered so that a repeated request to retry a letter does not reopen a job that
+    /// has been done in the meantime.
     pub(super) removed: Vec<(u64, u64, WireStamp)>,
     pub(crate) counts: Counts,
-    /// The leases that other nodes need to know. A node has its newest leases only in memory.
+    /// The stored leases, which a node that takes over must know. The newest leases are not here,
+    /// but only in their server's memory.
     pub(crate) leased: BTreeMap<u64, StoredLease>,
-    /// The failed jobs whose last lease has run out. Their next attempt runs alone.
+    /// The failed jobs whose last lease has expired. Such a job may have crashed its worker, so its
+    /// next attempt is handed out alone.
     pub(crate) lone: BTreeSet<u64>,
-    /// The cluster time of each job's first failure, if the queue retries for a time.
+    /// The cluster time of each job's first failure. Recorded only if the queue has the setting
+    /// `retry_for_ms`.
     pub(super) failing_since: BTreeMap<u64, u64>,
-    /// The retried dead letters whose events are no longer in the log.
+    /// The revived jobs by offset, each with the key and the stamp of its event.
     pub(crate) revived: BTreeMap<u64, EventName>,
-    /// How far the log was read.
+    /// How far the log has been read. Used to detect that the log was lost.
     pub(crate) mark: LogMark,
     pub(crate) gaps: QueueGaps,
     pub(crate) reopenings: Reopenings,
 }
 
-/// What is remembered of the [`Step::Reopen`]s so far.
+/// A summary of all [`Step::Reopen`]s that have been applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub(crate) struct Reopenings {
-    /// How many there were. It wraps around.
+    /// The number of reopenings. It wraps around.
     pub(crate) count: u8,
-    /// The least offset that was reopened.
+    /// The lowest offset that was reopened.
     from: u64,
-    /// The id of the last rewind.
+    /// The id of the last rewind request, so that a retry of that request does not rewind again.
     pub(crate) last_rewind: u64,
 }
 
 impl Reopenings {
-    /// Whether this offset may have become a new job since there were `count` reopenings.
+    /// Whether this offset may have been reopened since the number of reopenings was `count`.
     pub(crate) fn has_renewed(&self, offset: u64, count: u8) -> bool {
         count != self.count && self.from <= offset
     }
 }
 
-/// Every event before the offset `end` has a stamp of at most `stamp`. A newer one there shows that the
-/// log was lost, and that its offsets were reused.
+/// Records that every event before the offset `end` has a stamp of at most `stamp`. Finding a newer
+/// event there proves that the log was lost, and that its offsets were reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub(crate) struct LogMark {
@@ -105,27 +128,30 @@ pub(crate) struct Failed {
     pub(crate) attempts: u32,
     /// When the next attempt may begin, in cluster time.
     pub(crate) due_ms: u64,
-    /// The length of the pause, which bounds it at a node whose cluster time is behind.
+    /// The full length of the pause before that attempt. A node whose cluster time lags waits no
+    /// longer than this.
     pub(crate) delay_ms: u64,
 }
 
-/// A job whose dead letter may not be written yet.
+/// A job that has failed permanently, and whose dead letter may not be written yet.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub(crate) struct Dying {
     pub(crate) attempts: u32,
-    /// From data format 6 on, a worker's error is not stored here, where no erasure would reach it.
+    /// The error message for the letter. From data format 6 on, a worker's message is not stored
+    /// here, because it may quote the job's value and erasing that value would not remove it.
     pub(crate) error: Text,
     pub(crate) died_ms: u64,
 }
 
-/// A dead letter that may not be deleted yet.
+/// A dead letter that is being retried or dropped, and may not be deleted yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub(crate) struct Leaving {
-    /// The stamp of its record. A delayed delete must not hit the letter of a later death.
+    /// The stamp of the letter's record. The delete is conditional on it, so that a delayed delete
+    /// cannot remove a newer letter of the same job.
     pub(crate) stamp: WireStamp,
-    /// Whether it becomes a job again.
+    /// Whether the letter becomes a job again once it is deleted.
     pub(crate) retry: bool,
 }
 
@@ -141,76 +167,81 @@ pub(crate) struct Counts {
 /// A change of a [`State`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The queue begins at this offset, unless a state is stored already. `missed` counts the
+    /// Starts the queue at this offset, unless a state is already stored. `missed` counts the
     /// earlier offsets that retention had removed.
     Begin {
         offset: u64,
         missed: u64,
     },
-    /// These offsets have no jobs.
+    /// Finishes offsets that have no jobs.
     Skip(Range<u64>),
-    /// The log no longer has these offsets.
+    /// Finishes offsets that the log no longer has, and counts them as lost.
     Lose(Range<u64>),
-    /// The history of its key no longer has the event of this revived job.
+    /// Finishes a revived job and counts it as lost, because the history of its key no longer has
+    /// its event.
     LoseRevived(u64),
     Acknowledge(u64),
-    /// A worker has the job for this many milliseconds from now.
+    /// Stores a lease, which lasts this many milliseconds from now.
     Lease(Attempt, u64),
-    /// A lease ends, and its attempt does not count.
+    /// Ends a lease without counting its attempt.
     Release(Attempt),
-    /// An attempt has failed.
+    /// Records that an attempt has failed.
     Fail {
         attempt: Attempt,
         then: AfterFailure,
         error: Text,
     },
-    /// A lease has run out. Ignored if the stored lease is no longer `stored`, as after an extension.
+    /// Records that a lease has expired, which counts as a failed attempt. Ignored if the stored
+    /// lease no longer equals `stored`, for example because it was extended.
     RunOut {
         attempt: Attempt,
         stored: Option<StoredLease>,
     },
-    /// The dead letter of this job is written.
+    /// Finishes a dying job after its dead letter has been written.
     Bury {
         offset: u64,
         died_ms: u64,
     },
-    /// An operator takes a dead letter off the list.
+    /// Marks a dead letter as leaving, in order to retry or drop it.
     Remove {
         offset: u64,
         stamp: Stamp,
         retry: bool,
     },
-    /// As a `Remove` that retries, with the event that the log no longer has.
+    /// Like a `Remove` that retries, for a letter whose event the log no longer has. `event` says
+    /// where to find it in the key's history.
     Revive {
         offset: u64,
         stamp: Stamp,
         event: EventName,
     },
-    /// That letter is deleted.
+    /// Records that a leaving letter has been deleted, and reopens its job if it is to be retried.
     Removed {
         offset: u64,
         stamp: Stamp,
     },
-    /// All offsets from this one on are new jobs.
+    /// Turns all offsets from this one on into new jobs.
     Reopen {
         offset: u64,
         cause: Reopening,
     },
-    /// Nothing changes, and the outcome is this one.
+    /// Changes nothing, and has this outcome. Stands in for a request whose result is already
+    /// known.
     Decided(bool),
 }
 
 /// Why offsets become jobs again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reopening {
-    /// An operator's request with this id.
+    /// An operator rewinds the queue, by the request with this id.
     Rewind(u64),
-    /// The log contradicts this mark.
+    /// The log has an event that contradicts this mark, so the log was lost and its offsets were
+    /// reused.
     LogLost(LogMark),
 }
 
 impl Step {
-    /// The offsets of the jobs whose attempts it may end.
+    /// The offsets of the jobs whose current attempts this step may end.
     pub(crate) fn offsets(&self) -> Range<u64> {
         match *self {
             Self::Skip(ref offsets) | Self::Lose(ref offsets) => offsets.clone(),
@@ -233,10 +264,10 @@ impl Step {
     }
 }
 
-/// What follows a failed attempt.
+/// What happens to a job after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterFailure {
-    /// Another attempt after this many milliseconds, or after the queue's backoff.
+    /// Try again after this many milliseconds. `None` uses the queue's backoff.
     Retry(Option<u64>),
     GiveUp,
 }
@@ -254,7 +285,7 @@ impl State {
             && self.leased.get(&attempt.offset).is_none_or(|lease| lease.id == attempt.lease)
     }
 
-    /// Applies a step at the cluster time `now_ms`, and returns whether it has counted.
+    /// Applies a step at the cluster time `now_ms`. Returns whether the step was accepted.
     pub(crate) fn apply(&mut self, step: &Step, settings: &QueueSettings, now_ms: u64) -> bool {
         match *step {
             Step::Begin { offset, missed } if self.version == 0 => {
@@ -267,9 +298,11 @@ impl State {
             }
             Step::LoseRevived(offset) => self.counts.lost += self.finish(offset..offset + 1),
             Step::Acknowledge(_) if RANGES_MAX <= self.finished.len() => return false,
-            // The letter of a dying job may be written already, so the job stays dead.
+            // The letter of a dying job may already be written, so do not finish the job here. It
+            // becomes a dead letter first.
             Step::Acknowledge(offset) if self.dying.contains_key(&offset) => {}
-            // Its dead letter may be about to be revived.
+            // Do not finish the offset again: that would clear its entry in `revived`, although its
+            // dead letter may be about to be revived.
             Step::Acknowledge(offset) if self.finished.contains(offset) => {}
             Step::Acknowledge(offset) => _ = self.finish(offset..offset.saturating_add(1)),
             Step::Lease(attempt, length_ms) => return self.lease(attempt, length_ms, now_ms),
@@ -330,7 +363,8 @@ impl State {
         counts
     }
 
-    /// Ends an attempt as failed; returns `false` if it is over already.
+    /// Counts an attempt as failed, and ends its lease. Returns `false` if the attempt is no longer
+    /// current, or if too many jobs have failed.
     fn count_failure(&mut self, attempt: Attempt, settings: &QueueSettings, now_ms: u64) -> bool {
         if !self.allows(attempt) || RANGES_MAX <= self.failed.len() {
             return false;
@@ -353,7 +387,8 @@ impl State {
         if !self.count_failure(attempt, settings, now_ms) {
             return false;
         }
-        // A job that kills its worker even when it runs alone must not go on doing so for a day.
+        // If the lease expires even when the job runs alone, the job probably crashes its workers.
+        // Stop once its attempts are used up, even if `retry_for_ms` would allow more.
         let has_run_alone = !self.lone.insert(attempt.offset);
         let is_hopeless = has_run_alone && settings.attempts <= attempt.number;
         if !is_hopeless && self.may_retry(attempt, settings, now_ms) {
@@ -388,7 +423,7 @@ impl State {
                 self.gaps.log_losses += 1;
                 self.mark.end = offset;
             }
-            // The step has been applied before.
+            // This reopening has already been applied.
             Reopening::Rewind(_) | Reopening::LogLost(_) => return,
         }
         self.reopenings.count = before.count.wrapping_add(1);
@@ -411,7 +446,8 @@ impl State {
         may_leave
     }
 
-    /// Makes this the next version, which is about to be written.
+    /// Prepares the state for its next write: increments the version, and forgets letters that were
+    /// removed long ago.
     pub(crate) fn advance(&mut self, now_ms: u64) {
         self.version += 1;
         self.removed.retain(|(ms, ..)| now_ms.saturating_sub(*ms) < REMOVED_MS);
@@ -430,7 +466,7 @@ impl State {
         self.dying.insert(offset, Dying { attempts, error: shortened(error, size), died_ms });
     }
 
-    /// Finishes offsets, and returns how many were unfinished.
+    /// Marks offsets as finished, and returns how many of them were unfinished before.
     fn finish(&mut self, offsets: Range<u64>) -> u64 {
         if offsets.is_empty() {
             return 0;
@@ -439,7 +475,8 @@ impl State {
         self.finished.insert(offsets)
     }
 
-    /// As [`Self::finish`], but leaves out revived jobs, whose events are not in the log.
+    /// Like [`Self::finish`], but leaves out revived jobs, because they do not depend on the log
+    /// having their events.
     fn finish_unless_revived(&mut self, offsets: Range<u64>) -> u64 {
         if offsets.is_empty() {
             return 0;
@@ -467,7 +504,7 @@ impl State {
     }
 }
 
-/// The beginning of a text, of at most `size` bytes.
+/// Truncates a text to at most `size` bytes, at a character boundary.
 pub(crate) fn shortened(text: &str, size: usize) -> Text {
     let end = (0..=size.min(text.len())).rfind(|at| text.is_char_boundary(*at));
     text[..end.unwrap_or(0)].into()

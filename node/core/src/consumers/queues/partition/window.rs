@@ -1,11 +1,15 @@
 //! [`Window`]: the unfinished jobs of a partition that this node has read from the log, with their
-//! leases. It is only in memory.
+//! leases. It exists only in memory.
+//!
+//! A *lease* reserves a job for one worker. A *step* is a change to the partition's stored state. A
+//! *dead letter* is the record of a job that has failed permanently, which an operator can retry.
 //!
 //! Invariants:
 //!
-//! - Jobs are added in the order of the log, and leave only once they are finished in the stored
-//!   state. So the next event of a key is not ready before the end of the previous one is stored.
-//! - A job is ready only if it is the first of its key, and no other job of the key is out.
+//! - Jobs are added in log order, and are removed only once the stored state has them as finished.
+//!   So the next event of a key is not ready until the end of the previous one is stored.
+//! - A job is ready only if it is the first of its key, and no other job of the key is leased or
+//!   settling.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,25 +22,25 @@ use crate::clock::instant::{Instant, Times};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It can be handed out, once it is its key's turn.
+    /// The job can be handed out once the earlier jobs of its key are finished.
     Waiting,
-    /// It has failed, and waits until then.
+    /// The job has failed, and is not retried before this time.
     Pausing(Instant),
-    /// A worker has it under this lease, until then.
+    /// A worker holds the job under this lease, which expires at this time.
     Leased(LeaseId, Instant),
-    /// A step that ends its attempt is being stored.
+    /// A step that ends the job's attempt is being stored.
     Settling,
-    /// Its dead letter is being written.
+    /// The job's dead letter is being written.
     Dying,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Job {
-    /// The hash of its key; `None` in an unordered queue.
+    /// The hash of the job's key. `None` in an unordered queue.
     key: Option<u64>,
     attempt: u32,
     stage: Stage,
-    /// Its stored lease, as of the last state that was followed.
+    /// The job's lease in the last stored state that the window has seen.
     stored_lease: Option<StoredLease>,
 }
 
@@ -44,13 +48,13 @@ struct Job {
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     jobs: BTreeMap<u64, Job>,
-    /// The offsets of the jobs of each key.
+    /// The jobs as (key hash, offset), so that the first job of a key can be found.
     by_key: BTreeSet<(u64, u64)>,
-    /// How many jobs of each key are leased or settling. Only a retried dead letter makes it more
-    /// than one.
+    /// The number of leased or settling jobs for each key hash. It exceeds one only after a dead
+    /// letter was retried.
     out: BTreeMap<u64, usize>,
     ready: BTreeSet<u64>,
-    /// When pauses and leases end.
+    /// The times at which retry delays and leases end, each with its job's offset.
     timers: BTreeSet<(Instant, u64)>,
 }
 
@@ -63,7 +67,7 @@ impl Stage {
         if let Self::Pausing(at) | Self::Leased(_, at) = self { Some(at) } else { None }
     }
 
-    /// The stage of a job by the stored state alone.
+    /// The stage that the stored state implies for a job, ignoring what is only in memory.
     fn stored(state: &State, offset: u64, now: Times) -> Self {
         if let Some(lease) = state.leased.get(&offset) {
             return Self::Leased(lease.id, lease.end(now));
@@ -92,7 +96,7 @@ impl Window {
         self.jobs.last_key_value().map_or(0, |(offset, _)| offset + 1)
     }
 
-    /// The attempt and the stage of a job.
+    /// The number of a job's current attempt, and the job's stage.
     pub(crate) fn get(&self, offset: u64) -> Option<(u32, Stage)> {
         self.jobs.get(&offset).map(|job| (job.attempt, job.stage))
     }
@@ -107,7 +111,7 @@ impl Window {
         self.jobs.range(from..).map(|(offset, job)| (*offset, job.stage))
     }
 
-    /// The attempts that workers have, each with the end of its lease.
+    /// The attempts that are leased to workers, each with the time at which its lease expires.
     pub(crate) fn leases(&self) -> impl Iterator<Item = (Attempt, Instant)> {
         self.timers.iter().filter_map(|&(_, offset)| {
             let Job { attempt: number, stage: Stage::Leased(lease, until), .. } =
@@ -125,7 +129,8 @@ impl Window {
         let stored_lease = state.leased.get(&offset).copied();
         self.jobs.insert(offset, Job { key, attempt, stage: Stage::Dying, stored_lease });
         if let Some(key) = key {
-            // A retried dead letter comes before the later events of its key.
+            // A retried dead letter is inserted before the later jobs of its key, so the next of
+            // those is no longer ready.
             if let Some((_, next)) = self.by_key.range((key, offset)..=(key, u64::MAX)).next() {
                 self.ready.remove(next);
             }
@@ -154,7 +159,8 @@ impl Window {
         self.review(key);
     }
 
-    /// Makes the first job of a key ready if it is its turn.
+    /// Updates whether the first job of a key is ready. It is ready if it is waiting, and no job of
+    /// the key is leased or settling.
     fn review(&mut self, key: u64) {
         let Some(&(_, first)) = self.by_key.range((key, 0)..=(key, u64::MAX)).next() else {
             return;
@@ -174,8 +180,8 @@ impl Window {
         }
     }
 
-    /// Follows a state that is stored, and returns the offsets of the jobs that have left. The jobs
-    /// in `settling` have steps that are not stored yet.
+    /// Updates the window from a newly stored state. Removes the jobs that are now finished, and
+    /// returns their offsets. `settling` has the jobs whose steps are not stored yet.
     pub(crate) fn follow(&mut self, state: &State, settling: &Ranges, now: Times) -> Vec<u64> {
         let mut finished = Vec::new();
         let mut changed = Vec::new();
@@ -192,7 +198,8 @@ impl Window {
                 _ if !is_same_attempt => true,
                 Stage::Settling => !settling.contains(offset),
                 Stage::Dying => !state.dying.contains_key(&offset),
-                // No lease is stored. The one in memory ends only if it is the one that was stored.
+                // The new state has no lease for the job. That ends the lease in memory only if
+                // this same lease was stored before; otherwise it is just not stored yet.
                 Stage::Leased(id, _) if lease.is_none() => {
                     lease_before.is_some_and(|before| before.id == id)
                 }
@@ -223,8 +230,8 @@ impl Window {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Ends the pauses and leases that are over. Returns the attempts whose leases have run out.
-    /// Their jobs are waiting again.
+    /// Ends the retry delays and leases that are over, and makes their jobs `Waiting` again.
+    /// Returns the attempts whose leases have expired.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Attempt> {
         let mut expired = Vec::new();
         while let Some(&(_, offset)) = self.timers.first().filter(|(at, _)| *at <= now) {

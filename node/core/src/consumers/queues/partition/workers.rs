@@ -1,8 +1,12 @@
 //! The leases of a [`Partition`], and the verdicts of its workers.
 //!
-//! A new lease is only in memory, which spares quick jobs a write. It is stored once it is extended or
-//! a second old, or earlier if the owner expects another node to take over. A stored lease overrules
-//! one in memory.
+//! A *lease* reserves a job for one worker, for one *attempt* at the job. A *verdict* is the
+//! worker's report on that attempt. A *step* is a change to the partition's stored state. A job
+//! that has failed permanently is *dying* until its record, the *dead letter*, is written.
+//!
+//! A new lease exists only in memory, which saves a write for jobs that finish quickly. It is
+//! stored once it is extended or a second old, or earlier if another node may soon take over the
+//! partition. A stored lease takes precedence over one in memory.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +19,15 @@ use super::window::Stage;
 use super::{Attempt, Layout, LeaseId, Partition, Step};
 use crate::clock::instant::{Instant, earlier};
 
-/// Most leases that are extended before their jobs have been read.
+/// The maximum number of leases that are remembered because workers extended them before this node
+/// had read their jobs from the log.
 const EARLY_LEASES_MAX: usize = 10_000;
-/// The longest time for which a lease is only in memory, in milliseconds.
+/// The longest time for which a lease exists only in memory, in milliseconds.
 const UNSTORED_MS: u64 = 1000;
 
 impl Partition {
-    /// Whether the job that would be leased next has to run alone.
+    /// Whether the next job to be leased must be handed out alone, because its previous lease
+    /// expired and it may have crashed its worker.
     pub(crate) fn is_next_lone(&self) -> bool {
         let next = self.window.ready().first().filter(|_| self.layout == Layout::Extended);
         next.is_some_and(|offset| self.stored.lone.contains(offset))
@@ -42,7 +48,7 @@ impl Partition {
         Some((Attempt { offset, number, lease }, event))
     }
 
-    /// Begins to store the leases that are only in memory.
+    /// Queues steps that store all leases which exist only in memory.
     pub(crate) fn store_leases(&mut self, now: Instant) {
         if self.unstored_since.take().is_none() {
             return;
@@ -59,7 +65,8 @@ impl Partition {
         self.stored.leased.get(&attempt.offset).is_some_and(|lease| lease.id == attempt.lease)
     }
 
-    /// Whether a node that took over now would lack a lease, a release or the error of a dead letter.
+    /// Whether a lease, a release or the error message of a dead letter exists only in memory, and
+    /// would be lost if another node took over now.
     pub(crate) fn has_unstored_work(&self) -> bool {
         let is_unstored = |(attempt, _)| !self.is_stored(attempt);
         self.layout == Layout::Extended
@@ -68,7 +75,7 @@ impl Partition {
                 || self.steps().any(|step| matches!(step, Step::Release(_))))
     }
 
-    /// The lease under which a worker has the job's current attempt.
+    /// The id of the job's current lease, if the job is leased.
     fn holder(&self, offset: u64) -> Option<LeaseId> {
         match self.window.get(offset) {
             Some((_, Stage::Leased(lease, _))) => Some(lease),
@@ -77,33 +84,37 @@ impl Partition {
         }
     }
 
-    /// Whether a worker has this attempt, under this lease.
+    /// Whether this attempt is the job's current one, and the job is leased under the attempt's
+    /// lease id.
     pub(crate) fn is_held(&self, attempt: Attempt) -> bool {
         self.may_hold(attempt) && self.holder(attempt.offset).is_some()
     }
 
-    /// Whether the attempt is the current one, and no other lease has the job. Another node may have
-    /// given the lease.
+    /// Whether this attempt is the job's current one, and the job has no lease with another id. The
+    /// attempt's own lease may be unknown here, because another node may have granted it.
     pub(crate) fn may_hold(&self, attempt: Attempt) -> bool {
         self.stored.attempt(attempt.offset) == Some(attempt.number)
             && self.holder(attempt.offset).is_none_or(|lease| lease == attempt.lease)
     }
 
-    /// Whether the job is finished, dying or settling, so that it may have a dead letter to remove.
+    /// Whether the job may have a dead letter: it is finished or dying, or the end of its attempt
+    /// is being stored.
     pub(crate) fn may_be_dead(&self, offset: u64) -> bool {
         self.stored.attempt(offset).is_none()
             || matches!(self.window.get(offset), Some((_, Stage::Settling)))
     }
 
-    /// The offsets of the jobs that workers have.
+    /// The offsets of the jobs that are currently leased to workers.
     pub(crate) fn leased(&self, cluster_ms: u64) -> BTreeSet<u64> {
         let in_memory = self.window.leases().map(|(attempt, _)| attempt.offset);
-        // A stored lease is ended only once its job is read, which a paused queue does not do.
+        // An expired lease stays in the stored state until its job is read from the log, and a
+        // paused queue does not read. So filter by the time of expiry.
         let stored = self.stored.leased.iter().filter(|(_, lease)| cluster_ms < lease.until_ms);
         in_memory.chain(stored.map(|(offset, _)| *offset)).collect()
     }
 
-    /// Moves the end of a lease in memory. Returns `false` if the attempt is no longer leased.
+    /// Sets a new end for a lease, in memory only. Returns `false` if the attempt is no longer
+    /// leased.
     pub(crate) fn renew(&mut self, attempt: Attempt, until: Instant) -> bool {
         let is_held = self.is_held(attempt);
         if is_held {
@@ -112,7 +123,8 @@ impl Partition {
         is_held
     }
 
-    /// The step that ends a lease whose job no worker has begun.
+    /// Ends the lease of a job that no worker has started, and returns the step for that. The step
+    /// writes nothing if the lease was only in memory.
     pub(crate) fn release(&mut self, attempt: Attempt) -> Step {
         if !self.is_held(attempt) {
             return Step::Decided(false);
@@ -128,7 +140,8 @@ impl Partition {
         }
     }
 
-    /// The step for a worker's verdict on an attempt. Leases in memory change at once.
+    /// Converts a worker's verdict on an attempt into a step. The lease in memory is updated
+    /// immediately, before the step is stored.
     pub(crate) fn judge(
         &mut self,
         attempt: Attempt,
@@ -161,23 +174,24 @@ impl Partition {
         Step::Fail { attempt, then, error }
     }
 
-    /// The worker's error for the letter of a dying job, if this node has taken the verdict.
+    /// The worker's error message for the dead letter of a dying job. Only the node that received
+    /// the verdict has it.
     pub(crate) fn error(&self, offset: u64) -> Option<&Text> {
         self.errors.get(&offset).filter(|error| !error.is_empty())
     }
 
-    /// The error of a dying job is stored.
+    /// Drops a dying job's error message from memory, once the message is stored.
     pub(crate) fn forget_error(&mut self, offset: u64) {
         self.errors.remove(&offset);
     }
 
-    /// Extends the lease of the current attempt, which another node may have given.
+    /// Extends the lease of the current attempt, even if another node granted that lease.
     fn extend(&mut self, attempt: Attempt, now: Instant, length_ms: u64) -> Step {
         let until = now.plus_ms(length_ms);
         match self.window.get(attempt.offset) {
             _ if !self.may_hold(attempt) => return Step::Decided(false),
-            // This node may have been paused, and take the lease for run out although another node has
-            // stored an extension. The stored state decides.
+            // This node's process may have been suspended, and may consider the lease expired
+            // although another node has stored an extension. Let the stored state decide.
             Some((_, Stage::Settling)) if self.layout == Layout::Extended => {}
             Some((_, Stage::Settling | Stage::Dying)) => return Step::Decided(false),
             Some(_) => self.window.set(attempt.offset, Stage::Leased(attempt.lease, until)),
@@ -199,8 +213,12 @@ impl Partition {
         earlier(self.window.poll_timeout(), stored_at)
     }
 
-    /// Ends pauses and leases. A lease that has run out counts as a failed attempt, unless it is only
-    /// in memory and another node has taken over the partition: the worker may be extending it there.
+    /// Ends the retry delays and leases that are over, and stores leases that have been in memory
+    /// for too long.
+    ///
+    /// An expired lease counts as a failed attempt. The exception is a lease that was never stored,
+    /// if another node has taken over the partition (`is_on_duty` is false): the worker may be
+    /// extending the lease there.
     pub(crate) fn handle_timeout(&mut self, now: Instant, is_on_duty: bool) {
         for attempt in self.window.handle_timeout(now) {
             let stored = self.stored.leased.get(&attempt.offset).copied();
