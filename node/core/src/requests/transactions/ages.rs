@@ -1,18 +1,22 @@
-//! [`Ages`]: lets the next attempt of a waiting transaction keep its place in the queues for locks.
+//! [`Ages`]: remembers when waiting transactions began, so that a retry keeps its place in the
+//! queues for locks.
 //!
-//! Locks go to the oldest transaction. An attempt may wait only until its client's limit, so without
-//! this, a transaction would become the youngest with each attempt, and might never get its turn.
+//! Locks go to the oldest transaction. Each attempt waits only until the time limit that its client
+//! has set, and the client then retries. If every retry counted as a new transaction, it would be
+//! the youngest again, and might starve.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use starling_storage::RequestId;
 
-/// How many transactions are remembered.
+/// The maximum number of transactions that are remembered.
 const TRANSACTIONS_MAX: usize = 16_384;
-/// After this many milliseconds, a request under the same id counts as a new transaction.
+/// This many milliseconds after a transaction began, a request with the same id counts as a new
+/// transaction.
 const AGE_MS_MAX: u64 = 60_000;
 
-/// When the first attempts of recent transactions began, by the ids of their statuses.
+/// When the first attempts of recent transactions began. A transaction is identified by the id of
+/// its status, the record that stores its decision.
 #[derive(Debug, Default)]
 pub(super) struct Ages {
     began_ms: BTreeMap<RequestId, u64>,
@@ -20,7 +24,7 @@ pub(super) struct Ages {
 }
 
 impl Ages {
-    /// Notes that a transaction has waited since `began_ms`.
+    /// Records that a transaction has been waiting since `began_ms`.
     pub(super) fn keep(&mut self, status: RequestId, began_ms: u64) {
         if self.began_ms.insert(status, began_ms).is_none() {
             self.oldest_first.push_back(status);
@@ -32,7 +36,8 @@ impl Ages {
         }
     }
 
-    /// When the transaction began whose attempt arrives now.
+    /// When the transaction began, for an attempt that arrives now. Returns `now_ms` if no earlier
+    /// attempt is remembered.
     pub(super) fn began_ms(&self, status: RequestId, now_ms: u64) -> u64 {
         let kept = self.began_ms.get(&status).filter(|ms| now_ms.saturating_sub(**ms) < AGE_MS_MAX);
         kept.map_or(now_ms, |ms| now_ms.min(*ms))

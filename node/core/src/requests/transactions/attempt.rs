@@ -1,4 +1,5 @@
-//! [`Attempt`]: one sending of a client's transaction to this node.
+//! [`Attempt`]: one try of a client's transaction at this node. Each retry by the client is a new
+//! attempt.
 
 use starling_clock::HybridTime;
 use starling_event::Holder;
@@ -10,36 +11,40 @@ use crate::base::types::Instant;
 use crate::requests::writes::ordered::Bounds;
 use crate::runtime::kernel::Kernel;
 
-/// The writes of an attempt time out this long before the attempt does, in milliseconds. Their errors
-/// say more than a timeout of the attempt, which has to leave the outcome open.
+/// An attempt's writes time out this many milliseconds before the attempt itself. The client then
+/// gets a write's specific error, rather than a general timeout that leaves the outcome unknown.
 const MARGIN_MS: u64 = 1;
 
 /// See the module documentation.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) plan: Plan,
-    /// An earlier attempt may have taken effect.
+    /// Whether this is a retry, and an earlier attempt may have taken effect.
     pub(super) is_repetition: bool,
-    /// The times between which the client allows the transaction to be decided.
+    /// The client requires the timestamp of the commit decision to be after `seen`, and no later
+    /// than `until`.
     pub(super) seen: HybridTime,
     pub(super) until: HybridTime,
-    /// When it arrived, in cluster time.
+    /// When the attempt arrived at this node, by this node's estimate of the cluster's time.
     pub(super) arrived: HybridTime,
-    /// Names it in its locks. It has the age of the transaction's first attempt.
+    /// Identifies the attempt in its locks. It includes when the transaction's first attempt began,
+    /// because older transactions get locks first.
     pub(super) holder: Holder,
     pub(super) deadline: Instant,
 }
 
 impl Attempt {
-    /// The bounds of a write that begins now.
+    /// The range of allowed timestamps and the timeout for a write that starts now.
     pub(super) fn bounds(&self, kernel: &Kernel) -> Bounds {
         let timeout_ms = self.deadline.since_ms(kernel.now.mono).saturating_sub(MARGIN_MS);
-        // A late attempt that only reads can undo nothing.
+        // A read-only attempt cannot overwrite anything if it runs late, so the client's limit does
+        // not apply.
         let until = if self.plan.only_reads { HybridTime::MAX } else { self.until };
         Bounds { seen: self.seen, until, timeout_ms }
     }
 
-    /// The call that carries out a phase in the log of a part. `waits` says whether it waits for locks.
+    /// Builds the call that runs one phase of the transaction in the log of `part`. `waits` says
+    /// whether the call waits if a key is locked, or fails at once.
     pub(super) fn call(&self, part: &Part, phase: Phase, waits: bool, bounds: Bounds) -> Call {
         let mut write = TransactionWrite::new(part.log, self.plan.status, phase);
         write.holder = self.plan.is_format_6.then_some(self.holder);

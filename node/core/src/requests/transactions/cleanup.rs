@@ -1,7 +1,10 @@
-//! [`Cleanup`]: finds the statuses that nobody has marked as finished, so that they can expire.
+//! [`Cleanup`]: finds committed transactions that were never marked as finished, so that their
+//! records can expire.
 //!
-//! That happens if a coordinator fails right after it has finished the logs. No lock then leads to the
-//! status. One member reads all statuses now and then, a page at a time.
+//! A transaction's record, its *status*, cannot expire until it is marked as finished. That mark is
+//! missing if the coordinator fails right after it has released all locks. No lock is then left
+//! that would lead another node to the status. So one member of the cluster periodically scans all
+//! statuses, a page at a time.
 
 use bytes::Bytes;
 use starling_wire::{Request, Response};
@@ -21,7 +24,8 @@ pub(super) enum Cleanup {
     /// The node has just started.
     #[default]
     New,
-    /// The page behind this key is read at this time.
+    /// The next page is read at this time. It begins after this key, or at the start if there is
+    /// none.
     Waiting(Instant, Option<Bytes>),
     Reading,
 }
@@ -31,11 +35,12 @@ impl Cleanup {
         if let Self::Waiting(at, _) = self { Some(*at) } else { None }
     }
 
-    /// Time has passed. Returns the request for a page, if one is due.
+    /// Returns the request for the next page, if that is due and this node is responsible for the
+    /// scan.
     pub(super) fn handle_timeout(&mut self, kernel: &Kernel) -> Option<Request> {
         let now = kernel.now.mono;
         match self {
-            // Nodes that restart often must get to it too.
+            // Start the first scan early, so that a node that restarts often still gets to run it.
             Self::New => *self = Self::Waiting(now.plus_ms(kernel.limits.status_age_ms / 4), None),
             Self::Waiting(at, after) if *at <= now => {
                 let is_on_duty = kernel.on_duty(kernel.cluster.members()) == Some(kernel.node());
@@ -51,7 +56,8 @@ impl Cleanup {
         None
     }
 
-    /// Takes a page, and returns its unfinished statuses.
+    /// Handles a page of statuses, and returns the keys of those that are committed but not marked
+    /// as finished.
     pub(super) fn handle_page(&mut self, kernel: &Kernel, response: Response) -> Vec<StatusKey> {
         self.rest(kernel);
         let Response::Page { rows, cursor } = response else { return Vec::new() };

@@ -1,15 +1,29 @@
-//! [`Coordinator`]: commits a transaction that writes, and has keys in several logs.
+//! [`Coordinator`]: runs the two-phase commit of a transaction that writes, and has keys in several
+//! logs.
 //!
-//! It locks all keys, stores the decision in the transaction's status, and finishes the logs. If the
-//! keys already have the request's events, it only finds the results of the steps again.
+//! It locks all keys, stores the decision in the transaction's status, and finishes the logs. If
+//! the keys already have the request's events from an earlier attempt, it only *recalls* the
+//! results: it asks the logs what each step returned.
+//!
+//! Terms:
+//!
+//! - A *log* orders the writes of one partition. A *step* is the transaction's operation on one
+//!   key. A *stamp* is the timestamp of an event or a lock.
+//! - An *attempt* is one try of the client's request. Retries have the same request id.
+//! - The *status* is the transaction record. Its *floor* is a stamp: locks at or below the floor
+//!   can no longer commit. A node raises the floor before it releases a lock that it considers
+//!   abandoned.
+//! - To *finish* a log is to write the events that its locks hold, and to release the locks.
+//! - *Data format 5* is the older storage format, which has different rules for retries.
 //!
 //! Invariants:
 //!
-//! - A decision is stamped after its locks, and soon after: long before a floor in the status expires.
-//! - Before a refusal is answered, the status bars the attempts that have arrived earlier. One of them
-//!   may have committed, or may be about to.
-//! - Locks are released only while no decision can name them. If the outcome of the decision's write
-//!   is unknown, they are left to become overdue.
+//! - A decision is stamped after its locks, but soon after them, so that a floor which forbids the
+//!   decision cannot have expired yet.
+//! - Before the client is told that a step was refused, the status is written to stop earlier
+//!   attempts from committing. One of them may have committed already, or may be about to.
+//! - Locks are released only if no decision can commit them. If the outcome of writing the decision
+//!   is unknown, the locks stay until another node finds them overdue and resolves them.
 //! - The client is told of success only after all logs are finished.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
@@ -29,28 +43,30 @@ use crate::peer::TransactionAnswer;
 /// A decision is stamped at most this long after the first of its locks, in milliseconds.
 const DECISION_MS_MAX: u64 = 60_000;
 
-/// What the coordinator waits for.
+/// What the coordinator is waiting for.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     New,
-    /// The keyspace of the statuses.
+    /// Waiting for the keyspace that stores the statuses to be created.
     Creating,
-    /// The status.
+    /// Waiting for the status to be read.
     Asking,
     Locking,
-    /// The write of this status.
+    /// Waiting for this status to be written.
     Deciding(Status),
     Finishing(Finisher),
-    /// The status of steps that have happened, by the decision with this stamp if their events name it.
+    /// An earlier attempt has committed. Waiting for its status, to compare its steps with this
+    /// attempt's. Holds the stamp of the decision, if the events that were found have it.
     Comparing(Option<Stamp>),
-    /// The status that data format 5 would have given those steps.
+    /// Waiting for the status under the key that data format 5 used, in case the earlier attempt
+    /// committed in that format.
     AskingFormat5,
-    /// The results of steps that have happened.
+    /// Waiting for the logs to report the results of steps that have already committed.
     Recalling,
 }
 
-/// What an attempt wants to do, unless the status has a decision.
+/// How the attempt intends to end, unless the status turns out to hold a decision already.
 #[derive(Debug)]
 enum Intent {
     Commit(Commit),
@@ -63,13 +79,13 @@ enum Intent {
 pub(super) struct Coordinator {
     stage: Stage,
     pub(super) locker: Locker,
-    /// Set once the locker has ended.
+    /// Set once the lock phase has ended.
     intent: Option<Intent>,
-    /// The outcomes that are known so far, in the order of the client's request.
+    /// The outcomes of the steps as far as they are known, in the order of the client's request.
     outcomes: Option<Vec<StepOutcome>>,
-    /// The status that was read last, which has no decision.
+    /// The most recently read status, if it exists and holds no decision.
     undecided: Option<Stored>,
-    /// For each call of a recall, the places of its steps in the client's request.
+    /// For each call that recalls results, the indices of its steps in the client's request.
     recalled: Vec<Vec<usize>>,
 }
 
@@ -81,11 +97,12 @@ impl Coordinator {
     pub(super) fn advance(&mut self, attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
         match std::mem::take(&mut self.stage) {
             Stage::New if turn.create_table() => self.stage = Stage::Creating,
-            // In data format 5, only the status recognizes a repetition.
+            // A retry in data format 5 must read the status first, because only the status can
+            // recognize it. All other attempts start locking at once.
             Stage::New if attempt.plan.is_format_6 || !attempt.is_repetition => {
                 self.follow_status(None, attempt, turn);
             }
-            // If the keyspace could not be created, the read says so before any key is locked.
+            // If creating the keyspace has failed, this read fails too, before any key is locked.
             Stage::New | Stage::Creating => self.ask_status(attempt, turn),
             Stage::Asking => match Reply::only(replies).into_status() {
                 Ok(stored) => self.follow_status(stored, attempt, turn),
@@ -123,7 +140,8 @@ impl Coordinator {
         self.stage = Stage::Asking;
     }
 
-    /// Ends an attempt that has stored no decision, and cannot any more.
+    /// Releases the locks and refuses the request. Only for an attempt that has stored no decision,
+    /// and has no write of one in flight.
     fn give_up(&mut self, refusal: Refusal, attempt: &Attempt, turn: &mut Turn<'_>) {
         turn.detached.extend(self.locker.release(attempt));
         turn.answer = Some(Err(refusal));
@@ -141,7 +159,8 @@ impl Coordinator {
                 turn.answer = Some(Ok(blame.into()));
                 return;
             }
-            // Another attempt may have committed between the answers of two logs.
+            // The request id seems to be reused, but another attempt may just have committed
+            // between the responses of two logs. The status tells which it is.
             Locked::Reused(refusal) => {
                 self.intent = Some(Intent::ReportReusedId(refusal));
                 return self.ask_status(attempt, turn);
@@ -156,8 +175,11 @@ impl Coordinator {
         self.follow_status(self.undecided.clone(), attempt, turn);
     }
 
-    /// Goes on with steps whose events were found. Their status knows all steps, and when they happened,
-    /// even if the keys have dropped the events since.
+    /// Continues after the logs have found the events of an earlier attempt: checks that it had the
+    /// same steps, and recalls their results.
+    ///
+    /// The status is consulted because it covers all steps and tells when they committed, even if
+    /// the keys have dropped the events since.
     fn compare(
         &mut self,
         stored: Result<Option<Stored>, String>,
@@ -176,7 +198,8 @@ impl Coordinator {
         }
     }
 
-    /// Does what the status calls for.
+    /// Acts on the status: finishes a committed transaction, reports a stored refusal, or else
+    /// continues with this attempt's intent.
     fn follow_status(&mut self, stored: Option<Stored>, attempt: &Attempt, turn: &mut Turn<'_>) {
         match stored {
             Some(Stored { status: Status::Committed(commit), stamp }) => {
@@ -199,7 +222,8 @@ impl Coordinator {
         }
     }
 
-    /// Goes on while the status has no decision.
+    /// Takes the next action while the status holds no decision: locks the keys, writes a decision,
+    /// or responds to the client.
     fn pursue_intent(&mut self, attempt: &Attempt, turn: &mut Turn<'_>) {
         let status = self.undecided.as_ref().map(|it| &it.status);
         let floor = status.and_then(Status::floor).unwrap_or_default();
@@ -240,7 +264,8 @@ impl Coordinator {
         }
     }
 
-    /// Writes the status, with a stamp between the two `times`.
+    /// Writes the status, on condition that it has not changed since it was read. The write's stamp
+    /// must lie between the two `times`.
     fn decide(
         &mut self,
         status: Status,
@@ -291,7 +316,8 @@ impl Coordinator {
             finisher.commit.locks.iter().map(|it| attempt.plan.place_of(it.keyspace, &it.key));
         let by_place = places.zip(finished).filter_map(|(place, outcome)| Some((place?, outcome)));
         let outcomes = self.add_outcomes(by_place, attempt);
-        // A finish tells nothing of the events that another node's finish has written.
+        // If another node finished a log first, this node's finish does not report the stamps of
+        // the events. They must then be recalled.
         let lacks_stamps = attempt.plan.steps().any(|(_, step, place)| {
             !step.operation.events().is_empty() && outcomes[place] == StepOutcome::NotKept
         });
@@ -302,11 +328,11 @@ impl Coordinator {
         }
     }
 
-    /// Asks the logs for the results of steps that have happened. Reads that have no result yet return
-    /// the values as of the `decision`.
+    /// Asks the logs for the results of steps that have already committed. Read steps that have no
+    /// result yet return the values as of the stamp `decision`.
     fn recall(&mut self, decision: Option<Stamp>, attempt: &Attempt, turn: &mut Turn<'_>) {
         let mut bounds = attempt.bounds(turn.kernel);
-        // A recall changes nothing, so the client's limit does not apply.
+        // A recall changes nothing, so the client's time limit for this attempt does not apply.
         bounds.until = HybridTime::MAX;
         for part in existing_parts(attempt, turn) {
             let phase = Phase::Recall(part.steps.clone(), decision);
@@ -335,7 +361,8 @@ impl Coordinator {
         self.answer(turn);
     }
 
-    /// Combines further outcomes with those that are known, and returns them all.
+    /// Merges more outcomes into those already known, and returns all outcomes. Each new outcome
+    /// comes with its step's index in the client's request.
     fn add_outcomes(
         &mut self,
         by_place: impl Iterator<Item = (usize, StepOutcome)>,
@@ -356,7 +383,8 @@ impl Coordinator {
     }
 }
 
-/// The parts whose keyspaces have not been purged since the attempt began.
+/// The attempt's steps grouped by log, without the logs whose keyspaces have been permanently
+/// deleted since the attempt began.
 fn existing_parts<'a>(attempt: &'a Attempt, turn: &Turn<'_>) -> Vec<&'a Part> {
     let parts = attempt.plan.parts.iter();
     parts.filter(|part| turn.kernel.keyspaces.get_id(part.log.keyspace).is_some()).collect()
@@ -367,13 +395,14 @@ fn unanswered() -> Refusal {
     Refusal::Unconfirmed(why.to_owned())
 }
 
-/// The times of the first and the last lock that a decision names.
+/// The times of the earliest and the latest lock that a decision commits.
 fn lock_times(commit: &Commit) -> (HybridTime, HybridTime) {
     let times = commit.locks.iter().map(|it| it.stamp.0.time);
     times.clone().min().zip(times.max()).expect("a transaction has a step")
 }
 
-/// A stamp at which all keys were locked, if the status has committed a transaction on the attempt's keys.
+/// The stamp of the last lock, at which time all keys were locked. `None` unless the status has
+/// committed a transaction whose keys all belong to this attempt.
 fn last_lock_of(status: &Status, attempt: &Attempt) -> Option<Stamp> {
     let Status::Committed(commit) = status else { return None };
     let is_own =
@@ -381,7 +410,8 @@ fn last_lock_of(status: &Status, attempt: &Attempt) -> Option<Stamp> {
     commit.locks.iter().map(|it| it.stamp.0).max().filter(|_| is_own)
 }
 
-/// The status that has to be stored before a refusal is answered. `floor` is that of the old status.
+/// The status that must be stored before the client is told that a step was refused. `floor` is the
+/// floor of the previous status.
 fn status_of_refusal(blame: Blame, floor: Stamp, attempt: &Attempt) -> Status {
     if attempt.plan.is_format_6 && !mutation::is(Mutation::RefusalSticks) {
         return Status::Barred { floor: floor.max(Stamp::new(attempt.arrived, NodeId(0))).into() };
@@ -392,14 +422,15 @@ fn status_of_refusal(blame: Blame, floor: Stamp, attempt: &Attempt) -> Status {
     Status::Refused { digest: attempt.plan.digest, step, reason: blame.reason }
 }
 
-/// The outcome of a step. Its lock has told the values, and its finish or its recall the stamps.
+/// Merges two outcomes of the same step. Takes the value from the lock phase, and the stamp from
+/// the finish phase or the recall.
 fn combine(earlier: StepOutcome, later: StepOutcome) -> StepOutcome {
     match (earlier, later) {
         (
             StepOutcome::Written { value, .. },
             StepOutcome::Written { stamp, revision, value: recalled },
         ) => StepOutcome::Written { stamp, revision, value: value.or(recalled) },
-        // The events of a lock have no stamps yet.
+        // An outcome from the lock phase has a zero stamp, because its events were not written yet.
         (StepOutcome::Written { stamp, .. }, later) if stamp.0 == Stamp::ZERO => later,
         (StepOutcome::NotKept, later) => later,
         (earlier, _) => earlier,

@@ -1,8 +1,13 @@
-//! [`Finisher`]: writes what the locks of a committed transaction hold, in all its logs.
+//! [`Finisher`]: the last phase of a commit. It asks each log of a committed transaction to write
+//! the events that its locks hold, and to release the locks.
+//!
+//! A *log* orders the writes of one partition. The *status* is the transaction's record, which
+//! holds the decision to commit. A *stamp* is the timestamp of a write.
 //!
 //! Invariants:
 //!
-//! - The events are stamped after the decision, so a restore that has any of them has the decision.
+//! - The events are stamped after the decision, so a restore to a point in time that includes any
+//!   of the events also includes the decision.
 //! - The status is allowed to expire only after every log has confirmed that its locks are gone.
 
 use std::collections::BTreeMap;
@@ -18,23 +23,23 @@ use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::LOST;
 use crate::runtime::kernel::Kernel;
 
-/// A round that finishes all logs.
+/// The state of the concurrent calls that finish all logs of one transaction.
 #[derive(Debug)]
 pub(super) struct Finisher {
     key: StatusKey,
     pub(super) commit: Commit,
-    /// The stamp of the status.
+    /// The stamp of the status that holds the decision.
     decision: Stamp,
-    /// For each call of the round, the places of its locks in the decision.
+    /// For each call, the indices of its locks in `commit.locks`.
     places: Vec<Vec<usize>>,
 }
 
 impl Finisher {
-    /// Asks all logs. If their keyspaces are purged, there is no call, and the caller goes on with
-    /// [`Self::end`] at once.
+    /// Sends a call to each log. If all keyspaces have been permanently deleted, there is no call
+    /// to wait for, and the caller must continue with [`Self::end`] at once.
     ///
     /// # Errors
-    /// If this node cannot write to a keyspace yet. Then no log is asked.
+    /// If this node cannot write to one of the keyspaces yet. No call is sent in that case.
     pub(super) fn begin(
         key: StatusKey,
         (commit, decision): (Commit, Stamp),
@@ -60,18 +65,21 @@ impl Finisher {
         Ok(Self { key, commit, decision, places: by_log.into_values().collect() })
     }
 
-    /// Takes the replies. Returns the outcome for each lock of the decision.
+    /// Handles the replies of the logs, and marks the status as finished. Returns the outcome of
+    /// the step behind each lock of the decision.
     ///
     /// # Errors
-    /// If a log may still have its locks. They will be found overdue.
+    /// If a log may still have its locks. Another node will later find them overdue, and finish
+    /// that log.
     pub(super) fn end(
         &self,
         replies: Vec<Reply>,
         turn: &mut Turn<'_>,
     ) -> Result<Vec<StepOutcome>, Refusal> {
         let mut outcomes = vec![StepOutcome::NotKept; self.commit.locks.len()];
-        // A restore that finds the status finished must find the locks gone too. It takes whole
-        // milliseconds, so the first stamp of each finish is enough.
+        // Stamp the finished status after every log's finish, so that a restore which sees the
+        // status as finished also sees the locks released. A restore works in whole milliseconds,
+        // so the first stamp of each finish is enough.
         let mut seen = self.decision.time;
         for (places, reply) in self.places.iter().zip(replies) {
             let TransactionAnswer::Done { first, steps } = reply.into_answer()? else {
@@ -92,8 +100,8 @@ impl Finisher {
     }
 }
 
-/// The log of a lock; `None` if its keyspace is gone for good. A keyspace that is only dropped still
-/// takes the events, because an undrop can bring it back.
+/// The log that has a lock, or `None` if the keyspace has been permanently deleted. A keyspace that
+/// is only dropped still gets the events, because the drop can be undone.
 fn log_of(kernel: &Kernel, lock: &NamedLock) -> Result<Option<LogId>, Refusal> {
     let id = KeyspaceId(lock.keyspace);
     let Some(keyspace) = kernel.keyspaces.get_id(id) else {

@@ -5,15 +5,22 @@
 //! This is wound-wait (Rosenkrantz et al., "System Level Concurrency Control for Distributed Database
 //! Systems", 1978).
 //!
-//! Locks of data format 5 name no holder that could give way. There it first asks all logs without
-//! waiting. If a log is busy, it releases the locks of the later logs, and asks one after the other.
+//! In the older data format 5, locks do not name a holder that could give way. There the locker
+//! first asks all logs without waiting. If a log is busy, it releases the locks of the later logs,
+//! and then asks the logs one after the other.
+//!
+//! A *log* orders the writes of one partition, and a *part* is the transaction's steps in one log.
+//! A *stamp* is the timestamp of a lock or an event. The locks of a part have consecutive stamps,
+//! so the first stamp identifies them all. A *round* is a set of calls whose replies are handled
+//! together. Other nodes *resolve* a lock that they consider abandoned: they release it, unless it
+//! has committed.
 //!
 //! Invariants:
 //!
-//! - No transactions wait for each other in a circle: the oldest waits only for those that have all
-//!   their locks.
-//! - It reports a refusal only once every log has answered. The request may have happened before, and
-//!   have made the condition false.
+//! - Transactions never deadlock: the oldest one waits only for those that already have all their
+//!   locks.
+//! - A refused step is reported only once every log has answered. An earlier attempt of the same
+//!   request may have committed, and may itself have made the step's condition false.
 
 use starling_clock::{HybridTime, Stamp};
 use starling_mutation::{self as mutation, Mutation};
@@ -31,12 +38,13 @@ use crate::peer::{TransactionAnswer, WireEffect};
 use crate::requests::writes::ordered::LOST;
 use crate::runtime::kernel::Kernel;
 
-/// After this long, nodes check whether a lock was abandoned, in milliseconds. It takes them about as
-/// long to notice that its holder's node has fallen silent.
+/// Once a lock is this many milliseconds old, nodes check whether it was abandoned. They need about
+/// as long to notice that the holder's node has stopped responding.
 const HOLD_MS: u32 = 500;
-/// The same in data format 5, where the lock is then resolved without a check.
+/// The hold time in data format 5, where an older lock is resolved without asking its holder.
 const HOLD_MS_IN_FORMAT_5: u32 = 1_000;
-/// The time doubles whenever the locks of an attempt were resolved too early, at most this often.
+/// The hold time doubles each time an attempt's locks are resolved while it still needs them, up to
+/// this many times.
 const DOUBLINGS_MAX: u32 = 3;
 
 const _: () = assert!(HOLD_MS_IN_FORMAT_5 << DOUBLINGS_MAX <= LockTerms::HOLD_MS_MAX);
@@ -50,22 +58,25 @@ enum Answer {
     /// The locks are held. The first step's lock has this stamp.
     Held(Stamp, Vec<StepOutcome>),
     Refused(Blame),
-    /// The steps have happened before, by the decision with this stamp if that is known.
+    /// An earlier attempt has already committed the steps. Holds the stamp of its decision, if that
+    /// is known.
     Found(Option<Stamp>),
-    /// Other steps have used the request's id.
+    /// The request's id was already used for different steps.
     Reused(Refusal),
     Failed(Refusal),
 }
 
-/// How the locker has ended.
+/// The result of the lock phase.
 #[derive(Debug)]
 pub(super) enum Locked {
-    /// All keys are locked. These are the outcomes, in the order of the client's request.
+    /// All keys are locked. Holds the outcomes of the steps, in the order of the client's request.
     All(Vec<StepOutcome>),
     Refused(Blame),
-    /// All written keys have the request's events, by the decision with this stamp if that is known.
+    /// All keys to be written already have the request's events, so an earlier attempt has
+    /// committed. Holds the stamp of its decision, if that is known.
     Found(Option<Stamp>),
-    /// Only some written keys have an event of the request, or other steps have written it.
+    /// The request's id seems to be reused: only some of the keys to be written have an event with
+    /// that id, or the event was written by different steps.
     Reused(Refusal),
     Failed(Refusal),
 }
@@ -73,24 +84,24 @@ pub(super) enum Locked {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Locker {
-    /// By part.
+    /// The answer of each part's log, in the order of the parts.
     answers: Vec<Answer>,
     /// For each part, the first stamp of the locks that were released most recently.
     given_up: Vec<Option<Stamp>>,
     /// The parts that were asked for locks in this round. Empty in a round of releases.
     asked: Vec<usize>,
-    /// The locks must be stamped after this.
+    /// The locks must be stamped after this time, because earlier ones could not commit.
     floor: HybridTime,
     restarts: u32,
 }
 
-/// Whether `lock` is among those of a part, of which the first has the stamp `first`.
+/// Whether `lock` is one of the locks of `part` that begin at the stamp `first`.
 fn is_among(lock: &Lock, part: &Part, first: Stamp) -> bool {
     let place = (0..).zip(&part.steps).find(|(_, step)| step.key == lock.key);
     lock.log == part.log && place.is_some_and(|(at, _)| sibling(first, at) == lock.stamp)
 }
 
-/// The call that releases the locks of a part, of which the first has the stamp `first`.
+/// Builds the call that releases the locks of `part` that begin at the stamp `first`.
 fn release_part(attempt: &Attempt, part: &Part, first: Stamp) -> Call {
     let locks = (0..).zip(&part.steps).map(|(at, it)| (it.key.clone(), sibling(first, at)));
     Call::release(part.log, attempt.plan.status, locks.collect())
@@ -106,7 +117,8 @@ impl Locker {
         self.ask((0..parts).collect(), attempt.plan.is_format_6, attempt, turn);
     }
 
-    /// Releases the locks, and takes them again for a longer time, with stamps after `floor`.
+    /// Releases the locks, and takes them again with a longer hold time and with stamps after
+    /// `floor`.
     pub(super) fn restart(&mut self, attempt: &Attempt, floor: HybridTime, turn: &mut Turn<'_>) {
         self.restarts += 1;
         self.floor = floor;
@@ -117,7 +129,8 @@ impl Locker {
         }
     }
 
-    /// Takes the replies of a round. Unless all keys are locked, the locks are released at the end.
+    /// Handles the replies of a round, and returns the result once the lock phase has ended. If it
+    /// ends without all keys locked, the locks that were taken are released.
     pub(super) fn handle(
         &mut self,
         replies: Vec<Reply>,
@@ -135,7 +148,7 @@ impl Locker {
         Some(ended)
     }
 
-    /// Why the answers end the locker without all locks, if they do.
+    /// The result of the lock phase, if the answers so far end it without all keys locked.
     fn obstacle(&self, attempt: &Attempt) -> Option<Locked> {
         let mut found = Vec::new();
         let mut blames = Vec::new();
@@ -195,8 +208,8 @@ impl Locker {
         attempt.call(part, Phase::Lock(part.steps.clone(), terms), waits, bounds)
     }
 
-    /// Finds the reply that has granted `lock` in the current round. Returns its index in `replies`, and
-    /// the stamp of the first lock that it has granted.
+    /// Finds the reply that has granted `lock` in the current round. Returns the reply's index in
+    /// `replies`, and the stamp of the first lock that it granted.
     fn find_reply(
         &self,
         lock: &Lock,
@@ -229,8 +242,11 @@ impl Locker {
             || self.find_reply(lock, attempt, replies).is_some()
     }
 
-    /// Gives up `lock` if the current round still waits for another log. Returns the place of the
-    /// lock's reply, and the call whose reply replaces it.
+    /// Releases `lock` and the other locks of its log for an older write, but only if the current
+    /// round still waits for another log.
+    ///
+    /// Returns the index of the reply that granted the locks, and the call that asks for them
+    /// again. That call's reply replaces the old one.
     pub(super) fn give_way(
         &mut self,
         lock: &Lock,
@@ -248,8 +264,8 @@ impl Locker {
         Some((place, self.lock_part(at, true, attempt, turn.kernel)))
     }
 
-    /// The call that releases `lock` again, if the attempt has given it up. The first release may have
-    /// failed.
+    /// Builds a call that releases `lock` again if the attempt has already given it up, because the
+    /// first release may have failed.
     pub(super) fn release_again(&self, lock: &Lock, attempt: &Attempt) -> Option<Call> {
         let mut parts = attempt.plan.parts.iter().zip(&self.given_up);
         parts.find_map(|(part, first)| {
@@ -258,7 +274,7 @@ impl Locker {
         })
     }
 
-    /// The calls that release all locks.
+    /// Builds the calls that release all locks that are held.
     pub(super) fn release(&mut self, attempt: &Attempt) -> Vec<Call> {
         self.release_from(0, attempt)
     }
@@ -274,7 +290,7 @@ impl Locker {
         calls
     }
 
-    /// The locks that are held, as a decision names them.
+    /// Lists the locks that are held, in the form in which a commit decision stores them.
     pub(super) fn names(&self, attempt: &Attempt) -> Vec<NamedLock> {
         let mut names = Vec::with_capacity(attempt.plan.count);
         for (part, answer) in attempt.plan.parts.iter().zip(&self.answers) {

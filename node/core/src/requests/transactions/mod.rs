@@ -1,6 +1,16 @@
-//! `Transactions`: coordinates clients' transactions, resolves abandoned locks, and reads the
-//! past so that it shows no transaction in part. See
-//! `docs/internals/transactions.md`.
+//! `Transactions`: coordinates clients' transactions, resolves abandoned locks, and serves reads of
+//! a past time that never show only part of a transaction.
+//!
+//! Each partition of a keyspace has a *log*. A transaction within one log is a single *ordered
+//! write*: a write whose conditions the log's replicas evaluate in an agreed order. A transaction
+//! across logs is a two-phase commit. It locks its keys, stores the decision in a transaction
+//! record called its *status*, and then *finishes* each log by writing the events and releasing the
+//! locks. A lock that has been held for too long is *overdue*, and is *resolved* (finished or
+//! released) if its holder is gone. `docs/internals/transactions.md` has the design.
+//!
+//! Each operation is a state *machine* that works in *rounds*: it makes some calls, and gets its
+//! next *turn* when all of them are answered. A client's retry of a transaction is another
+//! *attempt*.
 //!
 //! ```text
 //! plan          validates a request, and divides its steps among their logs
@@ -18,13 +28,12 @@
 //! turn          how these machines make their calls
 //! ```
 //!
-//! A transaction within one log needs none of these machines: it is a single ordered write.
-//!
 //! Invariants:
 //!
-//! - A client is answered exactly once, at its deadline at the latest. Its machine may go on after that.
-//! - Transactions take at most half of a node's requests in flight. Reading and writing their statuses
-//!   needs the rest.
+//! - A client gets exactly one response, by its deadline at the latest. Its machine may keep
+//!   running after that.
+//! - Transactions use at most half of a node's limit on requests in flight. The rest is needed for
+//!   reading and writing their statuses.
 
 mod ages;
 mod attempt;
@@ -68,10 +77,12 @@ use snapshot::Snapshot;
 use status::StatusKey;
 use turn::{Call, Reply, Turn};
 
-/// The most transactions whose locks are resolved at a time. The others are found again.
+/// The maximum number of transactions whose locks are resolved concurrently. Further overdue locks
+/// are ignored for now, and are found again later.
 const RESOLVERS_MAX: usize = 1024;
-/// After this long, an attempt tells other nodes the age of its transaction, in milliseconds.
-/// Clients allow their attempts longer than that.
+/// An attempt that is still running after this many milliseconds tells other nodes when its
+/// transaction began, so that a retry keeps its priority. Clients give their attempts more time
+/// than this.
 const ANNOUNCE_MS: u64 = 250;
 
 #[derive(Debug)]
@@ -84,19 +95,20 @@ enum Machine {
     Resolver(Resolver),
 }
 
-/// A machine, and the replies of its current round.
+/// A running machine, and the replies that it has received in its current round.
 #[derive(Debug)]
 struct Task {
     machine: Machine,
-    /// The client and its deadline. `None` once it is answered, and for a resolver.
+    /// The client and its deadline. `None` once the client has its response, and for a resolver,
+    /// which has no client.
     client: Option<(Client, Instant)>,
     replies: Vec<Option<Reply>>,
 }
 
-/// Who gets a reply.
+/// Where the reply to a call is delivered.
 #[derive(Clone, Copy, Debug)]
 enum Recipient {
-    /// This task, at this place of its round.
+    /// To the task with this id, at this index among the replies of its round.
     Task(u64, usize),
     Cleanup,
     Nobody,
@@ -106,24 +118,26 @@ enum Recipient {
 #[derive(Debug)]
 pub(crate) struct Transactions {
     tasks: BTreeMap<u64, Task>,
-    /// The last number of a task or a write.
+    /// The last id that was given to a task or a write.
     last: u64,
-    /// The tasks whose rounds are complete.
+    /// The tasks that have all replies of their round, and are ready for their next turn.
     ready: VecDeque<u64>,
     /// The deadlines of the tasks that have clients.
     deadlines: BTreeSet<(Instant, u64)>,
-    /// When tasks announce their ages, if they are still running by then.
+    /// When each task must tell other nodes the age of its transaction, if the task is still
+    /// running by then.
     announcements: VecDeque<(Instant, u64)>,
     ages: Ages,
-    /// The tasks that have just ended after taking locks, each with the time at which it is forgotten.
-    /// Until then their releases may be in flight, so their locks do not count as abandoned.
+    /// The recently ended tasks that may have taken locks, each with the time at which it is
+    /// forgotten. Until then its releases may still be in flight, so its locks do not count as
+    /// abandoned.
     just_ended: VecDeque<(Instant, u64)>,
-    /// The ordered writes in flight, by number.
+    /// The recipient of each ordered write in flight, by the write's id.
     writes: BTreeMap<u64, Recipient>,
     table: StateTable<Recipient>,
     resolving: BTreeSet<StatusKey>,
     cleanup: Cleanup,
-    /// Bytes of the keys, attributes and payloads of the tasks.
+    /// The total size of the keys, attributes and payloads of all tasks, in bytes.
     bytes: usize,
     totals: TransactionCounts,
 }
@@ -148,7 +162,8 @@ impl Transactions {
         }
     }
 
-    /// Validates and starts a client's transaction, whose events show the id `label`.
+    /// Validates and starts a client's transaction. `label` is the transaction id that its events
+    /// will carry in a header.
     pub(crate) fn handle(
         &mut self,
         kernel: &mut Kernel,
@@ -192,8 +207,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// Whether a request is a read that [`Self::handle_past_read`] has to carry out. Such a read makes
-    /// gets of its own, which go straight to the replicas.
+    /// Whether a request is a read that [`Self::handle_past_read`] must carry out. The gets that
+    /// such a read makes itself are excluded: they go straight to the replicas.
     pub(crate) fn is_past_read(kernel: &Kernel, client: Client, request: &Request) -> bool {
         matches!(request, Request::ScanAt { .. })
             || (client.connection != OWN_TRANSACTIONS && PastRead::is_needed(kernel, request))
@@ -238,7 +253,7 @@ impl Transactions {
         }
     }
 
-    /// What this node does for transactions.
+    /// This node's transaction statistics.
     pub(crate) fn counts(&self, kernel: &Kernel, writes: &Writes) -> TransactionCounts {
         let now_ms = kernel.time.known_ms(kernel.now);
         let mut counts = self.totals;
@@ -257,7 +272,8 @@ impl Transactions {
             || self.table.has_requests()
     }
 
-    /// The next request for the driver to carry out.
+    /// The next database request that a machine has made, such as a read of a status. The caller
+    /// must carry it out.
     pub(crate) fn poll_request(&mut self) -> Option<(Client, Header, Request)> {
         self.table.poll_request()
     }
@@ -268,7 +284,8 @@ impl Transactions {
         deadline.into_iter().chain(announcement).chain(self.cleanup.poll_timeout()).min()
     }
 
-    /// Time has passed. Early calls change nothing.
+    /// Refuses the requests whose deadlines have passed, and runs the other timers that are due.
+    /// Calling it early is harmless.
     pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel) {
         while let Some(&(at, id)) = self.deadlines.first().filter(|(at, _)| *at <= kernel.now.mono)
         {
@@ -292,7 +309,7 @@ impl Transactions {
         }
     }
 
-    /// Takes the answer to a request for the stored state.
+    /// Delivers the response to a database request to the task or the cleanup that made it.
     pub(crate) fn handle_stored(&mut self, kernel: &Kernel, number: u64, response: Response) {
         match self.table.answered(number) {
             Recipient::Cleanup => {
@@ -313,7 +330,8 @@ impl Transactions {
         }
     }
 
-    /// Takes up finished writes and overdue locks, and gives the ready tasks their turns.
+    /// Delivers the results of completed writes, follows up on contested and overdue locks, and
+    /// gives each ready task its turn.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((number, result)) = writes.transacted.pop_front() {
             let recipient = self.writes.remove(&number).expect("a write is answered once");
@@ -328,7 +346,8 @@ impl Transactions {
         }
     }
 
-    /// For a deliberate bug: answers a repetition without waiting for its other logs.
+    /// Used only by a deliberate bug that the simulator must detect: answers a retry as soon as one
+    /// log recognizes it, without waiting for the other logs.
     fn answer_at_first_find(
         &mut self,
         recipient: Recipient,
@@ -439,7 +458,8 @@ impl Machine {
     }
 }
 
-/// Sends a transaction within one log to that log, and then passes the answer on.
+/// Runs a transaction within one log: sends it to that log in the first turn, and passes the result
+/// to the client in the second.
 fn advance_single(attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
     if replies.is_empty() {
         let part = &attempt.plan.parts[0];

@@ -1,8 +1,14 @@
-//! Talks with the holders of locks: asks them to give way, and finds out whether they are gone.
+//! The messages that nodes exchange about locks: they ask a lock's holder to give way, or find out
+//! whether the holder is gone.
 //!
-//! Invariant: a lock is resolved only if its holder has abandoned it, or its holder's node is ailing.
-//! A wrong verdict is safe, because the resolver first keeps the lock from committing. The holder then
-//! has to take its locks again.
+//! The *holder* is the attempt of a transaction that took the lock. It *gives way* by releasing the
+//! lock for an older write. A lock that has been held for too long is *overdue*. To *resolve* a
+//! lock is to commit or release it without its holder, according to the transaction's record, its
+//! *status*.
+//!
+//! Invariant: a lock is resolved only if its holder has abandoned it, or if the holder's node is
+//! unhealthy. Judging that wrongly is safe, because the resolver first makes sure that the lock
+//! cannot commit. The holder then has to take its locks again.
 
 use std::collections::BTreeMap;
 
@@ -17,16 +23,17 @@ use crate::peer::{LockNotice, PeerMessage, WireLock};
 use crate::requests::writes::Writes;
 use crate::runtime::kernel::Kernel;
 
-/// How long the locks of an attempt that has ended count as being released: this many milliseconds, and
-/// this many round trips.
+/// After an attempt ends, its releases are assumed to be in flight for this many milliseconds plus
+/// `RELEASE_ROUND_TRIPS` round trips. Until then its locks do not count as abandoned.
 const RELEASE_MS: u64 = 100;
 const RELEASE_ROUND_TRIPS: u64 = 6;
 
-/// The locks of one transaction's status, by their holder's node if that can be asked.
+/// Overdue locks, grouped by their status and by their holder's node. The node is `None` if it
+/// cannot be asked.
 type Suspects = BTreeMap<(StatusKey, Option<NodeId>), Vec<Lock>>;
 
-/// Which status decides about a lock. `None` if its keyspace is gone, or if a peer has named a log
-/// that does not have the key.
+/// The key of the status that decides whether a lock commits. `None` if the lock's keyspace is
+/// gone, or if a peer has sent a lock whose key does not belong to the lock's partition.
 fn status_of(kernel: &Kernel, lock: &Lock) -> Option<StatusKey> {
     let keyspace = kernel.keyspaces.get_id(lock.log.keyspace)?;
     kernel.place(keyspace.id, &lock.key).filter(|it| *it == lock.log.partition)?;
@@ -34,9 +41,11 @@ fn status_of(kernel: &Kernel, lock: &Lock) -> Option<StatusKey> {
     Some(StatusKey { transaction: lock.transaction, restored })
 }
 
-/// The node of a lock's holder, if the holder may still be at work there.
+/// The node of a lock's holder, if that node can be asked and the holder may still be running
+/// there.
 fn node_to_ask(kernel: &Kernel, lock: &Lock, status: StatusKey) -> Option<NodeId> {
-    // The holder of a restored lock works on the original, or is of another cluster.
+    // Never ask about a lock that was restored from a backup. Its holder works on the original
+    // keyspace, or belongs to another cluster.
     let node = NodeId(lock.holder.filter(|_| status.restored.is_none())?.node);
     let is_well = || {
         kernel.cluster.is_member(node)
@@ -47,7 +56,8 @@ fn node_to_ask(kernel: &Kernel, lock: &Lock, status: StatusKey) -> Option<NodeId
 }
 
 impl Transactions {
-    /// Takes up the locks that writes and sweeps have found.
+    /// Acts on the locks that this node has found in the way of an older write, or overdue.
+    /// Notifies their holders, and resolves the overdue locks whose holders cannot be asked.
     pub(super) fn follow_up_locks(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         for lock in std::mem::take(&mut writes.contested) {
             let node = status_of(kernel, &lock).and_then(|it| node_to_ask(kernel, &lock, it));
@@ -74,8 +84,11 @@ impl Transactions {
         }
     }
 
-    /// Tells the nodes that may get a transaction's next attempt how long it has waited. Libraries send
-    /// a transaction to the home replicas of its first key.
+    /// Tells the nodes that may get a transaction's next attempt when the transaction began, so
+    /// that it keeps its priority for locks.
+    ///
+    /// Those nodes are the replicas of the transaction's first key, because client libraries send
+    /// it there.
     pub(super) fn announce_age(&mut self, id: u64, kernel: &mut Kernel) {
         let Some(attempt) = self.tasks.get(&id).and_then(|it| it.machine.attempt()) else { return };
         let status = attempt.plan.status;
@@ -98,7 +111,7 @@ impl Transactions {
         }
     }
 
-    /// Takes a notice from a member, which may be this node.
+    /// Handles a message about locks from a member of the cluster, which may be this node itself.
     pub(crate) fn handle_notice(
         &mut self,
         kernel: &mut Kernel,
@@ -145,7 +158,8 @@ impl Transactions {
         self.make(call, Recipient::Task(id, place), kernel, writes);
     }
 
-    /// Notes that a task which may have taken locks has ended.
+    /// Records that a task which may have taken locks has ended, so that its locks do not count as
+    /// abandoned while their releases are in flight.
     pub(super) fn note_ended(&mut self, id: u64, kernel: &Kernel) {
         let now = kernel.now.mono;
         while self.just_ended.pop_front_if(|(until, _)| *until <= now).is_some() {}
@@ -153,9 +167,11 @@ impl Transactions {
         self.just_ended.push_back((now.plus_ms(release_ms), id));
     }
 
-    /// Whether an attempt at this node is going to end the lock.
+    /// Whether an attempt at this node is still going to commit or release the lock. If not, the
+    /// lock is abandoned.
     fn will_end_lock(&mut self, lock: &Lock, kernel: &Kernel, writes: &mut Writes) -> bool {
-        // A node that is cut off would keep the lock until its attempt times out.
+        // If this node is cut off from the cluster, report the lock as abandoned. Otherwise the
+        // lock would stay until its attempt times out.
         let Some(holder) = lock.holder.filter(|_| !kernel.is_cut_off) else { return false };
         let Some(task) = self.tasks.get_mut(&holder.task) else {
             let now = kernel.now.mono;

@@ -1,14 +1,17 @@
-//! [`PastRead`]: a get or a page of a scan at a past time, which shows no transaction in part.
+//! [`PastRead`]: a get or a page of a scan at a past time. It shows each transaction entirely or
+//! not at all.
 //!
-//! The events of a transaction are stamped after its decision, each log at another time. So a read at a
-//! stamp `at` takes three steps:
+//! A transaction takes effect at the *stamp* (timestamp) of its commit decision. But its events are
+//! stamped later, at a different time in the *log* of each partition. So a read at the stamp `at`
+//! takes three steps:
 //!
-//! 1. It *settles* the logs: it waits until they have passed `at`, and have no lock from before.
-//! 2. For each key, it reads the first write after `at`. That write counts if its transaction was decided
-//!    by `at`. No later write can count, because the key was locked until that one.
-//! 3. It gets the key at `at`, or at the stamp of that write.
+//! 1. It *settles* the logs: it waits until they have passed `at`, and hold no older lock.
+//! 2. For each key, it reads the first write after `at`. That write counts if its transaction was
+//!    decided by `at`. No later write can count, because the key was locked until the first one.
+//! 3. It gets the key at `at`, or at the stamp of that write if the write counts.
 //!
-//! A scan finds its keys by a scan of the present. Only those that have changed need steps 2 and 3.
+//! A scan finds its keys by scanning the current state. Only the keys that have changed since `at`
+//! need steps 2 and 3.
 
 use std::collections::VecDeque;
 
@@ -29,24 +32,24 @@ use crate::topology::format::Features;
 
 /// How far a stamp that a client has seen may be ahead of this node's clock, in milliseconds.
 const AHEAD_MS_MAX: u64 = 100;
-/// How many logs are settled at a time.
+/// The maximum number of logs that are settled concurrently.
 const LOGS_MAX: usize = 64;
-/// How many changed keys of a page are read at a time.
+/// The maximum number of changed keys of a page that are read concurrently.
 const KEYS_MAX: usize = 16;
-/// A page reads no further changed keys after this many milliseconds, or this many bytes.
+/// A page ends early once it has taken this many milliseconds, or has reached `PAGE_BYTES`.
 const PAGE_MS: u64 = 250;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// What the read waits for.
+/// What the read is waiting for.
 #[derive(Debug)]
 enum Stage {
-    /// Some of the logs to settle.
+    /// Waiting for a batch of logs to settle.
     Settling,
-    /// The page of the present.
+    /// Waiting for a page of the scan of the current state.
     Scanning,
-    /// The first writes of these keys after the time.
+    /// Waiting for the first write after `at` of each of these keys.
     LookingAhead(Vec<Blob>),
-    /// The values of these keys.
+    /// Waiting for the past values of these keys.
     Getting(Vec<Blob>),
 }
 
@@ -56,11 +59,12 @@ enum Subject {
     Page(Box<Page>),
 }
 
-/// A page of a scan that is being made.
+/// A page of a scan that is being assembled.
 #[derive(Debug)]
 struct Page {
     scan: PastScan,
-    /// The rows of the present that are yet to be looked at, and where the scan goes on after them.
+    /// The rows of the current state that have not been processed yet. `cursor` is where the scan
+    /// continues after them.
     present: VecDeque<Row>,
     cursor: Option<Cursor>,
     rows: Vec<Row>,
@@ -84,13 +88,17 @@ fn is_future(kernel: &Kernel, at: Stamp) -> bool {
     known.max(kernel.time.clock.last()).plus_ms(AHEAD_MS_MAX) < at.time
 }
 
-/// Whether the keyspace may have events of transactions that name their decisions.
+/// Whether the keyspace may have events of transactions that carry the stamp of their commit
+/// decision.
 fn takes_transactions(kernel: &Kernel, keyspace: &Keyspace) -> bool {
     keyspace.settings.conditional_only && !keyspace.is_topic() && kernel.features().has_past_scans()
 }
 
-/// Whether a read has to wait for locks. Below a majority it must work without one, and may miss
-/// acknowledged writes anyway. A keyspace that is being imported takes no cuts of ordered writes.
+/// Whether a read must settle the logs first.
+///
+/// Settling needs a majority of the replicas. A read at a lower consistency level must work without
+/// a majority, and may miss acknowledged writes anyway. A keyspace that is being imported cannot
+/// settle, because it accepts no ordered writes.
 fn must_settle(kernel: &Kernel, keyspace: &Keyspace, level: Option<Level>) -> bool {
     let replicas = keyspace.settings.replication;
     let needed = settings::needed(level.unwrap_or(keyspace.settings.read_level), replicas);
@@ -98,7 +106,8 @@ fn must_settle(kernel: &Kernel, keyspace: &Keyspace, level: Option<Level>) -> bo
 }
 
 impl PastRead {
-    /// Whether a get needs more than the read of one key at its replicas.
+    /// Whether a request is a get at a past time that transactions may affect, so that simply
+    /// reading the key at its replicas is not enough.
     pub(super) fn is_needed(kernel: &Kernel, request: &Request) -> bool {
         let Request::Get { keyspace, at: Some(at), .. } = request else { return false };
         !is_future(kernel, at.0)
@@ -140,7 +149,8 @@ impl PastRead {
             Subject::Page(page) => match (partitioning.shared(&page.scan.prefix), &page.scan.order)
             {
                 (Some(partition_key), _) => only(partition_key),
-                // The first page of the scan has settled the logs for good.
+                // This page continues a scan. An earlier page has settled the logs, and they stay
+                // settled.
                 (None, ScanOrder::ByPartition(Some(Cursor { after: Some(_), .. }))) => 0..0,
                 (None, ScanOrder::ByPartition(Some(cursor))) => all_from(cursor.partition),
                 (None, ScanOrder::ByPartition(None) | ScanOrder::ByKey { .. }) => all_from(0),
@@ -159,7 +169,8 @@ impl PastRead {
         }
     }
 
-    /// Takes the replies of a round, and begins the next one. The error is the answer for the client.
+    /// Handles the replies to the previous calls, and makes the next ones. `Err` ends the read, and
+    /// holds the response for the client.
     fn take(&mut self, replies: Vec<Reply>, turn: &mut Turn<'_>) -> Result<(), Answer> {
         match std::mem::replace(&mut self.stage, Stage::Settling) {
             Stage::Settling => {
@@ -198,7 +209,7 @@ impl PastRead {
         }
     }
 
-    /// Settles the next logs, or else begins to read.
+    /// Settles the next batch of logs. Once all are settled, starts reading.
     fn settle(&mut self, turn: &mut Turn<'_>) {
         let timeout_ms = self.deadline.since_ms(turn.kernel.now.mono);
         let bounds = Bounds { seen: self.at.time, until: HybridTime::MAX, timeout_ms };
@@ -221,7 +232,7 @@ impl PastRead {
         }
     }
 
-    /// Reads the next keys of the page that have changed, or else ends the page.
+    /// Starts reading the page's next batch of changed keys. If none is left, ends the page.
     fn continue_page(&mut self, turn: &mut Turn<'_>) -> Result<(), Answer> {
         let Subject::Page(page) = &mut self.subject else { unreachable!("it has scanned") };
         let changed = page.present.iter().filter(|row| has_changed(row, self.at));
@@ -248,8 +259,10 @@ impl PastRead {
         self.stage = Stage::LookingAhead(keys);
     }
 
-    /// The stamp at which to get a key. `history` has the key's first write after the time, with all
-    /// its events if that is an append.
+    /// The stamp at which to get a key: that of its first write after `at` if that write's
+    /// transaction was decided by `at`, or else `at` itself.
+    ///
+    /// `history` holds that first write, with all its events if it is an append.
     fn stamp_to_read(&self, history: Response) -> Result<Stamp, Answer> {
         match history {
             Response::History { versions, .. } => {
@@ -258,18 +271,21 @@ impl PastRead {
                 };
                 Ok(versions.iter().take_while(counts).last().map_or(self.at, |it| it.stamp.0))
             }
-            // If the history has dropped the next write, nobody can tell whether that one counts.
+            // Pass the failure on. In particular, if the history no longer has the next write, it
+            // is impossible to tell whether that write counts.
             other => Err(Box::new(Ok(other))),
         }
     }
 }
 
-/// What the client is told. Functions return it as their error to end the read early, also on success.
+/// The response for the client. Functions return it as `Err` to end the read, even if the read has
+/// succeeded.
 type Answer = Box<Result<Response, Refusal>>;
 
 fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Answer> {
     match reply.into_answer() {
-        // A full disk stops cuts, but must not stop reads (G14).
+        // A full disk keeps logs from settling, but must not stop reads (G14 in `GUARANTEES.md`).
+        // So read without settling.
         Err(_) if kernel.health.is_full() => Ok(()),
         Ok(_) | Err(Refusal::DiskFull) => Ok(()),
         Err(refusal @ (Refusal::Unavailable { .. } | Refusal::KeyspaceDropped)) => {
@@ -279,8 +295,9 @@ fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Answer> {
     }
 }
 
-/// Whether a key may have had another version at the time `at`. An expiry's tombstone is stamped like
-/// its value, so its stamp does not tell when the key expired.
+/// Whether a key may have had another version at the time `at`. That is always assumed for an
+/// expired key: its tombstone is stamped like the value, so the stamp does not tell when the key
+/// expired.
 fn has_changed(row: &Row, at: Stamp) -> bool {
     at < row.version.stamp.0 || Annotation::of(&row.version.attributes.0).role.is_expiry()
 }
@@ -296,7 +313,8 @@ impl Page {
         })
     }
 
-    /// The request for the page's keys. It includes those that were deleted since the time.
+    /// The request that scans the current state for the page's keys. It includes deleted keys,
+    /// because they may have existed at the past time.
     fn scan_of_present(&self, keyspace: Text) -> Request {
         let PastScan { prefix, order, limit, level, .. } = self.scan.clone();
         match order {
@@ -322,7 +340,8 @@ impl Page {
         self.ends_at = kernel.now.mono.plus_ms(PAGE_MS);
     }
 
-    /// Moves the rows up to the last of these changed keys into the page, each with its past value.
+    /// Moves rows from `present` into the page, up to the last of these changed keys. The changed
+    /// keys get their past values from `replies`.
     fn take_values(&mut self, keys: &[Blob], replies: Vec<Reply>) -> Result<(), Answer> {
         for (key, reply) in keys.iter().zip(replies) {
             let version = match reply.into_response() {
@@ -337,7 +356,8 @@ impl Page {
         Ok(())
     }
 
-    /// Ends the page after the last of these keys, if it has taken long enough or is large enough.
+    /// Ends the page after the last of these keys, if the page has taken too long or has grown too
+    /// large.
     fn end_early(
         &mut self,
         keyspace: &str,
@@ -360,7 +380,8 @@ impl Page {
         Some(self.end())
     }
 
-    /// Ends the page with the rows that are left, none of which has changed.
+    /// Ends the page, after adding the remaining rows. None of those has changed since the past
+    /// time.
     fn end(&mut self) -> Response {
         let mut rows = std::mem::take(&mut self.rows);
         rows.extend(self.present.drain(..));

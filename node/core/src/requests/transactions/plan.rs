@@ -1,4 +1,9 @@
 //! [`Plan`]: a client's transaction, validated and divided among its logs.
+//!
+//! A *step* is the transaction's operation on one key, with an optional condition. Each partition
+//! has a *log* that orders its writes, and a *part* is the steps that belong to one log. The
+//! *status* is the record that stores the transaction's decision. Data format 5 is the older
+//! storage format, which release 0.5 uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,20 +33,22 @@ use crate::topology::format::Features;
 /// A valid transaction.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The id of its status. It depends on the keys and on the ids of their keyspaces, so the status
-    /// belongs to no other user, and to no later keyspace of the same name.
+    /// The id of the transaction's status. It is derived from the request id, the keys and the ids
+    /// of their keyspaces. So it cannot collide with another user's status, or one for a later
+    /// keyspace.
     pub(super) status: RequestId,
-    /// The id that its events show. In data format 5, that is also the id of its status.
+    /// The transaction id that the events carry in a header. In data format 5, it is also the id of
+    /// the status.
     pub(super) label: RequestId,
-    /// Whether it follows the rules of data format 6, or else those of format 5.
+    /// Whether the transaction follows the rules of data format 6 rather than those of format 5.
     pub(super) is_format_6: bool,
     /// A hash of the steps that does not depend on their order.
     pub(super) digest: u64,
-    /// In the order of their logs.
+    /// The steps grouped by log, sorted by the id of the log.
     pub(super) parts: Vec<Part>,
     /// The number of steps.
     pub(super) count: usize,
-    /// Bytes of keys, attributes and payloads.
+    /// The total size of the keys, attributes and payloads, in bytes.
     pub(super) size: usize,
     pub(super) only_reads: bool,
 }
@@ -53,11 +60,12 @@ pub(super) struct Part {
     /// When the log's keyspace was created.
     pub(super) created: Stamp,
     pub(super) steps: Vec<Step>,
-    /// The place of each step in the client's request.
+    /// The index of each step in the client's request.
     pub(super) places: Vec<usize>,
 }
 
-/// A step that refuses its transaction, by its place in the client's request.
+/// The step that caused a transaction to be refused, and why. `step` is its index in the client's
+/// request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blame {
     pub(super) step: usize,
@@ -127,21 +135,21 @@ impl Plan {
         })
     }
 
-    /// Each step with its log and its place in the client's request.
+    /// Iterates over all steps, each with its log and its index in the client's request.
     pub(super) fn steps(&self) -> impl Iterator<Item = (LogId, &Step, usize)> {
         self.parts.iter().flat_map(|part| {
             part.steps.iter().zip(&part.places).map(|(step, place)| (part.log, step, *place))
         })
     }
 
-    /// The place of the step with this keyspace and key.
+    /// The index in the client's request of the step with this keyspace and key.
     pub(super) fn place_of(&self, keyspace: u64, key: &Blob) -> Option<usize> {
         let mut steps = self.steps();
         steps.find(|(log, step, _)| log.keyspace.0 == keyspace && step.key == key.0).map(|it| it.2)
     }
 
-    /// Puts the outcomes of all parts into the order of the client's request. Blames the step at
-    /// which their values become too large.
+    /// Puts the outcomes of all parts into the order of the client's request. If their total size
+    /// exceeds the limit, returns the step at which it does as the error.
     pub(super) fn in_order(
         &self,
         by_part: Vec<Vec<StepOutcome>>,
@@ -165,20 +173,22 @@ impl Plan {
 }
 
 impl Part {
-    /// Whether any of its steps writes.
+    /// Whether any step of this part writes.
     pub(super) fn writes(&self) -> bool {
         self.steps.iter().any(|step| !step.operation.events().is_empty())
     }
 
-    /// Blames the step at this place among the part's steps.
+    /// Attributes a refusal to the step with the index `place` within this part.
     pub(super) fn blame(&self, place: u8, reason: StepRefusal) -> Blame {
         let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
         Blame { step, reason }
     }
 }
 
-/// The answer to a transaction that has happened. A repetition may read other keys than the first
-/// attempt, so the values that exceed the limit are left out.
+/// Builds the response for a transaction that has committed.
+///
+/// Values that would exceed the size limit are left out. That can happen in a retry, which may read
+/// other keys than the first attempt did.
 pub(super) fn response_of(mut steps: Vec<StepOutcome>) -> Response {
     let mut size = 0;
     for outcome in &mut steps {
@@ -227,25 +237,27 @@ fn check_keyspace(keyspace: &Keyspace) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The id of the status of a request, whose keys have this sum of hashes.
-/// DO NOT CHANGE: a repetition may reach a node of another release.
+/// Derives the id of a status from the request id and the sum of the hashes of the request's keys.
+/// DO NOT CHANGE: a retry may reach a node of another release, which must derive the same id.
 fn status_id(request: RequestId, key_hashes: u128) -> RequestId {
     let mut bytes = key_hashes.to_le_bytes().to_vec();
     codec::encode(&request, &mut bytes);
     RequestId { client: xxh3_64(&bytes).max(1), sequence: xxh3_64_with_seed(&bytes, 1) }
 }
 
-/// A hash of what a step writes. Conditions do not count, because the keys cannot remember them.
+/// A hash of what a step writes. Conditions are left out, because the stored events by which a
+/// retry is recognized do not record them.
 fn digest_of(asked: &TransactionStep, step: &Step) -> u64 {
     let head = xxh3_64_with_seed(&asked.key, xxh3_64(asked.keyspace.as_bytes()));
     step.operation.events().iter().fold(head, |hash, event| {
-        // The hash of a patch does not depend on the order of the patch's members.
+        // For an update, use the hash of its JSON patch, which does not depend on the order of the
+        // patch's members.
         let content = Annotation::of(&event.attributes).patch_hash.or_else(|| event.step_hash());
         xxh3_64_with_seed(&content.unwrap_or_default().to_le_bytes(), hash)
     })
 }
 
-/// The hash that nodes of release 0.5 have of a step.
+/// The hash of a step as nodes of release 0.5 compute it.
 fn digest_in_format_5(asked: &TransactionStep, step: &Step) -> u64 {
     let mut head = Vec::new();
     let is_read = asked.operation == StepOperation::Read;
@@ -256,13 +268,13 @@ fn digest_in_format_5(asked: &TransactionStep, step: &Step) -> u64 {
     })
 }
 
-/// Makes the events of a step.
+/// Validates a step of the client's request, and builds the events that it will write.
 struct EventMaker<'a> {
     kernel: &'a Kernel,
     keyspace: &'a Keyspace,
     log: LogId,
     id: RequestId,
-    /// The id that the events show in their header.
+    /// The transaction id that the events carry in a header.
     label: RequestId,
     /// The number of events of the whole transaction.
     events: usize,
@@ -310,7 +322,8 @@ impl EventMaker<'_> {
         Ok(Step { key, expected, operation })
     }
 
-    /// The event at `place` among those of its step, without a stamp.
+    /// Builds the event with the index `place` among the events of its step. The event has no
+    /// timestamp yet.
     fn event(
         &self,
         asked: &TransactionStep,

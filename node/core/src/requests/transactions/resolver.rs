@@ -1,9 +1,13 @@
-//! [`Resolver`]: ends the abandoned locks of a transaction, as its status says.
+//! [`Resolver`]: commits or releases the abandoned locks of a transaction, according to its status.
 //!
-//! Any number of nodes may resolve the same locks, while their coordinator is still running.
+//! The *status* is the transaction's record. If it holds a decision that commits the locks, the
+//! resolver *finishes* the transaction: it has the locks' events written. Otherwise it raises the
+//! status's *floor*, a timestamp at or below which no lock can commit, and then releases the locks.
 //!
-//! Invariant: a lock is released only once the status keeps every decision from naming it, and will
-//! do so for longer than the lock's coordinator may still decide.
+//! Any number of nodes may resolve the same locks, even while their coordinator is still running.
+//!
+//! Invariant: a lock is released only once the status prevents it from committing, and the status
+//! will not expire while the lock's coordinator could still decide.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +19,28 @@ use super::finisher::Finisher;
 use super::status::{Commit, NamedLock, Status, StatusKey};
 use super::turn::{Call, Put, Reply, Stored, Turn};
 
-/// What the resolver waits for.
+/// What the resolver is waiting for.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     New,
-    /// The keyspace of the statuses.
+    /// Waiting for the keyspace that stores the statuses to be created.
     Creating,
-    /// The status.
+    /// Waiting for the status to be read.
     Asking,
-    /// The write of this status.
+    /// Waiting for this status to be written.
     Writing(Status),
     Finishing(Finisher),
     Releasing,
 }
 
-/// See the module documentation. It ends at the first failure: the locks are then found again.
+/// See the module documentation. A resolver gives up at its first failure, because locks that
+/// remain are found again later.
 #[derive(Debug)]
 pub(super) struct Resolver {
     key: StatusKey,
-    /// Empty if only the status has to be finished.
+    /// The abandoned locks. Empty if the cleanup has found a committed status that only needs to be
+    /// finished.
     locks: Vec<Lock>,
     stage: Stage,
 }
@@ -48,7 +54,8 @@ impl Resolver {
         self.key
     }
 
-    /// Returns `true` in its last turn if it has resolved locks.
+    /// Handles the replies to the previous calls, and makes the next ones. Returns `true` when the
+    /// resolver ends after successfully resolving locks.
     pub(super) fn advance(&mut self, replies: Vec<Reply>, turn: &mut Turn<'_>) -> bool {
         match std::mem::take(&mut self.stage) {
             Stage::New if turn.create_table() => self.stage = Stage::Creating,
@@ -82,7 +89,8 @@ impl Resolver {
             if mutation::is(Mutation::DecisionByName) && !self.locks.iter().all(is_named) {
                 return self.finish(self.renamed(commit), *stamp, turn);
             }
-            // Locks that the decision does not name are found again once the others are gone.
+            // Finish the committed transaction first. Any locks that its decision does not include
+            // are found again afterwards, and released then.
             if !commit.is_finished || self.locks.iter().any(is_named) {
                 return self.finish(commit.clone(), *stamp, turn);
             }
@@ -90,12 +98,14 @@ impl Resolver {
         let Some(last) = self.locks.iter().map(|lock| lock.stamp).max() else { return };
         let is_barred =
             stored.as_ref().is_some_and(|it| last <= it.status.floor().unwrap_or(it.stamp));
-        // No coordinator knows the locks that a restore has brought.
+        // Locks that were restored from a backup need no floor, because no coordinator knows them
+        // and could commit them.
         if is_barred || self.key.restored.is_some() || mutation::is(Mutation::ReleaseWithoutFloor) {
             return self.release(turn);
         }
         let (old, stamp) = stored.map(|it| (it.status, it.stamp)).unzip();
-        // A decision from before the locks is written again, because it might be about to expire.
+        // If the status holds a decision that is older than the locks, write it again unchanged,
+        // because it might be about to expire.
         let new = old.map_or(Status::Open { floor: last.into() }, |it| it.raised_to(last));
         let call = turn.put_status(self.key, stamp, &new, (last.time, HybridTime::MAX));
         turn.awaited.push(call);
@@ -121,7 +131,8 @@ impl Resolver {
         self.stage = Stage::Releasing;
     }
 
-    /// For a deliberate bug: the decision as if it named the locks that were found.
+    /// Used only by a deliberate bug that the simulator must detect: changes the decision so that
+    /// it commits the locks that were found.
     fn renamed(&self, commit: &Commit) -> Commit {
         let rename = |named: &NamedLock| {
             let found = self.locks.iter().find(|it| it.key == named.key.0);

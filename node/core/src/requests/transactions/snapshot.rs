@@ -1,8 +1,9 @@
-//! [`Snapshot`]: a transaction that only reads and checks, and has keys in several logs.
+//! [`Snapshot`]: runs a read-only transaction whose keys are in several logs (one log for each
+//! partition).
 //!
-//! It reads all logs, and then reads them again. If no key was locked and none has changed, all keys had
-//! these versions at one moment between the two rounds. Otherwise it locks the keys. It needs no status,
-//! because its locks hold no events.
+//! It reads all keys in one round, and then reads them again. If no key was locked and none has
+//! changed, all keys had these versions at one moment between the two rounds. Otherwise it locks
+//! the keys to read them. It stores no commit decision, because its locks have nothing to write.
 
 use starling_clock::HybridTime;
 use starling_mutation::{self as mutation, Mutation};
@@ -17,20 +18,23 @@ use crate::base::types::Instant;
 use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::LOST;
 
-/// A round of reads that takes longer than this many milliseconds and round trips was held up in some
-/// log, as by a fault. What it has read in the others is then old, so the keys are locked at once.
+/// The time allowed for the first round of reads: this many milliseconds plus `ROUND_TRIPS` round
+/// trips.
+///
+/// A slower round was held up in some log, for example by a fault. What it has read in the other
+/// logs is then stale, so the keys are locked without trying a second round.
 const ROUND_MS: u64 = 250;
 const ROUND_TRIPS: u64 = 10;
 
-/// What the snapshot waits for.
+/// What the snapshot is waiting for.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     New,
-    /// A round of reads. Has what the round before has read.
+    /// Waiting for a round of reads. In the second round, this holds the results of the first.
     Reading(Option<Vec<StepOutcome>>),
     Locking,
-    /// The release of the locks under which this was read.
+    /// Waiting for the locks to be released. Holds the results that were read under those locks.
     Releasing(Vec<StepOutcome>),
 }
 
@@ -38,7 +42,8 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     stage: Stage,
-    /// When the first round of reads has to end for a second one to be worth its time.
+    /// If the first round of reads ends after this time, the second round is skipped and the keys
+    /// are locked instead.
     first_round_due: Instant,
     pub(super) locker: Locker,
 }
@@ -78,7 +83,8 @@ impl Snapshot {
                 }
             },
             Stage::Releasing(read) => {
-                // A lock that was resolved meanwhile may have ended before another one was taken.
+                // The results are a snapshot only if all locks were still held. If another node
+                // released one as abandoned, the keys may never have been locked all at once.
                 let was_held = |reply: Reply| {
                     reply.into_answer() == Ok(TransactionAnswer::Released { were_held: true })
                 };
@@ -94,7 +100,8 @@ impl Snapshot {
 
     fn read(&mut self, before: Option<Vec<StepOutcome>>, attempt: &Attempt, turn: &mut Turn<'_>) {
         let bounds = attempt.bounds(turn.kernel);
-        // In data format 5, locks are taken log after log, which takes longer than waiting here.
+        // Wait for locked keys only in the older data format 5. There the fallback locks one log
+        // after the other, which takes longer than waiting here.
         let waits = !attempt.plan.is_format_6;
         for part in &attempt.plan.parts {
             let phase = Phase::Apply(part.steps.clone());
@@ -111,8 +118,8 @@ fn is_unchanged(before: Option<&[StepOutcome]>, read: &[StepOutcome]) -> bool {
     before.is_some_and(is_same) || mutation::is(Mutation::ReadOnce)
 }
 
-/// The outcomes of a round in which each log has applied its steps, in the order of the client's
-/// request. The error is the answer for the client.
+/// Collects the outcomes of a round in which each log has applied its steps, in the order of the
+/// client's request. `Err` holds the response for the client if a step was refused or a log failed.
 pub(super) fn outcomes_of(
     replies: Vec<Reply>,
     attempt: &Attempt,
@@ -132,7 +139,8 @@ pub(super) fn outcomes_of(
             }
         }
     }
-    // The cut has checked the size of a single log's values, and may have written events since.
+    // Skip the size check for a single log. That log has checked the size itself, and may then have
+    // written events, so the transaction must not be refused now.
     if let [_] = by_part[..] {
         return Ok(by_part.remove(0));
     }

@@ -1,17 +1,21 @@
-//! [`Status`]: what a transaction across logs stores in the keyspace
-//! [`GROUPS`](crate::keyspaces::GROUPS).
+//! [`Status`]: the record that a transaction across several logs stores in the keyspace
+//! [`GROUPS`](crate::keyspaces::GROUPS). Writing the decision into it commits the transaction.
 //!
 //! | key | written |
 //! |---|---|
 //! | `transaction/ID` | by its coordinator, and by nodes that find one of its locks overdue |
 //! | `transaction/ID/KEYSPACE` | by a restore, for the locks that commit in the restored keyspace with this id |
 //!
-//! A value has the encoding of messages, after a byte with the version of its layout.
+//! A value consists of a version byte, followed by fields in the encoding of the wire protocol.
+//!
+//! A *stamp* is the timestamp of a lock or a write. Until there is a decision, a status has a
+//! *floor*: locks with stamps at or below the floor can no longer commit, so they are safe to
+//! release.
 //!
 //! Invariants:
 //!
 //! - Nodes change a status only by conditional writes. A floor only rises, and a decision is final.
-//! - A status holds no value of a key, so erasures need not reach it.
+//! - A status holds no value of any key, so erasing a value never has to change a status.
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
@@ -22,35 +26,37 @@ use starling_wire::codec::{self, Blob, List, WireStamp};
 
 use crate::peer::WireEffect;
 
-/// What the keys of all statuses begin with.
+/// The prefix of the keys of all statuses.
 pub const PREFIX: &str = "transaction/";
-/// The first byte of each value.
+/// The version of the value layout, which is the first byte of each value.
 const VERSION: u8 = 1;
 
-/// How far a transaction has come. It has no status until it needs one.
+/// The stored state of a transaction. Nothing is stored until there is a decision or a floor to
+/// record.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum Status {
     /// There is no decision yet.
     Open {
-        /// No decision may name a lock with this stamp or an earlier one.
+        /// Locks with this stamp or an earlier one can no longer commit.
         floor: WireStamp,
     },
-    /// The transaction happens.
+    /// The transaction has committed.
     Committed(Commit),
-    /// In data format 5: the transaction does not happen.
+    /// Only in data format 5: a step was refused, so the transaction will never commit.
     Refused {
-        /// The hash of its steps.
+        /// The hash of the transaction's steps.
         digest: u64,
-        /// The keyspace and the key of the step that is to blame.
+        /// The keyspace id and the key of the step that was refused.
         step: (u64, Blob),
-        /// Why that step has refused.
+        /// Why that step was refused.
         reason: StepRefusal,
     },
-    /// From data format 6 on: there is no decision yet, and an attempt was refused. Later attempts are
-    /// evaluated anew.
+    /// From data format 6 on: one attempt was refused, but that is not a final decision. A later
+    /// retry by the client is evaluated again.
     Barred {
-        /// As in `Open`. Also, attempts that arrived before the floor cannot commit.
+        /// Locks with this stamp or an earlier one can no longer commit, and neither can attempts
+        /// that arrived before this time.
         floor: WireStamp,
     },
 }
@@ -59,39 +65,43 @@ pub enum Status {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub struct Commit {
-    /// The hash of the transaction's steps. A restore does not know them: see [`Self::restored`].
+    /// The hash of the transaction's steps. A restore does not know the steps, and uses this field
+    /// differently: see [`Self::restored`].
     pub digest: u64,
-    /// The locks that commit. A stray copy of a request may take others, which do not.
+    /// The locks that commit. A delayed duplicate of the request may take other locks, which do not
+    /// commit.
     pub locks: List<NamedLock>,
-    /// None of these locks is held any more, so the status may expire.
+    /// Whether all these locks have been released, so that the status may expire.
     pub is_finished: bool,
 }
 
-/// A lock that a decision names.
+/// A lock as it is listed in a decision to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub struct NamedLock {
     /// The id of the keyspace.
     pub keyspace: u64,
-    /// When the keyspace was created. That tells a purged keyspace from one that a node has not
-    /// heard of yet. Zero in the statuses of a restore.
+    /// When the keyspace was created. A node that does not know the keyspace uses this to tell
+    /// whether it was permanently deleted or is too new. Zero in statuses that a restore has
+    /// written.
     pub created: WireStamp,
     /// The locked key.
     pub key: Blob,
     /// The stamp of the lock.
     pub stamp: WireStamp,
-    /// What the step does.
+    /// What the transaction does to the key.
     pub effect: WireEffect,
 }
 
 impl Commit {
-    /// The decision that a restore stores. In place of a digest, it has the time of the original
-    /// decision. Reads of a past time need that, and nodes of release 0.5 ignore it.
+    /// Builds the decision that a restore stores. Its `digest` holds the time of the original
+    /// decision, which reads of a past time need. Nodes of release 0.5 ignore that time.
     pub fn restored(decided: HybridTime, locks: List<NamedLock>) -> Self {
         Self { digest: decided.packed(), locks, is_finished: false }
     }
 
-    /// When the transaction was decided, if the status with this key and this stamp has this decision.
+    /// When the transaction was decided, given the key and the stamp of the status that holds this
+    /// decision. For a restored status, this is the time of the original decision.
     pub fn decided(&self, key: StatusKey, stamp: Stamp) -> Stamp {
         let is_known = key.restored.is_some() && self.digest != 0;
         let original = HybridTime::from_packed(self.digest).filter(|_| is_known);
@@ -100,14 +110,14 @@ impl Commit {
 }
 
 impl NamedLock {
-    /// Whether this is the name of `lock`.
+    /// Whether this entry refers to `lock`.
     pub(super) fn names(&self, lock: &Lock) -> bool {
         (self.keyspace, self.stamp.0) == (lock.log.keyspace.0, lock.stamp)
     }
 }
 
 impl Status {
-    /// The stored form.
+    /// Encodes the status as it is stored.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
         codec::encode(self, &mut out);
@@ -119,7 +129,7 @@ impl Status {
         codec::decode(value.strip_prefix(&[VERSION])?).ok()
     }
 
-    /// The stamp up to which locks cannot commit, while there is no decision.
+    /// The stamp up to which locks cannot commit. `None` if the status holds a decision.
     pub(super) fn floor(&self) -> Option<Stamp> {
         match self {
             Self::Open { floor } | Self::Barred { floor } => Some(floor.0),
@@ -127,7 +137,7 @@ impl Status {
         }
     }
 
-    /// The status with a floor of at least `stamp`. A decision stays as it is.
+    /// Raises the floor to at least `stamp`. A status that holds a decision is returned unchanged.
     pub(super) fn raised_to(self, stamp: Stamp) -> Self {
         match self {
             Self::Open { floor } => Self::Open { floor: floor.0.max(stamp).into() },
@@ -145,23 +155,23 @@ impl Status {
     }
 }
 
-/// Which status is meant.
+/// Identifies a status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StatusKey {
-    /// The id that the transaction's locks have: see `Plan::status`.
+    /// The id that the transaction's locks carry: see `Plan::status`.
     pub transaction: RequestId,
-    /// Set if the status is about the locks that a restore has brought into this keyspace.
+    /// Set if the status decides the locks that a restore has copied into this keyspace.
     pub restored: Option<KeyspaceId>,
 }
 
 impl StatusKey {
-    /// The key in the stored state.
+    /// Encodes the key under which the status is stored.
     pub fn encode(self) -> Bytes {
         let restored = self.restored.map(|id| format!("/{:016x}", id.0)).unwrap_or_default();
         format!("{PREFIX}{}{restored}", self.transaction.to_text()).into()
     }
 
-    /// The reverse of [`Self::encode`]; `None` for the key of anything else.
+    /// The reverse of [`Self::encode`]. Returns `None` if the key is not that of a status.
     pub fn decode(key: &[u8]) -> Option<Self> {
         let rest = str::from_utf8(key).ok()?.strip_prefix(PREFIX)?;
         let (id, restored) = match rest.split_once('/') {

@@ -1,7 +1,12 @@
-//! [`Turn`]: how the machines of this folder act.
+//! [`Turn`]: the interface through which the state machines of transactions make calls and respond
+//! to clients.
 //!
-//! A machine works in rounds. In a turn it makes any number of calls, and it gets its next turn once
-//! all of them are answered. Every call is answered, by its timeout at the latest.
+//! A machine works in *rounds*. In one *turn* it makes any number of calls, and it gets its next
+//! turn once all of them are answered. Every call is answered, by its timeout at the latest.
+//!
+//! A *status* is the record that stores a transaction's decision, in an internal keyspace. A
+//! *stamp* is the timestamp of a write. A *finish* writes the events that a committed transaction's
+//! locks hold, and removes the locks. A *release* removes locks without writing their events.
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, Stamp};
@@ -23,12 +28,13 @@ use crate::runtime::kernel::Kernel;
 /// How long a finish or a release may take, in milliseconds.
 const UNLOCK_TIMEOUT_MS: u64 = 5_000;
 
-/// Something that a machine wants done.
+/// A request that a machine makes.
 #[derive(Debug)]
 pub(super) enum Call {
-    /// An ordered write.
+    /// Runs one phase of a transaction in the log of one partition.
     Write(TransactionWrite, Bounds),
-    /// A request for the stored state, whose event is stamped after `seen` and not after `until`.
+    /// An ordinary database request, such as a read or write of a status. A write must be stamped
+    /// after `seen`, and no later than `until`.
     Table { request: Request, seen: HybridTime, until: HybridTime },
 }
 
@@ -43,15 +49,15 @@ pub(super) enum Reply {
 #[derive(Clone, Debug)]
 pub(super) struct Stored {
     pub(super) status: Status,
-    /// The stamp of its event.
+    /// The stamp of this version of the status, on which the next write is conditional.
     pub(super) stamp: Stamp,
 }
 
-/// What became of a write of a status.
+/// The result of a conditional write of a status.
 #[derive(Debug)]
 pub(super) enum Put {
     Written(Stamp),
-    /// The status has changed since it was read.
+    /// The write was refused, because the status has changed since it was read.
     Outdated,
     /// The write did not happen, and will not.
     Failed(String),
@@ -59,15 +65,15 @@ pub(super) enum Put {
     Unknown(String),
 }
 
-/// One turn of a machine. The machine has ended if it makes no call that it waits for.
+/// Collects what a machine does in one turn. The machine has ended if it leaves `awaited` empty.
 #[derive(Debug)]
 pub(super) struct Turn<'a> {
     pub(super) kernel: &'a Kernel,
-    /// The calls whose replies the next turn gets, in this order.
+    /// The calls that the machine waits for. Its next turn gets their replies in this order.
     pub(super) awaited: Vec<Call>,
-    /// The calls whose replies nobody needs.
+    /// The calls that are made without waiting for them. Their replies are discarded.
     pub(super) detached: Vec<Call>,
-    /// The answer for the client.
+    /// The response for the client, if this turn has produced one.
     pub(super) answer: Option<Result<Response, Refusal>>,
 }
 
@@ -76,8 +82,8 @@ impl<'a> Turn<'a> {
         Self { kernel, awaited: Vec::new(), detached: Vec::new(), answer: None }
     }
 
-    /// Creates the keyspace of the stored state if this node does not know it. Returns whether the
-    /// machine has to wait for that.
+    /// Creates the keyspace that stores the statuses, if this node does not know it. Returns
+    /// whether the machine must wait for that.
     pub(super) fn create_table(&mut self) -> bool {
         let is_missing = self.kernel.keyspaces.get(GROUPS).is_none();
         self.awaited.extend(is_missing.then(|| Call::table(state_table::create())));
@@ -88,7 +94,8 @@ impl<'a> Turn<'a> {
         self.awaited.push(Call::table(state_table::get(key.encode())));
     }
 
-    /// The call that replaces the status `old`. The new status expires, unless locks still need it.
+    /// Builds the call that writes the status `new`, on condition that the stored one has the stamp
+    /// `old`. The new status gets a time to live, unless it commits locks that may still be held.
     pub(super) fn put_status(
         &self,
         key: StatusKey,
@@ -121,7 +128,7 @@ impl Call {
         Self::Table { request, seen: HybridTime::ZERO, until: HybridTime::MAX }
     }
 
-    /// A finish or a release, which is stamped after `seen` and has no limit.
+    /// Builds the call for a finish or a release. It is stamped after `seen`, with no upper limit.
     pub(super) fn unlock(
         log: LogId,
         transaction: RequestId,
@@ -132,20 +139,20 @@ impl Call {
         Self::Write(TransactionWrite::new(log, transaction, phase), bounds)
     }
 
-    /// Releases the locks of these keys.
+    /// Builds the call that releases these locks, each given by its key and its stamp.
     pub(super) fn release(log: LogId, transaction: RequestId, locks: Vec<(Bytes, Stamp)>) -> Self {
         Self::unlock(log, transaction, Phase::Release(locks), HybridTime::ZERO)
     }
 }
 
 impl Reply {
-    /// The only reply of a round.
+    /// Returns the reply of a round that had exactly one call.
     pub(super) fn only(mut replies: Vec<Self>) -> Self {
         assert_eq!(replies.len(), 1);
         replies.remove(0)
     }
 
-    /// The reply to a write.
+    /// Interprets the reply to a `Call::Write`.
     pub(super) fn into_answer(self) -> Result<TransactionAnswer, Refusal> {
         match self {
             Self::Write(Ok(Settled::Transacted(answer))) => Ok(answer),
@@ -153,12 +160,13 @@ impl Reply {
                 Err(Refusal::Malformed(starling_wire::TRANSACTION_ID_REUSED))
             }
             Self::Write(Err(refusal)) => Err(refusal),
-            // Only a peer that does not follow the protocol answers so.
+            // Only a peer that violates the protocol sends such a reply.
             Self::Write(Ok(_)) | Self::Table(_) => Err(LOST),
         }
     }
 
-    /// The reply to [`Turn::get_status`]. The error says why the status is not known.
+    /// Interprets the reply to [`Turn::get_status`]. The error says why the status could not be
+    /// read.
     pub(super) fn into_status(self) -> Result<Option<Stored>, String> {
         let version = match self {
             Self::Table(Response::Value { version }) => version,
@@ -171,7 +179,7 @@ impl Reply {
         stored.transpose()
     }
 
-    /// The reply to [`Turn::put_status`].
+    /// Interprets the reply to [`Turn::put_status`].
     pub(super) fn into_put(self) -> Put {
         match self {
             Self::Table(Response::Written { stamp, .. }) => Put::Written(stamp.0),
@@ -183,7 +191,7 @@ impl Reply {
         }
     }
 
-    /// The reply to a request for keys.
+    /// Interprets the reply to a `Call::Table` as the database's plain response.
     pub(super) fn into_response(self) -> Response {
         if let Self::Table(response) = self { response } else { Response::Error(LOST.into()) }
     }
@@ -193,7 +201,11 @@ impl Reply {
     }
 }
 
-/// The error for the client if a write fails that could not have made the transaction happen.
+/// Converts the error of a write that cannot have committed the transaction into the error for the
+/// client.
+///
+/// Even if that write's own outcome is unknown, the client can be told that this attempt did not
+/// commit.
 pub(super) fn undecided(refusal: Refusal) -> Refusal {
     if refusal.code().kind() == ErrorKind::Unknown {
         Refusal::Undecided("the replicas of a key did not answer in time".to_owned())
