@@ -1,5 +1,16 @@
 //! [`RetryPolicy`]: the settings that apply to every attempt of one request, and the timeouts
 //! derived from them.
+//!
+//! Terms:
+//!
+//! - A *round* is one attempt at a node, plus a *hedge* if that node is slow to respond. The hedge
+//!   is a parallel attempt at a second node.
+//! - An attempt is *open* if it may have taken effect, or may still do so.
+//! - A node gives each write a timestamp, its *stamp*. An attempt's *limit* is the latest stamp
+//!   that it may get. Nodes refuse the attempt after that, so a delayed attempt cannot overwrite
+//!   later writes.
+//! - A *caller* is another program on whose behalf the request is made, such as an HTTP client. It
+//!   retries by itself, and may set a limit of its own.
 
 use std::time::Duration;
 
@@ -10,41 +21,47 @@ use super::types::{Context, Nodes, Options, Scope};
 use crate::standing::Standing;
 use crate::time::Instant;
 
-/// If a node is silent for this many times its usual time of an answer, and at least for so long,
-/// another one is asked, too.
+/// Hedge after this multiple of the node's usual latency.
 const USUAL_TIMES: u32 = 8;
+/// The minimum delay before a hedge.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(40);
-/// The same for writes: one that arrives later than this at its node does not happen there.
+/// The minimum delay before the hedge of a write. The delay also sets the attempt's limit, so a
+/// node refuses an attempt that arrives later than that.
 pub(super) const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
-/// The same for a page that any node can read. Nodes end a page after about half this time.
+/// The delay before the hedge of a page that any node can read. Nodes end a page after about half
+/// this time.
 const PAGE_HEDGE_DELAY: Duration = Duration::from_millis(500);
-/// The same for connecting to a node.
+/// The minimum time allowed for connecting to a node.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// How many times refusals double the hedge delay, and unanswered rounds the silence timeout.
+/// The maximum number of times that a delay or a timeout doubles after failed attempts.
 const DOUBLINGS_MAX: u32 = 5;
-/// How far ahead of the cluster time the limits of earlier attempts may push the stamp of a retry.
+/// How far ahead of the cluster's time a retry may be stamped, when it must be stamped after the
+/// limits of earlier attempts.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
-/// How much of a caller's time one attempt of a transaction may use.
+/// The longest time that one attempt of a transaction may take if a caller has set a limit.
 const CALLERS_WINDOW_MAX: Duration = Duration::from_secs(8);
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.
 const PACE: u32 = 4 << 20;
-/// How long a busy node may take to find and delete one key of an erasure.
+/// The extra time allowed for each key of an erasure, which a busy node must find and delete.
 const ERASED_KEY_TIME: Duration = Duration::from_millis(4);
-/// The limit for all keys together, so that the default timeout leaves time for another node.
+/// The maximum extra time for all keys of an erasure, so that the default timeout leaves time to
+/// try another node.
 const ERASED_KEYS_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How long connecting may take while another node is connected, whose answers take `usual_time`.
+/// How long to wait for a new connection while another node is already connected. `usual_time` is
+/// that other node's usual latency.
 pub fn connect_timeout(usual_time: Duration) -> Duration {
     (usual_time * USUAL_TIMES).max(CONNECT_TIMEOUT_MIN)
 }
 
-/// The time left, for a header. Rounded up, so that it is not sent as 0 too early.
+/// The remaining time in milliseconds, for a request's header. It is rounded up, so that it is not
+/// sent as 0 while time remains.
 pub fn timeout_ms(remaining: Duration) -> u32 {
     u32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
 }
 
-/// How long an attempt must wait that follows an open one with the limit `until`. It is stamped
-/// after that limit, and nodes refuse stamps that are too far ahead of their time.
+/// How long to wait before retrying after an open attempt with the limit `until`. The retry must be
+/// stamped after that limit, and nodes refuse stamps that are too far ahead of their clocks.
 pub(super) fn wait_for_limit(context: Context<'_>, until: u64) -> Duration {
     context.session.time_until(context.now, until).saturating_sub(AHEAD_MAX)
 }
@@ -53,17 +70,20 @@ pub(super) fn wait_for_limit(context: Context<'_>, until: u64) -> Duration {
 #[derive(Debug)]
 pub(super) struct RetryPolicy {
     pub(super) options: Options,
-    /// The time that the request gets for its size: for a slow network, or for the keys of an erasure.
+    /// Extra time that a large request gets: for sending and storing its payload, or for erasing
+    /// its keys.
     extra_time: Duration,
-    /// It is a put or a delete without a condition.
+    /// Whether the request is a put or a delete without a condition.
     pub(super) is_plain_write: bool,
     is_transaction: bool,
-    /// It reads a page of a scan, a history or a query.
+    /// Whether the request reads a page of a scan, a history or a query.
     is_page: bool,
-    /// It reads the ends of the logs of indexes, or stores a page of a restore or an import. A
-    /// repetition adds as much work again for the same nodes.
+    /// Whether the request may keep nodes busy for long, such as one that reads the ends of
+    /// indexes' logs, or stores a page of a restore or an import. A retry gives the same nodes that
+    /// work again.
     is_long: bool,
-    /// A healthy node answers within a few round trips. A transaction may wait for others.
+    /// Whether a healthy node responds within a few round trips. That holds for requests about one
+    /// key, but not for transactions, which may wait for each other.
     pub(super) is_quick: bool,
     /// The number of rounds that have ended without an answer.
     pub(super) unanswered: u32,
@@ -109,16 +129,17 @@ impl RetryPolicy {
         timeout_ms(self.remaining(now))
     }
 
-    /// `wait` from now, or the deadline if that comes first.
+    /// The time at which a wait that starts now ends, but no later than the request's deadline.
     pub(super) fn after(&self, now: Instant, wait: Duration) -> Instant {
         self.options.deadline.min(now + wait)
     }
 
-    /// How long a node may be silent before it is given up.
+    /// The silence timeout: how long to wait for a node's response before giving up on that node.
     pub(super) fn silence(&self) -> Duration {
-        // With a fixed timeout, slow work would fail at every node in turn, and retries would keep
-        // overloaded nodes from catching up. Requests that are usually short back off later, so
-        // that they still leave a failed node quickly.
+        // Double the timeout after unanswered rounds. With a fixed timeout, slow work would fail at
+        // every node in turn, and retries would keep overloaded nodes from catching up. Requests
+        // that are usually short start doubling later, so that they still leave a failed node
+        // quickly.
         let doublings = match (self.is_quick, self.is_page || self.is_long) {
             (_, true) => self.unanswered,
             (false, false) => self.unanswered.saturating_sub(1),
@@ -128,14 +149,17 @@ impl RetryPolicy {
         self.options.silence_timeout.saturating_mul(1 << doublings) + self.extra_time
     }
 
-    /// The same once the hedge has failed. The hedge of an ordered write fails if the silent node is
-    /// the proposer, and only a new round can then succeed.
+    /// The silence timeout once the hedge has failed, which is shorter except for pages.
+    ///
+    /// The hedge of an ordered write, such as a conditional one, fails if the silent node is the
+    /// one that orders the partition's writes. Only a new round can then succeed.
     pub(super) fn silence_after_failed_hedge(&self) -> Duration {
         if self.is_page { self.silence() } else { self.silence() / 2 }
     }
 
-    /// How long a node may be silent before another one is asked as well. `refused` attempts came
-    /// before, and the `slowest` round took that long.
+    /// How long to wait for a node's response before sending a hedge. `refused` is the number of
+    /// earlier attempts that were refused, and `slowest` is the duration of the longest round so
+    /// far.
     pub(super) fn hedge_delay(
         &self,
         usual_time: Duration,
@@ -145,7 +169,7 @@ impl RetryPolicy {
         if self.is_page && self.options.scope == Scope::Any {
             return PAGE_HEDGE_DELAY;
         }
-        // Other requests are answered when there is something to say.
+        // Such a request may rightly take long, so a slow response is no sign of a failed node.
         if !self.is_quick {
             return self.silence();
         }
@@ -154,42 +178,49 @@ impl RetryPolicy {
         if refused == 0 {
             return delay;
         }
-        // The network may be slower than that, or the cluster time not what it seemed.
+        // Back off after refusals: the network may be slower than assumed, or the client's estimate
+        // of the cluster's time may be wrong.
         delay.max(slowest) * 2_u32.pow(refused.min(DOUBLINGS_MAX))
     }
 
-    /// How long an attempt of a write may take to get its stamp. `late` counts the earlier
-    /// attempts that failed after their limits, and `slowest` is the duration of the longest round.
+    /// How long an attempt of a write may take to get its stamp, which determines its limit.
+    ///
+    /// `late` counts the earlier attempts that failed after their limits, and `slowest` is the
+    /// duration of the longest round so far.
     pub(super) fn window(&self, hedge_delay: Duration, late: u32, slowest: Duration) -> Duration {
         if self.is_transaction && self.options.caller.is_some_and(|caller| caller.until != 0) {
-            // An attempt that reaches its limit gives up its locks. So it gets all the time that the
-            // caller allows, and the caller lengthens that time.
+            // An attempt that reaches its limit loses its locks. So give it as much as possible of
+            // the time that the caller allows, and leave it to the caller to allow more.
             return CALLERS_WINDOW_MAX;
         }
         if !self.is_quick {
-            // Erasures, transactions and changes of the ring have steps before the one that the
-            // limit is about.
+            // Erasures, transactions and ring changes do other work before the step that the limit
+            // applies to. Allow more time after each attempt that was too late.
             return hedge_delay * 2_u32.pow(late.min(DOUBLINGS_MAX));
         }
         if self.options.caller.is_none() {
             return hedge_delay;
         }
-        // A caller without limits is safe only from attempts that end before it gives up. So a
-        // slow moment of earlier requests must not lengthen this one's attempts.
+        // A caller that sets no limit is safe from late writes only if each attempt ends before the
+        // caller gives up. So high latencies of earlier requests must not lengthen the attempts of
+        // this request.
         hedge_delay.min(self.silence().max(2 * slowest))
     }
 
-    /// The limit for an attempt that is ordered after `observed`, and may take `window`; 0 if there
-    /// is none.
+    /// The limit for an attempt that must be stamped after `observed`, and may take `window`.
+    /// Returns 0 if the attempt has no limit.
     pub(super) fn limit(&self, context: Context<'_>, observed: u64, window: Duration) -> u64 {
         let Context { now, session, .. } = context;
-        // What the program does after its deadline must not be overtaken by this attempt.
+        // Never set the limit after the request's deadline. Otherwise this attempt could overwrite
+        // what the program writes after it has given up.
         let own = session.time_after(now, observed, window.min(self.remaining(now)));
         let callers = self.options.caller.map_or(0, |caller| caller.until);
         [own, callers].into_iter().filter(|limit| *limit != 0).min().unwrap_or(0)
     }
 
-    /// Why the caller allows no further attempt after one with the limit `open`, if that is so.
+    /// Returns a reason if the caller allows no further attempt: it has disconnected, or its limit
+    /// has passed. `open` is the limit of the previous open attempt, which a retry must be stamped
+    /// after.
     pub(super) fn caller_forbids(&self, context: Context<'_>, open: u64) -> Option<&'static str> {
         let Context { now, session, nodes } = context;
         let caller = self.options.caller?;
@@ -201,14 +232,14 @@ impl RetryPolicy {
             .then_some("the time that the client allowed for this attempt has passed")
     }
 
-    /// Whether an open attempt with the limit `until` may make an event that is newer than the one
-    /// in this answer.
+    /// Whether an open attempt with the limit `until` could still write a duplicate that is newer
+    /// than the event which `answer` reports.
     pub(super) fn may_be_replaced(&self, answer: &Response, until: u64) -> bool {
         matches!(answer, Response::Written { stamp, .. } if stamp.0.time.packed() <= until)
             && self.is_plain_write
     }
 
-    /// A node that is more likely to answer than `node`, if possible none of `tried`.
+    /// Picks a healthy node to try instead of `node`, preferring one that is not in `tried`.
     pub(super) fn alternative(
         &self,
         nodes: &dyn Nodes,

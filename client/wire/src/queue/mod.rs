@@ -1,7 +1,9 @@
-//! Work queues: they hand out single events of a keyspace's log to any number of workers.
+//! The messages of work queues, which hand out the events of a keyspace's log to any number of
+//! workers.
 //!
-//! A worker receives *jobs*, each with a lease, and gives a verdict on each. Any node takes any
-//! request.
+//! A worker receives each event as a *job*, with a *lease* that reserves the job for a limited
+//! time. It reports the result in a *verdict*. A job that fails permanently is recorded as a *dead
+//! letter*. Every node accepts every request.
 
 mod receipt;
 mod settings;
@@ -13,9 +15,9 @@ use crate::codec::{Blob, List, Text, WireStamp};
 pub use receipt::{JobReceipt, ParseReceiptError};
 pub use settings::{QueueSetting, QueueSettings};
 
-/// Longest name of a queue, in bytes. A name has the characters of a keyspace's name.
+/// Longest name of a queue, in bytes. The same characters are allowed as in a keyspace's name.
 pub const QUEUE_NAME_SIZE_MAX: usize = crate::KEYSPACE_NAME_SIZE_MAX;
-/// Most jobs, verdicts or dead letters in one request or answer.
+/// The maximum number of jobs, verdicts or dead letters in one request or answer.
 pub const QUEUE_BATCH_MAX: u32 = 1000;
 /// Longest time for which one request waits for jobs, in milliseconds.
 pub const QUEUE_WAIT_MS_MAX: u32 = 20_000;
@@ -23,51 +25,52 @@ pub const QUEUE_WAIT_MS_MAX: u32 = 20_000;
 pub const QUEUE_DELAY_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
 /// Shortest lease, in milliseconds.
 pub const QUEUE_LEASE_MS_MIN: u64 = 100;
-/// A dead letter keeps this many bytes of its last error.
+/// A dead letter keeps at most this many bytes of the job's last error message.
 pub const JOB_ERROR_SIZE_MAX: usize = 1024;
 
 /// A request about a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum QueueRequest {
-    /// Create the queue. Succeeds if it exists and has the settings that are named. Answer:
+    /// Create the queue. Also succeeds if the queue already exists with the given settings. Answer:
     /// `Settings`.
     Create(List<QueueSetting>),
     /// Change these settings. Answer: `Settings`.
     Alter(List<QueueSetting>),
-    /// Show its settings, and how far it is. Answer: `Described`.
+    /// Get the queue's settings and its progress in each partition. Answer: `Described`.
     Describe,
-    /// Remove the queue with its dead letters. Answer: `Changed`.
+    /// Delete the queue and its dead letters. Answer: `Changed`.
     Drop,
-    /// List the queues of the keyspace, or of all keyspaces if its name is empty. The name of the
-    /// queue is ignored. Answer: `Queues`.
+    /// List the queues of the keyspace, or of all keyspaces if the keyspace's name is empty. The
+    /// name of the queue is ignored. Answer: `Queues`.
     List,
-    /// Lease jobs. Answer: `Jobs`, as soon as there is one.
+    /// Lease jobs. Answer: `Jobs`, as soon as at least one job is ready or the wait is over.
     Receive {
-        /// Most jobs: 1 to [`QUEUE_BATCH_MAX`].
+        /// The maximum number of jobs: 1 to [`QUEUE_BATCH_MAX`].
         max: u32,
-        /// How long to wait if there are none: at most [`QUEUE_WAIT_MS_MAX`]. The wait ends in time
-        /// for the request's timeout.
+        /// How long to wait if no job is ready: at most [`QUEUE_WAIT_MS_MAX`]. The node shortens
+        /// the wait if necessary, to answer before the request times out.
         wait_ms: u32,
     },
-    /// Give verdicts on jobs. Answer: `Settled`, once they are stored. It can be repeated.
+    /// Report verdicts on jobs. Answer: `Settled`, once they are stored. This request is safe to
+    /// retry.
     Settle(List<(JobReceipt, Verdict)>),
-    /// List dead letters, by partition and offset. Answer: `DeadLetters`.
+    /// List dead letters, ordered by partition and offset. Answer: `DeadLetters`.
     DeadLetters {
         /// The partition and the offset of the last letter of the previous page.
         after: Option<(u32, u64)>,
-        /// Most letters: 1 to [`QUEUE_BATCH_MAX`].
+        /// The maximum number of letters: 1 to [`QUEUE_BATCH_MAX`].
         limit: u32,
     },
-    /// Make jobs of the dead letters at these partitions and offsets again, with all their
+    /// Turn the dead letters at these partitions and offsets into jobs again, with a fresh count of
     /// attempts. Answer: `Changed`.
     RetryDead(List<(u32, u64)>),
-    /// Forget the dead letters at these partitions and offsets. Answer: `Changed`.
+    /// Delete the dead letters at these partitions and offsets. Answer: `Changed`.
     DropDead(List<(u32, u64)>),
-    /// As `RetryDead`, for letters whose events are no longer in the log. They are read from the
-    /// histories of their keys.
+    /// Like `RetryDead`, for letters whose events are no longer in the log. The events are read
+    /// from the histories of their keys instead.
     ReviveDead(List<(u32, u64)>),
-    /// Make jobs of all events from a time on again, and drop their dead letters. The queue must be
-    /// paused. Answer: `Changed`, once no job is leased.
+    /// Turn all events from a given time on into jobs again, and drop their dead letters. The queue
+    /// must be paused. Answer: `Changed`, once no job is leased.
     Rewind {
         /// The time, in milliseconds since the Unix epoch.
         to_ms: u64,
@@ -77,43 +80,43 @@ pub enum QueueRequest {
     Count,
 }
 
-/// What a worker says about a job.
+/// A worker's report on a job.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Verdict {
-    /// The job is done. That counts even if its lease has run out.
+    /// The job is done. This is accepted even if the lease has expired.
     Done,
     /// This attempt has failed. After the last attempt, the job becomes a dead letter.
     Retry {
-        /// The time until the next attempt; `None`: by the queue's backoff.
+        /// The delay before the next attempt. `None` uses the queue's backoff.
         delay_ms: Option<u64>,
-        /// Why it has failed.
+        /// Why the attempt failed.
         error: Text,
     },
     /// The job becomes a dead letter now.
     GiveUp {
-        /// Why it has failed.
+        /// Why the job failed.
         error: Text,
     },
-    /// The worker needs more time.
+    /// The worker needs more time, and extends its lease.
     Extend {
         /// The length of the new lease. `None` uses the queue's setting.
         lease_ms: Option<u64>,
     },
-    /// The worker has not begun the job, so the attempt does not count.
+    /// The worker gives the job back without having started it, so the attempt does not count.
     Release,
 }
 
 /// An event that is leased to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct LeasedJob {
-    /// Names the job and its attempt in a verdict.
+    /// Identifies the job and this attempt. The worker sends it back with its verdict.
     pub receipt: JobReceipt,
     /// The event.
     pub event: LogEvent,
 }
 
-/// A job that has failed for good. Its value stays in the log and in the key's history, where
-/// erasures reach it.
+/// A dead letter: a job that has failed permanently. It has no copy of the event's value, so
+/// erasing the value from the log and the key's history leaves nothing behind.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct DeadJob {
     /// The partition of its event.
@@ -122,49 +125,54 @@ pub struct DeadJob {
     pub offset: u64,
     /// The key of its event.
     pub key: Blob,
-    /// The stamp of its event.
+    /// The timestamp of its event.
     pub stamp: WireStamp,
     /// How many attempts were made.
     pub attempts: u32,
-    /// Why the last one has failed.
+    /// Why the last attempt failed.
     pub error: Text,
-    /// When that happened, in milliseconds since the Unix epoch.
+    /// When the last attempt failed, in milliseconds since the Unix epoch.
     pub died_ms: u64,
 }
 
-/// How far a queue is in one partition.
+/// A queue's progress in one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct QueueProgress {
     /// The partition.
     pub partition: u32,
-    /// The offset of the oldest unfinished job, or else `end`.
+    /// The offset of the oldest unfinished job, or `end` if there is none.
     pub offset: u64,
     /// The end of the log.
     pub end: u64,
-    /// The number of jobs that are neither done nor dead.
+    /// The number of jobs that are neither done nor dead letters.
     pub backlog: u64,
-    /// How many of those are leased.
+    /// How many jobs of the backlog are leased.
     pub leased: u64,
-    /// How many of those have failed, and get another attempt.
+    /// How many jobs of the backlog have failed, and will get another attempt.
     pub retrying: u64,
     /// The number of dead letters.
     pub dead: u64,
     /// The number of failed attempts since the queue was created.
     pub failures: u64,
-    /// The number of unfinished offsets that retention or compaction has removed since then.
+    /// The number of offsets that retention or compaction removed before their jobs were finished,
+    /// since the queue was created.
     pub lost: u64,
     /// When the event of the oldest unfinished job was written, in milliseconds since the Unix epoch.
     pub oldest_ms: Option<u64>,
-    /// The partition has as many unfinished jobs as the queue allows, so later events wait.
+    /// Whether the partition has as many unfinished jobs as the queue allows, so that later events
+    /// must wait.
     pub is_full: bool,
 }
 
-/// The writes of a partition that a queue could not hand out in the ordinary way.
+/// Counts the cases in which a partition's events were missing from the log, so that a queue could
+/// not hand them out normally.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct QueueGaps {
-    /// The number of offsets that retention had removed before the queue began with the oldest event.
+    /// For a queue that started at the oldest event: the number of offsets that retention had
+    /// already removed by then.
     pub missed: u64,
-    /// How often the end of the log was lost with its disks, and given to other events.
+    /// How often disk failures destroyed the end of the log, so that its offsets were reused for
+    /// other events.
     pub log_losses: u64,
 }
 
@@ -175,24 +183,24 @@ pub enum QueueResponse {
     Missing,
     /// All settings of the queue.
     Settings(List<QueueSetting>),
-    /// The queue.
+    /// The queue's settings and progress.
     Described {
-        /// All its settings.
+        /// All settings of the queue.
         settings: List<QueueSetting>,
-        /// One for each partition, in order.
+        /// The progress of each partition, in order.
         partitions: List<QueueProgress>,
     },
     /// The keyspace and the name of each queue, in order.
     Queues(List<(Text, Text)>),
-    /// Jobs, or none if the wait is over.
+    /// The leased jobs. The list is empty if no job became ready during the wait.
     Jobs {
-        /// At most one for each key, unless the queue is unordered.
+        /// The jobs: at most one for each key, unless the queue is unordered.
         jobs: List<LeasedJob>,
         /// How long their leases last, in milliseconds.
         lease_ms: u64,
     },
-    /// For each verdict, whether it has counted. `Done` always does. The others do not if the job is
-    /// finished, or its attempt is over.
+    /// For each verdict, whether it was accepted. `Done` is accepted even if it comes late. Other
+    /// verdicts are rejected if the job is finished, or if their attempt has ended.
     Settled(List<bool>),
     /// A page of dead letters.
     DeadLetters {
@@ -201,34 +209,35 @@ pub enum QueueResponse {
         /// The `after` of the next page; `None` after the last page.
         next: Option<(u32, u64)>,
     },
-    /// How many queues or dead letters were found and changed.
+    /// The number of queues or dead letters that were found and changed. For `Count`, the number of
+    /// queues.
     Changed(u32),
-    /// In place of `Jobs`: a job whose last lease has run out. It may have killed its worker, so no
-    /// other job should run beside it.
+    /// Sent instead of `Jobs` for a job whose previous lease has expired. The job may have crashed
+    /// its worker, so no other job should run alongside it.
     LoneJob {
         /// The job.
         job: LeasedJob,
         /// How long its lease lasts, in milliseconds.
         lease_ms: u64,
     },
-    /// In place of `Described`, if a partition has gaps.
+    /// Sent instead of `Described` if any partition has a nonzero count in its `QueueGaps`.
     DescribedWithGaps {
         /// All settings of the queue.
         settings: List<QueueSetting>,
-        /// One for each partition, in order.
+        /// The progress of each partition, in order.
         partitions: List<QueueProgress>,
-        /// Likewise.
+        /// The gaps of each partition, in the same order.
         gaps: List<QueueGaps>,
     },
 }
 
 impl QueueRequest {
-    /// Whether it is about all queues, and so names none.
+    /// Whether the request covers all queues of a keyspace, and so names no queue.
     pub fn is_about_all(&self) -> bool {
         matches!(self, Self::List | Self::Count)
     }
 
-    /// The first version of the protocol that has it.
+    /// The oldest protocol version that supports this request.
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Create(settings) | Self::Alter(settings) => {
@@ -248,7 +257,7 @@ impl QueueRequest {
 }
 
 impl QueueResponse {
-    /// The answer without what version 5 of the protocol has added.
+    /// Converts the answer for a client of protocol version 4, by leaving out what version 5 added.
     #[must_use]
     pub fn for_protocol_4(self) -> Self {
         let known = |settings: List<QueueSetting>| {
@@ -267,10 +276,10 @@ impl QueueResponse {
 }
 
 impl Verdict {
-    /// Checks its times.
+    /// Checks that the verdict's delay or lease length is within the allowed range.
     ///
     /// # Errors
-    /// The rule that it breaks.
+    /// A description of the rule that the verdict breaks.
     pub fn check(&self) -> Result<(), &'static str> {
         match *self {
             Self::Retry { delay_ms: Some(ms), .. } if QUEUE_DELAY_MS_MAX < ms => {
@@ -283,7 +292,7 @@ impl Verdict {
 }
 
 impl LeasedJob {
-    /// The size of its key, attributes and payload, in bytes.
+    /// The size of the event's key, attributes and payload, in bytes.
     pub fn size(&self) -> usize {
         let LogEvent { key, version, .. } = &self.event;
         key.len() + version.attributes.len() + version.payload.len()

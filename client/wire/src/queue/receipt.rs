@@ -1,12 +1,12 @@
-//! [`JobReceipt`]: names one attempt at one job of one queue.
+//! [`JobReceipt`]: identifies one attempt at one job of one queue.
 
 use std::fmt;
 use std::str::FromStr;
 
 use bincode::{BorrowDecode, Encode};
 
-/// Names an attempt at a job, so that any process can give a verdict on it. Its text form has
-/// digits, letters and hyphens.
+/// Identifies an attempt at a job, so that any process can report the job's result. Its text form
+/// consists of digits, letters and hyphens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub struct JobReceipt {
@@ -14,13 +14,13 @@ pub struct JobReceipt {
     pub partition: u32,
     /// The offset of the job's event.
     pub offset: u64,
-    /// The number of the attempt, from 1.
+    /// The number of the attempt, starting at 1.
     pub attempt: u32,
-    /// A part of the queue's id, which differs once the queue is dropped and created again.
+    /// Derived from the queue's id, so it changes when the queue is dropped and created again.
     #[doc(hidden)]
     pub queue: u32,
-    /// A checksum of the other fields, the keyspace's id and the queue's name, mixed with the number
-    /// of the lease. It catches mistakes, and is no secret.
+    /// A checksum of the other fields, the keyspace's id and the queue's name, mixed with the id of
+    /// the lease. It catches mistakes, but does not protect against forgery.
     #[doc(hidden)]
     pub check: u32,
 }

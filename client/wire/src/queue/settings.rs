@@ -1,4 +1,5 @@
-//! The settings of a queue. They are sent and stored as a list, so that later releases can add some.
+//! The settings of a queue. They are sent and stored as a list, so that later releases can add
+//! more.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use super::{QUEUE_DELAY_MS_MAX, QUEUE_LEASE_MS_MIN};
 /// The longest [`QueueSettings::retry_for_ms`].
 const RETRY_FOR_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1000;
 
-/// One of the [`QueueSettings`], which explain them.
+/// A single setting. The fields of [`QueueSettings`] explain what each one means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub enum QueueSetting {
@@ -44,19 +45,20 @@ pub struct QueueSettings {
     pub is_unordered: bool,
     /// How long a worker has for a job, in milliseconds, unless it asks for more time.
     pub lease_ms: u64,
-    /// After this many failed attempts, a job becomes a dead letter.
+    /// After this many failed attempts, a job is given up and recorded as a dead letter.
     pub attempts: u32,
-    /// The pause after a job's first failure, in milliseconds. It doubles with each further one.
+    /// The pause before a job is retried after its first failure, in milliseconds. It doubles with
+    /// each further failure.
     pub backoff_ms: u64,
-    /// The longest such pause, in milliseconds.
+    /// The longest pause before a retry, in milliseconds.
     pub backoff_ms_max: u64,
-    /// The most jobs of one partition that are leased, wait for another attempt, or wait for an
-    /// earlier event of their key.
+    /// The maximum number of jobs in one partition that are leased, waiting for a retry, or waiting
+    /// for an earlier event of their key.
     pub unfinished_max: u32,
-    /// Whether the queue hands out no jobs for now.
+    /// Whether the queue is paused, and hands out no jobs.
     pub is_paused: bool,
-    /// A job that has used its attempts is still retried until this many milliseconds after its
-    /// first failure. Anything but 0 needs data format 6.
+    /// A job that has used up its attempts is still retried until this many milliseconds after its
+    /// first failure. Any value other than 0 needs data format 6.
     pub retry_for_ms: u64,
 }
 
@@ -97,7 +99,8 @@ impl fmt::Display for QueueSetting {
 
 #[doc(hidden)] // for nodes and the library
 impl QueueSetting {
-    /// Checks its value; an error is the rule that it breaks.
+    /// Checks that the value is within the allowed range. The error describes the rule that it
+    /// breaks.
     pub fn check(self) -> Result<(), &'static str> {
         let (holds, rule) = match self {
             Self::LeaseMs(ms) => (
@@ -119,7 +122,7 @@ impl QueueSetting {
         if holds { Ok(()) } else { Err(rule) }
     }
 
-    /// The first version of the protocol that has it.
+    /// The oldest protocol version that supports this setting.
     pub fn protocol(self) -> u16 {
         if matches!(self, Self::RetryForMs(_)) { 5 } else { 4 }
     }
@@ -127,7 +130,7 @@ impl QueueSetting {
 
 #[doc(hidden)] // for nodes and the library
 impl QueueSettings {
-    /// These settings with some changes.
+    /// Returns these settings with `changes` applied.
     #[must_use]
     pub fn with(mut self, changes: &[QueueSetting]) -> Self {
         for change in changes {
@@ -146,8 +149,8 @@ impl QueueSettings {
         self
     }
 
-    /// The settings, as they are sent and stored. One that release 0.5 does not know is left out
-    /// while it is off.
+    /// The settings as they are sent and stored. `RetryForMs` is left out while it is 0, because
+    /// release 0.5 does not know that setting.
     pub fn to_list(&self) -> Vec<QueueSetting> {
         let mut all = self.all().to_vec();
         all.retain(|setting| *setting != QueueSetting::RetryForMs(0));
@@ -169,14 +172,15 @@ impl QueueSettings {
         ]
     }
 
-    /// The pause after this attempt has failed, in milliseconds, without jitter.
+    /// The pause before the retry after attempt number `attempt` has failed, in milliseconds and
+    /// without jitter.
     pub fn pause_ms(&self, attempt: u32) -> u64 {
         let factor = 1_u64 << attempt.saturating_sub(1).min(32);
         self.backoff_ms.saturating_mul(factor).min(self.backoff_ms_max.max(self.backoff_ms))
     }
 
-    /// [`Self::pause_ms`], changed by up to a quarter, so that jobs which have failed together do not
-    /// come again together. The result stays between the shortest and the longest pause.
+    /// [`Self::pause_ms`], changed randomly by up to a quarter, so that jobs which failed together
+    /// are not retried together. The result stays between the shortest and the longest pause.
     pub fn jittered_pause_ms(&self, attempt: u32, random: u64) -> u64 {
         let pause_ms = self.pause_ms(attempt);
         let longest_ms = (pause_ms + pause_ms / 4).min(self.backoff_ms_max.max(self.backoff_ms));
