@@ -2,11 +2,11 @@
 //! a past time that never show only part of a transaction.
 //!
 //! Each partition of a keyspace has a *log*. A transaction within one log is a single *ordered
-//! write*: a write whose conditions the log's replicas evaluate in an agreed order. A transaction
-//! across logs is a two-phase commit. It locks its keys, stores the decision in a transaction
-//! record called its *status*, and then *finishes* each log by writing the events and releasing the
-//! locks. A lock that has been held for too long is *overdue*, and is *resolved* (finished or
-//! released) if its holder is gone. `docs/internals/transactions.md` has the design.
+//! write*: a write that is evaluated and applied at one position in that log. A transaction across
+//! logs is a two-phase commit. It locks its keys, stores the decision in a transaction record
+//! called its *status*, and then *finishes* each log by writing the events and releasing the locks.
+//! A lock that has been held for too long is *overdue*, and is *resolved* (finished or released) if
+//! its holder is gone. `docs/internals/transactions.md` has the design.
 //!
 //! Each operation is a state *machine* that works in *rounds*: it makes some calls, and gets its
 //! next *turn* when all of them are answered. A client's retry of a transaction is another
