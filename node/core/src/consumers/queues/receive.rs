@@ -267,8 +267,8 @@ impl Work for Receive {
     }
 
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) -> bool {
-        // The node's process was replaced. The requests to the old one are forgotten and will never
-        // be answered, so ask again.
+        // The node has come back with another disk. The earlier requests to it are forgotten and
+        // will never be answered, so ask again.
         if event == PeerEvent::Replaced {
             self.set(node, Stage::Due(now));
         }
