@@ -2,7 +2,7 @@
 //!
 //! An *owner* is the struct that is responsible for one kind of work in the core. Its entry says
 //! how to create it, which tables of flights it has, when it has work, what its turn and its timer
-//! do, and which invariants to check. A new owner needs an entry here and nowhere else.
+//! do, and which invariants to check.
 
 use bytes::Bytes;
 use starling_clock::NodeId;

@@ -6,28 +6,29 @@ use crate::base::types::Instant;
 
 /// Under strain, all backups together begin at this many bytes per second.
 const STRAINED_RATE_MIN: u64 = 4 << 20;
-/// The rate rises to what was sent under strain, divided by this many seconds. At the lowest rate, the
-/// backup of a terabyte would take three days, and retention would overtake it.
+/// The rate is the bytes sent under strain divided by this many seconds, so a long backup speeds up.
+/// At the lowest rate, a terabyte would take three days, and retention could overtake the backup.
 const RISE_SECONDS: u64 = 60;
 /// The rate stops rising at this many bytes per second.
 const STRAINED_RATE_MAX: u64 = 32 << 20;
 /// After this long without pacing, the rate is the lowest again.
 const FORGET_MS: u64 = 60_000;
-/// A backup with smaller items has caught up, and only follows the writes.
+/// Smaller items are not paced: they mean that the backup has caught up with the writes.
 const PACED_BYTES_MIN: usize = 64 << 10;
-/// Its client must not take the node for dead.
+/// The longest pause, so that the client does not take the node for dead. Many backups at once may
+/// therefore exceed the rate.
 const PAUSE_MS_MAX: u64 = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct BackupPace {
-    /// What was sent under strain is paid for then.
+    /// When the bytes sent so far will have been paid for.
     paid_at: Instant,
-    /// The bytes that were sent under strain since the rate was last at its lowest.
+    /// The bytes that were paced since the last gap of [`FORGET_MS`].
     sent: u64,
 }
 
 impl BackupPace {
-    /// Until when to hold back the item after one of `bytes`.
+    /// Records an item of `bytes`, and returns when the next one may be sent; `None` means at once.
     pub(super) fn pause(
         &mut self,
         now: Instant,
@@ -40,7 +41,7 @@ impl BackupPace {
             }
             let rate = (self.sent / RISE_SECONDS).clamp(STRAINED_RATE_MIN, STRAINED_RATE_MAX);
             self.sent += bytes as u64;
-            let paid_at = self.paid_at.max(now).plus_ms(bytes as u64 * 1000 / rate);
+            let paid_at = Instant(self.paid_at.max(now).0 + bytes as u64 * 1_000_000 / rate);
             self.paid_at = paid_at.min(now.plus_ms(PAUSE_MS_MAX));
             self.paid_at
         })

@@ -1,4 +1,5 @@
-//! [`Recheck`]: decides whether to compare a partition's digests again before listing its events.
+//! [`Recheck`]: decides whether to compare a partition's digests again before a *walk*, which
+//! compares its events one by one.
 //!
 //! Most differences go away by themselves. A replica that has just restarted, or that is slow, gets
 //! the missing events from hints and logs within seconds. A walk reads the whole partition at both
@@ -27,7 +28,7 @@ pub(super) struct Recheck {
 }
 
 impl Recheck {
-    /// Whether the partition had other differences before the latest pause.
+    /// Whether the partition's differences have changed since the latest pause began.
     pub(super) fn has_changed(
         &self,
         partition: u32,
@@ -36,7 +37,8 @@ impl Recheck {
         self.latest.as_ref().is_some_and(|(of, before)| *of == partition && before != differences)
     }
 
-    /// Whether to pause instead of walking over the `events` of the keyspaces that differ.
+    /// Whether to pause instead of walking over the `events` of the keyspaces that differ. If so, it
+    /// counts the pause and remembers the `differences`.
     pub(super) fn should_pause(
         &mut self,
         partition: u32,

@@ -27,7 +27,7 @@ const SKIPPED_ROUNDS_MAX: u32 = 8;
 type KeyspaceSums = BTreeMap<KeyspaceId, [KeyspaceSum; 2]>;
 
 impl Session {
-    /// Takes the keyspace digests that both sides have sent.
+    /// Pairs the digests of both sides by keyspace, and sets the step to `Pause`.
     fn take_keyspace_sums(&mut self) -> KeyspaceSums {
         let step = std::mem::replace(&mut self.step, Step::Pause);
         let Step::Keyspaces { own: Some(own), peer: Some(peer) } = step else {
@@ -186,7 +186,8 @@ impl AntiEntropy {
         self.ask(Side::Peer, query);
     }
 
-    /// Whether the walk's digests are to be requested again after a pause; see [`super::recheck`].
+    /// Decides whether to pause and then request the keyspace digests again, and notes that in the
+    /// walk. See [`super::recheck`].
     fn pauses_before_walk(&mut self, sides: &KeyspaceSums, placement: &impl Placement) -> bool {
         let session = self.session.as_mut().expect("a session is under way");
         if session.copying {
@@ -202,10 +203,11 @@ impl AntiEntropy {
             let is_lasting = lasting.and_then(|known| known.get(&keyspace)) == Some(&difference);
             if !difference.is_none() && !is_lasting {
                 differences.insert(keyspace, difference);
-                events = own.0.max(peer.0).saturating_add(events);
+                let ((own_events, ..), (peer_events, ..)) = (own, peer);
+                events = own_events.max(peer_events).saturating_add(events);
             }
         }
-        // The partition's digests are from before the change, so they must not be remembered as equal.
+        // After a change during the pause, `walk.digests` is stale and must not be recorded as settled.
         walk.unsettled |= session.recheck.has_changed(walk.partition, &differences);
         walk.needs_digests = session.recheck.should_pause(walk.partition, differences, events);
         walk.needs_digests

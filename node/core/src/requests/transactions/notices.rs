@@ -84,8 +84,8 @@ impl Transactions {
         }
     }
 
-    /// Tells the nodes that may get a transaction's next attempt when the transaction began, so
-    /// that it keeps its priority for locks.
+    /// Sends a transaction's start time to the nodes that may get its next attempt, so that the
+    /// transaction keeps its priority for locks.
     ///
     /// Those nodes are the replicas of the transaction's first key, because client libraries send
     /// it there.

@@ -198,8 +198,8 @@ impl Window {
                 _ if !is_same_attempt => true,
                 Stage::Settling => !settling.contains(offset),
                 Stage::Dying => !state.dying.contains_key(&offset),
-                // The new state has no lease for the job. That ends the lease in memory only if
-                // this same lease was stored before; otherwise it is just not stored yet.
+                // The new state has no lease for the job. If the previous state had this lease, the
+                // lease has ended. Otherwise it has not been stored yet.
                 Stage::Leased(id, _) if lease.is_none() => {
                     lease_before.is_some_and(|before| before.id == id)
                 }

@@ -19,8 +19,8 @@ use super::window::Stage;
 use super::{Attempt, Layout, LeaseId, Partition, Step};
 use crate::clock::instant::{Instant, earlier};
 
-/// The maximum number of leases that are remembered because workers extended them before this node
-/// had read their jobs from the log.
+/// A worker may extend a lease before this node has read the job from the log. At most this many
+/// such leases are remembered.
 const EARLY_LEASES_MAX: usize = 10_000;
 /// The longest time for which a lease exists only in memory, in milliseconds.
 const UNSTORED_MS: u64 = 1000;

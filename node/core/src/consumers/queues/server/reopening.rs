@@ -133,8 +133,8 @@ impl Reopener {
         }
     }
 
-    /// Compares the events from the suspected offset on with the mark. `end` is the end of this
-    /// replica's log.
+    /// Checks whether `events`, which were read from the suspected offset, contradict the mark. `end`
+    /// is the end of this replica's log.
     pub(super) fn handle_events(
         &mut self,
         now: Instant,
