@@ -19,6 +19,7 @@
 //! The change log has its own retention, which removes whole segments. Before a segment is removed,
 //! its events are copied to the archives of their partitions' logs (`engine/space.rs`).
 
+mod filter;
 pub(crate) mod index;
 mod reader;
 mod sharing;
@@ -38,7 +39,8 @@ use crate::log::{
 use crate::packed::Arrival;
 use crate::tree::Address;
 use crate::{Change, Config, Disk, Error, Event, RequestId, packed};
-use index::{Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, read_index};
+use filter::IndexFilter;
+use index::{Ids, IndexHead, IndexPlace, StampBounds, read_index};
 pub(crate) use reader::ChangeReader;
 use starling_event::{Annotation, EventRef};
 use starling_event::{DecodeError, EventId};

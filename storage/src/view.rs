@@ -16,11 +16,12 @@
 use std::ops::Range;
 
 use starling_clock::Stamp;
+use starling_event::KEY_SIZE_MAX;
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::changes::ChangeReader;
 use crate::partition_log::LogsReader;
-use crate::tree::{Limits, TreeView};
+use crate::tree::{Addresses, Limits, TreeView};
 use crate::{
     Action, Change, Digest, Error, Event, EventId, Horizon, KeyspaceDigest, KeyspaceId, LogId,
     LogSlice, Order, PartitionCursor, Previous, Scan, ScanPage, SpanPage,
@@ -116,6 +117,21 @@ impl View {
         key: &[u8],
     ) -> Result<Option<Stamp>, Error> {
         self.tree.newest_stamp(partition, keyspace, key)
+    }
+
+    /// Reads what a search for the key's newest event reads in the tables that have a stamp from
+    /// `from` on, so that a later search finds those blocks in a cache.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn prefetch(&self, log: LogId, key: &[u8], from: Stamp) -> Result<(), Error> {
+        if key.len() <= KEY_SIZE_MAX {
+            let mut addresses = Addresses::default();
+            let id = EventId { keyspace: log.keyspace, key, stamp: Stamp::MAX };
+            let address = addresses.push(log.partition, id);
+            self.tree.newest_without_old_tables(log.partition, addresses.get(address), from)?;
+        }
+        Ok(())
     }
 
     /// The key's events with `from` <= stamp <= `to`: at most `limit`, and at most about

@@ -9,7 +9,7 @@ pub enum Previous {
     Absent,
     /// The key's newest event had this stamp.
     Known(Stamp),
-    /// The write was blind: it did not search the tables, whose greatest stamp was this one.
+    /// The write was blind: it skipped the old tables, whose greatest stamp was this one.
     /// Reading the change through a view of storage makes up for the search.
     AtMost(Stamp),
 }

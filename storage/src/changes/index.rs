@@ -11,11 +11,10 @@
 //! - A missing or damaged index is rebuilt from its segment; a damaged page is never trusted.
 
 use starling_clock::Stamp;
-use xxhash_rust::xxh3::xxh3_64;
 
+use super::filter::IndexFilter;
 use crate::dirs::CHANGES_DIR;
 use crate::log::{Mark, Segment, Use};
-use crate::tree::Bloom;
 use crate::{Disk, Error, OpenFile};
 use starling_event::array;
 
@@ -34,8 +33,6 @@ const PAGE_SIZE: usize = PAGE_HEADER_SIZE + PAGE_ENTRIES * ENTRY_SIZE;
 const IDS: usize = 2;
 /// Unsorted entries allowed before the tail is sorted.
 const UNSORTED_MAX: usize = 128;
-/// Bits of a filter per entry, for about 1 % of needless searches.
-const FILTER_BITS: usize = 10;
 
 /// Field name, offset, size: the table of FORMAT.md, which a test compares.
 #[cfg(test)]
@@ -213,24 +210,6 @@ pub(crate) struct IndexPlace {
     /// Offset of the first page.
     offset: u64,
     entries: u64,
-}
-
-/// A Bloom filter of an index file's hashes. It exists only in memory.
-pub(crate) struct IndexFilter(Bloom);
-
-impl IndexFilter {
-    /// Spreads the stored half of a hash over 64 bits.
-    fn spread(half: u64) -> u64 {
-        xxh3_64(&half.to_le_bytes())
-    }
-
-    pub(crate) fn may_contain(&self, hash: u64) -> bool {
-        self.0.may_contain(Self::spread(hash >> 32))
-    }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.0.bytes().len() as u64
-    }
 }
 
 /// Path of the index of the segment that starts at change `first`.
@@ -441,9 +420,9 @@ impl IndexPlace {
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     pub(crate) fn filter(self, disk: &dyn Disk, head: &IndexHead) -> Result<IndexFilter, Error> {
-        let mut hashes = Vec::new();
-        self.each(disk, head, |half, _| hashes.push(IndexFilter::spread(half)))?;
-        Ok(IndexFilter(Bloom::build(&hashes, FILTER_BITS)))
+        let mut halves = Vec::new();
+        self.each(disk, head, |half, _| halves.push(half))?;
+        Ok(IndexFilter::build(&halves))
     }
 
     fn page(self, file: &OpenFile, path: &str, number: u64) -> Result<Vec<u64>, Error> {
@@ -476,7 +455,7 @@ mod tests {
     }
 
     fn hashes(seed: u64, count: usize, clustered: bool) -> Vec<u64> {
-        let spread = |n: u64| xxh3_64(&(seed + n).to_le_bytes());
+        let spread = |n: u64| xxhash_rust::xxh3::xxh3_64(&(seed + n).to_le_bytes());
         (0..count as u64)
             .map(|n| if clustered { (7 << 50) | ((n % 900) << 32) } else { spread(n) })
             .collect()

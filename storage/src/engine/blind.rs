@@ -1,8 +1,11 @@
-//! Blind writes: writes that do not search the tables for their key.
+//! Blind writes: writes that do not search the old tables for their key.
 //!
 //! A write looks up its key's newest stamp for two reasons. First, a newer event would refuse the
-//! write, but no table has one if the write is newer than everything in the tables. Second, the change
-//! log reports that stamp, but its readers can look it up themselves while the key's history is kept.
+//! write, and an equal one would make it a duplicate. An *old* table, whose events are all older than
+//! the write, has neither. Second, the change log reports that stamp, but its readers can look it up
+//! themselves while the key's history is kept.
+//!
+//! For a fresh write, all tables are old. For a copy that a lagging replica gets, the large ones are.
 
 use starling_clock::Stamp;
 
@@ -17,19 +20,22 @@ impl Storage {
         self.allows_blind_writes = true;
     }
 
-    /// Whether this event may skip the search of the tables. It still needs one in the rare case that
-    /// the memtables have only a late, old event of its key.
-    pub fn is_blind(&self, event: &Event, mode: Mode) -> bool {
+    /// The write of this event need not search the tables whose stamps are all below the result. It
+    /// searches them all the same in the rare case that it finds only a late, old event of its key.
+    pub fn searches_tables_from(&self, event: &Event) -> Stamp {
         let keeps_history = || {
             self.retentions.knows_keyspaces()
                 && self.retentions.history(event.keyspace) == HistoryRetention::default()
         };
-        self.allows_blind_writes
-            && self.tree.tables_greatest() < event.stamp
-            // A retry or a copy must find the other attempts of its request.
-            && self.repetitions.is_first(event, mode)
+        let is_blind = self.allows_blind_writes
             && event.role() == Role::Plain
-            && (!self.config.keeps_previous_stamps || keeps_history())
+            && (!self.config.keeps_previous_stamps || keeps_history());
+        if is_blind { event.stamp } else { Stamp::ZERO }
+    }
+
+    /// Whether the write of this event has to search any table.
+    pub fn searches_tables(&self, event: &Event) -> bool {
+        self.searches_tables_from(event) <= self.tree.tables_greatest()
     }
 
     /// What is known of the newest stamp of the event's key, which has this address. `in_commit` is
@@ -41,16 +47,21 @@ impl Storage {
         mode: Mode,
         in_commit: Option<Stamp>,
     ) -> Result<Previous, Error> {
-        let bound = self.tree.tables_greatest();
-        // Without tables, the exact search costs nothing.
-        if Stamp::ZERO < bound && self.is_blind(event, mode) {
-            match view.newest_in_memtables(address).max(in_commit) {
-                None => return Ok(Previous::AtMost(bound)),
+        let (partition, from) = (event.partition, self.searches_tables_from(event));
+        if let Some(bound) = view.greatest_of_old_tables(from).filter(|it| Stamp::ZERO < *it) {
+            match view.newest_without_old_tables(partition, address, from)?.max(in_commit) {
                 Some(newest) if bound <= newest => return Ok(Previous::Known(newest)),
-                // An old event has arrived late, and a table may have a newer one.
+                // An old event has arrived late, and an old table may have a newer one.
                 Some(_) => {}
+                None => {
+                    // Unless its key is new, a retry or a copy must search for the other attempts of
+                    // its request. That costs more than asking the filters.
+                    let may_exist = self.repetitions.is_first(event, mode)
+                        || view.old_tables_may_have(partition, address, from)?;
+                    return Ok(if may_exist { Previous::AtMost(bound) } else { Previous::Absent });
+                }
             }
         }
-        Ok(view.newest_stamp_at(event.partition, address)?.max(in_commit).into())
+        Ok(view.newest_stamp_at(partition, address)?.max(in_commit).into())
     }
 }

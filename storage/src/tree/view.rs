@@ -232,7 +232,8 @@ impl TreeView {
         let target = SearchKey::new(partition, keyspace, key, marks::GREATEST);
         let prefix = internal_key::prefix_of(target.as_bytes());
         let place = (prefix, key_hash(prefix), marks::GREATEST);
-        let found = self.locate_any(partition, place, || &target)?;
+        let tables = self.snapshot.version.tables();
+        let found = self.locate_any(tables, partition, place, || &target)?;
         Ok(found.is_some_and(|found| marks::HORIZON_GREATEST < found.stamp()))
     }
 
@@ -265,12 +266,55 @@ impl TreeView {
         Ok(self.locate_in(partition, place, target)?.map(|found| found.stamp()))
     }
 
-    /// As [`Self::newest_stamp_at`], without the tables.
-    pub(crate) fn newest_in_memtables(&self, address: Address<'_>) -> Option<Stamp> {
+    /// Splits the tables into the recent ones, which have an event from `stamp` on, and the old ones.
+    fn split_tables(&self, stamp: Stamp) -> (&[Arc<Table>], &[Arc<Table>]) {
+        let tables = self.snapshot.version.tables();
+        tables.split_at(tables.partition_point(|table| stamp <= table.bounds().stamp_greatest))
+    }
+
+    /// The greatest stamp of the tables whose events are all older than `stamp`, if there are any.
+    pub(crate) fn greatest_of_old_tables(&self, stamp: Stamp) -> Option<Stamp> {
+        let (_, old) = self.split_tables(stamp);
+        old.first().map(|table| table.bounds().stamp_greatest)
+    }
+
+    /// As [`Self::newest_stamp_at`], without the tables whose events are all older than `stamp`.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn newest_without_old_tables(
+        &self,
+        partition: u32,
+        address: Address<'_>,
+        stamp: Stamp,
+    ) -> Result<Option<Stamp>, Error> {
         let prefix = internal_key::prefix_of(address.key);
-        let memtables = self.snapshot.memtables_of(prefix);
-        let newest = memtables.filter_map(|it| it.get(prefix, address.key_hash, Stamp::MAX));
-        newest.map(Entry::stamp).max().filter(|stamp| !marks::is_mark(*stamp))
+        let place = (prefix, address.key_hash, Stamp::MAX);
+        let (recent, _) = self.split_tables(stamp);
+        let found = self.locate_any(recent, partition, place, || SearchKey::newest_of(prefix))?;
+        Ok(found.map(|found| found.stamp()).filter(|stamp| !marks::is_mark(*stamp)))
+    }
+
+    /// Whether a table whose events are all older than `stamp` may have the key. Asks only their
+    /// filters.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn old_tables_may_have(
+        &self,
+        partition: u32,
+        address: Address<'_>,
+        stamp: Stamp,
+    ) -> Result<bool, Error> {
+        let prefix = internal_key::prefix_of(address.key);
+        let target = SearchKey::newest_of(prefix);
+        let (_, old) = self.split_tables(stamp);
+        for table in old.iter().filter(|table| table.may_show(partition, prefix)) {
+            if table.may_contain(target.as_bytes(), address.key_hash)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The key's greatest stamp up to `bound`, among its versions and the newest dropped one.
@@ -552,17 +596,18 @@ impl TreeView {
         place: (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
     ) -> Result<Option<Located<'_>>, Error> {
-        let found = self.locate_any(partition, place, target)?;
+        let found = self.locate_any(self.snapshot.version.tables(), partition, place, target)?;
         Ok(found.filter(|found| !marks::is_mark(found.stamp())))
     }
 
     /// As [`Self::locate_in`], including marks.
-    fn locate_any<T: Borrow<SearchKey>>(
-        &self,
+    fn locate_any<'a, T: Borrow<SearchKey>>(
+        &'a self,
+        tables: &'a [Arc<Table>],
         partition: u32,
         (prefix, hash, at): (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
-    ) -> Result<Option<Located<'_>>, Error> {
+    ) -> Result<Option<Located<'a>>, Error> {
         let mut best: Option<Located<'_>> = None;
         for memtable in self.snapshot.memtables_of(prefix) {
             let Some(entry) = memtable.get(prefix, hash, at) else { continue };
@@ -570,7 +615,6 @@ impl TreeView {
                 best = Some(Located::Memtable(entry));
             }
         }
-        let tables = self.snapshot.version.tables();
         if tables.is_empty() {
             return Ok(best);
         }

@@ -2,7 +2,8 @@
 //! them from the disk first.
 
 use bytes::Bytes;
-use starling_storage::{Event, LogId, LogRequest, Mode, Storage, Work};
+use starling_clock::Stamp;
+use starling_storage::{Event, LogId, LogRequest, Storage, Work};
 
 use super::{Reader, lock};
 use crate::local::storage::StorageRequest;
@@ -12,13 +13,15 @@ use crate::local::storage::StorageRequest;
 pub struct Lookup {
     log: LogId,
     key: Bytes,
+    /// Tables whose stamps are all below this one are not searched.
+    from: Stamp,
 }
 
 impl Lookup {
     /// The lookups for a request of the write lane. Rare ones may be missing.
     pub fn all_of(request: &StorageRequest, storage: &Storage) -> Vec<Self> {
         match request {
-            StorageRequest::Apply { events, mode, .. } => Self::of_events(events, *mode, storage),
+            StorageRequest::Apply { events, .. } => Self::of_events(events, storage),
             StorageRequest::Logs { requests, .. } => {
                 requests.iter().flat_map(Self::of_log).collect()
             }
@@ -26,10 +29,14 @@ impl Lookup {
         }
     }
 
-    fn of_events(events: &[Event], mode: Mode, storage: &Storage) -> Vec<Self> {
-        let reads = |event: &&Event| !event.role().is_log_only() && !storage.is_blind(event, mode);
-        let of_keys = events.iter().filter(reads);
-        of_keys.map(|event| Self { log: event.log(), key: event.key.clone() }).collect()
+    fn of_events(events: &[Event], storage: &Storage) -> Vec<Self> {
+        let reads = |event: &&Event| !event.role().is_log_only() && storage.searches_tables(event);
+        let lookup = |event: &Event| Self {
+            log: event.log(),
+            key: event.key.clone(),
+            from: storage.searches_tables_from(event),
+        };
+        events.iter().filter(reads).map(lookup).collect()
     }
 
     fn of_log(request: &LogRequest) -> Vec<Self> {
@@ -44,7 +51,7 @@ impl Lookup {
             }
             _ => return Vec::new(),
         };
-        keys.into_iter().map(|key| Self { log, key }).collect()
+        keys.into_iter().map(|key| Self { log, key, from: Stamp::ZERO }).collect()
     }
 }
 
@@ -53,10 +60,10 @@ impl Reader {
     pub fn prefetch(&self, lookup: &Lookup) {
         let view = lock(&self.view).clone();
         // If a block is unreadable, the writer's own lookup reports that.
-        let Lookup { log, key } = lookup;
+        let Lookup { log, key, from } = lookup;
         // A full cache takes a block only at its second use.
         for _ in 0..2 {
-            _ = Work::Commit.run(|| view.newest_stamp(log.partition, log.keyspace, key));
+            _ = Work::Commit.run(|| view.prefetch(*log, key, *from));
         }
     }
 }
