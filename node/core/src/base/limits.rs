@@ -99,6 +99,8 @@ pub const APPEND_EVENTS_MAX: usize = starling_wire::APPEND_EVENTS_MAX;
 pub const LOG_BYTES_MAX: usize = 256 << 10;
 /// Most logs that a node catches up with at one time.
 pub const FOLLOWED_LOGS_MAX: usize = 16;
+/// How many of those may copy a page beyond their first at one time.
+pub(crate) const CATCH_UP_TURNS_MAX: usize = 4;
 /// Most partitions whose digests one query may request.
 pub const DIGESTS_MAX: u32 = 65_536;
 /// Longest error text sent to a client, in bytes.

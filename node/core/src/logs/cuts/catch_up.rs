@@ -3,6 +3,8 @@
 //! Invariants:
 //!
 //! - One page at a time: memory is bounded by [`LOG_BYTES_MAX`].
+//! - After each page but the last, it waits for its turn. A page of each log at once would keep the
+//!   writer busy for so long that this node would count as stalled, and fall further behind.
 //! - The events of a page are on this node's disk before its log refers to them.
 //! - The log must go on, so it passes over what its source lacks. The backfill fetches that later.
 //! - A replica whose vote has decided the last cut never stops within that cut. Between two pages it
@@ -13,10 +15,13 @@
 use starling_clock::NodeId;
 use starling_storage::{LogAnswer, LogId, LogPage, LogPosition, LogReport, LogRequest};
 
-use crate::base::limits::LOG_BYTES_MAX;
+use crate::base::limits::{LOG_BYTES_MAX, LOG_STEP_TIMEOUT_MS};
 use crate::clock::instant::Instant;
 use crate::logs::follower::Follower;
 use crate::logs::log_link::Ask;
+
+/// How long it waits for its turn at most, in milliseconds. The logs before it may all time out.
+const TURN_WAIT_MS: u64 = 8 * LOG_STEP_TIMEOUT_MS;
 
 /// The copying of one log's missing end from another replica.
 #[derive(Debug)]
@@ -29,6 +34,8 @@ pub struct CatchUp {
     checked: Option<LogPosition>,
     /// A replica that has told of a cut meanwhile, and the number of that cut.
     ahead: Option<(NodeId, u64)>,
+    /// It has needed more than one page.
+    is_long: bool,
     /// Each answer postpones it.
     deadline: Instant,
 }
@@ -47,6 +54,8 @@ enum Step {
     Deciding(LogPage),
     /// It stores the page.
     Storing { is_last: bool },
+    /// No answer is awaited: other logs have their turn. The next page begins at this offset.
+    Waiting { next: u64 },
 }
 
 impl CatchUp {
@@ -59,6 +68,7 @@ impl CatchUp {
             step: Step::Reading,
             checked: None,
             ahead: None,
+            is_long: false,
             deadline,
         };
         let first = follow.read(next);
@@ -73,6 +83,23 @@ impl CatchUp {
     /// The replica that it reads from.
     pub fn source(&self) -> NodeId {
         self.from
+    }
+
+    /// Whether it waits for [`Self::take_turn`].
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.step, Step::Waiting { .. })
+    }
+
+    /// Whether it is copying a page for which it had to take a turn.
+    pub fn has_turn(&self) -> bool {
+        self.is_long && !self.is_waiting()
+    }
+
+    /// Returns the request for the next page, if it was waiting for its turn.
+    pub fn take_turn(&mut self, deadline: Instant) -> Option<Ask> {
+        let Step::Waiting { next } = self.step else { return None };
+        (self.step, self.deadline) = (Step::Reading, deadline);
+        Some(self.read(next))
     }
 
     /// A replica has `cuts` cuts. The page under way may be older, and an idle log gets no other news.
@@ -94,7 +121,8 @@ impl CatchUp {
         }
     }
 
-    /// Takes the answer that it [awaits](Self::awaits). Returns the next question; `None`: it has ended.
+    /// Takes the answer that it [awaits](Self::awaits). Returns the next question. `None` means that
+    /// it has ended, unless it [is waiting](Self::is_waiting).
     pub fn handle_answer(&mut self, answer: Option<LogAnswer>, deadline: Instant) -> Option<Ask> {
         self.deadline = deadline;
         let log = self.follower.log;
@@ -130,7 +158,9 @@ impl CatchUp {
                 self.checked = self.checked.filter(is_between_pages);
                 // Storage takes no page whose events could not be applied.
                 if !is_last && self.follower.next() < position.next {
-                    return Some(self.read(position.next));
+                    (self.step, self.is_long) = (Step::Waiting { next: position.next }, true);
+                    self.deadline = deadline.plus_ms(TURN_WAIT_MS);
+                    return None;
                 }
                 let (replica, _) = self.ahead.take().filter(|(_, cuts)| position.cuts < *cuts)?;
                 self.from = replica;
@@ -182,6 +212,26 @@ mod tests {
             let decide = LogRequest::Decide { log, number: 1, ballot: ballot(5) };
             assert_eq!(answer(LogAnswer::At(end)).request == decide, decides, "{end:?}");
         }
+    }
+
+    #[test]
+    fn it_waits_for_its_turn_before_a_second_page() {
+        let ([own, source], log, never) =
+            ([1, 2].map(NodeId), LogId::default(), Instant::default());
+        let (mut catch_up, first) = CatchUp::new(own, log, source, 0, never);
+        assert_eq!(catch_up.take_turn(never), None);
+        catch_up.handle_answer(Some(LogAnswer::Page(LogPage::default())), never).unwrap();
+        catch_up.handle_answer(Some(LogAnswer::Report(Box::default())), never).unwrap();
+        let position = LogPosition { next: 7, ..LogPosition::default() };
+        assert_eq!(catch_up.handle_answer(Some(LogAnswer::At(position)), never), None);
+        assert!(
+            catch_up.is_waiting()
+                && !catch_up.has_turn()
+                && !catch_up.awaits(source, &first.request)
+        );
+        let read = LogRequest::Read { log, from: 7, bytes_max: LOG_BYTES_MAX };
+        assert_eq!(catch_up.take_turn(never), Some(Ask::new(source, read)));
+        assert!(catch_up.has_turn());
     }
 
     #[test]

@@ -326,9 +326,23 @@ impl LogState {
         }
         if let Some(ask) = catch_up.handle_answer(answer, cx.deadline()) {
             cx.ask(Requester::CatchUp, ask);
-        } else {
+        } else if !catch_up.is_waiting() {
             self.activity = Activity::Idle;
             cx.has_news = true;
+        }
+    }
+
+    /// Whether the log is catching up, and `is` holds for that.
+    pub(super) fn is_catching_up(&self, is: impl FnOnce(&CatchUp) -> bool) -> bool {
+        matches!(&self.activity, Activity::CatchingUp(catch_up) if is(catch_up))
+    }
+
+    /// Requests the next page, if the log was waiting for its turn to catch up.
+    pub(super) fn take_turn(&mut self, cx: &mut Context<'_>) {
+        if let Activity::CatchingUp(catch_up) = &mut self.activity
+            && let Some(ask) = catch_up.take_turn(cx.deadline())
+        {
+            cx.ask(Requester::CatchUp, ask);
         }
     }
 

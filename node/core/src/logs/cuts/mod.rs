@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{LogAnswer, LogId, LogPosition, LogReport, LogRequest, StampedWrite};
 
-use crate::base::limits::{FOLLOWED_LOGS_MAX, Limits};
+use crate::base::limits::{CATCH_UP_TURNS_MAX, FOLLOWED_LOGS_MAX, Limits};
 use crate::base::quorum::{Homes, Quorum};
 use crate::clock::instant::{Instant, earlier};
 use crate::clock::stamps::Stamps;
@@ -43,6 +43,7 @@ use crate::logs::log_link::{Answered, Ask, Requester};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::kernel::Kernel;
 use backoff::{Backoff, Patience};
+use catch_up::CatchUp;
 use leads::Leads;
 pub(crate) use log::CutsOutput;
 use log::{Activity, Context, LogState, Replicas};
@@ -67,6 +68,10 @@ pub(crate) struct Cuts {
     timers: BTreeSet<(Instant, LogId)>,
     /// The number of logs that are catching up.
     catching_up: usize,
+    /// How many of those have a turn to copy a further page.
+    with_turn: usize,
+    /// Those that wait for a turn, oldest first.
+    waiting: VecDeque<LogId>,
     /// The number of logs for which this node is regaining its vote.
     rejoining: usize,
     /// The greatest stamp that this node has reported as closed.
@@ -454,6 +459,8 @@ impl Cuts {
     ) {
         let state = self.logs.entry(log).or_default();
         let before = state.poll_timeout();
+        let was_waiting = state.is_catching_up(CatchUp::is_waiting);
+        self.with_turn -= usize::from(state.is_catching_up(CatchUp::has_turn));
         self.catching_up -= usize::from(matches!(state.activity, Activity::CatchingUp(_)));
         self.rejoining -= usize::from(matches!(state.activity, Activity::Rejoining(_)));
         let mut cx = Context {
@@ -485,6 +492,12 @@ impl Cuts {
                 self.fresh.insert(log);
             }
         }
+        match (was_waiting, state.is_catching_up(CatchUp::is_waiting)) {
+            (false, true) => self.waiting.push_back(log),
+            (true, false) => self.waiting.retain(|waiting| *waiting != log),
+            _ => {}
+        }
+        self.with_turn += usize::from(state.is_catching_up(CatchUp::has_turn));
         self.catching_up += usize::from(matches!(state.activity, Activity::CatchingUp(_)));
         self.rejoining += usize::from(matches!(state.activity, Activity::Rejoining(_)));
         let after = state.poll_timeout();
@@ -495,10 +508,17 @@ impl Cuts {
         if state.is_empty() {
             self.logs.remove(&log);
         }
+        if self.with_turn < CATCH_UP_TURNS_MAX
+            && let Some(&next) = self.waiting.front()
+        {
+            self.update(kernel, next, LogState::take_turn);
+        }
     }
 
     pub(crate) fn invariants(&self) {
         assert!(self.catching_up.max(self.rejoining) <= FOLLOWED_LOGS_MAX);
+        assert!(self.with_turn + self.waiting.len() <= self.catching_up);
+        assert!(self.with_turn == CATCH_UP_TURNS_MAX || self.waiting.is_empty());
         assert!(self.catching_up + self.rejoining <= self.timers.len());
         assert!(self.timers.len() <= self.logs.len());
     }
