@@ -267,7 +267,7 @@ impl Learner {
             let opens_at = self.throttle.opens_at(limit).filter(|_| !self.is_short_of_room);
             let opens_at =
                 opens_at.map_or(now.plus_ms(PAUSE_MS), |at| at.min(now.plus_ms(PAUSE_MS)));
-            if let Some(until) = transfer.ask(asker, opens_at, self.throttle.page_bytes()) {
+            if let Some(until) = transfer.ask(asker, opens_at) {
                 return Next::Wait(Some(until));
             }
         }

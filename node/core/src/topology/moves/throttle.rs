@@ -2,7 +2,6 @@
 //! its rate while writes are slow anywhere in the cluster (*strain*). The first ring change after a
 //! node's start begins slowly, as TCP does.
 
-use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
 use crate::runtime::kernel::Kernel;
 
@@ -16,9 +15,6 @@ const RATE_MIN: u64 = 2 << 20;
 const FLOOR_SECONDS: u64 = 60;
 /// The floor of the rate stops rising at this many bytes per second.
 const FLOOR_MAX: u64 = 32 << 20;
-
-/// While the rate has a ceiling, a second's worth of bytes is divided into this many pages.
-const PAGES_PER_SECOND: u64 = 128;
 
 /// The operator's limit, in bytes per second.
 pub(super) fn limit(kernel: &Kernel) -> Option<u64> {
@@ -52,13 +48,6 @@ impl Throttle {
     /// When more may be asked for; `None` while copying is paused.
     pub(super) fn opens_at(&self, limit: Option<u64>) -> Option<Instant> {
         (limit != Some(0)).then_some(self.paid_at)
-    }
-
-    /// How much to ask for at a time. Clients' writes wait behind a page, at its source and here, so
-    /// strain shrinks the pages with the rate.
-    pub(super) fn page_bytes(&self) -> usize {
-        let bytes = self.ceiling.and_then(|rate| usize::try_from(rate / PAGES_PER_SECOND).ok());
-        bytes.unwrap_or(usize::MAX).min(LOG_BYTES_MAX)
     }
 
     /// Counts what has arrived.
@@ -135,7 +124,7 @@ mod tests {
         copy(throttle, now, Some(0), 10);
         assert_eq!(copy(throttle, now, None, 1), 15);
         copy(throttle, now, None, 1);
-        assert_eq!((copy(throttle, now, None, 1), throttle.page_bytes()), (250, LOG_BYTES_MAX));
+        assert_eq!(copy(throttle, now, None, 1), 250);
     }
 
     #[test]
@@ -148,11 +137,9 @@ mod tests {
         // What was copied so far would raise the floor.
         throttle.end_change();
         assert_eq!(copy(throttle, now, None, 10), RATE_MIN >> 20);
-        assert_eq!(throttle.page_bytes(), 16 << 10);
         throttle.is_strained = false;
         copy(throttle, now, None, 15);
         assert_eq!(copy(throttle, now, None, 2), 250);
-        assert_eq!(throttle.page_bytes(), LOG_BYTES_MAX);
     }
 
     #[test]

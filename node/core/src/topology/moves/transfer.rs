@@ -27,7 +27,9 @@ use starling_wire::{KEY_SIZE_MAX, RingPhase};
 
 use super::record::Place;
 use super::standstill::Obstacle;
-use crate::base::limits::{LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX};
+use crate::base::limits::{
+    LOG_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX,
+};
 use crate::clock::instant::Instant;
 use crate::local::replica::{Declined, ReplicaAnswer};
 use crate::local::storage::StorageRequest;
@@ -189,14 +191,9 @@ impl Transfer {
         }
     }
 
-    /// Asks the next question, unless it must wait; pages wait until `opens_at`, and those of the log
-    /// have up to `bytes_max` bytes. Returns when to call again, or `None` if there is an event.
-    pub(super) fn ask(
-        &mut self,
-        asker: &mut Asker<'_>,
-        opens_at: Instant,
-        bytes_max: usize,
-    ) -> Option<Instant> {
+    /// Asks the next question, unless it must wait; pages wait until `opens_at`.
+    /// Returns when to call again, or `None` if there is an event.
+    pub(super) fn ask(&mut self, asker: &mut Asker<'_>, opens_at: Instant) -> Option<Instant> {
         let (now, own) = (asker.kernel.now.mono, asker.kernel.node());
         if self.asked.is_some() && self.timer <= now {
             self.fail(now);
@@ -227,18 +224,18 @@ impl Transfer {
         if asker.kernel.is_available(to) {
             let wait_ms = (LOG_STEP_TIMEOUT_MS << self.failures.min(3)).min(LOG_MESSAGE_TIMEOUT_MS);
             (self.asked, self.timer) = (Some(to), now.plus_ms(wait_ms));
-            self.send(asker, to, bytes_max);
+            self.send(asker, to);
         } else {
             self.fail(now);
         }
         Some(self.timer)
     }
 
-    fn send(&mut self, asker: &mut Asker<'_>, to: NodeId, bytes_max: usize) {
+    fn send(&mut self, asker: &mut Asker<'_>, to: NodeId) {
         let (log, partition) = (self.follower.log, self.follower.log.partition);
         let (copies, request) = match &mut self.step {
             Step::Locate => (Vec::new(), LogRequest::Report { log }),
-            Step::Read => (Vec::new(), self.follower.read(&[to], bytes_max).request),
+            Step::Read => (Vec::new(), self.follower.read(&[to], LOG_BYTES_MAX).request),
             Step::Store(page) => {
                 // A lost disk can have voted only in a joint epoch that has been given up.
                 let is_owed = asker.kernel.disks.has_predecessor()
