@@ -22,6 +22,12 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     field("/proc/self/status", "VmRSS:")?.checked_mul(1024)
 }
 
+/// Turns transparent huge pages off for the process. If the system refuses, they stay on.
+pub(crate) fn avoid_huge_pages() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 /// The memory that it may use: that of the machine, or less by the limits of its control groups.
 pub(crate) fn given_bytes() -> Option<u64> {
     given_below(Path::new("/"))

@@ -128,6 +128,11 @@ impl MemoryPlan {
         }
     }
 
+    /// Whether the node has so little memory that its budgets are reduced.
+    pub(crate) fn is_small(&self) -> bool {
+        self.total_bytes.is_some_and(|total| total < AMPLE_BYTES)
+    }
+
     /// Whether memtables and caches, as the operator has set them, leave too little for the rest.
     pub(crate) fn is_overbooked(&self) -> bool {
         let storage_bytes = storage_bytes(self.memtable_bytes, self.cache_bytes);

@@ -15,6 +15,7 @@ use crate::config::{Address, Config, HttpData};
 use crate::data_dir::{DataDir, DataDirError, draw_seed, tls_dir};
 use crate::error::{JoinError, NodeError};
 use crate::handle::Limits;
+use crate::io::process;
 use crate::io::time::wall_s;
 use crate::memory::MemoryPlan;
 use crate::tls;
@@ -196,6 +197,10 @@ pub(super) fn storage_config(config: &Config, memory: &MemoryPlan) -> starling_s
 
 pub(super) fn memory(config: &Config) -> MemoryPlan {
     let plan = MemoryPlan::of(config);
+    if plan.is_small() {
+        // A huge page counts in full as soon as one byte of it is used.
+        process::avoid_huge_pages();
+    }
     if plan.is_overbooked() {
         tracing::warn!(
             memory_bytes = plan.total_bytes,

@@ -70,6 +70,14 @@ async fn a_small_node_takes_fewer_connections_and_refuses_the_others() {
 }
 
 #[tokio::test]
+#[cfg(target_os = "linux")]
+async fn a_small_node_uses_no_huge_pages() {
+    let (rig, _broker) = Rig::start(&BOUND).await;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", rig.node.child.id())).unwrap();
+    assert!(!status.contains("THP_enabled:\t1"), "{status}");
+}
+
+#[tokio::test]
 async fn the_status_and_the_metrics_show_the_memory_beside_its_bound() {
     let cluster = Cluster::start(&BOUND);
     assert!(cluster.succeeds("status").contains(" of 512.00 MiB"));
