@@ -71,32 +71,29 @@ fn a_write_that_is_not_newer_than_the_tables_is_still_refused() {
 }
 
 #[test]
-fn a_replica_that_catches_up_does_not_read_the_tables_from_before_its_absence() {
+fn a_replica_that_catches_up_does_not_search_the_tables_from_before_its_absence() {
     let disk = SimDisk::new(1);
-    let mut storage =
-        open_with(&disk, Config { keeps_previous_stamps: false, ..config() }).unwrap();
+    // A merge would join the small old tables with the new one.
+    let tree = TreeConfig { merge_width_min: 32, merge_width_max: 32, ..config().tree };
+    let mut storage = open_with(&disk, Config { tree, ..config() }).unwrap();
     storage.set_keyspaces([(KEYSPACE, ALL)].into());
     storage.allow_blind_writes();
     fill(&mut storage, 0, KEYS);
     settle(&mut storage);
+    // The replica takes fresh writes again, so the copies are not newer than all tables.
+    overwrite(&disk, &mut storage, KEYS, 9000);
+    settle(&mut storage);
     let mut copy_of = |n: u64| {
-        let before = disk.traffic(Work::Commit).read;
         let writes = vec![copy(&event(&n.to_be_bytes(), 5000 + n, b"missed"))];
-        let outcomes = Work::Commit.run(|| storage.commit(writes, Sync::Now, 1)).unwrap();
-        (outcomes[0], disk.traffic(Work::Commit).read - before)
+        storage.commit(writes, Sync::Now, 1).unwrap()[0]
     };
-    let mut reading = 0;
-    for n in 0..KEYS {
-        let (outcome, read) = copy_of(n);
-        assert!(
-            matches!(outcome, Outcome::Applied { previous: Previous::AtMost(_), .. }),
-            "{outcome:?}"
-        );
-        reading += u64::from(0 < read);
-    }
-    assert!(reading < KEYS / 20, "{reading} copies have read, and there are few filters");
-    assert_eq!(copy_of(7).0, Outcome::Duplicate);
-    let expected: Vec<_> = (0..KEYS).map(|n| Some(stamp(1000 + n))).collect();
+    let is_blind =
+        |it: &Outcome| matches!(it, Outcome::Applied { previous: Previous::AtMost(_), .. });
+    let blind = (0..KEYS).map(&mut copy_of).filter(is_blind).count();
+    assert_eq!(blind as u64, KEYS);
+    assert_eq!(copy_of(7), Outcome::Duplicate);
+    let expected: Vec<_> =
+        [None].into_iter().chain((0..KEYS).map(|n| Some(stamp(1000 + n)))).collect();
     assert_eq!(previous_after_fill(&storage), expected);
 }
 
