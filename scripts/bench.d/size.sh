@@ -29,11 +29,13 @@ size_evict() {
   find "$STARLING_CLUSTER_DIR"/node-*/data -type f -size +1M -exec dd if={} iflag=nocache count=0 status=none \; 2>/dev/null || true
 }
 
-# The MiB that a node has read to start, and to compare its data with that of the others since then.
-size_read_mib() {
-  curl -fsS "http://$(cat "$STARLING_CLUSTER_DIR/node-$1/address")/metrics" |
-    awk '/^starling_disk_read_bytes_total/ && /"(start|compare)"/ { sum += $2 } END { print sum / 1048576 }'
+# The sum of a node's metrics whose lines match a pattern.
+size_metric() { # node, pattern
+  curl -fsS "http://$(cat "$STARLING_CLUSTER_DIR/node-$1/address")/metrics" | awk -v pattern="^$2" '$0 ~ pattern { sum += $2 } END { printf "%.0f\n", sum }'
 }
+
+# The MiB that a node has read to start, and to compare its data with that of the others since then.
+size_read_mib() { echo $(($(size_metric "$1" 'starling_disk_read_bytes_total.*"(start|compare)"') >> 20)); }
 
 # Appends the peak memory and the disk of each node in MiB to $work/sizes, once a second.
 size_watch() {
@@ -90,6 +92,24 @@ size_writes_and_reads() {
   size_row "gets that miss the page cache, 64 clients: p99, ms" "$(figure get p99)"
 }
 
+# Freezes a node under full load. It must recover although the load goes on.
+size_freeze() {
+  local loader pid began
+  size_load put --clients 512 --seconds 70 &
+  loader=$!
+  pid=$(cut -d ' ' -f 1 "$STARLING_CLUSTER_DIR/node-3/pid")
+  sleep 2
+  kill -STOP "$pid"
+  sleep 8
+  kill -CONT "$pid"
+  began=$SECONDS
+  until sleep 1 && (($(size_metric 1 starling_hints_pending) + $(size_metric 2 starling_hints_pending) + $(size_metric 3 starling_disk_stalled) == 0)); do
+    kill -0 $loader 2>/dev/null || size_fail "a frozen node has not recovered under load"
+  done
+  size_row "recovery of a node that was frozen for 8 s, beside 512 clients: s" $((SECONDS - began))
+  wait $loader
+}
+
 size_deletes() { # how many
   local began=$SECONDS
   # The generator deletes that many keys first.
@@ -123,6 +143,7 @@ measure_size() {
   size_watch &
   watcher=$!
   size_writes_and_reads
+  size_freeze
   size_beside_load "rolling restart" cluster roll
   size_row "read by a node to start and to compare, MiB" "$(size_read_mib 1)"
   size_beside_load "replacement of a dead node" size_replace
