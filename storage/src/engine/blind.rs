@@ -20,8 +20,8 @@ impl Storage {
         self.allows_blind_writes = true;
     }
 
-    /// The write of this event need not search the tables whose stamps are all below the result. It
-    /// searches them all the same in the rare case that it finds only a late, old event of its key.
+    /// Returns the stamp from which this event's write must search: it can skip the tables whose stamps
+    /// are all lower. It still searches those if it finds only a late, old event of its key elsewhere.
     pub fn searches_tables_from(&self, event: &Event) -> Stamp {
         let keeps_history = || {
             self.retentions.knows_keyspaces()
@@ -48,7 +48,7 @@ impl Storage {
         in_commit: Option<Stamp>,
     ) -> Result<Previous, Error> {
         let (partition, from) = (event.partition, self.searches_tables_from(event));
-        if let Some(bound) = view.greatest_of_old_tables(from).filter(|it| Stamp::ZERO < *it) {
+        if let Some(bound) = view.greatest_of_old_tables(from).filter(|old| *old > Stamp::ZERO) {
             match view.newest_without_old_tables(partition, address, from)?.max(in_commit) {
                 Some(newest) if bound <= newest => return Ok(Previous::Known(newest)),
                 // An old event has arrived late, and an old table may have a newer one.

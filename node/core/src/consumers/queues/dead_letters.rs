@@ -24,7 +24,7 @@ pub(super) struct LetterPage {
 }
 
 impl LetterPage {
-    /// Decodes a page of stored letters of the queue with this keyspace id and queue id.
+    /// Decodes a page of a queue's stored dead letters. The ids of keyspace and queue identify the queue.
     pub(super) fn new((keyspace, id): (u64, u64), rows: &[Row], cursor: Option<Cursor>) -> Self {
         let letters = rows.iter().filter_map(|row| records::decode(&row.version.payload));
         Self {

@@ -20,7 +20,7 @@ use crate::clock::instant::Instant;
 use crate::logs::follower::Follower;
 use crate::logs::log_link::Ask;
 
-/// How long it waits for its turn at most, in milliseconds. The logs before it may all time out.
+/// The longest wait of a log for its turn, in milliseconds. The logs ahead of it may all time out.
 const TURN_WAIT_MS: u64 = 8 * LOG_STEP_TIMEOUT_MS;
 
 /// The copying of one log's missing end from another replica.

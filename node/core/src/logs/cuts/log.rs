@@ -332,7 +332,7 @@ impl LogState {
         }
     }
 
-    /// Whether the log is catching up, and `is` holds for that.
+    /// Whether the log is catching up, and the predicate `is` holds for its [`CatchUp`].
     pub(super) fn is_catching_up(&self, is: impl FnOnce(&CatchUp) -> bool) -> bool {
         matches!(&self.activity, Activity::CatchingUp(catch_up) if is(catch_up))
     }
