@@ -13,8 +13,9 @@
 //!   reading changes that retention has removed.
 //! - Each sealed segment has an index: its marks, the bounds of its stamps and its event ids. A
 //!   missing or damaged index is rebuilt from its segment.
-//! - A recent index that is searched often gets a Bloom filter, so that a search for an absent
-//!   event rarely reads the index. Filters take 2.5 bytes per change, and at most 40 MiB in total.
+//! - The newest indexes have Bloom filters, so that a search for an absent event rarely reads them.
+//!   An index from before the start gets its filter once it is searched often. Filters take 4 bytes
+//!   per change, and at most 40 MiB in total.
 //!
 //! The change log has its own retention, which removes whole segments. Before a segment is removed,
 //! its events are copied to the archives of their partitions' logs (`engine/space.rs`).
@@ -61,8 +62,8 @@ const ATTEMPTS_WITHIN_MS: u64 = 60 * 60 * 1000;
 /// A search for a request's events covers this many segments, newest first. It covers older ones only
 /// until the traces of their requests are saved.
 const SEGMENTS_SEARCHED_MAX: usize = 64;
-/// An index gets a Bloom filter after this many searches, which together cost about as much as
-/// building the filter.
+/// An index from before the start gets a Bloom filter after this many searches, which together cost
+/// about as much as building the filter.
 const SEARCHES_UNFILTERED_MAX: u64 = 512;
 
 /// A sealed segment whose index is not written yet.
@@ -332,37 +333,42 @@ impl ChangeLog {
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     pub(crate) fn find(&self, id: EventId<'_>) -> Result<Option<u64>, Error> {
-        self.find_by(id, id.hash())
+        self.find_by(id, id.hash(), u64::MAX)
     }
 
-    /// As [`Self::find`], for an event that may be a batch.
+    /// As [`Self::find`], for an event that may be a batch, among the changes before `end`.
     ///
     /// # Errors
     /// As [`Self::find`].
-    pub(crate) fn find_event(&self, event: &Event) -> Result<Option<u64>, Error> {
-        self.find_by(
-            event.id(),
-            if event.is_batch() { event.request.hash() } else { event.id().hash() },
-        )
+    pub(crate) fn find_event(&self, event: &Event, end: u64) -> Result<Option<u64>, Error> {
+        let hash = if event.is_batch() { event.request.hash() } else { event.id().hash() };
+        self.find_by(event.id(), hash, end)
     }
 
-    fn find_by(&self, id: EventId<'_>, hash: u64) -> Result<Option<u64>, Error> {
+    fn find_by(&self, id: EventId<'_>, hash: u64, end: u64) -> Result<Option<u64>, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut candidates = open.find(id.stamp, hash);
         drop(open);
         for unindexed in self.unindexed.iter().filter(|it| it.head.bounds.contains(id.stamp)) {
             candidates.extend(unindexed.ids.search(hash));
         }
-        for sealed in self.sealed.values().filter(|it| it.head.bounds.contains(id.stamp)) {
-            candidates.extend(self.find_in_index(sealed, hash)?);
+        for (_, sealed) in self.sealed.range(..end) {
+            if sealed.head.bounds.contains(id.stamp) {
+                candidates.extend(self.find_in_index(sealed, hash)?);
+            }
+        }
+        candidates.retain(|sequence| *sequence < end);
+        if candidates.is_empty() {
+            return Ok(None);
         }
         let reader = self.reader();
-        let (_, end) = reader.range();
+        let (_, published) = reader.range();
         // Try the latest change first: an event may be applied again after its log was dropped.
         candidates.sort_unstable();
         for sequence in candidates.into_iter().rev() {
             // An unpublished change cannot be read, so a matching hash counts as a match.
-            if sequence >= end || reader.get(sequence)?.is_some_and(|it| it.event.id() == id) {
+            if sequence >= published || reader.get(sequence)?.is_some_and(|it| it.event.id() == id)
+            {
                 return Ok(Some(sequence));
             }
         }

@@ -40,6 +40,7 @@ pub(crate) mod peer;
 mod peer_table;
 pub(crate) mod storage;
 mod storage_jobs;
+mod storage_laps;
 mod storage_queue;
 mod storage_readers;
 mod storage_throttle;

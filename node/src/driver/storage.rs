@@ -31,6 +31,7 @@ use tokio::sync::Notify;
 
 use super::mailbox::{Mailbox, Taken};
 use super::storage_jobs::Jobs;
+use super::storage_laps::{Laps, Stage};
 use super::storage_queue::weight;
 use super::storage_readers::Readers;
 use super::storage_throttle::Throttle;
@@ -277,9 +278,12 @@ impl WriteLane {
             let due = sync_due.map_or(self.work_due, |sync| sync.min(self.work_due));
             let taken = mailbox.take(&mut requests, Some(self.clock.until(due)));
             let mut steps = 1;
+            let (mut laps, count) = (Laps::start(self.clock), requests.len());
             self.exchange_jobs(Duration::ZERO);
+            laps.end(Stage::Jobs);
             if taken == Taken::Items {
                 self.hold();
+                laps.end(Stage::Room);
                 let batch = std::mem::take(&mut requests);
                 steps +=
                     batch.iter().map(|(_, it)| weight(it)).sum::<usize>() / COMMIT_BYTES_PER_STEP;
@@ -289,7 +293,9 @@ impl WriteLane {
                     self.work_due = self.clock.mono();
                 }
                 self.points.prefetch(&batch, self.writer.storage());
+                laps.end(Stage::Prefetch);
                 self.writer.submit(batch);
+                laps.end(Stage::Commit);
             }
             if taken == Taken::Closed {
                 tell_sync(self.writer.storage_mut().sync());
@@ -297,17 +303,21 @@ impl WriteLane {
                 return self.answer();
             }
             self.answer();
+            laps.end(Stage::Sync);
             while 0 < steps && self.work_due <= self.clock.mono() {
                 self.work();
                 // It may have synced, or failed to.
                 self.answer();
                 steps -= 1;
             }
+            laps.end(Stage::Upkeep);
             let pressure = u32::from(self.writer.storage().pressure());
             self.jobs.throttle.set_behind(0 < pressure);
             if taken == Taken::Items && 0 < pressure {
                 self.exchange_jobs(PAUSE_MAX * pressure / 100);
+                laps.end(Stage::Jobs);
             }
+            laps.finish(count);
         }
     }
 

@@ -5,8 +5,11 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bits for each entry, for about 1 % of needless searches.
-const BITS_PER_ENTRY: usize = 10;
+/// Bits for each entry, for about 0.1 % of false positives. Those of all segments add up, and each may
+/// wait for the disk.
+const BITS_PER_ENTRY: usize = 16;
+/// The size of the largest filter. It has 10 bits for each entry of the largest index.
+const BYTES_MAX: usize = 640 << 10;
 /// The words of a block. A hash sets one bit in each.
 const WORDS: usize = 8;
 
@@ -21,12 +24,13 @@ pub(crate) struct IndexFilter {
 }
 
 impl IndexFilter {
-    /// The filter of these upper halves of hashes, which are all that an index stores.
-    pub(super) fn build(halves: &[u64]) -> Self {
-        let count = (halves.len() * BITS_PER_ENTRY).div_ceil(8 * size_of::<Block>()).max(1);
+    /// The filter of these hashes. Only their upper halves count, which are all that an index stores.
+    pub(super) fn build(hashes: &[u64]) -> Self {
+        let bytes = (hashes.len() * BITS_PER_ENTRY / 8).clamp(1, BYTES_MAX);
+        let count = bytes.div_ceil(size_of::<Block>());
         let mut filter = Self { blocks: vec![Block::default(); count].into() };
-        for &half in halves {
-            let (block, bits) = filter.place(half);
+        for &hash in hashes {
+            let (block, bits) = filter.place(hash >> 32);
             for (word, bit) in filter.blocks[block].0.iter_mut().zip(bits) {
                 *word |= bit;
             }
@@ -59,13 +63,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_finds_every_entry_and_about_one_percent_of_the_others() {
+    fn it_finds_every_entry_and_about_one_in_a_thousand_of_the_others() {
         let hash = |number: u64| xxh3_64(&number.to_be_bytes());
-        let halves: Vec<u64> = (0..50_000).map(|number| hash(number) >> 32).collect();
-        let filter = IndexFilter::build(&halves);
+        let hashes: Vec<u64> = (0..50_000).map(hash).collect();
+        let filter = IndexFilter::build(&hashes);
         assert!((0..50_000).all(|number| filter.may_contain(hash(number))));
         let wrong = (50_000..150_000).filter(|number| filter.may_contain(hash(*number))).count();
-        assert!(wrong < 1300, "{wrong} of 100,000");
+        assert!(wrong < 150, "{wrong} of 100,000");
         assert!(!IndexFilter::build(&[]).may_contain(hash(0)));
     }
 }

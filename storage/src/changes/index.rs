@@ -371,8 +371,16 @@ impl IndexPlace {
         // would put it.
         let even = (u128::from(hash) * u128::from(pages)) >> 64;
         let mut probe = u64::try_from(even).expect("less than there are pages");
+        let change = |entry: &u64| head.first + (entry & u64::from(u32::MAX));
+        let is_below = |entry: &u64| entry >> 32 < hash >> 32;
+        let is_above = |entry: &u64| entry >> 32 > hash >> 32;
         while low < high {
-            if self.page(&file, &path, probe)?.last().is_some_and(|last| last >> 32 < hash >> 32) {
+            let page = self.page(&file, &path, probe)?;
+            // Usually the first page that is read has all matches.
+            if page.first().is_some_and(is_below) && page.last().is_some_and(is_above) {
+                return Ok(matching(&page, hash).iter().map(change).collect());
+            }
+            if page.last().is_some_and(is_below) {
                 low = probe + 1;
                 probe += step;
             } else {
@@ -388,11 +396,11 @@ impl IndexPlace {
         for number in low..pages {
             let page = self.page(&file, &path, number)?;
             found.extend_from_slice(matching(&page, hash));
-            if page.last().is_none_or(|last| last >> 32 > hash >> 32) {
+            if page.last().is_none_or(is_above) {
                 break;
             }
         }
-        Ok(found.into_iter().map(|entry| head.first + (entry & u64::from(u32::MAX))).collect())
+        Ok(found.iter().map(change).collect())
     }
 
     /// Calls `visit` with each id in order: the upper half of its hash, and its change.
@@ -420,9 +428,9 @@ impl IndexPlace {
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     pub(crate) fn filter(self, disk: &dyn Disk, head: &IndexHead) -> Result<IndexFilter, Error> {
-        let mut halves = Vec::new();
-        self.each(disk, head, |half, _| halves.push(half))?;
-        Ok(IndexFilter::build(&halves))
+        let mut hashes = Vec::new();
+        self.each(disk, head, |half, _| hashes.push(half << 32))?;
+        Ok(IndexFilter::build(&hashes))
     }
 
     fn page(self, file: &OpenFile, path: &str, number: u64) -> Result<Vec<u64>, Error> {

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use super::filter::IndexFilter;
 use super::index::{IndexPlace, encode_index, index_path};
 use super::{
     ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed, unlocked, write,
@@ -106,9 +107,11 @@ impl ChangeLog {
         file.write_at(&bytes, 0).map_err(Error::io("write", &path))?;
         // An index damaged by a crash is rebuilt, so a failed sync does not poison the log.
         file.sync().map_err(Error::io("sync", &path))?;
-        if let Some(Unindexed { head, .. }) = self.unindexed.pop_front() {
+        if let Some(Unindexed { head, mut ids, .. }) = self.unindexed.pop_front() {
             let place = IndexPlace::new(&head, marks.len());
-            self.sealed.insert(first, Sealed::new(head, place));
+            let is_recent = self.searched_from() <= first;
+            let filter = is_recent.then(|| IndexFilter::build(ids.sorted()));
+            self.sealed.insert(first, Sealed { filter, ..Sealed::new(head, place) });
             if let Some(old) = self.sealed.values_mut().nth_back(SEGMENTS_SEARCHED_MAX) {
                 old.filter = None;
             }

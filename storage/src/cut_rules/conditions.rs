@@ -156,11 +156,8 @@ impl CutBuilder<'_> {
         let keyspace = event.keyspace;
         let key = event.key.clone();
         let after = PartitionCursor { keyspace, key, stamp: Stamp::MAX };
-        let newest = self.replica.identities(event.partition, &after, VERSIONS_STEP)?;
-        let is_same = |it: &&Event| {
-            (it.keyspace, &it.key, it.request) == (keyspace, &event.key, event.request)
-        };
-        let versions = newest.events.iter().filter(is_same).map(|it| it.stamp);
+        let newest = self.replica.older_versions(event.partition, &after, VERSIONS_STEP)?.events;
+        let versions = newest.iter().filter(|it| it.request == event.request).map(|it| it.stamp);
         Ok(tries.into_iter().chain(versions).max())
     }
 }

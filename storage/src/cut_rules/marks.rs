@@ -160,10 +160,8 @@ impl CutBuilder<'_> {
         let mut step = VERSIONS_STEP;
         loop {
             // Newest first.
-            let page = self.replica.identities(log.partition, &after, step)?;
-            let versions =
-                page.events.iter().take_while(|it| (it.keyspace, &it.key) == (keyspace, key));
-            let stamps: Vec<Stamp> = versions.map(|event| event.stamp).collect();
+            let page = self.replica.older_versions(log.partition, &after, step)?;
+            let stamps: Vec<Stamp> = page.events.iter().map(|event| event.stamp).collect();
             let is_logged =
                 |is_pending: &bool| !is_pending || mutation::is(Mutation::HideBehindPending);
             if let Some(logged) = self.replica.are_pending(log, &stamps).iter().position(is_logged)
@@ -171,7 +169,7 @@ impl CutBuilder<'_> {
                 return Ok(bounds(stamps[logged]));
             }
             match stamps.last() {
-                Some(last) if stamps.len() == page.events.len() && page.more => after.stamp = *last,
+                Some(last) if page.more => after.stamp = *last,
                 _ => return Ok(bounds(Stamp::ZERO)),
             }
             step = CUT_EVENTS_MAX.min(2 * step);
@@ -191,12 +189,10 @@ impl CutBuilder<'_> {
         let mut after = PartitionCursor { keyspace, key, stamp };
         loop {
             // Newest first.
-            let page = self.replica.identities(log.partition, &after, VERSIONS_STEP)?;
-            let is_older = |it: &&Event| (it.keyspace, &it.key) == (keyspace, &event.key);
-            let older: Vec<&Event> = page.events.iter().take_while(is_older).collect();
-            let stamps: Vec<Stamp> = older.iter().map(|older| older.stamp).collect();
+            let page = self.replica.older_versions(log.partition, &after, VERSIONS_STEP)?;
+            let stamps: Vec<Stamp> = page.events.iter().map(|older| older.stamp).collect();
             let pending = self.replica.are_pending(log, &stamps);
-            let mut visible = older.iter().zip(pending).filter(|(older, is_pending)| {
+            let mut visible = page.events.iter().zip(pending).filter(|(older, is_pending)| {
                 !is_pending || cut.binary_search(&older.stamp).is_ok()
             });
             if let Some((last, _)) = visible.next() {
@@ -208,7 +204,7 @@ impl CutBuilder<'_> {
                 return Ok(is_next && last.request == event.request);
             }
             match stamps.last() {
-                Some(last) if stamps.len() == page.events.len() && page.more => after.stamp = *last,
+                Some(last) if page.more => after.stamp = *last,
                 _ => return Ok(false),
             }
         }

@@ -73,6 +73,14 @@ pub(crate) trait ReplicaView {
         limit: usize,
     ) -> Result<Page, Error>;
 
+    /// As [`Self::identities`], but only the older versions of the key of `after`.
+    fn older_versions(
+        &self,
+        partition: u32,
+        after: &PartitionCursor,
+        limit: usize,
+    ) -> Result<Page, Error>;
+
     /// Whether the request of a pending event has made another one. This costs no read.
     fn has_other_attempt(&self, log: LogId, stamp: Stamp) -> bool;
 

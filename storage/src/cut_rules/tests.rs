@@ -124,6 +124,14 @@ impl ReplicaView for Fake {
         Ok(Page { events, more })
     }
 
+    fn older_versions(&self, _: u32, after: &PartitionCursor, limit: usize) -> Result<Page, Error> {
+        let mut events = self.identities(0, after, usize::MAX)?.events;
+        events.retain(|it| it.key == after.key);
+        let more = limit < events.len();
+        events.truncate(limit);
+        Ok(Page { events, more })
+    }
+
     fn has_other_attempt(&self, _: LogId, stamp: Stamp) -> bool {
         let event = self.newest(|it| it.stamp == stamp);
         event.is_some_and(|event| 1 < self.attempts(&event).unwrap().len())

@@ -420,11 +420,7 @@ impl Storage {
         let known =
             newest == event.stamp || batch.contains(&id) || view.contains(event.partition, id)?;
         // Retention may have dropped the event from the tree, and it must not be published again.
-        // The change log's index is asked first, because the other way may search the whole log.
-        if known
-            || self.published(event)?.is_some()
-            || mode == Mode::Copy && self.counts_as_dropped(view, event, provenance)?
-        {
+        if known || self.was_dropped(view, event, (mode, provenance))? {
             if provenance == Provenance::Hint && mutation::is(Mutation::HintTwice) {
                 return Ok(Outcome::Applied { sequence, newest: false, previous });
             }

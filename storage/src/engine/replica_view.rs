@@ -103,6 +103,16 @@ impl ReplicaView for Storage {
         self.tree.view().partition_identities(partition, Some(after), limits)
     }
 
+    fn older_versions(
+        &self,
+        partition: u32,
+        after: &PartitionCursor,
+        limit: usize,
+    ) -> Result<Page, Error> {
+        let limits = Limits { events: limit, bytes: usize::MAX };
+        self.tree.view().key_identities(partition, after, limits)
+    }
+
     fn has_other_attempt(&self, log: LogId, stamp: Stamp) -> bool {
         self.logs.is_again(log, stamp)
     }

@@ -34,6 +34,7 @@ mod interleave;
 mod internal_key;
 mod job;
 mod key_order;
+mod listing;
 mod manifest;
 mod marks;
 mod memtable;

@@ -26,12 +26,8 @@ use super::stored::{Stored, StoredRef};
 use super::table::{FoundEvent, NotCached, Reach, Table, TableCursor, key_hash};
 use crate::config::Floors;
 use crate::error::Error;
-use crate::types::{Digest, Horizon, Order, PartitionCursor};
-use starling_event::{Action, Event, EventId, KEY_SIZE_MAX, KeyspaceId};
-
-/// A page without attributes and payloads ends after reading past this many bytes of them, which
-/// bounds its time.
-const PASSED_BYTES_MAX: usize = if cfg!(test) { 200 } else { 16 << 20 };
+use crate::types::{Digest, Horizon, Order};
+use starling_event::{Event, EventId, KEY_SIZE_MAX, KeyspaceId};
 
 /// Larger values take too long to copy for a read that must not wait, in bytes.
 const CACHED_BYTES_MAX: usize = 64 << 10;
@@ -457,107 +453,6 @@ impl TreeView {
         Ok(None)
     }
 
-    /// The partition's events after a position, in the order of [`PartitionCursor`].
-    ///
-    /// # Errors
-    /// As [`Self::get`].
-    pub(crate) fn partition_events(
-        &self,
-        partition: u32,
-        after: Option<&PartitionCursor>,
-        limits: Limits,
-    ) -> Result<Page, Error> {
-        self.partition_page(partition, after, limits, |cursor| Ok((cursor.stored()?, false)))
-    }
-
-    /// As [`Self::partition_events`] without attributes and payloads, which are neither copied nor
-    /// counted, except to bound the time spent reading past them.
-    ///
-    /// # Errors
-    /// As [`Self::get`].
-    pub(crate) fn partition_identities(
-        &self,
-        partition: u32,
-        after: Option<&PartitionCursor>,
-        limits: Limits,
-    ) -> Result<Page, Error> {
-        let mut passed = 0;
-        self.partition_page(partition, after, limits, |cursor| {
-            let StoredRef { kind, request, body, .. } = cursor.borrowed()?;
-            passed += body.len();
-            let stored = Stored { kind: kind.without_body(), request, body: Bytes::new() };
-            Ok((stored, PASSED_BYTES_MAX <= passed))
-        })
-    }
-
-    /// Visits every event of the partition, in the order of [`PartitionCursor`].
-    ///
-    /// # Errors
-    /// As [`Self::get`].
-    pub(crate) fn visit_partition(
-        &self,
-        partition: u32,
-        mut visit: impl FnMut(EventId<'_>, Action),
-    ) -> Result<(), Error> {
-        let mut cursor = self.cursor(partition)?;
-        cursor.seek(&partition.to_be_bytes())?;
-        while cursor.key().is_some_and(|internal| is_in(partition, internal)) {
-            cursor.arrive()?;
-            let internal = cursor.key().expect("it is on an event");
-            let parts = internal_key::decode(internal).ok_or_else(no_internal_key)?;
-            let (keyspace, stamp) = (parts.keyspace, parts.stamp);
-            if !marks::is_mark(stamp) {
-                visit(
-                    EventId { keyspace, key: &parts.key, stamp },
-                    cursor.borrowed()?.kind.action(),
-                );
-            }
-            cursor.advance()?;
-        }
-        Ok(())
-    }
-
-    fn partition_page<'a>(
-        &'a self,
-        partition: u32,
-        after: Option<&PartitionCursor>,
-        limits: Limits,
-        mut stored: impl FnMut(&MergeCursor<'a>) -> Result<(Stored, bool), Error>,
-    ) -> Result<Page, Error> {
-        let from = match after {
-            Some(after) => {
-                let mut from =
-                    internal_key::encode(partition, after.keyspace, &after.key, after.stamp);
-                // The next internal key in byte order; nothing lies in between.
-                from.push(0);
-                from
-            }
-            None => partition.to_be_bytes().to_vec(),
-        };
-        let mut cursor = self.cursor(partition)?;
-        cursor.seek(&from)?;
-        let (mut page, mut bytes, mut is_spent) = (Page::default(), 0, false);
-        while let Some(internal) = cursor.key().filter(|internal| is_in(partition, internal)) {
-            if marks::is_mark_key(internal) {
-                cursor.advance()?;
-                continue;
-            }
-            if is_spent || limits.reached(page.events.len(), bytes) {
-                page.more = true;
-                break;
-            }
-            cursor.arrive()?;
-            let internal = cursor.key().expect("it has not moved");
-            let stored = stored(&cursor)?;
-            is_spent = stored.1;
-            let event = event(stored.0, internal)?;
-            bytes += event.data_size();
-            page.events.push(event);
-            cursor.advance()?;
-        }
-        Ok(page)
-    }
-
     /// A digest of all events of the partition: the sum over tables and memtables. Each event is in
     /// exactly one of them, as an existing event is not inserted again.
     ///
@@ -644,7 +539,11 @@ impl TreeView {
 
     /// Sources that may have events of `partition`; with `newest`, only versions of its key that
     /// are no newer.
-    fn sources(&self, partition: u32, newest: Option<&[u8]>) -> Result<Vec<Source<'_>>, Error> {
+    pub(super) fn sources(
+        &self,
+        partition: u32,
+        newest: Option<&[u8]>,
+    ) -> Result<Vec<Source<'_>>, Error> {
         let memtables = self.snapshot.memtables();
         let snapshot = &self.snapshot;
         let most = 1 + snapshot.frozen.len() + snapshot.version.tables().len();

@@ -7,8 +7,8 @@ use crate::support::*;
 use proptest::prelude::*;
 use starling_clock::Stamp;
 use starling_storage::{
-    Annotation, Config, Earlier, Event, HistoryRetention, Mode, Order, Outcome, Provenance,
-    RequestId, SimDisk, Storage, Sync, Write,
+    Annotation, Config, Disk, Earlier, Event, HistoryRetention, Mode, Order, Outcome, Provenance,
+    RequestId, SimDisk, Storage, Sync, Work, Write,
 };
 
 const KEY: &[u8] = b"account";
@@ -148,14 +148,53 @@ fn looking_for_many_new_requests_does_not_read_every_index() {
         let request = RequestId { client: 9, sequence };
         storage.find_request(1, KEYSPACE, KEY, request).unwrap().is_some()
     };
-    let [first, later] = [1000..2000, 2000..3000].map(|mut new| {
-        work_all(&mut storage, 5);
+    let calls_for = |storage: &Storage, mut new: std::ops::Range<u64>| {
         let before = disk.calls();
-        assert!(!new.any(|sequence| is_found(&storage, sequence)));
+        assert!(!new.any(|sequence| is_found(storage, sequence)));
         disk.calls() - before
+    };
+    let at_once = calls_for(&storage, 3000..4000);
+    assert!(at_once < 100, "{at_once} disk calls");
+
+    // A start reads no index for a filter.
+    drop(storage);
+    let mut storage = open(&disk);
+    let [first, later] = [1000..2000, 2000..3000].map(|new| {
+        work_all(&mut storage, 5);
+        calls_for(&storage, new)
     });
     assert!(later * 20 < first, "{first} disk calls at first, {later} later");
     assert!((1..500).all(|sequence| is_found(&storage, sequence)));
+}
+
+/// A new node copies a table in the order of its keys, so every segment of its change log has stamps of all times.
+#[test]
+fn copying_a_table_does_not_cost_more_as_the_change_log_grows() {
+    const KEYS: u64 = 600;
+    for provenance in [Provenance::Transfer, Provenance::AntiEntropy] {
+        let disk = SimDisk::new(1);
+        let config = Config {
+            change_segment_bytes_max: 512,
+            log_buffer_bytes_max: 512,
+            ..Config::default()
+        };
+        let mut storage = open_with(&disk, config).unwrap();
+        let mut reads = Vec::new();
+        for key in 0..KEYS {
+            let before = disk.traffic(Work::Commit).read;
+            let versions = [3, 2, 1].map(|version| {
+                let ms = version * 10_000 + key;
+                let event = Event { key: key.to_be_bytes().to_vec().into(), ..attempt(ms, ms) };
+                Write::Apply { event, provenance, mode: Mode::Copy }
+            });
+            Work::Commit.run(|| storage.commit(versions.to_vec(), Sync::Now, 1)).unwrap();
+            reads.push(disk.traffic(Work::Commit).read - before);
+            work_all(&mut storage, 5);
+        }
+        assert!(200 < disk.list("changes").unwrap().len(), "more segments than have filters");
+        let last: u64 = reads[500..].iter().sum();
+        assert!(last < 20_000, "{provenance:?}: the last 100 keys have read {last} bytes");
+    }
 }
 
 #[test]

@@ -1,33 +1,62 @@
 //! Recognizes copies of events that were applied here and are no longer in the tree. Applied again,
 //! they would enter their log a second time.
+//!
+//! An event leaves the tree in one of three ways: retention drops it and leaves a horizon on its key,
+//! a merge drops it below the tombstone floor, or an offline repair loses it. So without a horizon or
+//! a floor, only the changes from before the start are searched. That matters on a new node, whose
+//! changes are in key order: each of its segments may have any stamp.
 
 use super::files::Depth;
 use super::trace::{Target, Wanted};
 use crate::engine::Storage;
 use crate::tree::TreeView;
-use crate::{Error, Event, Provenance};
+use crate::{Error, Event, Mode, Provenance};
 
 impl Storage {
     /// The change that applied this event, if it is within retention and its log has not been
     /// dropped since.
     pub(in crate::engine) fn published(&self, event: &Event) -> Result<Option<u64>, Error> {
-        let first = self.first_change(event.log());
-        Ok(self.changes.find_event(event)?.filter(|sequence| first <= *sequence))
+        self.published_before(event, u64::MAX)
     }
 
-    /// Whether a copy is taken for an event that retention has dropped here, though the change log
-    /// may not say so.
-    pub(in crate::engine) fn counts_as_dropped(
+    fn published_before(&self, event: &Event, end: u64) -> Result<Option<u64>, Error> {
+        let first = self.first_change(event.log());
+        Ok(self.changes.find_event(event, end)?.filter(|sequence| first <= *sequence))
+    }
+
+    /// Whether a merge may have dropped the event together with a tombstone.
+    fn may_be_collected(&self, event: &Event) -> bool {
+        self.tree.floors().get(&event.partition).is_some_and(|floor| event.stamp <= *floor)
+    }
+
+    /// Whether the tree has had an event that it lacks now. The event's key must have a newer one.
+    pub(in crate::engine) fn was_dropped(
         &self,
         view: &TreeView,
         event: &Event,
+        (mode, provenance): (Mode, Provenance),
+    ) -> Result<bool, Error> {
+        let is_gone = is_gone(view, event)?;
+        let may_be_merged_away = is_gone || self.may_be_collected(event);
+        let end = if may_be_merged_away { u64::MAX } else { self.repetitions.first_since_start };
+        // The change log's index is asked first, because the other way may search the whole log.
+        Ok(self.published_before(event, end)?.is_some()
+            || mode == Mode::Copy && self.counts_as_dropped(event, provenance, is_gone)?)
+    }
+
+    /// Whether a copy is taken for an event that retention has dropped here, though the change log
+    /// may not say so. `is_gone`: the event is below its key's horizon.
+    fn counts_as_dropped(
+        &self,
+        event: &Event,
         provenance: Provenance,
+        is_gone: bool,
     ) -> Result<bool, Error> {
         // A vote needs the event, however soon retention drops it.
         if provenance == Provenance::Log {
             return self.has_outlived_its_change(event);
         }
-        if !is_gone(view, event)? {
+        if !is_gone {
             return Ok(false);
         }
         if provenance != Provenance::Write {
@@ -81,15 +110,17 @@ impl Storage {
         event: &Event,
         provenance: Provenance,
     ) -> Result<bool, Error> {
-        let collected = self.tree.floors().get(&event.partition).copied().unwrap_or_default();
-        // A learner has not lost what it is only copying, and would search for each event.
-        let is_held = !self.learning().contains(&event.log());
+        // A learner has not lost what it is only copying.
+        if self.learning().contains(&event.log()) || self.may_be_collected(event) {
+            return Ok(false);
+        }
         // The repair may have lost its change too. If the log lacks it after all, it is pending at its source.
         let is_of_replica = matches!(provenance, Provenance::AntiEntropy | Provenance::ReadRepair);
         let is_unknown = is_of_replica
             && self.logs.may_have_lost(event.log(), event.stamp)
             && 1 < self.changes.reader().kept().whole_from();
-        Ok(is_held && collected < event.stamp && (is_unknown || self.published(event)?.is_some()))
+        Ok(is_unknown
+            || self.published_before(event, self.repetitions.first_since_start)?.is_some())
     }
 }
 

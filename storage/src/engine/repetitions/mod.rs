@@ -84,6 +84,8 @@ pub(super) struct Repetitions {
     /// with `Mode::Again` before the last restart.
     copied: Copies,
     pub(super) batches: Batches,
+    /// The first change since storage was opened.
+    first_since_start: u64,
 }
 
 impl Repetitions {
@@ -104,6 +106,7 @@ impl Repetitions {
             repeated: Copies::default(),
             copied: Copies::recall(&**disk, disk_id, changes)?,
             batches: Batches::new(greatest),
+            first_since_start: changes.next(),
         })
     }
 
