@@ -116,6 +116,8 @@ pub(crate) struct ChangeLog {
     opened_ms: Option<u64>,
     /// The greatest stamp of each sealed segment, for readers that seek by stamp.
     stamps: Arc<RwLock<BTreeMap<u64, Stamp>>>,
+    /// The greatest stamp of the segments that were removed since the start.
+    greatest_removed: Stamp,
     cache: Arc<FrameCache>,
     /// Changes are buffered until there are this many bytes, so that they compress well.
     write_bytes_min: usize,
@@ -161,6 +163,7 @@ impl ChangeLog {
             open: Mutex::default(),
             opened_ms: None,
             stamps: Arc::default(),
+            greatest_removed: Stamp::ZERO,
             cache: Arc::new(FrameCache::new(config.frame_cache_bytes())),
             write_bytes_min: config.log_buffer_bytes_max / WRITES_PER_BUFFER,
             sync_bytes: config.log_buffer_bytes_max as u64 * BUFFERS_PER_SYNC,
@@ -216,6 +219,11 @@ impl ChangeLog {
     /// The sequence number of the next change.
     pub(crate) fn next(&self) -> u64 {
         self.log.next()
+    }
+
+    /// The greatest stamp of the changes that were removed since the start.
+    pub(crate) fn greatest_removed(&self) -> Stamp {
+        self.greatest_removed
     }
 
     /// Bytes on disk and in memory.

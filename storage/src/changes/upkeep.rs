@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use starling_clock::Stamp;
+
 use super::filter::IndexFilter;
 use super::index::{IndexPlace, encode_index, index_path};
 use super::{
@@ -164,7 +166,8 @@ impl ChangeLog {
         let Some((first, _)) = self.log.oldest_sealed() else { return Ok(()) };
         self.log.remove_oldest()?;
         self.sealed.remove(&first);
-        write(&self.stamps).remove(&first);
+        let greatest = write(&self.stamps).remove(&first);
+        self.greatest_removed = self.greatest_removed.max(greatest.unwrap_or(Stamp::MAX));
         // If this fails, the next start removes the index.
         let path = index_path(first);
         self.disk.remove(&path).map_err(Error::io("remove", &path))

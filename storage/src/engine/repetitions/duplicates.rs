@@ -75,14 +75,20 @@ impl Storage {
     pub(in crate::engine) fn has_outlived_its_change(&self, event: &Event) -> Result<bool, Error> {
         let log = event.log();
         let is_passed = event.stamp <= self.logs.position(log).up_to;
-        if !(is_passed || self.logs.is_following(log))
-            || self.changes.reader().kept().whole_from() <= 1
-        {
+        if !(is_passed || self.logs.is_following(log)) || !self.may_have_dropped_change(event) {
             return Ok(false);
         }
         // No search of the log finds a late event, which may be anywhere in it.
         let is_remembered = self.logs.accounts_for(log, event.stamp) && self.has_trace(event)?;
         Ok(is_remembered || is_passed && self.is_logged_on_time(event)?)
+    }
+
+    /// Whether the change log may have had this event, and dropped it. If not, the change log's index
+    /// answers for it, and the costly searches of the traces and the log are needless.
+    fn may_have_dropped_change(&self, event: &Event) -> bool {
+        let is_old = event.stamp <= self.recovered.max(self.changes.greatest_removed())
+            || self.logs.may_have_lost(event.log(), event.stamp);
+        is_old && 1 < self.changes.reader().kept().whole_from()
     }
 
     /// Whether the event is remembered apart from the change log.

@@ -6,13 +6,14 @@
 //! - A file is durable before its segment is removed.
 //! - Files are merged, so their number grows with the logarithm of the rate of writes.
 //! - Filters take at most their budget, and as much again during a merge. A file without a
-//!   filter costs a binary search.
+//!   filter costs a binary search, unless it is known to have a [gap](Gaps) there.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use super::gaps::{Gap, Gaps};
 use super::trace::{TRACE_SIZE, Trace, Wanted};
 use crate::batch::SEQUENCES;
 use crate::tree::Bloom;
@@ -66,9 +67,14 @@ pub(super) type Counted = (Origin, u64);
 pub(super) struct TraceFile {
     pub(super) count: u64,
     pub(super) filter: Option<Bloom>,
+    gaps: Gaps,
 }
 
 impl TraceFile {
+    pub(super) fn new(count: u64, filter: Option<Bloom>) -> Self {
+        Self { count, filter, gaps: Gaps::default() }
+    }
+
     fn filter_bytes(&self) -> u64 {
         self.filter.as_ref().map_or(0, |filter| filter.bytes().len() as u64)
     }
@@ -107,7 +113,7 @@ impl TraceFiles {
                 if let Some(origin) = Origin::parse(&name) {
                     let size = disk.open_read(&path).and_then(|file| file.len());
                     let count = size.map_err(Error::io("open", &path))? / TRACE_SIZE as u64;
-                    files.insert(origin, TraceFile { count, filter: None });
+                    files.insert(origin, TraceFile::new(count, None));
                 } else {
                     // A job was cut short. If its output stays, the next job replaces it.
                     drop(disk.remove(&path));
@@ -227,16 +233,20 @@ impl TraceFiles {
             return Ok(traces);
         }
         let hashes = wanted.filter_hashes();
-        for (origin, TraceFile { count, filter }) in &self.files {
+        for (origin, TraceFile { count, filter, gaps }) in &self.files {
             let may_have = filter.as_ref().map_or(depth == Depth::All, |filter| {
                 hashes.iter().any(|hash| filter.may_contain(*hash))
             });
-            if may_have {
+            if !may_have {
+                continue;
+            }
+            for requests in ranges(wanted).into_iter().filter(|requests| !gaps.cover(requests)) {
                 let path = origin.path();
                 let file = self.disk.open_read(&path).map_err(Error::io("open", &path))?;
-                for requests in ranges(wanted) {
-                    let found = search(&*file, *count, &requests, enough);
-                    traces.extend(found.map_err(Error::io("read", &path))?);
+                let found = search(&*file, *count, &requests, enough);
+                match found.map_err(Error::io("read", &path))? {
+                    Found::Traces(found) => traces.extend(found),
+                    Found::Nothing(gap) => gaps.remember(gap),
                 }
             }
         }
@@ -261,13 +271,20 @@ pub(super) fn read(file: &dyn DiskFile, places: Range<u64>) -> io::Result<Vec<Tr
     Ok(bytes[..size].as_chunks::<TRACE_SIZE>().0.iter().filter_map(Trace::decode).collect())
 }
 
+/// The result of searching a file.
+enum Found {
+    Traces(Vec<Trace>),
+    Nothing(Gap),
+}
+
 /// The last traces of these requests in a file of `count` traces: all of them, or at least `enough`.
 fn search(
     file: &dyn DiskFile,
     count: u64,
     requests: &RangeInclusive<RequestId>,
     enough: usize,
-) -> io::Result<Vec<Trace>> {
+) -> io::Result<Found> {
+    let mut gap = Gap::default();
     let first_in = |places: Range<u64>| -> io::Result<Option<(u64, Trace)>> {
         for at in places {
             if let Some(trace) = read(file, at..at + 1)?.pop() {
@@ -281,7 +298,11 @@ fn search(
     let mut high = count;
     while PAGE_TRACES < high - low {
         let middle = u64::midpoint(low, high);
-        match first_in(middle..high)? {
+        let probed = first_in(middle..high)?;
+        if let Some((_, trace)) = &probed {
+            gap.narrow(trace.request, requests);
+        }
+        match probed {
             Some((at, trace)) if trace.request <= *requests.end() => low = at + 1,
             _ => high = middle,
         }
@@ -292,9 +313,12 @@ fn search(
         let page = read(file, places.clone())?;
         let has_reached_start = places.start == 0
             || page.first().is_some_and(|trace| trace.request < *requests.start());
+        for trace in &page {
+            gap.narrow(trace.request, requests);
+        }
         traces.extend(page.into_iter().filter(|trace| requests.contains(&trace.request)));
         if has_reached_start || enough <= traces.len() {
-            return Ok(traces);
+            return Ok(if traces.is_empty() { Found::Nothing(gap) } else { Found::Traces(traces) });
         }
         places = places.start.saturating_sub(PAGE_TRACES)..places.start;
     }
@@ -346,6 +370,31 @@ mod tests {
             };
             assert_eq!(all().filter(is_found).count(), 139);
         }
+    }
+
+    #[test]
+    fn the_new_requests_of_a_client_cost_one_search_together() {
+        let disk = SimDisk::new(1);
+        let all = || (0..3000).map(|change| batch(2 * (1 + change % 3), 2 * (change / 3), change));
+        let files = stored(&disk, all().collect());
+        let find = |client, sequence| {
+            files.find(Wanted::Request(RequestId { client, sequence }), Depth::All, 16).unwrap()
+        };
+        for client in 1..=7 {
+            assert_eq!(find(client, 5000), []);
+        }
+        let before = disk.calls();
+        assert!(
+            (1..=7).all(|client| (2000..2100).all(|sequence| find(client, sequence).is_empty()))
+        );
+        assert_eq!(disk.calls(), before);
+
+        // No gap hides its neighbours.
+        for trace in all() {
+            let RequestId { client, sequence } = trace.request;
+            assert_eq!((find(client, sequence + 1), find(client, sequence)), (vec![], vec![trace]));
+        }
+        assert!(all().all(|trace| find(trace.request.client, trace.request.sequence) == [trace]));
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl Saving {
         }
         let hashes: Vec<u64> = self.traces.iter().map(Trace::filter_hash).collect();
         let filter = Some(Bloom::build(&hashes, FILTER_BITS));
-        Ok(Some(TraceFile { count: hashes.len() as u64, filter }))
+        Ok(Some(TraceFile::new(hashes.len() as u64, filter)))
     }
 
     fn read(&mut self) -> Result<(), Error> {
@@ -182,7 +182,7 @@ impl Merging {
             buffered: VecDeque::new(),
         };
         let inputs = inputs.iter().map(input).collect();
-        Self { inputs, output: None, made: TraceFile { count: 0, filter } }
+        Self { inputs, output: None, made: TraceFile::new(0, filter) }
     }
 
     /// The files that it reads, oldest first.

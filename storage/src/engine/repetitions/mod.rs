@@ -8,6 +8,7 @@
 //! trace        what is remembered of a change
 //! last_writes  the traces of the newest changes, in memory
 //! files        the traces of old segments of the change log, on disk
+//! gaps         the requests that those files are known to lack
 //! job, upkeep  saving, merging and removing those files
 //! copies       the requests whose first attempt may still arrive
 //! ```
@@ -24,6 +25,7 @@ mod batches;
 pub(crate) mod copies;
 mod duplicates;
 mod files;
+mod gaps;
 mod job;
 mod last_writes;
 mod requests;

@@ -150,6 +150,27 @@ fn a_new_request_reads_hardly_any_file() {
     assert!(2 * calls(&storage, true) < unfiltered);
 }
 
+/// A replica that catches up gets the first attempts of writes whose retries it has already.
+#[test]
+fn a_late_copy_that_is_newer_than_all_dropped_changes_searches_no_log() {
+    let disk = SimDisk::new(1);
+    let mut storage = open_with(&disk, small());
+    fill(&mut storage, 1..401);
+    put(&mut storage, "overtaken", 600);
+    cut_all(&mut storage, 600).unwrap();
+    assert!(1 < storage.change_range().0);
+    let mut calls_of = |key: &str, ms: u64| {
+        let event = Event { request: RequestId::default(), ..event(key, ms) };
+        let write = Write::Apply { event, provenance: Provenance::Log, mode: Mode::Copy };
+        let before = disk.calls();
+        let outcome = storage.commit(vec![write], Sync::Later, 600).unwrap()[0];
+        assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
+        disk.calls() - before
+    };
+    let of_new_key = calls_of("new", 500);
+    assert_eq!(calls_of("overtaken", 501), of_new_key);
+}
+
 #[test]
 fn a_crash_while_jobs_save_and_merge_loses_no_request() {
     let run = |call: Option<u64>| {
