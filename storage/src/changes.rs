@@ -15,7 +15,7 @@
 //!   missing or damaged index is rebuilt from its segment.
 //! - The newest indexes have Bloom filters, so that a search for an absent event rarely reads them.
 //!   An index from before the start gets its filter once it is searched often. Filters take 4 bytes
-//!   per change, and at most 40 MiB in total.
+//!   per change, and at most 45 MiB in total.
 //!
 //! The change log has its own retention, which removes whole segments. Before a segment is removed,
 //! its events are copied to the archives of their partitions' logs (`engine/space.rs`).
@@ -62,6 +62,9 @@ const ATTEMPTS_WITHIN_MS: u64 = 60 * 60 * 1000;
 /// A search for a request's events covers this many segments, newest first. It covers older ones only
 /// until the traces of their requests are saved.
 const SEGMENTS_SEARCHED_MAX: usize = 64;
+/// This many of the newest indexes have filters. That includes some which are searched only because
+/// their traces are still being saved.
+const SEGMENTS_FILTERED_MAX: usize = SEGMENTS_SEARCHED_MAX + 8;
 /// An index from before the start gets a Bloom filter after this many searches, which together cost
 /// about as much as building the filter.
 const SEARCHES_UNFILTERED_MAX: u64 = 512;
@@ -353,6 +356,11 @@ impl ChangeLog {
         self.find_by(event.id(), hash, end)
     }
 
+    /// Whether a search for an event with this stamp has to read an index that has no filter.
+    pub(crate) fn is_search_slow(&self, stamp: Stamp) -> bool {
+        self.sealed.values().any(|it| it.filter.is_none() && it.head.bounds.contains(stamp))
+    }
+
     fn find_by(&self, id: EventId<'_>, hash: u64, end: u64) -> Result<Option<u64>, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut candidates = open.find(id.stamp, hash);
@@ -401,7 +409,7 @@ impl ChangeLog {
     /// Builds the Bloom filter of one frequently searched index; returns whether any index needed
     /// one.
     fn build_filter(&mut self) -> bool {
-        let mut recent = self.sealed.values_mut().rev().take(SEGMENTS_SEARCHED_MAX);
+        let mut recent = self.sealed.values_mut().rev().take(SEGMENTS_FILTERED_MAX);
         let Some(sealed) = recent.find(|it| {
             it.filter.is_none() && SEARCHES_UNFILTERED_MAX < it.searches.load(Ordering::Relaxed)
         }) else {

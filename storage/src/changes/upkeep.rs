@@ -8,7 +8,8 @@ use starling_clock::Stamp;
 use super::filter::IndexFilter;
 use super::index::{IndexPlace, encode_index, index_path};
 use super::{
-    ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed, unlocked, write,
+    ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_FILTERED_MAX, SEGMENTS_SEARCHED_MAX, Sealed,
+    Unindexed, unlocked, write,
 };
 use crate::Error;
 
@@ -114,7 +115,7 @@ impl ChangeLog {
             let is_recent = self.searched_from() <= first;
             let filter = is_recent.then(|| IndexFilter::build(ids.sorted()));
             self.sealed.insert(first, Sealed { filter, ..Sealed::new(head, place) });
-            if let Some(old) = self.sealed.values_mut().nth_back(SEGMENTS_SEARCHED_MAX) {
+            if let Some(old) = self.sealed.values_mut().nth_back(SEGMENTS_FILTERED_MAX) {
                 old.filter = None;
             }
         }

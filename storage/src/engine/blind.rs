@@ -11,7 +11,7 @@ use starling_clock::Stamp;
 
 use super::Storage;
 use crate::tree::{Address, TreeView};
-use crate::{Error, Event, HistoryRetention, Mode, Previous, Role};
+use crate::{Error, Event, HistoryRetention, Previous, Role};
 
 impl Storage {
     /// Enables blind writes until the next start. Releases before data format 6 cannot read the
@@ -44,7 +44,6 @@ impl Storage {
         &self,
         view: &TreeView,
         (address, event): (Address<'_>, &Event),
-        mode: Mode,
         in_commit: Option<Stamp>,
     ) -> Result<Previous, Error> {
         let (partition, from) = (event.partition, self.searches_tables_from(event));
@@ -53,13 +52,7 @@ impl Storage {
                 Some(newest) if bound <= newest => return Ok(Previous::Known(newest)),
                 // An old event has arrived late, and an old table may have a newer one.
                 Some(_) => {}
-                None => {
-                    // Unless its key is new, a retry or a copy must search for the other attempts of
-                    // its request. That costs more than asking the filters.
-                    let may_exist = self.repetitions.is_first(event, mode)
-                        || view.old_tables_may_have(partition, address, from)?;
-                    return Ok(if may_exist { Previous::AtMost(bound) } else { Previous::Absent });
-                }
+                None => return Ok(Previous::AtMost(bound)),
             }
         }
         Ok(view.newest_stamp_at(partition, address)?.max(in_commit).into())

@@ -391,7 +391,7 @@ impl Storage {
         }
         let of_key = EventId { stamp: Stamp::ZERO, ..id }..=EventId { stamp: Stamp::MAX, ..id };
         let in_batch = batch.range(of_key).next_back().map(|id| id.stamp);
-        let previous = self.previous(view, (self.addresses.get(address), event), mode, in_batch)?;
+        let previous = self.previous(view, (self.addresses.get(address), event), in_batch)?;
         let restamp = !mutation::is(Mutation::NoRestamp);
         let floor = self.floor_for(event.log(), mode, provenance);
         let below = event.stamp <= floor

@@ -291,28 +291,6 @@ impl TreeView {
         Ok(found.map(|found| found.stamp()).filter(|stamp| !marks::is_mark(*stamp)))
     }
 
-    /// Whether a table whose events are all older than `stamp` may have the key. Asks only their
-    /// filters.
-    ///
-    /// # Errors
-    /// As [`Self::get`].
-    pub(crate) fn old_tables_may_have(
-        &self,
-        partition: u32,
-        address: Address<'_>,
-        stamp: Stamp,
-    ) -> Result<bool, Error> {
-        let prefix = internal_key::prefix_of(address.key);
-        let target = SearchKey::newest_of(prefix);
-        let (_, old) = self.split_tables(stamp);
-        for table in old.iter().filter(|table| table.may_show(partition, prefix)) {
-            if table.may_contain(target.as_bytes(), address.key_hash)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// The key's greatest stamp up to `bound`, among its versions and the newest dropped one.
     ///
     /// # Errors

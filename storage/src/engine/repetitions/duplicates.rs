@@ -3,7 +3,7 @@
 //!
 //! An event leaves the tree in one of three ways: retention drops it and leaves a horizon on its key,
 //! a merge drops it below the tombstone floor, or an offline repair loses it. So without a horizon or
-//! a floor, only the changes from before the start are searched. That matters on a new node, whose
+//! a floor, only the changes from before the start must be searched. That matters on a new node, whose
 //! changes are in key order: each of its segments may have any stamp.
 
 use super::files::Depth;
@@ -36,27 +36,29 @@ impl Storage {
         event: &Event,
         (mode, provenance): (Mode, Provenance),
     ) -> Result<bool, Error> {
-        let is_gone = is_gone(view, event)?;
-        let may_be_merged_away = is_gone || self.may_be_collected(event);
-        let end = if may_be_merged_away { u64::MAX } else { self.repetitions.first_since_start };
+        // The horizon costs reads of tables, so it is looked up only to spare reads of indexes.
+        let searches_all = !self.changes.is_search_slow(event.stamp)
+            || self.may_be_collected(event)
+            || is_gone(view, event)?;
+        let end = if searches_all { u64::MAX } else { self.repetitions.first_since_start };
         // The change log's index is asked first, because the other way may search the whole log.
         Ok(self.published_before(event, end)?.is_some()
-            || mode == Mode::Copy && self.counts_as_dropped(event, provenance, is_gone)?)
+            || mode == Mode::Copy && self.counts_as_dropped(view, event, provenance)?)
     }
 
     /// Whether a copy is taken for an event that retention has dropped here, though the change log
-    /// may not say so. `is_gone`: the event is below its key's horizon.
+    /// may not say so.
     fn counts_as_dropped(
         &self,
+        view: &TreeView,
         event: &Event,
         provenance: Provenance,
-        is_gone: bool,
     ) -> Result<bool, Error> {
         // A vote needs the event, however soon retention drops it.
         if provenance == Provenance::Log {
             return self.has_outlived_its_change(event);
         }
-        if !is_gone {
+        if !is_gone(view, event)? {
             return Ok(false);
         }
         if provenance != Provenance::Write {
