@@ -732,10 +732,18 @@ impl PartitionLogs {
 
     /// If only pending events keep the oldest segment of runs alive, loads those events. They are
     /// then written to a later segment, and the oldest one can be removed.
+    ///
+    /// That waits until half of all runs are dead. Otherwise a learner, at which a whole copied table is
+    /// pending, would move all of it at every save.
     fn free_oldest(&mut self, indexes: &BTreeMap<LogId, Index>) {
         let Some(end) = self.runs.oldest_end() else { return };
         let mut oldest = indexes.values().filter_map(|index| index.runs.front());
         if oldest.any(|run| run.record < end) {
+            return;
+        }
+        let waiting = self.replicas.values().map(|replica| replica.pending.stored.len());
+        let live: usize = waiting.chain(indexes.values().map(|index| index.runs.len())).sum();
+        if self.runs.count() < 2 * live as u64 {
             return;
         }
         for log in self.open.clone() {

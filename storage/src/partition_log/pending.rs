@@ -170,14 +170,11 @@ impl Pending {
             return;
         }
         wanted.sort_unstable();
-        for run in (0..self.stored.len()).rev() {
-            let WaitingRun { least, greatest, .. } = self.stored[run];
-            let from = &wanted[wanted.partition_point(|stamp| *stamp < least)..];
-            let mut within = from.iter().take_while(|stamp| **stamp <= greatest);
-            if within.any(|stamp| self.find(*stamp).is_none()) {
-                self.load(run, load);
-            }
-        }
+        let may_have_wanted = |run: &WaitingRun| {
+            let first = wanted.partition_point(|stamp| *stamp < run.least);
+            wanted.get(first).is_some_and(|stamp| *stamp <= run.greatest)
+        };
+        self.load_all(may_have_wanted, load);
     }
 
     /// An event that a cut names is here, though not pending.
@@ -259,19 +256,11 @@ impl Pending {
 
     /// Drops all events up to `up_to` but those in `listed`, which ascends.
     pub(crate) fn settle(&mut self, up_to: Stamp, listed: &[Stamp], load: Load<'_>) {
-        self.sort();
-        let mut run = self.stored.len();
-        while 0 < run {
-            run -= 1;
-            let WaitingRun { least, greatest, .. } = self.stored[run];
-            let first = listed.partition_point(|stamp| *stamp < least);
-            let is_listed = listed.get(first).is_some_and(|stamp| *stamp <= greatest);
-            if greatest <= up_to && !is_listed {
-                self.stored.swap_remove(run);
-            } else if least <= up_to {
-                self.load(run, load);
-            }
-        }
+        self.stored.retain(|run| {
+            let first = listed.partition_point(|stamp| *stamp < run.least);
+            up_to < run.greatest || listed.get(first).is_some_and(|stamp| *stamp <= run.greatest)
+        });
+        self.load_all(|run| run.least <= up_to, load);
         let is_kept =
             |event: &Waiting| up_to < event.stamp || listed.binary_search(&event.stamp).is_ok();
         self.held.retain(is_kept);
@@ -302,11 +291,16 @@ impl Pending {
 
     /// Reads all runs whose records are before `record`.
     pub(crate) fn load_before(&mut self, record: u64, load: Load<'_>) {
-        for run in (0..self.stored.len()).rev() {
-            if self.stored[run].record < record {
-                self.load(run, load);
-            }
-        }
+        self.load_all(|run| run.record < record, load);
+    }
+
+    /// Reads the wanted runs into memory, except those that fail. Sorts only once, because the runs of
+    /// a copied table all overlap.
+    fn load_all(&mut self, is_wanted: impl Fn(&WaitingRun) -> bool, load: Load<'_>) {
+        let Self { stored, held, .. } = self;
+        stored
+            .retain(|run| !is_wanted(run) || load(run).map(|events| held.extend(events)).is_err());
+        self.sort();
     }
 
     /// The run with the oldest event on disk.

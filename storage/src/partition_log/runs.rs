@@ -56,6 +56,11 @@ impl Runs {
         self.log.bytes()
     }
 
+    /// The number of runs, including those that nothing names any more.
+    pub(super) fn count(&self) -> u64 {
+        self.log.next() - self.reader.0.range().0
+    }
+
     /// Adds a run; returns the number of its record.
     pub(super) fn put(&mut self, run: &Run) -> u64 {
         let (record, mut bytes) = (self.log.next(), Vec::new());

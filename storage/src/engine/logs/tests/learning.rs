@@ -6,7 +6,9 @@ use super::archive::{
     HOUR_MS, OTHER, archived, cut_all, fill, open_small, small, stamps, work_all,
 };
 use super::*;
-use crate::{Fault, FloorRequest, HistoryRetention, LogRetention, Progress, Scan};
+use crate::{
+    Fault, FloorRequest, HistoryRetention, LogRetention, LogsConfig, Progress, Scan, Work,
+};
 
 const KEPT: [(KeyspaceId, LogRetention); 1] =
     [(LOG.keyspace, LogRetention { age_ms: None, bytes: None })];
@@ -292,4 +294,23 @@ fn a_crash_at_any_call_of_dropping_and_learning_again_leaves_no_hole() {
         work_all(&mut storage, HOUR_MS);
         assert_eq!(stamps(&storage), (1..221).collect::<Vec<u64>>(), "call {call}");
     }
+}
+
+/// All events of a copied table are pending until its log is followed.
+#[test]
+fn the_upkeep_of_a_learner_does_not_grow_with_what_it_has_copied() {
+    let disk = SimDisk::new(1);
+    let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
+    let config = Config { logs: LogsConfig::tiny(), ..small() };
+    let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
+    flag(&mut storage, true);
+    let [early, late] = [0..500, 500..3000].map(|keys: std::ops::Range<u64>| {
+        let (before, count) = (disk.traffic(Work::Upkeep), keys.end - keys.start);
+        for key in keys {
+            transfer(&mut storage, &event(&format!("{key:04}"), 1 + key * 7919 % 3001));
+            work_all(&mut storage, 1);
+        }
+        (disk.traffic(Work::Upkeep).read - before.read) / count
+    });
+    assert!(late <= 2 * early + 10, "{early} bytes read for an early event, {late} for a late one");
 }
