@@ -28,7 +28,7 @@ use crate::rumours::{Rumours, Subject};
 use crate::wire::RegisterView;
 use crate::{GossipConfig, GossipError, Instant, Member, NodeState, Register, Status};
 use merge::{Heard, Suspicion};
-use probe::{Probe, Relay};
+use probe::{Probe, Relay, RelayedPing};
 
 /// An action or event for the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +59,11 @@ pub enum Output {
     },
     /// A node has answered a probe or a [ping](Gossip::ping), so messages pass in both directions.
     Answered {
+        /// The node.
+        node: NodeId,
+    },
+    /// A node has answered a [ping through another node](Gossip::ping_through).
+    AnsweredThrough {
         /// The node.
         node: NodeId,
     },
@@ -121,6 +126,8 @@ pub struct Gossip {
     next_sequence: u32,
     probe: Option<Probe>,
     relays: BTreeMap<u32, Relay>,
+    /// The latest pings that went through other nodes and have no answer yet, oldest first.
+    relayed_pings: VecDeque<RelayedPing>,
     suspicions: BTreeMap<NodeId, Suspicion>,
     /// Requested registers, so that many notices of one register cause a single pull.
     pulls: BTreeMap<String, Stamp>,
@@ -180,6 +187,7 @@ impl Gossip {
             next_sequence,
             probe: None,
             relays: BTreeMap::new(),
+            relayed_pings: VecDeque::new(),
             suspicions: BTreeMap::new(),
             pulls: BTreeMap::new(),
             register_time_max: HybridTime::MAX,

@@ -41,6 +41,17 @@ pub(super) struct Relay {
     origin_sequence: u32,
 }
 
+/// A ping of our own that another node passes on.
+#[derive(Clone, Debug)]
+pub(super) struct RelayedPing {
+    target: NodeId,
+    helper: NodeId,
+    sequence: u32,
+}
+
+/// Answers count for this many of the latest relayed pings.
+const RELAYED_PINGS_MAX: usize = 256;
+
 impl Gossip {
     /// Handles a datagram from `from`, the node named by the connection's certificate.
     ///
@@ -73,6 +84,18 @@ impl Gossip {
         self.outputs.push_back(Output::Datagram { to, bytes });
     }
 
+    /// As [`Self::ping`], but `helper` passes on the ping and its answer, which comes as
+    /// [`Output::AnsweredThrough`].
+    pub fn ping_through(&mut self, helper: NodeId, target: NodeId) {
+        let sequence = self.take_sequence();
+        if self.relayed_pings.len() == RELAYED_PINGS_MAX {
+            self.relayed_pings.pop_front();
+        }
+        self.relayed_pings.push_back(RelayedPing { target, helper, sequence });
+        let bytes = message::encode(self.header(), Message::ProbeFor { sequence, target });
+        self.outputs.push_back(Output::Datagram { to: helper, bytes });
+    }
+
     pub(super) fn check_sender(&self, from: NodeId, header: Header) -> Result<(), DecodeError> {
         if header.sender != from {
             return Err(DecodeError::Sender { from, claimed: header.sender });
@@ -94,6 +117,7 @@ impl Gossip {
             Message::Ack { sequence } => {
                 self.outputs.push_back(Output::Answered { node: from });
                 self.on_ack(from, sequence);
+                self.on_relayed_ack(from, sequence);
             }
             Message::Nack { sequence } => {
                 if let Some(probe) = &mut self.probe
@@ -207,6 +231,16 @@ impl Gossip {
         let is_relayed = self.relays.get(&sequence).is_some_and(|relay| relay.target == from);
         if is_relayed && let Some(relay) = self.relays.remove(&sequence) {
             self.send(relay.origin, Message::Ack { sequence: relay.origin_sequence }, false);
+        }
+    }
+
+    /// Reports an answer, if it belongs to a ping that went through `from`.
+    fn on_relayed_ack(&mut self, from: NodeId, sequence: u32) {
+        let is_answered = |ping: &RelayedPing| (ping.helper, ping.sequence) == (from, sequence);
+        if let Some(place) = self.relayed_pings.iter().rposition(is_answered)
+            && let Some(ping) = self.relayed_pings.remove(place)
+        {
+            self.outputs.push_back(Output::AnsweredThrough { node: ping.target });
         }
     }
 

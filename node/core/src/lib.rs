@@ -53,8 +53,8 @@ pub use logs::{cuts, log_link, tombstones};
 use peer::PeerMessage;
 pub use repair::{anti_entropy, bootstrap, handoff};
 pub use requests::{producers, reads, transactions, writes};
-pub use runtime::ailment::Ailment;
 use runtime::flights::FlightIds;
+pub use runtime::health::{Ailment, Health, MemberHealth};
 use runtime::kernel::{Kernel, Phase};
 pub use topology::cluster::Cluster;
 use topology::disks::Disks;
@@ -233,10 +233,9 @@ impl Core {
         self.kernel.membership.is_reachable(node)
     }
 
-    /// What is wrong with a member, if anything. Such a member gets a duty only if no healthier member
-    /// can take it.
-    pub fn ailment(&self, node: NodeId) -> Option<Ailment> {
-        self.kernel.ailment(node)
+    /// Which members are healthy, and which of them serves a partition.
+    pub fn health(&self) -> &impl Health {
+        &self.kernel
     }
 
     /// Says whether this node refuses all clients. If it does, other members take its duties.
@@ -244,19 +243,9 @@ impl Core {
         self.kernel.is_closed = is_closed;
     }
 
-    /// Whether a majority of the members is silent or unreachable.
-    pub fn is_cut_off(&self) -> bool {
-        self.kernel.is_cut_off
-    }
-
     /// Whether a member says that its disk has stalled.
     pub fn is_stalled(&self, node: NodeId) -> bool {
         self.kernel.membership.is_stalled(node)
-    }
-
-    /// Whether a member says that it does not hear some member that is alive.
-    pub fn has_cut_link(&self, node: NodeId) -> bool {
-        self.kernel.membership.has_cut_link(node)
     }
 
     /// Whether this node's disk has stalled, and the other members can do without this node.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use starling_clock::{DiskId, NodeId, Stamp};
-use starling_core::disks::Stage;
 use starling_core::format::Features;
-use starling_core::{Ailment, Core, Keyspace, Keyspaces};
+use starling_core::quorum::Homes;
+use starling_core::{Core, Health, Keyspace, Keyspaces, MemberHealth};
 use starling_ring::{Partition, RoutingTable};
 use tokio::sync::watch;
 
@@ -39,7 +39,7 @@ pub(crate) struct Snapshot {
     pub(crate) is_confirmed: bool,
     /// See [`Core::has_given_up_duties`].
     pub(crate) has_given_up_duties: bool,
-    /// See [`Core::is_cut_off`].
+    /// See [`Health::is_cut_off`].
     pub(crate) is_cut_off: bool,
     /// The node has begun to stop.
     pub(crate) is_stopping: bool,
@@ -69,11 +69,7 @@ pub(crate) struct Member {
 /// What changes about a member when nodes and disks fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberState {
-    pub(crate) is_reachable: bool,
-    /// See [`Core::ailment`].
-    pub(crate) ailment: Option<Ailment>,
-    /// Its disk has everything that it should have.
-    pub(crate) is_complete: bool,
+    pub(crate) health: MemberHealth,
     /// Its disk is not its first one.
     pub(crate) is_replaced: bool,
     pub(crate) disk: Option<DiskId>,
@@ -83,9 +79,7 @@ impl MemberState {
     fn of(core: &Core, node: NodeId) -> Self {
         let disk = core.disks().table().get(node);
         Self {
-            is_reachable: core.is_reachable(node),
-            ailment: core.ailment(node),
-            is_complete: disk.is_some_and(|disk| disk.stage == Stage::Complete),
+            health: core.health().health_of(node),
             is_replaced: disk.is_some_and(|disk| 1 < disk.generation),
             disk: disk.map(|installed| installed.disk),
         }
@@ -120,7 +114,7 @@ impl Snapshot {
             knows_all_keyspaces: core.knows_all_keyspaces(),
             is_confirmed: core.is_confirmed(),
             has_given_up_duties: core.has_given_up_duties(),
-            is_cut_off: core.is_cut_off(),
+            is_cut_off: core.health().is_cut_off(),
             is_stopping: !core.is_serving(),
             format: core.formats().cluster,
             settled_format: settled_format(core),
@@ -143,7 +137,7 @@ impl Snapshot {
             && self.knows_all_keyspaces == core.knows_all_keyspaces()
             && self.is_confirmed == core.is_confirmed()
             && self.has_given_up_duties == core.has_given_up_duties()
-            && self.is_cut_off == core.is_cut_off()
+            && self.is_cut_off == core.health().is_cut_off()
             && self.is_stopping != core.is_serving()
             && self.members.iter().all(is_current)
             && self.keyspaces.iter().eq(core.keyspaces().iter())
@@ -160,12 +154,8 @@ impl Snapshot {
     }
 
     /// Whether this node is cut off from the cluster, and from a majority of a partition's replicas.
-    pub(crate) fn is_cut_off_from(&self, keyspace: &Keyspace, partition: u32) -> bool {
-        let is_heard =
-            |it: &&Member| it.state.is_reachable && it.state.ailment != Some(Ailment::Silent);
-        let homes = self.homes(keyspace, partition);
-        let heard = homes.iter().filter_map(|&node| self.member(node)).filter(is_heard).count();
-        self.is_cut_off && 2 * heard <= homes.len()
+    pub(crate) fn is_cut_off_from_partition(&self, keyspace: &Keyspace, partition: u32) -> bool {
+        self.is_cut_off_from(Homes::new(self.homes(keyspace, partition).iter().copied()))
     }
 
     /// The home replicas of a keyspace's partition, preferred one first.
@@ -173,6 +163,20 @@ impl Snapshot {
         let place = Partition(keyspace.partitioning(self.partitions).ring_partition(partition));
         let table = self.tables.get(&keyspace.settings.replication);
         table.map_or(&[], |table| table.preference_list(place))
+    }
+}
+
+impl Health for Snapshot {
+    fn own(&self) -> NodeId {
+        self.node
+    }
+
+    fn health_of(&self, node: NodeId) -> MemberHealth {
+        self.member(node).map(|member| member.state.health).unwrap_or_default()
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_cut_off
     }
 }
 
@@ -199,7 +203,7 @@ impl Revision {
             ring: core.cluster().digest(),
             disks: core.disks().table().revision(),
             keyspaces: core.keyspaces_stamp(),
-            is_cut_off: core.is_cut_off(),
+            is_cut_off: core.health().is_cut_off(),
             is_serving: core.is_serving(),
             format: core.formats().cluster,
             has_learned_keyspaces: core.has_learned_keyspaces(),

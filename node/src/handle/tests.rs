@@ -198,14 +198,14 @@ fn a_snapshot_is_published_when_something_in_it_changes() {
     let (first, peer) = (handle.snapshot(), NodeId(2));
     let keyspace = core.keyspaces().get(DEFAULT_KEYSPACE).unwrap();
     assert!((0..16).all(|it| first.homes(keyspace, it) == core.homes(keyspace, it)));
-    assert!(!first.member(peer).unwrap().state.is_reachable);
+    assert!(!first.member(peer).unwrap().state.health.is_reachable);
     publisher.update(&core, true);
     assert!(Arc::ptr_eq(&first, &handle.snapshot()));
 
     let connected = Input::PeerConnected { peer, address: None, formats: core.formats() };
     core.handle(Clock::start().now(), connected);
     publisher.update(&core, true);
-    assert!(handle.snapshot().member(peer).unwrap().state.is_reachable);
+    assert!(handle.snapshot().member(peer).unwrap().state.health.is_reachable);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Runs an indexer for each index and each partition of which this node is the first fit
+//! Runs an indexer for each index and each partition of which this node is the healthiest
 //! replica. If nodes disagree about which one is first, two indexers run, which only wastes some
 //! work.
 
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use starling_core::Keyspace;
+use starling_core::{Health, Keyspace};
 use tokio::task::spawn_local;
 
 use super::{Service, indexer};
@@ -44,10 +44,8 @@ pub(super) async fn run(service: Rc<Service>) {
     }
 }
 
+/// Even a node with an incomplete disk indexes if no other replica is reachable, since it reads through the cluster.
 fn is_first(snapshot: &Snapshot, source: &Keyspace, partition: u32) -> bool {
-    let homes = snapshot.homes(source, partition).iter().filter_map(|node| snapshot.member(*node));
-    let first = homes
-        .filter(|it| it.state.is_reachable)
-        .min_by_key(|it| (!it.state.is_complete, it.state.ailment));
-    first.is_some_and(|it| it.node == snapshot.node)
+    let homes = snapshot.homes(source, partition).iter().copied();
+    snapshot.ranked(homes).first() == Some(&snapshot.node)
 }

@@ -196,7 +196,7 @@ impl LocalNode for Local {
         }
         // To a node that is cut off, all others seem silent.
         let can_tell = snapshot.knows_all_keyspaces && !snapshot.is_cut_off;
-        can_tell && snapshot.member(node).is_some_and(|it| it.state.ailment.is_some())
+        can_tell && snapshot.member(node).is_some_and(|it| it.state.health.ailment.is_some())
     }
 
     fn authorize(&self, request: &Request) -> Result<(), WireError> {

@@ -74,7 +74,7 @@ async fn require_once_all_agree(context: &Context) -> Option<()> {
 
 fn can_all_be_asked(snapshot: &Snapshot) -> bool {
     snapshot.features().has_login_requirement()
-        && snapshot.members.iter().all(|member| member.state.is_reachable)
+        && snapshot.members.iter().all(|member| member.state.health.is_reachable)
 }
 
 async fn have_all_peers_the_setting(context: &Context) -> bool {

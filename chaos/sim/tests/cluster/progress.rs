@@ -1,6 +1,7 @@
 //! G26: requests succeed soon although one node has a fault, and a ring change that does not says why.
 
 use starling_clock::NodeId;
+use starling_core::Health;
 use starling_core::peer::PeerMessage;
 use starling_sim::plan::{FaultKind, Shape};
 use starling_sim::trials::TRIALS;
@@ -116,12 +117,55 @@ fn the_ends_of_a_cut_link_leave_their_writes_to_the_replica_between_them() {
         assert!(took_ms < 3_000, "{took_ms} ms, with {round_trip_ms} ms between the nodes");
 
         let known_ends = |world: &Script, at| {
-            world.nodes().filter(|&id| world.core(at).has_cut_link(NodeId(id))).count()
+            world.nodes().filter(|&id| world.core(at).health().health_of(NodeId(id)).has_cut_link).count()
         };
         assert_eq!([1, 2, 3].map(|at| known_ends(&world, at)), [2; 3]);
         world.deliver(cut);
         world.run_ms(2_000);
         assert_eq!([1, 2, 3].map(|at| known_ends(&world, at)), [0; 3]);
+    }
+}
+
+fn join_request() -> Request {
+    Request::Group {
+        group: "readers".into(),
+        request: GroupRequest::Join {
+            member: Text::default(),
+            instance: None,
+            client: Text::default(),
+            kind: "test".into(),
+            protocols: vec![GroupProtocol { name: "any".into(), metadata: Blob::default() }].into(),
+            session_ms: 30_000,
+            rebalance_ms: 30_000,
+        },
+    }
+}
+
+/// No write is under way, so no ballot reveals the cut link. Queues follow the same order as groups.
+#[test]
+fn behind_a_cut_link_all_nodes_name_the_same_coordinator() {
+    for (round_trip_ms, ends, third) in [(0, [1, 2], 3), (10, [3, 1], 2), (40, [2, 3], 1)] {
+        let mut world = Script::new(third, 3);
+        world.set_round_trip_ms(round_trip_ms);
+        // The first group creates the keyspace of all groups.
+        world.ask(1, join_request());
+        let coordinators = |world: &Script| -> Vec<[Option<NodeId>; 3]> {
+            let of_group = |group| [1, 2, 3].map(|at| world.core(at).coordinator(&format!("g{group}")));
+            (0..20).map(of_group).collect()
+        };
+        world.run_ms(3_000);
+        let before = coordinators(&world);
+        assert!(before.iter().any(|named| *named != [Some(NodeId(third)); 3]));
+
+        let cut = world.stall(move |from, to, _| ends.contains(&from) && ends.contains(&to));
+        world.run_ms(1_500);
+        for _ in 0..20 {
+            assert_eq!(coordinators(&world), [[Some(NodeId(third)); 3]; 20]);
+            world.run_ms(500);
+        }
+        world.deliver(cut);
+        world.run_ms(2_000);
+        assert_eq!(coordinators(&world), before);
     }
 }
 
@@ -184,18 +228,7 @@ fn a_node_that_is_cut_off_delivers_its_events_and_then_sends_its_consumers_away(
 #[test]
 fn a_coordinator_that_is_cut_off_sends_joining_members_away() {
     let mut world = Script::new(5, 3);
-    let join = Request::Group {
-        group: "readers".into(),
-        request: GroupRequest::Join {
-            member: Text::default(),
-            instance: None,
-            client: Text::default(),
-            kind: "test".into(),
-            protocols: vec![GroupProtocol { name: "any".into(), metadata: Blob::default() }].into(),
-            session_ms: 30_000,
-            rebalance_ms: 30_000,
-        },
-    };
+    let join = join_request();
     let has_joined = |answer| matches!(answer, Response::Group(GroupResponse::Joined { .. }));
     let coordinator = (1..=3).find(|&id| has_joined(world.ask(id, join.clone()))).unwrap();
     // The second member waits until the first has joined again.

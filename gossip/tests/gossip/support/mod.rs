@@ -274,7 +274,7 @@ impl World {
                 Output::StateChanged { node: of } => {
                     self.tell(&format!("{node}: {of} has a new state"));
                 }
-                Output::Answered { .. } => {}
+                Output::Answered { .. } | Output::AnsweredThrough { .. } => {}
                 Output::RegisterChanged { name } => {
                     self.tell(&format!("{node}: register {name} changed"));
                 }

@@ -149,7 +149,7 @@ impl Status {
         let membership = &kernel.membership;
         let is_stalled = |&node: &NodeId| {
             if node == kernel.node() {
-                kernel.health.is_stalled()
+                kernel.storage_health.is_stalled()
             } else {
                 membership.is_stalled(node)
             }
@@ -187,7 +187,7 @@ fn await_report(
         asker.ask_storage(Purpose::Local, StorageRequest::Status);
         return Next::Wait(Some(now.plus_ms(REPORT_WAIT_MS)));
     };
-    if now.since_ms(since) < REPORT_WAIT_MS || !asker.kernel.health.is_stalled() {
+    if now.since_ms(since) < REPORT_WAIT_MS || !asker.kernel.storage_health.is_stalled() {
         return Next::Wait(Some(now.plus_ms(STALL_LOOK_MS)));
     }
     inquiry.client = None;

@@ -122,7 +122,7 @@ impl Stamps {
     fn stamp(&mut self, kernel: &mut Kernel, seen: HybridTime) -> Result<Option<Stamp>, Refusal> {
         kernel.check_disk()?;
         let now = kernel.now;
-        let poisoned = kernel.health.is_poisoned();
+        let poisoned = kernel.storage_health.is_poisoned();
         let mono = now.mono;
         let wall_ms = now.wall_ms;
         let time = &mut kernel.time;
@@ -170,7 +170,7 @@ impl Stamps {
     /// Stores a new bound for the clock, unless one is already being stored.
     pub(crate) fn renew_bound(&mut self, kernel: &mut Kernel) {
         let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else { return };
-        if 0 < self.flights.len() || kernel.health.is_poisoned() {
+        if 0 < self.flights.len() || kernel.storage_health.is_poisoned() {
             return;
         }
         self.keep_at = kernel.now.mono.plus_ms(KEEP_INTERVAL_MS);
@@ -229,7 +229,7 @@ impl Stamps {
 
     /// Handles storage's answer to the write of a bound.
     fn handle_bound(&mut self, kernel: &mut Kernel, bound: HybridTime, answer: &StorageAnswer) {
-        kernel.health.note_bound(answer);
+        kernel.storage_health.note_bound(answer);
         let refusal = match answer {
             StorageAnswer::Failed(StorageFailure::Poisoned) => Some(Refusal::StoragePoisoned),
             StorageAnswer::Failed(StorageFailure::Full) => Some(Refusal::DiskFull),

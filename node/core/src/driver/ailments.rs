@@ -14,7 +14,7 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::Core;
-use crate::runtime::ailment::Ailment;
+use crate::runtime::health::{Ailment, Health};
 use crate::runtime::stall::TICK_MS;
 
 impl Core {
@@ -26,8 +26,8 @@ impl Core {
             return;
         }
         kernel.check_ailments_at = now.plus_ms(TICK_MS);
-        kernel.health.tick(kernel.round_trip.ms());
-        kernel.membership.tick(now, kernel.health.pace(), kernel.is_closed);
+        kernel.storage_health.tick(kernel.round_trip.ms());
+        kernel.membership.tick(now, kernel.storage_health.pace(), kernel.is_closed);
 
         let diagnose = |node: NodeId| {
             if kernel.membership.is_silent(node) && !mutation::is(Mutation::WaitForSilent) {
@@ -43,9 +43,14 @@ impl Core {
         let ailing: BTreeMap<_, _> = kernel.cluster.members().filter_map(diagnose).collect();
         let own = kernel.node();
         let before = std::mem::replace(&mut kernel.ailing, ailing.clone());
-        let ends = kernel.membership.cut_link_ends(kernel.cluster.members());
+        let members = kernel.cluster.members();
+        let ends = members.filter(|&node| kernel.membership.has_cut_link(node)).collect();
         let ends_before = std::mem::replace(&mut kernel.cut_link_ends, ends);
-        if before != ailing || ends_before != kernel.cut_link_ends {
+        let have_links_changed = ends_before != kernel.cut_link_ends;
+        if have_links_changed {
+            self.groups.handle_new_coordinators(kernel);
+        }
+        if have_links_changed || before != ailing {
             self.cuts.handle_new_order(now);
         }
         self.notice_cut_off();
@@ -58,7 +63,7 @@ impl Core {
             }
         }
         let kernel = &mut self.kernel;
-        let is_stalled = kernel.is_ailing(own) && kernel.health.is_stalled();
+        let is_stalled = kernel.is_ailing(own) && kernel.storage_health.is_stalled();
         let gives_up = is_stalled && kernel.can_be_spared(kernel.cluster.voters());
         let had_given_up = std::mem::replace(&mut kernel.has_given_up_duties, gives_up);
         if gives_up && !had_given_up {

@@ -106,11 +106,11 @@ impl Core {
     }
 
     fn handle_storage(&mut self, ticket: Ticket, answer: StorageAnswer) {
-        self.kernel.health.note_answer(ticket.0);
+        self.kernel.storage_health.note_answer(ticket.0);
         let has_failed = matches!(answer, StorageAnswer::Failed(_));
         if let StorageAnswer::Failed(failure) = answer {
             let is_of_log = self.link.flights.owns(flight_of(ticket.0));
-            self.kernel.health.note_failure(self.kernel.now.mono, failure, is_of_log);
+            self.kernel.storage_health.note_failure(self.kernel.now.mono, failure, is_of_log);
         }
         if let StorageAnswer::Applied(outcomes) = &answer {
             self.cuts.pace.note_outcomes(&self.kernel, outcomes);

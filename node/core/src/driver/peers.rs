@@ -281,6 +281,9 @@ impl Core {
                 starling_gossip::Output::Answered { node } => {
                     self.kernel.membership.handle_answer(node);
                 }
+                starling_gossip::Output::AnsweredThrough { node } => {
+                    self.kernel.membership.handle_relayed_answer(node);
+                }
                 starling_gossip::Output::StateChanged { .. } => {}
                 starling_gossip::Output::RegisterChanged { name } => {
                     self.agreement.adopt_register(&mut self.kernel, &name);

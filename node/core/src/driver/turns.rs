@@ -91,7 +91,6 @@ impl Core {
                 }
                 CutsOutput::Missed(to, event) => self.handoff.store(kernel, to, event),
                 CutsOutput::Gap => self.comparisons.handle_gap(kernel),
-                CutsOutput::Outbid(rival) => kernel.membership.handle_outbid(rival),
                 CutsOutput::MayVote(log) => self.bootstrap.handle_vote(log),
             }
         }

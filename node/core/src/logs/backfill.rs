@@ -14,6 +14,7 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Lack, LogAnswer, LogId, LogRequest};
 
+use crate::runtime::health::Health;
 use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
 use crate::logs::follower::{Fit, Follower};

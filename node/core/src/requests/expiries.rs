@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::Stamp;
 use starling_storage::{Due, Lock, LogId};
 
+use crate::runtime::health::Health;
 use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::requests::writes::Writes;
@@ -151,7 +152,7 @@ impl Expiries {
             self.left.insert(log, (now.plus_ms(wait_ms), first));
             return false;
         };
-        if kernel.is_on_duty(&homes) {
+        if kernel.serves(homes.iter()) {
             return true;
         }
         let before = self.left.insert(log, (now.plus_ms(PATIENCE_MS), first));

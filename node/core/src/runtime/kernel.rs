@@ -35,8 +35,8 @@ use crate::local::storage::{Inherited, META_DISKS, StorageRequest};
 use crate::logs::round_trip::RoundTrip;
 use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::requests::batch::Produced;
-use crate::runtime::ailment::Ailment;
-use crate::runtime::health::{OUT_OF_FILES, StorageHealth};
+use crate::runtime::health::{Ailment, Health, MemberHealth};
+use crate::runtime::storage_health::{OUT_OF_FILES, StorageHealth};
 use crate::runtime::transition::Transition;
 use crate::topology::cluster::Cluster;
 use crate::topology::disks::{DiskTable, Disks};
@@ -104,18 +104,17 @@ pub(crate) struct Kernel {
     in_flight: usize,
     /// The number of requests of each peer that are being served.
     served: BTreeMap<NodeId, usize>,
-    pub(crate) health: StorageHealth,
+    pub(crate) storage_health: StorageHealth,
     pub(crate) round_trip: RoundTrip,
     /// This node serves no clients.
     pub(crate) is_closed: bool,
-    /// See [`Self::is_ailing`].
+    /// The members that have an ailment.
     pub(crate) ailing: BTreeMap<NodeId, Ailment>,
-    /// See [`Self::proposer_rank`].
+    /// The members that report a cut link.
     pub(crate) cut_link_ends: Vec<NodeId>,
-    /// This node's disk has stalled, and a majority of the members is fit.
+    /// This node's disk has stalled, and a majority of the members is healthy.
     pub(crate) has_given_up_duties: bool,
-    /// A majority of the members is silent or unreachable. Either they have failed, or they go on
-    /// without this node.
+    /// See [`Health::is_cut_off`].
     pub(crate) is_cut_off: bool,
     /// When `ailing`, `cut_link_ends`, `has_given_up_duties` and `is_cut_off` are next updated.
     pub(crate) check_ailments_at: Instant,
@@ -177,7 +176,7 @@ impl Kernel {
             compare_epochs_at: BTreeMap::new(),
             in_flight: 0,
             served: BTreeMap::new(),
-            health: StorageHealth::default(),
+            storage_health: StorageHealth::default(),
             round_trip: RoundTrip::default(),
             is_closed: false,
             ailing: BTreeMap::new(),
@@ -299,7 +298,7 @@ impl Kernel {
             && request.is_write_lane()
             && ![HINT, UNTRACKED].contains(ticket)
         {
-            self.health.note_request(ticket.0);
+            self.storage_health.note_request(ticket.0);
         }
         Some(output)
     }
@@ -332,7 +331,7 @@ impl Kernel {
 
     pub(crate) fn refuse(&mut self, client: Client, refusal: Refusal) {
         let mut error = WireError::from(refusal);
-        if self.health.is_out_of_files(self.now.mono)
+        if self.storage_health.is_out_of_files(self.now.mono)
             && matches!(error.code, ErrorCode::Overloaded | ErrorCode::Failed | ErrorCode::Timeout)
         {
             error = WireError::new(error.code, OUT_OF_FILES);
@@ -448,45 +447,12 @@ impl Kernel {
 
     /// Whether this node may start work of its own: it serves, and its disk is complete and working.
     pub(crate) fn is_sound(&self) -> bool {
-        self.phase == Phase::Serving && self.disks.is_complete() && !self.health.is_poisoned()
+        self.phase == Phase::Serving && self.disks.is_complete() && !self.storage_health.is_poisoned()
     }
 
     /// The members that can be reached, including this node, by id.
     pub(crate) fn reachable_members(&self) -> impl Iterator<Item = NodeId> {
         self.cluster.members().filter(|&node| self.membership.is_reachable(node))
-    }
-
-    /// Whether a node is reachable, and its disk complete.
-    pub(crate) fn is_available(&self, node: NodeId) -> bool {
-        self.membership.is_reachable(node) && self.disks.table().is_complete(node)
-    }
-
-    /// Whether a member has an [`Ailment`]. Such a member comes last for every duty, and nothing waits
-    /// for it that can do without it. It is never left out, because the verdict is quick and may be
-    /// wrong.
-    pub(crate) fn is_ailing(&self, node: NodeId) -> bool {
-        self.ailing.contains_key(&node)
-    }
-
-    /// Why a member is ailing, if it is.
-    pub(crate) fn ailment(&self, node: NodeId) -> Option<Ailment> {
-        self.ailing.get(&node).copied()
-    }
-
-    /// Sorts the proposers of a log. The two ends of a cut link would outbid each other without seeing
-    /// each other's cuts, so both come after a replica that hears everybody.
-    pub(crate) fn proposer_rank(&self, node: NodeId) -> (Option<Ailment>, bool) {
-        (self.ailment(node), self.cut_link_ends.contains(&node))
-    }
-
-    /// Whether a member is reachable, and has not fallen silent.
-    pub(crate) fn hears(&self, node: NodeId) -> bool {
-        self.membership.is_reachable(node) && self.ailment(node) != Some(Ailment::Silent)
-    }
-
-    /// Whether this node is cut off from the cluster, and from a majority of these home replicas.
-    pub(crate) fn is_cut_off_from(&self, homes: Homes) -> bool {
-        self.is_cut_off && !Quorum::majority(homes).is_met(|node| self.hears(node))
     }
 
     /// Whether this node is cut off, although gossip still takes a majority for reachable. Work that
@@ -500,35 +466,9 @@ impl Kernel {
         if self.is_newly_cut_off() { Err(Refusal::CutOff) } else { Ok(()) }
     }
 
-    /// Whether a member is available, and not ailing.
-    pub(crate) fn is_fit(&self, node: NodeId) -> bool {
-        self.is_available(node) && !self.is_ailing(node)
-    }
-
-    /// Whether the other nodes that are fit meet a quorum.
-    pub(crate) fn can_be_spared(&self, quorum: &Quorum) -> bool {
-        quorum.is_met(|node| node != self.node() && self.is_fit(node))
-    }
-
-    /// Whether this node's disk is slow or stalled, and a log with these home replicas can do without it.
-    pub(crate) fn leaves_to_others(&self, homes: Homes) -> bool {
-        self.is_ailing(self.node()) && self.can_be_spared(&Quorum::majority(homes))
-    }
-
     /// Refuses a request that would wait for this node's stalled disk, if other nodes can serve it.
     pub(crate) fn check_duties(&self) -> Result<(), Refusal> {
         if self.has_given_up_duties { Err(Refusal::DiskStalled) } else { Ok(()) }
-    }
-
-    /// The node that has a duty which any of these can take: the first fit one, or else the first
-    /// available one with the mildest ailment.
-    pub(crate) fn on_duty(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
-        nodes.filter(|&node| self.is_available(node)).min_by_key(|&node| self.ailment(node))
-    }
-
-    /// Whether this node has a duty which any of these can take.
-    pub(crate) fn is_on_duty(&self, nodes: &Homes) -> bool {
-        self.on_duty(nodes.iter()) == Some(self.node())
     }
 
     /// Checks that this node may give stamps.
@@ -657,6 +597,31 @@ impl Kernel {
         assert!(self.in_flight <= self.limits.in_flight_max);
         assert!(self.served.values().all(|&count| 0 < count));
         assert!(self.served.values().all(|&count| count <= self.limits.served_per_peer_max));
+    }
+}
+
+impl Health for Kernel {
+    fn own(&self) -> NodeId {
+        self.node()
+    }
+
+    #[inline]
+    fn health_of(&self, node: NodeId) -> MemberHealth {
+        MemberHealth {
+            is_reachable: self.membership.is_reachable(node),
+            is_complete: self.disks.table().is_complete(node),
+            ailment: self.ailment(node),
+            has_cut_link: self.cut_link_ends.contains(&node),
+        }
+    }
+
+    // Every read asks this, and needs none of the other lookups.
+    fn ailment(&self, node: NodeId) -> Option<Ailment> {
+        self.ailing.get(&node).copied()
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_cut_off
     }
 }
 

@@ -97,7 +97,7 @@ pub(crate) trait Work {
         false
     }
 
-    /// A peer has begun to [ail](Kernel::is_ailing), or `node` is this node and has given up its
+    /// A peer has begun to [ail](crate::Ailment), or `node` is this node and has given up its
     /// duties. Returns whether that affects the machine. Only then is it driven.
     fn handle_ailing(&mut self, _kernel: &Kernel, _node: NodeId) -> bool {
         false

@@ -4,6 +4,7 @@ use starling_clock::NodeId;
 use starling_wire::{ErrorCode, Header, NodeHealth, Request, Response};
 
 use super::rig::{Rig, put, settings};
+use crate::runtime::health::Health;
 use crate::Ailment;
 use crate::base::limits::Limits;
 
@@ -42,11 +43,11 @@ fn the_status_is_answered_while_the_disk_is_stalled() {
 fn a_node_with_a_stalled_disk_takes_a_duty_before_a_silent_one() {
     let mut rig = Rig::new(3, Limits::default());
     rig.connect(2);
-    let on_duty = |rig: &Rig| rig.core.kernel.on_duty([NodeId(2), NodeId(1)].into_iter());
+    let on_duty = |rig: &Rig| rig.core.kernel.server_among([NodeId(2), NodeId(1)].into_iter());
     rig.hold = true;
     rig.send(rig.header(), put("key", "value"));
     rig.pass_with_pings(1500);
-    assert_eq!(rig.core.ailment(NodeId(1)), Some(Ailment::Slow));
+    assert_eq!(rig.core.health().ailment(NodeId(1)), Some(Ailment::Slow));
     assert_eq!(on_duty(&rig), Some(NodeId(2)));
     rig.pass(700);
     assert!(rig.core.is_reachable(NodeId(2)), "gossip has not noticed anything yet");
@@ -60,7 +61,7 @@ fn a_node_that_serves_no_clients_leaves_its_duties_to_others() {
     for (is_closed, expected) in [(true, NodeId(2)), (false, NodeId(1))] {
         rig.core.set_closed(is_closed);
         rig.pass_with_pings(200);
-        assert_eq!(rig.core.kernel.on_duty([NodeId(1), NodeId(2)].into_iter()), Some(expected));
+        assert_eq!(rig.core.kernel.server_among([NodeId(1), NodeId(2)].into_iter()), Some(expected));
     }
 }
 

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::clock::instant::Instant;
 use crate::runtime::stall::DiskPace;
 use crate::topology::cluster::Cluster;
+use crate::topology::detours::Detours;
 use crate::topology::silence::Silence;
 
 /// Timeout of a dial, in milliseconds.
@@ -63,8 +64,7 @@ pub struct Membership {
     pub gossip: Gossip,
     connected: BTreeSet<NodeId>,
     silence: Silence,
-    /// A member that this node does not hear, but whose ballot has reached it through a third node.
-    unheard_rival: Option<NodeId>,
+    detours: Detours,
     /// The dials of all other members.
     dials: BTreeMap<NodeId, Dial>,
     /// The earliest dial of a member without a connection. Cached, because every input asks for it
@@ -116,7 +116,7 @@ impl Membership {
             gossip,
             connected,
             silence: Silence::default(),
-            unheard_rival: None,
+            detours: Detours::default(),
             dials: BTreeMap::new(),
             dial_at: None,
             comparable_at: now,
@@ -171,43 +171,23 @@ impl Membership {
         self.gossip.member(node).is_some_and(|it| it.state.load == CLOSED_LOAD)
     }
 
-    /// Whether a member, which may be this node, says that it does not hear some member that is alive.
+    /// Whether a member, which may be this node, says that it reaches some member only through a third node.
     pub fn has_cut_link(&self, node: NodeId) -> bool {
         self.gossip.member(node).is_some_and(|it| it.state.load == CUT_LINK_LOAD)
     }
 
-    /// The members that report a cut link. The list is empty while a member that this node does not
-    /// hear reports no cut link: that member may be deaf, which all others mistake for a cut link.
-    pub(crate) fn cut_link_ends(&self, members: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-        let (ends, others): (Vec<_>, Vec<_>) = members.partition(|&node| self.has_cut_link(node));
-        if others.into_iter().any(|node| self.is_alive_but_unheard(node)) {
-            Vec::new()
-        } else {
-            ends
-        }
+    /// Pings each living member that this node does not hear through one that it hears.
+    fn try_detours(&mut self) {
+        let is_alive = |node: &NodeId| self.gossip.status(*node).is_some_and(Status::is_up);
+        let is_heard = |node: &NodeId| self.connected.contains(node) && !self.is_silent(*node);
+        let (heard, unheard): (Vec<_>, Vec<_>) =
+            self.dials.keys().copied().filter(is_alive).partition(is_heard);
+        self.detours.tick(&heard, &unheard, |helper, node| self.gossip.ping_through(helper, node));
     }
 
-    /// A replica has refused this node because it has joined a higher ballot of `rival`.
-    pub(crate) fn handle_outbid(&mut self, rival: NodeId) {
-        if self.is_alive_but_unheard(rival) {
-            self.unheard_rival = Some(rival);
-        }
-    }
-
-    fn is_alive_but_unheard(&self, node: NodeId) -> bool {
-        node != self.own
-            && (!self.connected.contains(&node) || self.is_silent(node))
-            && self.gossip.status(node).is_some_and(Status::is_up)
-    }
-
-    /// Whether this node is at one end of a cut link. Silence alone does not show that, because gossip
-    /// takes a dead member for alive for some seconds. One end finds the cut link when the other end
-    /// outbids it. The other end finds it in the gossip that third nodes pass on.
-    fn finds_cut_link(&mut self) -> bool {
-        self.unheard_rival = self.unheard_rival.filter(|&rival| self.is_alive_but_unheard(rival));
-        let is_other_end =
-            |&node: &NodeId| self.has_cut_link(node) && self.is_alive_but_unheard(node);
-        self.unheard_rival.is_some() || self.dials.keys().any(is_other_end)
+    /// A peer has answered a ping through a third node.
+    pub(crate) fn handle_relayed_answer(&mut self, node: NodeId) {
+        self.detours.handle_answer(node);
     }
 
     /// A peer has answered a ping or a request.
@@ -218,12 +198,12 @@ impl Membership {
     /// Pings the peers that have been quiet, and publishes how well this node can serve.
     pub(crate) fn tick(&mut self, now: Instant, pace: DiskPace, is_closed: bool) {
         self.silence.tick(|node| self.gossip.ping(node));
-        let has_cut_link = self.finds_cut_link();
+        self.try_detours();
         let load = match pace {
             DiskPace::Stalled => STALLED_LOAD,
             _ if is_closed => CLOSED_LOAD,
             DiskPace::Slow => SLOW_LOAD,
-            DiskPace::Prompt if has_cut_link => CUT_LINK_LOAD,
+            DiskPace::Prompt if self.detours.has_cut_link() => CUT_LINK_LOAD,
             DiskPace::Prompt => 0,
         };
         if let Some(own) = self.gossip.member(self.own).filter(|own| own.state.load != load) {

@@ -2,7 +2,7 @@
 //!
 //! Gossip takes seconds to declare a death, because a wrong verdict makes requests fail. Silence is
 //! noticed within half a second, and only moves a peer to the end of the line: see
-//! `Kernel::is_ailing`.
+//! `Ailment`.
 //!
 //! Invariants:
 //!

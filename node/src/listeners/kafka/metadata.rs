@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //!
-//! - The leader of a partition is its first home replica that is reachable and complete; one whose
+//! - The leader of a partition is its healthiest home replica. Among equals, one whose
 //!   disk was replaced comes last, as its log may begin later. Every home has the same log, so
 //!   clients that disagree about the leader still agree about offsets.
 //! - A node that is cut off from the majority never hides the other nodes. Clients forget the brokers
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use starling_clock::NodeId;
 use starling_core::keyspaces::is_internal;
 use starling_core::keyspaces::settings::check_name;
-use starling_core::{Ailment, Instant, Keyspace};
+use starling_core::{Health, Instant, Keyspace};
 use starling_event::KeyspaceId;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -46,7 +46,7 @@ pub(super) fn broker_of(node: NodeId) -> i32 {
 
 /// A member as a broker; `None` if it does not serve Kafka's clients now.
 pub(super) fn broker(member: &Member) -> Option<Broker> {
-    last_seen(member).filter(|_| member.state.is_reachable)
+    last_seen(member).filter(|_| member.state.health.is_reachable)
 }
 
 /// As [`broker`], also of a member that cannot be reached.
@@ -66,22 +66,8 @@ fn controller(snapshot: &Snapshot) -> i32 {
     members.find_map(broker).map_or(broker_of(snapshot.node), |broker| broker.id)
 }
 
-fn serves(member: &Member) -> bool {
-    member.state.is_complete && member.state.is_reachable && member.kafka.is_some()
-}
-
-/// Orders the homes that serve a partition, which are given in the ring's order.
-///
-/// If the usual leader is silent, this node prefers itself to a third one. That third node may still
-/// hear the usual leader, and some clients insist that a leader names itself.
-fn put_leader_first(snapshot: &Snapshot, serving: &mut [NodeId]) {
-    let state = |node: &NodeId| snapshot.member(*node).map(|member| member.state);
-    let usual = serving.iter().filter_map(state).min_by_key(|state| state.is_replaced);
-    let stands_in = usual.is_some_and(|state| state.ailment == Some(Ailment::Silent));
-    serving.sort_by_key(|node| {
-        let is_passed_over = stands_in && *node != snapshot.node;
-        state(node).map(|state| (state.ailment, state.is_replaced, is_passed_over))
-    });
+fn can_lead(member: &Member) -> bool {
+    member.state.health.is_available() && member.kafka.is_some()
 }
 
 /// The home that this node names as leader if it is cut off from a partition's majority; `None` if
@@ -109,9 +95,10 @@ fn topic(
     let partition = |partition: u32| {
         let homes = snapshot.homes(keyspace, partition);
         let (mut serving, mut others): (Vec<_>, Vec<_>) =
-            homes.iter().copied().partition(|&node| snapshot.member(node).is_some_and(serves));
-        put_leader_first(snapshot, &mut serving);
-        if snapshot.is_cut_off_from(keyspace, partition)
+            homes.iter().copied().partition(|&node| snapshot.member(node).is_some_and(can_lead));
+        serving.sort_by_key(|&node| snapshot.member(node).is_some_and(|it| it.state.is_replaced));
+        let mut serving = snapshot.ranked(serving);
+        if snapshot.is_cut_off_from_partition(keyspace, partition)
             && let Some(leader) = leader_elsewhere(snapshot, homes, draw)
         {
             serving.retain(|node| *node != leader);
@@ -234,7 +221,7 @@ pub(super) fn cluster(
     let snapshot = kafka.handle.snapshot();
     let brokers = snapshot.members.iter().filter_map(|member| {
         let Broker { id, host, port, rack } = last_seen(member)?;
-        Some(DescribedBroker { id, host, port, rack, is_fenced: !member.state.is_reachable })
+        Some(DescribedBroker { id, host, port, rack, is_fenced: !member.state.health.is_reachable })
     });
     DescribeClusterResponse {
         cluster: snapshot.cluster.clone(),

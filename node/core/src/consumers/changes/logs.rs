@@ -21,6 +21,7 @@ use starling_wire::{LogFrom, LogItem, LogRequest, WireError};
 
 use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
 use super::{Subscriptions, backup_pace};
+use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::limits::FETCHES_MAX;
 use crate::base::types::{Instant, Output, SubscriptionId};

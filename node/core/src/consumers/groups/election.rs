@@ -11,6 +11,7 @@ use super::members::Members;
 use super::numbering::next_term;
 use super::records::{self, GROUPS};
 use super::{Asked, Group, Groups, Purpose};
+use crate::runtime::health::Health;
 use crate::consumers::state_table;
 use crate::runtime::kernel::Kernel;
 
@@ -26,7 +27,7 @@ pub(crate) fn coordinator(kernel: &Kernel, group: &str) -> Option<NodeId> {
     if kernel.is_cut_off_from(kernel.cluster.homes(keyspace, ring_partition)) {
         return None;
     }
-    kernel.on_duty(kernel.cluster.homes_of(keyspace, partition).iter().copied())
+    kernel.server_among(kernel.cluster.homes_of(keyspace, partition).iter().copied())
 }
 
 impl Groups {

@@ -9,6 +9,7 @@ use starling_storage::{KeyspaceId, LogAnswer, LogId, LogRequest};
 use starling_wire::{ErrorCode, GroupResponse, Response};
 
 use super::{Groups, Purpose, records};
+use crate::runtime::health::Health;
 use crate::logs::log_link::{Answered, Ask};
 use crate::runtime::kernel::Kernel;
 
@@ -44,7 +45,7 @@ impl Groups {
         let partitioning = kernel.cluster.partitioning(keyspace);
         for partition in 0..keyspace.partitions() {
             let homes = kernel.cluster.homes_of(keyspace, partition).iter().copied();
-            let to = kernel.on_duty(homes).unwrap_or(kernel.node());
+            let to = kernel.server_among(homes).unwrap_or(kernel.node());
             let log = LogId { keyspace: id, partition: partitioning.ring_partition(partition) };
             self.starts.asks.push_back(Ask::new(to, LogRequest::Oldest { log }));
             survey.open += 1;

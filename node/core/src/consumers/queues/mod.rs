@@ -32,6 +32,7 @@ use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{Action, Response, Verdict};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::types::{ConnectionId, Instant, OWN_QUEUES};
 use crate::clock::instant::earlier;
@@ -242,7 +243,7 @@ impl Queues {
     pub(crate) fn handle_purged(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
         let may_have_queues =
             kernel.features().has_queues() && kernel.keyspaces.get(GROUPS).is_some();
-        if may_have_queues && kernel.on_duty(kernel.cluster.storing()) == Some(kernel.node()) {
+        if may_have_queues && kernel.serves(kernel.cluster.storing()) {
             for prefix in records::prefixes_of(keyspace.0) {
                 cleanup::begin(&mut self.io.table, prefix);
             }
@@ -400,7 +401,7 @@ impl Queues {
 /// The node that serves a partition for all queues of the keyspace: the partition's first healthy
 /// replica, in this node's view.
 fn server_of(kernel: &Kernel, keyspace: &Keyspace, partition: u32) -> Option<NodeId> {
-    kernel.on_duty(kernel.cluster.homes_of(keyspace, partition).iter().copied())
+    kernel.server_among(kernel.cluster.homes_of(keyspace, partition).iter().copied())
 }
 
 /// Refuses a client's request if this node's disk is stalled, or if the node is cut off from most

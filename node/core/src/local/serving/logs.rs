@@ -90,7 +90,7 @@ impl ServingLogs {
         let is_served = !is_too_much
             && sender.admit(kernel, true).is_ok()
             && kernel.disks.is_complete()
-            && !kernel.health.is_poisoned()
+            && !kernel.storage_health.is_poisoned()
             && kernel.phase != Phase::Stopped
             && kernel.serve(from);
         if !is_served {

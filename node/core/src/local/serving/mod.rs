@@ -160,7 +160,7 @@ impl Serving {
             Some(WriteOutcome::NewDisk)
         } else if is_too_early(kernel, options.mode, provenance) {
             Some(WriteOutcome::Overloaded)
-        } else if kernel.health.is_poisoned() {
+        } else if kernel.storage_health.is_poisoned() {
             Some(WriteOutcome::Poisoned)
         } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
             Some(WriteOutcome::Overloaded)

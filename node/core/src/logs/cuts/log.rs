@@ -30,7 +30,7 @@ use crate::base::limits::LOG_STEP_TIMEOUT_MS;
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
 use crate::logs::log_link::{Ask, Requester};
-use crate::runtime::ailment::Ailment;
+use crate::runtime::health::Ailment;
 
 /// How long an attempt waits for the remaining reports when a majority would do, in milliseconds.
 const GRACE_MS: u64 = 20;
@@ -50,8 +50,6 @@ pub(crate) enum CutsOutput {
     Gap,
     /// This disk, which replaces a lost one, may vote on the log.
     MayVote(LogId),
-    /// A replica has refused an attempt because it has joined a higher ballot of the named node.
-    Outbid(NodeId),
 }
 
 /// The environment of one call to a [`LogState`], and the destination of its outputs.
@@ -559,7 +557,6 @@ impl LogState {
         let backoff = self.backoff.get_or_insert_default();
         backoff.note_refused(ballot);
         if ballot.node != cx.own {
-            cx.outputs.push_back(CutsOutput::Outbid(ballot.node));
             backoff.note_promised(ballot);
             backoff.note_outbid(cx.now, cx.patience, cuts);
             // Behind a cut link, taking turns is slow. The writes go to another proposer.

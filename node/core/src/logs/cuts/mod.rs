@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{LogAnswer, LogId, LogPosition, LogReport, LogRequest, StampedWrite};
 
+use crate::runtime::health::Health;
 use crate::base::limits::{CATCH_UP_TURNS_MAX, FOLLOWED_LOGS_MAX, Limits};
 use crate::base::quorum::{Homes, Quorum};
 use crate::clock::instant::{Instant, earlier};
@@ -538,15 +539,10 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
     Some(Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) })
 }
 
-/// How many available home replicas come before this node in the order of proposers. That is the
-/// order of the replicas, within each [rank](Kernel::proposer_rank).
+/// How many available home replicas come before this node in the order of proposers.
 fn proposers_before(kernel: &Kernel, homes: &Homes) -> u64 {
-    let own = kernel.node();
-    let own_rank = (kernel.proposer_rank(own), homes.iter().position(|node| node == own));
-    let is_before = |&(at, node): &(usize, NodeId)| {
-        kernel.is_available(node) && (kernel.proposer_rank(node), Some(at)) < own_rank
-    };
-    homes.iter().enumerate().filter(is_before).count() as u64
+    let before = kernel.ranked(homes.iter()).into_iter().take_while(|&node| node != kernel.node());
+    before.filter(|&node| kernel.is_available(node)).count() as u64
 }
 
 /// The lowest ballot of the current ring epoch. Each epoch has its own range of ballots, because a

@@ -11,6 +11,7 @@ use starling_clock::Stamp;
 use starling_storage::{FloorRequest, LogAnswer, LogId, LogRequest, TombstoneFloor};
 use starling_wire::RingPhase;
 
+use crate::runtime::health::Health;
 use crate::clock::instant::Instant;
 use crate::local::storage::StorageRequest;
 use crate::logs::cuts::Cuts;

@@ -6,6 +6,7 @@ use starling_clock::{HybridTime, NodeId};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Erasure, ErasureReport};
 
+use crate::runtime::health::Health;
 use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::PeerMessage;

@@ -22,6 +22,7 @@ use super::reader::{Reader, Receiver};
 use super::rows::Wanted;
 use super::scan::{Scan, ScanPlan, range_homes};
 use super::spread::Spread;
+use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::quorum::{Count, Homes, Quorum};
 use crate::base::types::{Client, Instant};

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use starling_wire::{Request, Response};
 
 use super::status::{PREFIX, Status, StatusKey};
+use crate::runtime::health::Health;
 use crate::base::types::Instant;
 use crate::consumers::state_table;
 use crate::keyspaces::GROUPS;
@@ -43,7 +44,7 @@ impl Cleanup {
             // Start the first scan early, so that a node that restarts often still gets to run it.
             Self::New => *self = Self::Waiting(now.plus_ms(kernel.limits.status_age_ms / 4), None),
             Self::Waiting(at, after) if *at <= now => {
-                let is_on_duty = kernel.on_duty(kernel.cluster.members()) == Some(kernel.node());
+                let is_on_duty = kernel.serves(kernel.cluster.members());
                 if is_on_duty && kernel.is_sound() && kernel.keyspaces.get(GROUPS).is_some() {
                     let request = state_table::range(PREFIX, after.as_deref(), PAGE_ROWS);
                     *self = Self::Reading;

@@ -19,6 +19,7 @@ use starling_wire::TRANSACTION_STEPS_MAX;
 use super::status::StatusKey;
 use super::turn::Turn;
 use super::{Recipient, Transactions};
+use crate::runtime::health::Health;
 use crate::peer::{LockNotice, PeerMessage, WireLock};
 use crate::requests::writes::Writes;
 use crate::runtime::kernel::Kernel;

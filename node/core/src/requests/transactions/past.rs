@@ -286,7 +286,7 @@ fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Answer> {
     match reply.into_answer() {
         // A full disk keeps logs from settling, but must not stop reads (G14 in `GUARANTEES.md`).
         // So read without settling.
-        Err(_) if kernel.health.is_full() => Ok(()),
+        Err(_) if kernel.storage_health.is_full() => Ok(()),
         Ok(_) | Err(Refusal::DiskFull) => Ok(()),
         Err(refusal @ (Refusal::Unavailable { .. } | Refusal::KeyspaceDropped)) => {
             Err(Box::new(Err(refusal)))

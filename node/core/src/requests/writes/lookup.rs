@@ -10,6 +10,7 @@ use super::Writes;
 use super::put::{PutPlan, Start};
 use super::put_work::{PutWork, WriteJob, route};
 use super::search::{Places, Search, Seeker};
+use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::clock::instant::Instant;
 use crate::keyspaces::Keyspace;

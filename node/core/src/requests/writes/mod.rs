@@ -211,7 +211,7 @@ impl Writes {
         let until = until(header.until)?;
         let level = write.level.unwrap_or(keyspace.settings.write_level);
         let plan = plan(kernel, &keyspace, &header, write, level)?;
-        if kernel.health.is_poisoned() {
+        if kernel.storage_health.is_poisoned() {
             return Err(Refusal::StoragePoisoned);
         }
         if !self.has_room(kernel, size) {

@@ -16,6 +16,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::RingPhase;
 
+use crate::runtime::health::Health;
 use crate::agreement::{Agreement, first_ring};
 use crate::clock::instant::Instant;
 use crate::keyspaces::{RingChange, Step};
@@ -131,7 +132,7 @@ impl Conductor {
         {
             return None;
         }
-        let is_first = kernel.is_on_duty(kernel.cluster.voters().homes());
+        let is_first = kernel.serves(kernel.cluster.voters().homes().iter());
         let step = match phase {
             _ if is_first => self.advance(kernel),
             // The first voter may be unable to.

@@ -115,7 +115,7 @@ impl Learner {
     pub(super) fn obstacles(&self, kernel: &Kernel) -> impl Iterator<Item = Obstacle> {
         let reason = if self.is_short_of_room {
             "this node's disk is nearly full"
-        } else if kernel.health.is_stalled() {
+        } else if kernel.storage_health.is_stalled() {
             "this node's disk does not answer"
         } else {
             "this node's disk is not ready to take it"

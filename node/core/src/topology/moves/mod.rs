@@ -281,7 +281,7 @@ impl Moves {
         let is_changing = kernel.cluster.phase() != RingPhase::Stable;
         let is_copying = self.learner.left().next().is_some();
         let delays = [
-            (kernel.health.is_poisoned(), "its storage has stopped: restart it"),
+            (kernel.storage_health.is_poisoned(), "its storage has stopped: restart it"),
             (kernel.transition.is_outdated(), "its disk does not take the new ring"),
             (!self.holdings.is_saved() && !is_changing, "it is dropping what has moved away"),
             (

@@ -27,6 +27,7 @@ use starling_wire::{KEY_SIZE_MAX, RingPhase};
 
 use super::record::Place;
 use super::standstill::Obstacle;
+use crate::runtime::health::Health;
 use crate::base::limits::{
     LOG_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX,
 };

@@ -254,7 +254,7 @@ impl Follower {
         let keyspace = snapshot.keyspaces.get(self.target.keyspace.name());
         let is_lost = |&partition: &u32| {
             keyspace.is_some_and(|it| {
-                partition < it.partitions() && snapshot.is_cut_off_from(it, partition)
+                partition < it.partitions() && snapshot.is_cut_off_from_partition(it, partition)
             })
         };
         let lost: Vec<u32> = cursor.offsets.keys().copied().filter(is_lost).collect();

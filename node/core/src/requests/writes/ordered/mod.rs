@@ -18,6 +18,7 @@ use starling_wire::codec::WireStamp;
 use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
 use super::{Writes, across};
+use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
@@ -251,19 +252,16 @@ fn drive(
 fn view(kernel: &Kernel, log: LogId) -> View {
     let keyspace = kernel.keyspaces.get_id(log.keyspace);
     let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
-    let mut proposers: Vec<NodeId> = homes.iter().flat_map(Homes::iter).collect();
-    proposers.retain(|&node| kernel.membership.is_reachable(node));
-    proposers
-        .sort_by_key(|&node| (!kernel.disks.table().is_complete(node), kernel.proposer_rank(node)));
+    let mut proposers = kernel.ranked(homes.iter().flat_map(Homes::iter));
     // An ailing replica is not worth a try if the others can decide: they may just be busy.
-    if homes.clone().is_some_and(|homes| Quorum::majority(homes).is_met(|it| kernel.is_fit(it))) {
+    if homes.clone().is_some_and(|homes| Quorum::majority(homes).is_met(|it| kernel.is_healthy(it))) {
         proposers.retain(|&node| !kernel.is_ailing(node));
     }
     View {
         own: kernel.node(),
         known_ms: kernel.time.known_ms(kernel.now),
         clock: kernel.time.clock.last(),
-        lacks_room: kernel.health.lacks_room(kernel.now.mono),
+        lacks_room: kernel.storage_health.lacks_room(kernel.now.mono),
         is_stalled: homes.clone().is_some_and(|homes| kernel.leaves_to_others(homes)),
         homes,
         proposers,
@@ -287,7 +285,7 @@ fn queue(
     if let Some(after) = machine.write.versions().max().max(reported) {
         kernel.take_stamp(after).map_err(|outcome| Refusal::Refused { outcome })?;
     }
-    if kernel.health.is_full() {
+    if kernel.storage_health.is_full() {
         return Err(Refusal::DiskFull);
     }
     if ticks::stamp(asker, stamps, &mut machine.write, machine.seen, machine.interleaved)?

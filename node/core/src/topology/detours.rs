@@ -1,0 +1,80 @@
+//! [`Detours`]: finds out whether this node is at one end of a cut link.
+//!
+//! Silence alone does not show a cut link, because a dead, deaf or mute member is silent too. So this
+//! node pings each unheard member through a third one. Only a member behind a cut link answers that.
+
+use std::collections::BTreeMap;
+
+use starling_clock::NodeId;
+
+/// The link counts as cut after this many answers through third nodes. A member that has just started
+/// or resumed may give one or two before its direct answers arrive.
+const ANSWERS_MIN: u32 = 3;
+
+/// The answers that have come through third nodes.
+#[derive(Debug, Default)]
+pub(super) struct Detours {
+    /// For each unheard member, how many have come since this node last heard it.
+    answers: BTreeMap<NodeId, u32>,
+    /// Counts the pings, so that each goes through another node.
+    pings: usize,
+}
+
+impl Detours {
+    /// Calls `ping` with a member of `heard` and a member of `unheard`, once for each of the latter.
+    pub(super) fn tick(
+        &mut self,
+        heard: &[NodeId],
+        unheard: &[NodeId],
+        mut ping: impl FnMut(NodeId, NodeId),
+    ) {
+        self.answers.retain(|node, _| unheard.contains(node));
+        if heard.is_empty() {
+            return;
+        }
+        self.pings = self.pings.wrapping_add(1);
+        for &node in unheard {
+            self.answers.entry(node).or_default();
+            ping(heard[self.pings % heard.len()], node);
+        }
+    }
+
+    /// A member has answered a ping through a third node.
+    pub(super) fn handle_answer(&mut self, node: NodeId) {
+        if let Some(count) = self.answers.get_mut(&node) {
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// Whether some member answers only through third nodes.
+    pub(super) fn has_cut_link(&self) -> bool {
+        self.answers.values().any(|&count| count >= ANSWERS_MIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_cut_while_a_member_answers_only_through_others() {
+        let (unheard, heard) = (NodeId(2), [NodeId(3), NodeId(4)]);
+        let mut detours = Detours::default();
+        let mut helpers = Vec::new();
+        for _ in 0..10 {
+            detours.tick(&heard, &[unheard], |helper, _| helpers.push(helper));
+        }
+        assert!(heard.iter().all(|node| helpers.contains(node)));
+        assert!(!detours.has_cut_link(), "the member may be dead");
+
+        let verdicts = [(); 3].map(|()| {
+            detours.handle_answer(unheard);
+            detours.has_cut_link()
+        });
+        assert_eq!(verdicts, [false, false, true]);
+
+        detours.tick(&heard, &[], |_, _| panic!("a needless ping"));
+        (0..3).for_each(|_| detours.handle_answer(unheard));
+        assert!(!detours.has_cut_link(), "late answers do not count");
+    }
+}
