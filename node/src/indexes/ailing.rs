@@ -9,7 +9,12 @@ use crate::handle::{Handle, Snapshot};
 
 /// The members that are ailing.
 pub(super) fn members(snapshot: &Snapshot) -> Vec<NodeId> {
-    snapshot.members.iter().filter(|it| it.state.health.ailment.is_some()).map(|it| it.node).collect()
+    snapshot
+        .members
+        .iter()
+        .filter(|it| it.state.health.ailment.is_some())
+        .map(|it| it.node)
+        .collect()
 }
 
 /// Waits until the ailing members are no longer the `known` ones.

@@ -117,7 +117,10 @@ fn the_ends_of_a_cut_link_leave_their_writes_to_the_replica_between_them() {
         assert!(took_ms < 3_000, "{took_ms} ms, with {round_trip_ms} ms between the nodes");
 
         let known_ends = |world: &Script, at| {
-            world.nodes().filter(|&id| world.core(at).health().health_of(NodeId(id)).has_cut_link).count()
+            world
+                .nodes()
+                .filter(|&id| world.core(at).health().health_of(NodeId(id)).has_cut_link)
+                .count()
         };
         assert_eq!([1, 2, 3].map(|at| known_ends(&world, at)), [2; 3]);
         world.deliver(cut);
@@ -150,7 +153,8 @@ fn behind_a_cut_link_all_nodes_name_the_same_coordinator() {
         // The first group creates the keyspace of all groups.
         world.ask(1, join_request());
         let coordinators = |world: &Script| -> Vec<[Option<NodeId>; 3]> {
-            let of_group = |group| [1, 2, 3].map(|at| world.core(at).coordinator(&format!("g{group}")));
+            let of_group =
+                |group| [1, 2, 3].map(|at| world.core(at).coordinator(&format!("g{group}")));
             (0..20).map(of_group).collect()
         };
         world.run_ms(3_000);

@@ -200,7 +200,7 @@ owners! {
         timeout: core.erasing.handle_timeout(&core.kernel),
     }
     queues: Queues = Queues::new(seed, ids) => {
-        tables: [receives, errands, reads],
+        tables: [receives, operations, reads],
         pending: core.queues.has_work() || core.agreement.has_purged(),
         turn: core.drive_queues(),
         timer: core.queues.poll_timeout(),

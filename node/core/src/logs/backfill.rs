@@ -14,11 +14,11 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Lack, LogAnswer, LogId, LogRequest};
 
-use crate::runtime::health::Health;
 use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
 use crate::logs::follower::{Fit, Follower};
 use crate::logs::log_link::{Answered, Ask, LogLink, Requester};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::{Kernel, Phase};
 
 const LOGS_MAX: usize = 4;

@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::Stamp;
 use starling_storage::{Due, Lock, LogId};
 
-use crate::runtime::health::Health;
 use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::requests::writes::Writes;
 use crate::requests::writes::ordered::{self, Origin};
 use crate::runtime::asker::{Asker, drive_until_done};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
 

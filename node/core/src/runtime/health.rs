@@ -151,8 +151,11 @@ mod tests {
     /// Every state of a member, from the best to the worst.
     fn states() -> Vec<MemberHealth> {
         let mut states = Vec::new();
-        for (is_reachable, is_complete) in [(true, true), (true, false), (false, true), (false, false)] {
-            for ailment in [None, Some(Ailment::Slow), Some(Ailment::Closed), Some(Ailment::Silent)] {
+        for (is_reachable, is_complete) in
+            [(true, true), (true, false), (false, true), (false, false)]
+        {
+            for ailment in [None, Some(Ailment::Slow), Some(Ailment::Closed), Some(Ailment::Silent)]
+            {
                 for has_cut_link in [false, true] {
                     states.push(MemberHealth { is_reachable, is_complete, ailment, has_cut_link });
                 }
@@ -170,7 +173,8 @@ mod tests {
             let members = places.map(|place| states[place]);
             let mut expected: Vec<usize> = (0..3).filter(|&at| members[at].is_reachable).collect();
             expected.sort_by_key(|&at| (places[at], at));
-            let server = expected.first().filter(|&&at| members[at].is_complete).map(|&at| NODES[at]);
+            let server =
+                expected.first().filter(|&&at| members[at].is_complete).map(|&at| NODES[at]);
             let expected: Vec<NodeId> = expected.into_iter().map(|at| NODES[at]).collect();
             for own in NODES {
                 let view = View { own, members };

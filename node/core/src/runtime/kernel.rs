@@ -447,7 +447,9 @@ impl Kernel {
 
     /// Whether this node may start work of its own: it serves, and its disk is complete and working.
     pub(crate) fn is_sound(&self) -> bool {
-        self.phase == Phase::Serving && self.disks.is_complete() && !self.storage_health.is_poisoned()
+        self.phase == Phase::Serving
+            && self.disks.is_complete()
+            && !self.storage_health.is_poisoned()
     }
 
     /// The members that can be reached, including this node, by id.

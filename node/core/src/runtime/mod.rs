@@ -6,5 +6,6 @@ pub(crate) mod health;
 pub(crate) mod kernel;
 pub(crate) mod stall;
 pub(crate) mod storage_health;
+pub(crate) mod task;
 pub(crate) mod transition;
 pub(crate) mod work;

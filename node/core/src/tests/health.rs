@@ -4,9 +4,9 @@ use starling_clock::NodeId;
 use starling_wire::{ErrorCode, Header, NodeHealth, Request, Response};
 
 use super::rig::{Rig, put, settings};
-use crate::runtime::health::Health;
 use crate::Ailment;
 use crate::base::limits::Limits;
+use crate::runtime::health::Health;
 
 fn health(rig: &mut Rig) -> NodeHealth {
     match rig.ask(Request::Health) {
@@ -43,7 +43,7 @@ fn the_status_is_answered_while_the_disk_is_stalled() {
 fn a_node_with_a_stalled_disk_takes_a_duty_before_a_silent_one() {
     let mut rig = Rig::new(3, Limits::default());
     rig.connect(2);
-    let on_duty = |rig: &Rig| rig.core.kernel.server_among([NodeId(2), NodeId(1)].into_iter());
+    let on_duty = |rig: &Rig| rig.core.kernel.server_among([NodeId(2), NodeId(1)]);
     rig.hold = true;
     rig.send(rig.header(), put("key", "value"));
     rig.pass_with_pings(1500);
@@ -61,7 +61,10 @@ fn a_node_that_serves_no_clients_leaves_its_duties_to_others() {
     for (is_closed, expected) in [(true, NodeId(2)), (false, NodeId(1))] {
         rig.core.set_closed(is_closed);
         rig.pass_with_pings(200);
-        assert_eq!(rig.core.kernel.server_among([NodeId(1), NodeId(2)].into_iter()), Some(expected));
+        assert_eq!(
+            rig.core.kernel.server_among([NodeId(1), NodeId(2)]),
+            Some(expected)
+        );
     }
 }
 

@@ -21,12 +21,12 @@ use starling_wire::{LogFrom, LogItem, LogRequest, WireError};
 
 use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
 use super::{Subscriptions, backup_pace};
-use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::limits::FETCHES_MAX;
 use crate::base::types::{Instant, Output, SubscriptionId};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::{Flights, Next, Purpose};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::{Kernel, check_prefix};
 use crate::runtime::work::{Mismatch, Replied, Work};
 

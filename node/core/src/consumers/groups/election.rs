@@ -11,8 +11,8 @@ use super::members::Members;
 use super::numbering::next_term;
 use super::records::{self, GROUPS};
 use super::{Asked, Group, Groups, Purpose};
-use crate::runtime::health::Health;
 use crate::consumers::state_table;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
 /// Coordinators before this one whose members are looked for.

@@ -9,8 +9,8 @@ use starling_storage::{KeyspaceId, LogAnswer, LogId, LogRequest};
 use starling_wire::{ErrorCode, GroupResponse, Response};
 
 use super::{Groups, Purpose, records};
-use crate::runtime::health::Health;
 use crate::logs::log_link::{Answered, Ask};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
 /// The surveys of logs that are under way, by keyspace.

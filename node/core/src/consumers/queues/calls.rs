@@ -27,7 +27,7 @@ struct Call {
 }
 
 /// See the module documentation.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Calls {
     calls: Vec<Call>,
     /// The most recent transient error. It is reported if the client's request times out.

@@ -1,110 +1,117 @@
-//! Holds the dead letters that a client's request lists, retries or drops.
+//! Lists, retries and drops a queue's dead letters.
 //!
 //! A *dead letter* is the stored record of a job that has failed permanently. Its error message is
-//! stored under a separate key, so that the message can be erased together with the job's event.
+//! stored under a separate key, so that the message can be erased together with the job's event. A
+//! letter's *place* is the partition and the offset of its job.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_wire::codec::{Text, WireStamp};
-use starling_wire::{Cursor, DeadJob, QueueRequest, QueueResponse, Request, Row, Version};
+use starling_wire::{DeadJob, QueueResponse};
 
+use super::handlers::Handled;
+use super::operation::{Call, Context};
 use super::records;
 use crate::consumers::state_table;
-use crate::peer::{EventName, QueueAsk};
+use crate::peer::{EventName, QueueAsk, QueueName};
 
-/// A page of dead letters, whose error messages are filled in by further reads.
-#[derive(Debug)]
-pub(super) struct LetterPage {
-    /// The letters, indexed by the keys of their error messages. Those keys sort in the same order
-    /// as the letters.
-    letters: BTreeMap<Bytes, DeadJob>,
-    errors_prefix: String,
-    next: Option<(u32, u64)>,
+/// What becomes of a letter that is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Removal {
+    Drop,
+    /// It becomes a job again.
+    Retry,
+    /// It becomes a job again, whose event may come from the key's history if the log has dropped it.
+    Revive,
 }
 
-impl LetterPage {
-    /// Decodes a page of a queue's stored dead letters. The ids of keyspace and queue identify the queue.
-    pub(super) fn new((keyspace, id): (u64, u64), rows: &[Row], cursor: Option<Cursor>) -> Self {
-        let letters = rows.iter().filter_map(|row| records::decode(&row.version.payload));
-        Self {
-            letters: letters.map(|job| (records::error_key(keyspace, id, &job), job)).collect(),
-            errors_prefix: records::errors_prefix(keyspace, id),
-            next: cursor.and_then(|cursor| records::dead_place(&cursor.after?)),
+/// Returns up to `limit` letters from behind the place `after`, with their error messages.
+pub(super) async fn list(
+    cx: &mut Context,
+    queue: &QueueName,
+    after: Option<(u32, u64)>,
+    limit: u32,
+) -> Handled {
+    let Some((record, _)) = cx.read_record(queue, state_table::find).await? else {
+        return Ok(None);
+    };
+    let (keyspace, id) = (queue.keyspace, record.id);
+    let after = after.map(|place| records::dead_key(keyspace, id, place));
+    let (rows, last) =
+        cx.read_page(&records::dead_prefix(keyspace, id), after.as_deref(), limit).await?;
+
+    // The keys of the error messages sort in the same order as the letters.
+    let letters = rows.iter().filter_map(|row| records::decode(&row.version.payload));
+    let mut letters: BTreeMap<Bytes, DeadJob> =
+        letters.map(|job| (records::error_key(keyspace, id, &job), job)).collect();
+    let prefix = records::errors_prefix(keyspace, id);
+    let mut read_to = letters.first_key_value().map(|(first, _)| first.slice(..first.len() - 1));
+    while let Some(after) = read_to {
+        let left = letters.keys().filter(|key| after < **key).count();
+        if left == 0 {
+            break;
         }
-    }
-
-    /// The request that reads the first page of error messages. `None` if there are no letters.
-    pub(super) fn first_errors(&self) -> Option<Request> {
-        let (first, _) = self.letters.first_key_value()?;
-        self.errors_after(&first[..first.len() - 1])
-    }
-
-    /// Copies a page of error messages into their letters. Returns the request for the next page if
-    /// one is needed.
-    pub(super) fn handle_errors(
-        &mut self,
-        rows: &[Row],
-        cursor: Option<Cursor>,
-    ) -> Option<Request> {
-        for row in rows {
-            if let Some(letter) = self.letters.get_mut(&row.key.0) {
+        let (errors, last) =
+            cx.read_page(&prefix, Some(&after), left.try_into().unwrap_or(limit)).await?;
+        for row in errors {
+            if let Some(letter) = letters.get_mut(&row.key.0) {
                 letter.error = Text(String::from_utf8_lossy(&row.version.payload).into_owned());
             }
         }
-        self.errors_after(&cursor?.after?)
+        read_to = last.map(|key| key.0);
     }
-
-    fn errors_after(&self, after: &[u8]) -> Option<Request> {
-        let left = self.letters.keys().filter(|key| after < &key[..]).count();
-        let limit = u32::try_from(left).unwrap_or(u32::MAX);
-        (left > 0).then(|| state_table::range(&self.errors_prefix, Some(after), limit))
-    }
-
-    pub(super) fn take_response(&mut self) -> QueueResponse {
-        let letters = std::mem::take(&mut self.letters).into_values().collect();
-        QueueResponse::DeadLetters { letters, next: self.next }
-    }
+    let next = last.and_then(|key| records::dead_place(&key));
+    Ok(Some(QueueResponse::DeadLetters { letters: letters.into_values().collect(), next }))
 }
 
-/// The dead letters that a request retries or drops, each with the version stamp of its stored
-/// record.
-#[derive(Debug, Default)]
-pub(super) struct FoundLetters {
-    by_partition: BTreeMap<u32, Vec<(DeadJob, WireStamp)>>,
-}
-
-impl FoundLetters {
-    pub(super) fn add(&mut self, record: &Version) {
-        if let Some(letter) = records::decode::<DeadJob>(&record.payload) {
-            self.by_partition.entry(letter.partition).or_default().push((letter, record.stamp));
+/// Removes the letters at these places, and returns how many there were.
+pub(super) async fn remove(
+    cx: &mut Context,
+    queue: &QueueName,
+    places: &[(u32, u64)],
+    removal: Removal,
+) -> Handled {
+    let Some((record, _)) = cx.read_record(queue, state_table::find).await? else {
+        return Ok(None);
+    };
+    let keys =
+        places.iter().map(|place| records::dead_key(queue.keyspace, record.id, *place)).collect();
+    let mut by_partition: BTreeMap<u32, Vec<(DeadJob, WireStamp)>> = BTreeMap::new();
+    for stored in cx.read_all(keys).await? {
+        if let Some(letter) = records::decode::<DeadJob>(&stored.payload) {
+            by_partition.entry(letter.partition).or_default().push((letter, stored.stamp));
         }
     }
-
-    /// The letters, in the order in which the partitions' servers report their outcomes.
-    pub(super) fn letters(&self) -> impl Iterator<Item = &DeadJob> {
-        self.by_partition.values().flatten().map(|(letter, _)| letter)
+    let mut asks = Vec::new();
+    for (&partition, letters) in &by_partition {
+        asks.push((partition, request_to_remove(partition, letters, removal)));
     }
+    let Some(outcomes) = cx.change_jobs(asks).await? else { return Ok(None) };
 
-    /// Builds the request for each partition's server that retries or drops the letters of that
-    /// partition.
-    pub(super) fn asks(&self, request: &QueueRequest) -> impl Iterator<Item = (u32, QueueAsk)> {
-        self.by_partition.iter().map(move |(&partition, found)| {
-            let ask = if matches!(request, QueueRequest::ReviveDead(_)) {
-                let with_event = |(letter, stamp): &(DeadJob, WireStamp)| {
-                    (
-                        letter.offset,
-                        *stamp,
-                        EventName { key: letter.key.clone(), stamp: letter.stamp },
-                    )
-                };
-                QueueAsk::Revive { partition, letters: found.iter().map(with_event).collect() }
-            } else {
-                let letters = found.iter().map(|(letter, stamp)| (letter.offset, *stamp)).collect();
-                let retry = matches!(request, QueueRequest::RetryDead(_));
-                QueueAsk::Remove { partition, letters, retry }
-            };
-            (partition, ask)
-        })
+    if cx.kernel(|kernel| kernel.features().has_extended_queues()) {
+        for ((letter, _), is_removed) in by_partition.values().flatten().zip(&outcomes) {
+            if *is_removed {
+                cx.send(Call::Delete(records::error_key(queue.keyspace, record.id, letter)));
+            }
+        }
+    }
+    Ok(Some(QueueResponse::Changed(outcomes.into_iter().map(u32::from).sum())))
+}
+
+/// The request to a partition's server. Each letter comes with the version stamp of its stored record.
+fn request_to_remove(
+    partition: u32,
+    letters: &[(DeadJob, WireStamp)],
+    removal: Removal,
+) -> QueueAsk {
+    if removal == Removal::Revive {
+        let with_event = |(letter, stamp): &(DeadJob, WireStamp)| {
+            (letter.offset, *stamp, EventName { key: letter.key.clone(), stamp: letter.stamp })
+        };
+        QueueAsk::Revive { partition, letters: letters.iter().map(with_event).collect() }
+    } else {
+        let letters = letters.iter().map(|(letter, stamp)| (letter.offset, *stamp)).collect();
+        QueueAsk::Remove { partition, letters, retry: removal == Removal::Retry }
     }
 }

@@ -1,7 +1,7 @@
 //! Work queues, which hand out the events of a log as individual jobs to any number of workers.
 //!
 //! Any node accepts a client's request (`requests`), and runs it as a `Receive` if it asks for
-//! jobs, or else as an `Errand`. Both forward the work to the nodes that serve the queue's
+//! jobs, or else as an `Operation`. Both forward the work to the nodes that serve the queue's
 //! partitions. Such a node has one `Server` for the queue. The server keeps a `Partition` for each
 //! partition, with a copy of the stored state and the newest leases, which exist only in memory.
 //! `docs/internals/queues.md` explains why this stays correct while several nodes serve the same
@@ -10,15 +10,17 @@
 //! Terms:
 //!
 //! - A *lease* reserves a job for one worker for a limited time.
-//! - A *flight* is an operation in progress at this node, such as a `Receive` or an `Errand`.
+//! - A *flight* is an operation in progress at this node, such as a `Receive` or an `Operation`.
 //! - A *watch* is a request that waits at a server until jobs are ready.
 //! - The *state table* is the internal keyspace in which queues store their settings and progress.
 //!   This node reads and writes it with ordinary database requests.
 
+mod access;
 mod calls;
 mod cleanup;
 mod dead_letters;
-mod errand;
+mod handlers;
+mod operation;
 mod partition;
 mod receive;
 pub mod records;
@@ -32,7 +34,6 @@ use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{Action, Response, Verdict};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::types::{ConnectionId, Instant, OWN_QUEUES};
 use crate::clock::instant::earlier;
@@ -41,9 +42,10 @@ use crate::keyspaces::{GROUPS, Keyspace};
 use crate::peer::{PeerMessage, QueueAnswer, QueueAsk, QueueName};
 use crate::runtime::asker::{self, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose, flight_of};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Reply, StorageCall, Table};
-use errand::Errand;
+use operation::Operation;
 use receive::Receive;
 use server::{Io, LogRead, Server, ServerId, Waiter};
 
@@ -62,8 +64,8 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 /// The sender of a request to the state table. The response is routed back to it.
 #[derive(Debug)]
 pub(crate) enum Asker {
-    /// The `Errand` with this flight id.
-    Errand(u64),
+    /// The `Operation` with this flight id, and the place of the response in its round.
+    Operation(u64, usize),
     Server(ServerId, server::Purpose),
     Cleanup(cleanup::Purpose),
 }
@@ -105,7 +107,7 @@ impl Link {
 #[derive(Debug)]
 pub(crate) struct Queues {
     pub(crate) receives: Flights<Receive>,
-    pub(crate) errands: Flights<Errand>,
+    pub(crate) operations: Flights<Operation>,
     pub(crate) reads: Flights<StorageCall<LogRead>>,
     pub(crate) io: Io,
     link: Link,
@@ -130,7 +132,7 @@ impl Queues {
         let table = StateTable::new(OWN_QUEUES, !seed);
         Self {
             receives: Flights::new(ids),
-            errands: Flights::new(ids),
+            operations: Flights::new(ids),
             reads: Flights::new(ids),
             io: Io {
                 table,
@@ -201,8 +203,8 @@ impl Queues {
                 self.link.send(kernel, from, 0, queue, QueueAsk::Settle(verdicts));
             }
             Ok(())
-        } else if self.errands.owns(flight_of(op)) {
-            self.errands.deliver(kernel, op, from, Reply::Queue(answer))
+        } else if self.operations.owns(flight_of(op)) {
+            self.operations.deliver(kernel, op, from, Reply::Queue(answer))
         } else {
             Ok(())
         };
@@ -221,9 +223,9 @@ impl Queues {
             other => other,
         };
         match asker {
-            Asker::Errand(flight) => {
-                if let Some(errand) = self.errands.tell(flight) {
-                    errand.inbox.push_back(response);
+            Asker::Operation(flight, place) => {
+                if let Some(operation) = self.operations.tell(flight) {
+                    operation.task.deliver(place, operation::Reply::Table(response));
                 }
             }
             Asker::Server(id, purpose) => {
@@ -318,8 +320,8 @@ impl Queues {
     /// output.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
         drive_ready!(self.receives, kernel, |asker, receive| receive.drive(asker, &mut self.link));
-        drive_ready!(self.errands, kernel, |asker, errand| {
-            errand.drive(asker, &mut self.link, &mut self.io.table)
+        drive_ready!(self.operations, kernel, |asker, operation| {
+            operation.drive(asker, &mut self.link, &mut self.io.table)
         });
         drive_ready!(self.reads, kernel, |asker, call| self.drive_read(asker, call));
         while let Some((op, queue, ask)) = self.link.own.pop_front() {

@@ -1,4 +1,6 @@
 //! Validates a client's request about a queue, and starts the operation that carries it out.
+//!
+//! Invariant: a request that is invalid in any part is refused before any part is carried out.
 
 use starling_storage::RetentionRule;
 use starling_wire::{
@@ -6,7 +8,7 @@ use starling_wire::{
     QueueSetting, QueueSettings, Response, Verdict,
 };
 
-use super::errand::Errand;
+use super::operation::Operation;
 use super::partition::shortened;
 use super::receive::Receive;
 use super::{Queues, check_entry, records};
@@ -63,7 +65,14 @@ impl Queues {
         };
         let QueueRequest::Receive { max, wait_ms } = request else {
             let client = kernel.admit(client)?;
-            self.errands.launch(Errand::new(kernel, client, header, queue, request));
+            let new_id = self.io.table.draw_id().hash();
+            self.operations.launch(Operation::new(
+                kernel,
+                (client, header),
+                queue,
+                request,
+                new_id,
+            ));
             return Ok(());
         };
         if kernel.keyspaces.get(GROUPS).is_none() {

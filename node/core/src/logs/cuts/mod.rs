@@ -35,13 +35,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{LogAnswer, LogId, LogPosition, LogReport, LogRequest, StampedWrite};
 
-use crate::runtime::health::Health;
 use crate::base::limits::{CATCH_UP_TURNS_MAX, FOLLOWED_LOGS_MAX, Limits};
 use crate::base::quorum::{Homes, Quorum};
 use crate::clock::instant::{Instant, earlier};
 use crate::clock::stamps::Stamps;
 use crate::logs::log_link::{Answered, Ask, Requester};
 use crate::repair::anti_entropy::comparing::Comparisons;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 use backoff::{Backoff, Patience};
 use catch_up::CatchUp;

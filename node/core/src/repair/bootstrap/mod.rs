@@ -11,13 +11,13 @@ use starling_clock::Stamp;
 use starling_storage::{FloorRequest, LogAnswer, LogId, LogRequest, TombstoneFloor};
 use starling_wire::RingPhase;
 
-use crate::runtime::health::Health;
 use crate::clock::instant::Instant;
 use crate::local::storage::StorageRequest;
 use crate::logs::cuts::Cuts;
 use crate::logs::log_link::{Answered, Ask, LogLink, Requester};
 use crate::logs::tombstones;
 use crate::repair::anti_entropy::comparing::Comparisons;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::{Kernel, Phase};
 use crate::topology::disks::Disks;
 pub use machine::{Bootstrap, BootstrapOutput, Groups, Progress};

@@ -6,12 +6,12 @@ use starling_clock::{HybridTime, NodeId};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Erasure, ErasureReport};
 
-use crate::runtime::health::Health;
 use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::PeerMessage;
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, Replied, Reply};
 

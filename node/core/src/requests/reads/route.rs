@@ -22,11 +22,11 @@ use super::reader::{Reader, Receiver};
 use super::rows::Wanted;
 use super::scan::{Scan, ScanPlan, range_homes};
 use super::spread::Spread;
-use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::quorum::{Count, Homes, Quorum};
 use crate::base::types::{Client, Instant};
 use crate::keyspaces::{Keyspace, settings};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
 /// This many reads in a row ask the same replicas, so that their questions share packets.

@@ -1,12 +1,15 @@
 //! [`Attempt`]: one try of a client's transaction at this node. Each retry by the client is a new
 //! attempt.
 
+use std::sync::{Mutex, MutexGuard};
+
 use starling_clock::HybridTime;
 use starling_event::Holder;
 use starling_storage::{Phase, TransactionWrite};
 
+use super::calls::Call;
+use super::locker::Locker;
 use super::plan::{Part, Plan};
-use super::turn::Call;
 use crate::base::types::Instant;
 use crate::requests::writes::ordered::Bounds;
 use crate::runtime::kernel::Kernel;
@@ -20,7 +23,7 @@ const MARGIN_MS: u64 = 1;
 pub(super) struct Attempt {
     pub(super) plan: Plan,
     /// Whether this is a retry, and an earlier attempt may have taken effect.
-    pub(super) is_repetition: bool,
+    pub(super) is_retry: bool,
     /// The client requires the timestamp of the commit decision to be after `seen`, and no later
     /// than `until`.
     pub(super) seen: HybridTime,
@@ -31,9 +34,16 @@ pub(super) struct Attempt {
     /// because older transactions get locks first.
     pub(super) holder: Holder,
     pub(super) deadline: Instant,
+    /// The attempt's task shares it with the handlers of other nodes' messages about its locks.
+    pub(super) locker: Mutex<Locker>,
 }
 
 impl Attempt {
+    /// The state of the attempt's locks.
+    pub(super) fn locker(&self) -> MutexGuard<'_, Locker> {
+        self.locker.lock().expect("a panic ends the core")
+    }
+
     /// The range of allowed timestamps and the timeout for a write that starts now.
     pub(super) fn bounds(&self, kernel: &Kernel) -> Bounds {
         let timeout_ms = self.deadline.since_ms(kernel.now.mono).saturating_sub(MARGIN_MS);
@@ -49,7 +59,7 @@ impl Attempt {
         let mut write = TransactionWrite::new(part.log, self.plan.status, phase);
         write.holder = self.plan.is_format_6.then_some(self.holder);
         write.waits = waits;
-        write.repeated = self.is_repetition && part.writes();
+        write.repeated = self.is_retry && part.writes();
         Call::Write(write, bounds)
     }
 }

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use starling_wire::{Request, Response};
 
 use super::status::{PREFIX, Status, StatusKey};
-use crate::runtime::health::Health;
 use crate::base::types::Instant;
 use crate::consumers::state_table;
 use crate::keyspaces::GROUPS;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
 const PAGE_ROWS: u32 = 1_000;

@@ -1,4 +1,4 @@
-//! [`Finisher`]: the last phase of a commit. It asks each log of a committed transaction to write
+//! The last phase of a commit. It asks each log of a committed transaction to write
 //! the events that its locks hold, and to release the locks.
 //!
 //! A *log* orders the writes of one partition. The *status* is the transaction's record, which
@@ -16,88 +16,74 @@ use starling_clock::{HybridTime, Stamp};
 use starling_storage::{Committed, KeyspaceId, LogId, Phase};
 use starling_wire::StepOutcome;
 
+use super::calls::{Call, Context};
 use super::status::{Commit, NamedLock, Status, StatusKey};
-use super::turn::{Call, Reply, Turn};
 use crate::base::error::Refusal;
 use crate::peer::TransactionAnswer;
-use crate::requests::writes::ordered::LOST;
 use crate::runtime::kernel::Kernel;
 
-/// The state of the concurrent calls that finish all logs of one transaction.
+/// Why a committed transaction is not finished. Another node will later find its locks overdue, and
+/// finish it.
 #[derive(Debug)]
-pub(super) struct Finisher {
-    key: StatusKey,
-    pub(super) commit: Commit,
-    /// The stamp of the status that holds the decision.
-    decision: Stamp,
-    /// For each call, the indices of its locks in `commit.locks`.
-    places: Vec<Vec<usize>>,
+pub(super) enum Unfinished {
+    /// This node cannot write to one of the keyspaces yet, and has asked no log.
+    NotAsked(Refusal),
+    /// A log may still have its locks.
+    Unanswered,
 }
 
-impl Finisher {
-    /// Sends a call to each log. If all keyspaces have been permanently deleted, there is no call
-    /// to wait for, and the caller must continue with [`Self::end`] at once.
-    ///
-    /// # Errors
-    /// If this node cannot write to one of the keyspaces yet. No call is sent in that case.
-    pub(super) fn begin(
-        key: StatusKey,
-        (commit, decision): (Commit, Stamp),
-        wants_values: bool,
-        turn: &mut Turn<'_>,
-    ) -> Result<Self, Refusal> {
-        let mut by_log: BTreeMap<LogId, Vec<usize>> = BTreeMap::new();
-        for (place, lock) in commit.locks.iter().enumerate() {
-            if let Some(log) = log_of(turn.kernel, lock)? {
-                by_log.entry(log).or_default().push(place);
-            }
-        }
-        for (log, places) in &by_log {
-            let locks = places.iter().map(|place| &commit.locks[*place]).map(|it| Committed {
-                key: it.key.0.clone(),
-                lock: it.stamp.0,
-                effect: it.effect.into(),
-            });
-            let decided = commit.decided(key, decision);
-            let phase = Phase::Finish { locks: locks.collect(), decision: decided, wants_values };
-            turn.awaited.push(Call::unlock(*log, key.transaction, phase, decision.time));
-        }
-        Ok(Self { key, commit, decision, places: by_log.into_values().collect() })
+/// Finishes all logs at once, and marks the status as finished. `decision` is the stamp of the status.
+/// Returns the outcome of the step behind each lock of `commit`.
+pub(super) async fn finish(
+    cx: &mut Context,
+    key: StatusKey,
+    (commit, decision): (&Commit, Stamp),
+    wants_values: bool,
+) -> Result<Vec<StepOutcome>, Unfinished> {
+    let by_log = cx.kernel(|kernel| places_by_log(kernel, commit)).map_err(Unfinished::NotAsked)?;
+    let mut calls = Vec::with_capacity(by_log.len());
+    for (log, places) in &by_log {
+        let locks = places.iter().map(|place| &commit.locks[*place]).map(|lock| Committed {
+            key: lock.key.0.clone(),
+            lock: lock.stamp.0,
+            effect: lock.effect.into(),
+        });
+        let decided = commit.decided(key, decision);
+        let phase = Phase::Finish { locks: locks.collect(), decision: decided, wants_values };
+        calls.push(Call::unlock(*log, key.transaction, phase, decision.time));
     }
+    let replies = cx.call_all(calls).await;
 
-    /// Handles the replies of the logs, and marks the status as finished. Returns the outcome of
-    /// the step behind each lock of the decision.
-    ///
-    /// # Errors
-    /// If a log may still have its locks. Another node will later find them overdue, and finish
-    /// that log.
-    pub(super) fn end(
-        &self,
-        replies: Vec<Reply>,
-        turn: &mut Turn<'_>,
-    ) -> Result<Vec<StepOutcome>, Refusal> {
-        let mut outcomes = vec![StepOutcome::NotKept; self.commit.locks.len()];
-        // Stamp the finished status after every log's finish, so that a restore which sees the
-        // status as finished also sees the locks released. A restore works in whole milliseconds,
-        // so the first stamp of each finish is enough.
-        let mut seen = self.decision.time;
-        for (places, reply) in self.places.iter().zip(replies) {
-            let TransactionAnswer::Done { first, steps } = reply.into_answer()? else {
-                return Err(LOST);
-            };
-            seen = seen.max(first.0.time);
-            for (place, outcome) in places.iter().zip(steps.0) {
-                outcomes[*place] = outcome;
-            }
+    let mut outcomes = vec![StepOutcome::NotKept; commit.locks.len()];
+    // Stamp the finished status after every log's finish, so that a restore which sees the status as
+    // finished also sees the locks released. A restore works in whole milliseconds, so the first stamp
+    // of each finish is enough.
+    let mut seen = decision.time;
+    for (places, reply) in by_log.values().zip(replies) {
+        let Ok(TransactionAnswer::Done { first, steps }) = reply.into_answer() else {
+            return Err(Unfinished::Unanswered);
+        };
+        seen = seen.max(first.0.time);
+        for (place, outcome) in places.iter().zip(steps.0) {
+            outcomes[*place] = outcome;
         }
-        if !self.commit.is_finished {
-            let finished = Status::Committed(Commit { is_finished: true, ..self.commit.clone() });
-            let call =
-                turn.put_status(self.key, Some(self.decision), &finished, (seen, HybridTime::MAX));
-            turn.detached.push(call);
-        }
-        Ok(outcomes)
     }
+    if !commit.is_finished {
+        let finished = Status::Committed(Commit { is_finished: true, ..commit.clone() });
+        cx.send(cx.status_write(key, Some(decision), &finished, (seen, HybridTime::MAX)));
+    }
+    Ok(outcomes)
+}
+
+/// The indices of the commit's locks in each log that still exists.
+fn places_by_log(kernel: &Kernel, commit: &Commit) -> Result<BTreeMap<LogId, Vec<usize>>, Refusal> {
+    let mut by_log: BTreeMap<LogId, Vec<usize>> = BTreeMap::new();
+    for (place, lock) in commit.locks.iter().enumerate() {
+        if let Some(log) = log_of(kernel, lock)? {
+            by_log.entry(log).or_default().push(place);
+        }
+    }
+    Ok(by_log)
 }
 
 /// The log that has a lock, or `None` if the keyspace has been permanently deleted. A keyspace that

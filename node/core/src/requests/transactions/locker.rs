@@ -1,4 +1,4 @@
-//! [`Locker`]: takes the locks of all logs of a transaction.
+//! Takes the locks of all logs of a transaction. A [`Locker`] keeps track of them.
 //!
 //! It asks all logs at once, and waits in each. While it still waits for one log, it *gives way* in any
 //! other log where an older write wants its lock: it releases that log's locks, and asks for them again.
@@ -22,6 +22,8 @@
 //! - A refused step is reported only once every log has answered. An earlier attempt of the same
 //!   request may have committed, and may itself have made the step's condition false.
 
+use std::ops::ControlFlow;
+
 use starling_clock::{HybridTime, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Lock, LockTerms, Phase, sibling};
@@ -29,9 +31,9 @@ use starling_wire::codec::WireStamp;
 use starling_wire::{StepOutcome, TRANSACTION_ID_PARTLY_USED};
 
 use super::attempt::Attempt;
+use super::calls::{Call, Context, Reply, undecided};
 use super::plan::{Blame, Part};
 use super::status::NamedLock;
-use super::turn::{Call, Reply, Turn, undecided};
 use crate::base::error::Refusal;
 use crate::logs::cuts::Settled;
 use crate::peer::{TransactionAnswer, WireEffect};
@@ -81,7 +83,7 @@ pub(super) enum Locked {
     Failed(Refusal),
 }
 
-/// See the module documentation.
+/// The state of one attempt's locks.
 #[derive(Debug, Default)]
 pub(super) struct Locker {
     /// The answer of each part's log, in the order of the parts.
@@ -107,45 +109,75 @@ fn release_part(attempt: &Attempt, part: &Part, first: Stamp) -> Call {
     Call::release(part.log, attempt.plan.status, locks.collect())
 }
 
+/// Locks all keys of the attempt, with stamps after `floor`. If that fails, it releases the locks that
+/// it has taken.
+pub(super) async fn lock_all(cx: &mut Context, attempt: &Attempt, floor: HybridTime) -> Locked {
+    let count = attempt.plan.parts.len();
+    attempt.locker().begin(count, floor);
+    lock_parts(cx, attempt, (0..count).collect(), attempt.plan.is_format_6).await;
+    let locked = loop {
+        let busy = match attempt.locker().progress(attempt) {
+            ControlFlow::Break(locked) => break locked,
+            ControlFlow::Continue(busy) => busy,
+        };
+        // Only data format 5 gets here. Waiting for a log while holding a later one could deadlock.
+        let releases = attempt.locker().release_from(busy, attempt);
+        cx.call_all(releases).await;
+        lock_parts(cx, attempt, vec![busy], true).await;
+    };
+    if !matches!(locked, Locked::All(_)) {
+        release(cx, attempt);
+    }
+    locked
+}
+
+/// Asks the logs of these parts for their locks. `waits` says whether a log waits for a locked key.
+async fn lock_parts(cx: &mut Context, attempt: &Attempt, parts: Vec<usize>, waits: bool) {
+    let calls = cx.kernel(|kernel| {
+        let locker = attempt.locker();
+        parts.iter().map(|at| locker.lock_part(*at, waits, attempt, kernel)).collect()
+    });
+    attempt.locker().asked = parts;
+    let replies = cx.call_all(calls).await;
+    let mut locker = attempt.locker();
+    for (at, reply) in std::mem::take(&mut locker.asked).into_iter().zip(replies) {
+        locker.answers[at] = answer_of(&attempt.plan.parts[at], reply, waits);
+    }
+}
+
+/// Releases the attempt's locks, without waiting for that.
+pub(super) fn release(cx: &Context, attempt: &Attempt) {
+    cx.send_all(attempt.locker().release_from(0, attempt));
+}
+
+/// Releases the attempt's locks, and returns whether it still held all of them. If it locks again, it
+/// asks for a longer hold time.
+pub(super) async fn release_and_wait(cx: &mut Context, attempt: &Attempt) -> bool {
+    attempt.locker().restarts += 1;
+    let releases = attempt.locker().release_from(0, attempt);
+    let was_held =
+        |reply: Reply| reply.into_answer() == Ok(TransactionAnswer::Released { were_held: true });
+    cx.call_all(releases).await.into_iter().all(was_held)
+}
+
 impl Locker {
-    /// Asks all logs at once, for locks that are stamped after `floor`.
-    pub(super) fn begin(&mut self, attempt: &Attempt, floor: HybridTime, turn: &mut Turn<'_>) {
-        let parts = attempt.plan.parts.len();
+    fn begin(&mut self, parts: usize, floor: HybridTime) {
         self.answers = vec![Answer::Pending; parts];
         self.given_up.resize(parts, None);
         self.floor = floor;
-        self.ask((0..parts).collect(), attempt.plan.is_format_6, attempt, turn);
     }
 
-    /// Releases the locks, and takes them again with a longer hold time and with stamps after
-    /// `floor`.
-    pub(super) fn restart(&mut self, attempt: &Attempt, floor: HybridTime, turn: &mut Turn<'_>) {
-        self.restarts += 1;
-        self.floor = floor;
-        self.asked.clear();
-        turn.awaited.extend(self.release(attempt));
-        if turn.awaited.is_empty() {
-            self.begin(attempt, floor, turn);
+    /// The result of the lock phase, or else the first part whose log was busy.
+    fn progress(&self, attempt: &Attempt) -> ControlFlow<Locked, usize> {
+        if let Some(obstacle) = self.obstacle(attempt) {
+            return ControlFlow::Break(obstacle);
         }
-    }
-
-    /// Handles the replies of a round, and returns the result once the lock phase has ended. If it
-    /// ends without all keys locked, the locks that were taken are released.
-    pub(super) fn handle(
-        &mut self,
-        replies: Vec<Reply>,
-        attempt: &Attempt,
-        turn: &mut Turn<'_>,
-    ) -> Option<Locked> {
-        let was_waiting = attempt.plan.is_format_6 || self.asked.len() == 1;
-        for (at, reply) in std::mem::take(&mut self.asked).into_iter().zip(replies) {
-            self.answers[at] = answer_of(&attempt.plan.parts[at], reply, was_waiting);
+        let mut by_part = Vec::with_capacity(self.answers.len());
+        for (at, answer) in self.answers.iter().enumerate() {
+            let Answer::Held(_, outcomes) = answer else { return ControlFlow::Continue(at) };
+            by_part.push(outcomes.clone());
         }
-        let ended = self.obstacle(attempt).or_else(|| self.go_on(attempt, turn))?;
-        if !matches!(ended, Locked::All(_)) {
-            turn.detached.extend(self.release(attempt));
-        }
-        Some(ended)
+        ControlFlow::Break(attempt.plan.in_order(by_part).map_or_else(Locked::Refused, Locked::All))
     }
 
     /// The result of the lock phase, if the answers so far end it without all keys locked.
@@ -169,30 +201,6 @@ impl Locker {
         let partly_used = Locked::Reused(Refusal::Malformed(TRANSACTION_ID_PARTLY_USED));
         let refused = blames.into_iter().min_by_key(|blame| blame.step).map(Locked::Refused);
         failure.or((!found.is_empty()).then_some(partly_used)).or(refused)
-    }
-
-    fn go_on(&mut self, attempt: &Attempt, turn: &mut Turn<'_>) -> Option<Locked> {
-        let outcomes = |answer: &Answer| match answer {
-            Answer::Held(_, outcomes) => Some(outcomes.clone()),
-            _ => None,
-        };
-        let Some(missing) = self.answers.iter().position(|it| matches!(it, Answer::Pending)) else {
-            let by_part = self.answers.iter().filter_map(outcomes).collect();
-            return Some(attempt.plan.in_order(by_part).map_or_else(Locked::Refused, Locked::All));
-        };
-        turn.awaited.extend(self.release_from(missing, attempt));
-        if turn.awaited.is_empty() && attempt.plan.is_format_6 {
-            self.begin(attempt, self.floor, turn);
-        } else if turn.awaited.is_empty() {
-            self.ask(vec![missing], true, attempt, turn);
-        }
-        None
-    }
-
-    fn ask(&mut self, parts: Vec<usize>, waits: bool, attempt: &Attempt, turn: &mut Turn<'_>) {
-        let calls = parts.iter().map(|at| self.lock_part(*at, waits, attempt, turn.kernel));
-        turn.awaited.extend(calls);
-        self.asked = parts;
     }
 
     fn lock_part(&self, at: usize, waits: bool, attempt: &Attempt, kernel: &Kernel) -> Call {
@@ -245,23 +253,23 @@ impl Locker {
     /// Releases `lock` and the other locks of its log for an older write, but only if the current
     /// round still waits for another log.
     ///
-    /// Returns the index of the reply that granted the locks, and the call that asks for them
-    /// again. That call's reply replaces the old one.
+    /// Returns the index of the reply that granted the locks, the call that releases them, and the call
+    /// that asks for them again. The reply to the last one replaces the old reply.
     pub(super) fn give_way(
         &mut self,
         lock: &Lock,
         attempt: &Attempt,
         replies: &[Option<Reply>],
-        turn: &mut Turn<'_>,
-    ) -> Option<(usize, Call)> {
+        kernel: &Kernel,
+    ) -> Option<(usize, Call, Call)> {
         if replies.iter().all(Option::is_some) || mutation::is(Mutation::NeverGiveWay) {
             return None;
         }
         let (place, first) = self.find_reply(lock, attempt, replies)?;
         let at = self.asked[place];
         self.given_up[at] = Some(first);
-        turn.detached.push(release_part(attempt, &attempt.plan.parts[at], first));
-        Some((place, self.lock_part(at, true, attempt, turn.kernel)))
+        let release = release_part(attempt, &attempt.plan.parts[at], first);
+        Some((place, release, self.lock_part(at, true, attempt, kernel)))
     }
 
     /// Builds a call that releases `lock` again if the attempt has already given it up, because the
@@ -274,11 +282,7 @@ impl Locker {
         })
     }
 
-    /// Builds the calls that release all locks that are held.
-    pub(super) fn release(&mut self, attempt: &Attempt) -> Vec<Call> {
-        self.release_from(0, attempt)
-    }
-
+    /// Builds the calls that release the locks of the parts from this index on.
     fn release_from(&mut self, from: usize, attempt: &Attempt) -> Vec<Call> {
         let mut calls = Vec::new();
         for (at, answer) in self.answers.iter_mut().enumerate().skip(from) {

@@ -8,13 +8,13 @@
 //! A lock that has been held for too long is *overdue*, and is *resolved* (finished or released) if
 //! its holder is gone. `docs/internals/transactions.md` has the design.
 //!
-//! Each operation is a state *machine* that works in *rounds*: it makes some calls, and gets its
-//! next *turn* when all of them are answered. A client's retry of a transaction is another
+//! Each operation is an `async fn`, which runs as a [`Task`]. A client's retry of a transaction is another
 //! *attempt*.
 //!
 //! ```text
 //! plan          validates a request, and divides its steps among their logs
 //! attempt       one sending of a transaction
+//! single_round  runs a transaction within one log
 //! coordinator   commits a transaction that writes to several logs
 //! snapshot      reads several logs at one moment
 //! past          reads keys at a past time
@@ -25,18 +25,19 @@
 //! finisher      writes what locks hold, for a coordinator or a resolver
 //! cleanup       finds the statuses that were left unfinished
 //! status        the stored decision
-//! turn          how these machines make their calls
+//! calls         how the tasks reach logs and statuses
 //! ```
 //!
 //! Invariants:
 //!
-//! - A client gets exactly one response, by its deadline at the latest. Its machine may keep
+//! - A client gets exactly one response, by its deadline at the latest. Its task may keep
 //!   running after that.
 //! - Transactions use at most half of a node's limit on requests in flight. The rest is needed for
 //!   reading and writing their statuses.
 
 mod ages;
 mod attempt;
+mod calls;
 mod cleanup;
 mod coordinator;
 mod finisher;
@@ -45,16 +46,17 @@ mod notices;
 mod past;
 mod plan;
 mod resolver;
+mod single_round;
 mod snapshot;
 pub mod status;
-mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
 
 use starling_clock::HybridTime;
 use starling_event::Holder;
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Lock, OrderedWrite, Phase, RequestId};
+use starling_storage::{Lock, OrderedWrite, RequestId};
 use starling_wire::{Header, Request, Response, StepOutcome, TransactionCounts, TransactionStep};
 
 use crate::base::error::Refusal;
@@ -65,17 +67,14 @@ use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::{self, Origin};
 use crate::requests::writes::{self, Writes};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::task::{Made, Task};
 use ages::Ages;
 use attempt::Attempt;
+use calls::{Answer, Call, Reply};
 use cleanup::Cleanup;
-use coordinator::Coordinator;
-use locker::Locker;
 use past::PastRead;
 use plan::Plan;
-use resolver::Resolver;
-use snapshot::Snapshot;
 use status::StatusKey;
-use turn::{Call, Reply, Turn};
 
 /// The maximum number of transactions whose locks are resolved concurrently. Further overdue locks
 /// are ignored for now, and are found again later.
@@ -85,24 +84,34 @@ const RESOLVERS_MAX: usize = 1024;
 /// than this.
 const ANNOUNCE_MS: u64 = 250;
 
+/// What a task works on.
 #[derive(Debug)]
-enum Machine {
-    /// A transaction within one log.
-    Single(Attempt),
-    Coordinator(Attempt, Box<Coordinator>),
-    Snapshot(Attempt, Snapshot),
-    Past(Box<PastRead>),
-    Resolver(Resolver),
+enum Subject {
+    Attempt(Arc<Attempt>),
+    PastRead,
+    AbandonedLocks(StatusKey),
 }
 
-/// A running machine, and the replies that it has received in its current round.
+/// The result of a task.
 #[derive(Debug)]
-struct Task {
-    machine: Machine,
-    /// The client and its deadline. `None` once the client has its response, and for a resolver,
-    /// which has no client.
+enum Ended {
+    Answer(Answer),
+    /// Whether it has ended abandoned locks.
+    Resolved(bool),
+}
+
+#[derive(Debug)]
+struct Running {
+    task: Task<Call, Reply, Ended>,
+    subject: Subject,
+    /// The client and its deadline. `None` once the client has its response, or if there is none.
     client: Option<(Client, Instant)>,
-    replies: Vec<Option<Reply>>,
+}
+
+impl Running {
+    fn attempt(&self) -> Option<&Attempt> {
+        if let Subject::Attempt(attempt) = &self.subject { Some(attempt) } else { None }
+    }
 }
 
 /// Where the reply to a call is delivered.
@@ -117,10 +126,10 @@ enum Recipient {
 /// The transactions that this node coordinates or resolves.
 #[derive(Debug)]
 pub(crate) struct Transactions {
-    tasks: BTreeMap<u64, Task>,
+    tasks: BTreeMap<u64, Running>,
     /// The last id that was given to a task or a write.
     last: u64,
-    /// The tasks that have all replies of their round, and are ready for their next turn.
+    /// The tasks that have all replies of their round, and can go on.
     ready: VecDeque<u64>,
     /// The deadlines of the tasks that have clients.
     deadlines: BTreeSet<(Instant, u64)>,
@@ -177,12 +186,13 @@ impl Transactions {
         let now_ms = kernel.time.known_ms(kernel.now);
         let began_ms = self.ages.began_ms(plan.status, now_ms);
         let attempt = Attempt {
-            is_repetition: 0 < header.attempt,
+            is_retry: header.attempt > 0,
             seen: writes::seen(header.observed)?,
             until: writes::until(header.until)?,
             arrived: HybridTime::new(now_ms, 0),
             holder: Holder { began_ms, node: kernel.node().0, task: self.last + 1 },
             deadline: kernel.deadline(header),
+            locker: Mutex::default(),
             plan,
         };
         let size = attempt.plan.size;
@@ -196,14 +206,18 @@ impl Transactions {
             let at = kernel.now.mono.plus_ms(ANNOUNCE_MS);
             self.announcements.push_back((at, attempt.holder.task));
         }
-        let machine = if attempt.plan.parts.len() == 1 {
-            Machine::Single(attempt)
-        } else if attempt.plan.only_reads {
-            Machine::Snapshot(attempt, Snapshot::default())
-        } else {
-            Machine::Coordinator(attempt, Box::default())
-        };
-        self.launch(machine, Some(client));
+        let attempt = Arc::new(attempt);
+        let subject = Subject::Attempt(Arc::clone(&attempt));
+        let task = Task::new(async move |mut cx| {
+            Ended::Answer(if attempt.plan.parts.len() == 1 {
+                single_round::run_in_one_log(&mut cx, &attempt).await
+            } else if attempt.plan.only_reads {
+                snapshot::read(&mut cx, &attempt).await
+            } else {
+                coordinator::run(&mut cx, &attempt).await
+            })
+        });
+        self.launch(Running { task, subject, client: Some(client) });
         Ok(())
     }
 
@@ -224,7 +238,8 @@ impl Transactions {
     ) -> Result<(), Refusal> {
         let read = PastRead::check(kernel, header, request)?;
         let client = self.admit(kernel, client, header)?;
-        self.launch(Machine::Past(Box::new(read)), Some(client));
+        let task = Task::new(async move |mut cx| Ended::Answer(read.run(&mut cx).await));
+        self.launch(Running { task, subject: Subject::PastRead, client: Some(client) });
         Ok(())
     }
 
@@ -240,16 +255,19 @@ impl Transactions {
         Ok((kernel.admit(client)?, kernel.deadline(header)))
     }
 
-    fn launch(&mut self, machine: Machine, client: Option<(Client, Instant)>) {
+    fn launch(&mut self, running: Running) {
         self.last += 1;
-        self.tasks.insert(self.last, Task { machine, client, replies: Vec::new() });
+        self.deadlines.extend(running.client.map(|(_, deadline)| (deadline, self.last)));
+        self.tasks.insert(self.last, running);
         self.ready.push_back(self.last);
-        self.deadlines.extend(client.map(|(_, deadline)| (deadline, self.last)));
     }
 
     fn resolve(&mut self, key: StatusKey, locks: Vec<Lock>) {
         if self.resolving.len() < RESOLVERS_MAX && self.resolving.insert(key) {
-            self.launch(Machine::Resolver(Resolver::new(key, locks)), None);
+            let task = Task::new(async move |mut cx| {
+                Ended::Resolved(resolver::resolve(&mut cx, key, &locks).await)
+            });
+            self.launch(Running { task, subject: Subject::AbandonedLocks(key), client: None });
         }
     }
 
@@ -272,7 +290,7 @@ impl Transactions {
             || self.table.has_requests()
     }
 
-    /// The next database request that a machine has made, such as a read of a status. The caller
+    /// The next database request that a task has made, such as a read of a status. The caller
     /// must carry it out.
     pub(crate) fn poll_request(&mut self) -> Option<(Client, Header, Request)> {
         self.table.poll_request()
@@ -293,7 +311,7 @@ impl Transactions {
             let task = self.tasks.get_mut(&id).expect("a task with a client is running");
             let (client, _) = task.client.take().expect("only clients have deadlines");
             let why = "its time ran out".to_owned();
-            let refusal = match task.machine.attempt() {
+            let refusal = match task.attempt() {
                 Some(attempt) if attempt.plan.only_reads => Refusal::Undecided(why),
                 Some(_) => Refusal::Unconfirmed(why),
                 None => Refusal::PastUnsettled,
@@ -323,15 +341,14 @@ impl Transactions {
 
     fn deliver(&mut self, recipient: Recipient, reply: Reply) {
         let Recipient::Task(id, place) = recipient else { return };
-        let task = self.tasks.get_mut(&id).expect("a task waits for its whole round");
-        task.replies[place] = Some(reply);
-        if task.replies.iter().all(Option::is_some) {
+        let running = self.tasks.get_mut(&id).expect("a task waits for its whole round");
+        if running.task.deliver(place, reply) {
             self.ready.push_back(id);
         }
     }
 
     /// Delivers the results of completed writes, follows up on contested and overdue locks, and
-    /// gives each ready task its turn.
+    /// runs the tasks that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((number, result)) = writes.transacted.pop_front() {
             let recipient = self.writes.remove(&number).expect("a write is answered once");
@@ -342,7 +359,7 @@ impl Transactions {
         }
         self.follow_up_locks(kernel, writes);
         while let Some(id) = self.ready.pop_front() {
-            self.give_turn(id, kernel, writes);
+            self.run(id, kernel, writes);
         }
     }
 
@@ -356,61 +373,46 @@ impl Transactions {
     ) {
         if let Recipient::Task(id, _) = recipient
             && let Ok(Settled::Transacted(TransactionAnswer::Found { .. })) = result
-            && let Some(mut task) = self.tasks.remove(&id)
+            && let Some(attempt) = self.tasks.get(&id).and_then(Running::attempt)
         {
-            let count = task.machine.attempt().map_or(0, |it| it.plan.count);
-            let steps = vec![StepOutcome::NotKept; count].into();
-            self.answer(id, &mut task, Ok(Response::Transacted { steps }), kernel);
-            self.tasks.insert(id, task);
+            let steps = vec![StepOutcome::NotKept; attempt.plan.count].into();
+            self.answer(id, Ok(Response::Transacted { steps }), kernel);
         }
     }
 
-    fn give_turn(&mut self, id: u64, kernel: &mut Kernel, writes: &mut Writes) {
-        let mut task = self.tasks.remove(&id).expect("a ready task is running");
-        let replies: Vec<Reply> = task.replies.drain(..).flatten().collect();
-        let mut turn = Turn::new(kernel);
-        match &mut task.machine {
-            Machine::Single(attempt) => advance_single(attempt, replies, &mut turn),
-            Machine::Coordinator(attempt, machine) => machine.advance(attempt, replies, &mut turn),
-            Machine::Snapshot(attempt, machine) => machine.advance(attempt, replies, &mut turn),
-            Machine::Past(machine) => machine.advance(replies, &mut turn),
-            Machine::Resolver(machine) => {
-                self.totals.resolved += u64::from(machine.advance(replies, &mut turn));
+    fn run(&mut self, id: u64, kernel: &mut Kernel, writes: &mut Writes) {
+        let (calls, ended) =
+            self.tasks.get_mut(&id).expect("a ready task is running").task.run(kernel);
+        for Made { call, place } in calls {
+            if let Call::Respond(response) = call {
+                self.answer(id, Ok(response), kernel);
+            } else {
+                let recipient = place.map_or(Recipient::Nobody, |place| Recipient::Task(id, place));
+                self.make(call, recipient, kernel, writes);
             }
         }
-        let Turn { awaited, detached, answer, .. } = turn;
-        if let Some(answer) = answer {
-            self.answer(id, &mut task, answer, kernel);
+        match ended {
+            None => return,
+            Some(Ended::Answer(answer)) => self.answer(id, answer, kernel),
+            Some(Ended::Resolved(has_ended_locks)) => {
+                self.totals.resolved += u64::from(has_ended_locks);
+            }
         }
-        for call in detached {
-            self.make(call, Recipient::Nobody, kernel, writes);
-        }
-        task.replies.resize_with(awaited.len(), || None);
-        for (place, call) in awaited.into_iter().enumerate() {
-            self.make(call, Recipient::Task(id, place), kernel, writes);
-        }
-        if !task.replies.is_empty() {
-            self.tasks.insert(id, task);
-            return;
-        }
-        assert!(task.client.is_none(), "a machine answers before it ends");
-        self.bytes -= task.machine.attempt().map_or(0, |it| it.plan.size);
-        if task.machine.locker().is_some() {
-            self.note_ended(id, kernel);
-        }
-        if let Machine::Resolver(resolver) = &task.machine {
-            self.resolving.remove(&resolver.key());
+        match self.tasks.remove(&id).expect("it has just run").subject {
+            Subject::Attempt(attempt) => {
+                self.bytes -= attempt.plan.size;
+                if attempt.plan.parts.len() > 1 {
+                    self.note_ended(id, kernel);
+                }
+            }
+            Subject::AbandonedLocks(key) => _ = self.resolving.remove(&key),
+            Subject::PastRead => {}
         }
     }
 
-    fn answer(
-        &mut self,
-        id: u64,
-        task: &mut Task,
-        answer: Result<Response, Refusal>,
-        kernel: &mut Kernel,
-    ) {
-        let Some((client, deadline)) = task.client.take() else { return };
+    fn answer(&mut self, id: u64, answer: Answer, kernel: &mut Kernel) {
+        let client = self.tasks.get_mut(&id).and_then(|running| running.client.take());
+        let Some((client, deadline)) = client else { return };
         self.deadlines.remove(&(deadline, id));
         match answer {
             Ok(response) => {
@@ -434,41 +436,7 @@ impl Transactions {
                 let until = if until == HybridTime::MAX { 0 } else { until.packed() };
                 self.table.send(recipient, request, seen.packed(), until);
             }
+            Call::Respond(_) => unreachable!("`run` responds"),
         }
     }
-}
-
-impl Machine {
-    fn attempt(&self) -> Option<&Attempt> {
-        match self {
-            Self::Single(attempt) | Self::Coordinator(attempt, _) | Self::Snapshot(attempt, _) => {
-                Some(attempt)
-            }
-            Self::Past(_) | Self::Resolver(_) => None,
-        }
-    }
-
-    /// The attempt and its locker, if the machine takes locks.
-    fn locker(&mut self) -> Option<(&Attempt, &mut Locker)> {
-        match self {
-            Self::Coordinator(attempt, machine) => Some((attempt, &mut machine.locker)),
-            Self::Snapshot(attempt, machine) => Some((attempt, &mut machine.locker)),
-            Self::Single(_) | Self::Past(_) | Self::Resolver(_) => None,
-        }
-    }
-}
-
-/// Runs a transaction within one log: sends it to that log in the first turn, and passes the result
-/// to the client in the second.
-fn advance_single(attempt: &Attempt, replies: Vec<Reply>, turn: &mut Turn<'_>) {
-    if replies.is_empty() {
-        let part = &attempt.plan.parts[0];
-        let phase = Phase::Apply(part.steps.clone());
-        turn.awaited.push(attempt.call(part, phase, true, attempt.bounds(turn.kernel)));
-        return;
-    }
-    turn.answer = Some(match snapshot::outcomes_of(replies, attempt) {
-        Ok(steps) => Ok(plan::response_of(steps)),
-        Err(answer) => *answer,
-    });
 }

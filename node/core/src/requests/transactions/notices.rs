@@ -17,11 +17,10 @@ use starling_storage::Lock;
 use starling_wire::TRANSACTION_STEPS_MAX;
 
 use super::status::StatusKey;
-use super::turn::Turn;
-use super::{Recipient, Transactions};
-use crate::runtime::health::Health;
+use super::{Recipient, Running, Subject, Transactions};
 use crate::peer::{LockNotice, PeerMessage, WireLock};
 use crate::requests::writes::Writes;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
 /// After an attempt ends, its releases are assumed to be in flight for this many milliseconds plus
@@ -91,7 +90,7 @@ impl Transactions {
     /// Those nodes are the replicas of the transaction's first key, because client libraries send
     /// it there.
     pub(super) fn announce_age(&mut self, id: u64, kernel: &mut Kernel) {
-        let Some(attempt) = self.tasks.get(&id).and_then(|it| it.machine.attempt()) else { return };
+        let Some(attempt) = self.tasks.get(&id).and_then(|it| it.attempt()) else { return };
         let status = attempt.plan.status;
         let began_ms = attempt.holder.began_ms;
         self.ages.keep(status, began_ms);
@@ -146,17 +145,21 @@ impl Transactions {
 
     fn give_way(&mut self, lock: &Lock, kernel: &Kernel, writes: &mut Writes) {
         let Some(id) = lock.holder.map(|holder| holder.task) else { return };
-        let Some(task) = self.tasks.get_mut(&id) else { return };
-        let Some((attempt, locker)) = task.machine.locker() else { return };
-        let mut turn = Turn::new(kernel);
-        let Some((place, call)) = locker.give_way(lock, attempt, &task.replies, &mut turn) else {
+        let Some(Running { task, subject: Subject::Attempt(attempt), .. }) =
+            self.tasks.get_mut(&id)
+        else {
             return;
         };
-        task.replies[place] = None;
-        for release in turn.detached {
+        let given_way = task.with_replies(|replies| {
+            let (place, release, lock_again) =
+                attempt.locker().give_way(lock, attempt, replies, kernel)?;
+            replies[place] = None;
+            Some((place, release, lock_again))
+        });
+        if let Some((place, release, lock_again)) = given_way {
             self.make(release, Recipient::Nobody, kernel, writes);
+            self.make(lock_again, Recipient::Task(id, place), kernel, writes);
         }
-        self.make(call, Recipient::Task(id, place), kernel, writes);
     }
 
     /// Records that a task which may have taken locks has ended, so that its locks do not count as
@@ -174,13 +177,17 @@ impl Transactions {
         // If this node is cut off from the cluster, report the lock as abandoned. Otherwise the
         // lock would stay until its attempt times out.
         let Some(holder) = lock.holder.filter(|_| !kernel.is_cut_off) else { return false };
-        let Some(task) = self.tasks.get_mut(&holder.task) else {
+        let Some(running) = self.tasks.get_mut(&holder.task) else {
             let now = kernel.now.mono;
             return self.just_ended.iter().any(|&(until, id)| id == holder.task && now < until);
         };
-        let Some((attempt, locker)) = task.machine.locker() else { return false };
-        let is_own = locker.holds_or_releases(lock, attempt, &task.replies);
-        if let Some(release) = locker.release_again(lock, attempt) {
+        let Running { task, subject: Subject::Attempt(attempt), .. } = running else {
+            return false;
+        };
+        let is_own =
+            task.with_replies(|replies| attempt.locker().holds_or_releases(lock, attempt, replies));
+        let release = attempt.locker().release_again(lock, attempt);
+        if let Some(release) = release {
             self.make(release, Recipient::Nobody, kernel, writes);
         }
         is_own

@@ -13,15 +13,15 @@
 //! A scan finds its keys by scanning the current state. Only the keys that have changed since `at`
 //! need steps 2 and 3.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use starling_clock::{HybridTime, Stamp};
 use starling_storage::{Annotation, Attributes, LogId, Phase, RequestId, TransactionWrite};
 use starling_wire::codec::{Blob, Text};
-use starling_wire::{Action, Cursor, Header, Level, PastScan, Request, Response, Row, ScanOrder};
+use starling_wire::{
+    Action, Cursor, Header, Level, PastScan, Request, Response, Row, ScanOrder, Version,
+};
 
-use super::turn::{Call, Reply, Turn};
+use super::calls::{Answer, Call, Context, Reply};
 use crate::base::error::Refusal;
 use crate::base::types::Instant;
 use crate::keyspaces::{Keyspace, settings};
@@ -40,35 +40,10 @@ const KEYS_MAX: usize = 16;
 const PAGE_MS: u64 = 250;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// What the read is waiting for.
-#[derive(Debug)]
-enum Stage {
-    /// Waiting for a batch of logs to settle.
-    Settling,
-    /// Waiting for a page of the scan of the current state.
-    Scanning,
-    /// Waiting for the first write after `at` of each of these keys.
-    LookingAhead(Vec<Blob>),
-    /// Waiting for the past values of these keys.
-    Getting(Vec<Blob>),
-}
-
 #[derive(Debug)]
 enum Subject {
     Key(Blob),
-    Page(Box<Page>),
-}
-
-/// A page of a scan that is being assembled.
-#[derive(Debug)]
-struct Page {
-    scan: PastScan,
-    /// The rows of the current state that have not been processed yet. `cursor` is where the scan
-    /// continues after them.
-    present: VecDeque<Row>,
-    cursor: Option<Cursor>,
-    rows: Vec<Row>,
-    ends_at: Instant,
+    Page(PastScan),
 }
 
 /// See the module documentation.
@@ -80,7 +55,6 @@ pub(super) struct PastRead {
     subject: Subject,
     unsettled: Vec<LogId>,
     deadline: Instant,
-    stage: Stage,
 }
 
 fn is_future(kernel: &Kernel, at: Stamp) -> bool {
@@ -127,7 +101,7 @@ impl PastRead {
             }
             Request::ScanAt { keyspace, scan } => {
                 kernel.require(Features::has_past_scans)?;
-                (keyspace, scan.at.0, scan.level, Subject::Page(Page::new(scan)))
+                (keyspace, scan.at.0, scan.level, Subject::Page(scan))
             }
             _ => unreachable!("not a read of a past time"),
         };
@@ -146,8 +120,7 @@ impl PastRead {
         let partitions = match &subject {
             _ if !must_settle(kernel, &keyspace, level) => 0..0,
             Subject::Key(key) => only(key),
-            Subject::Page(page) => match (partitioning.shared(&page.scan.prefix), &page.scan.order)
-            {
+            Subject::Page(scan) => match (partitioning.shared(&scan.prefix), &scan.order) {
                 (Some(partition_key), _) => only(partition_key),
                 // This page continues a scan. An earlier page has settled the logs, and they stay
                 // settled.
@@ -159,139 +132,147 @@ impl PastRead {
         let log = |it| LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(it) };
         let unsettled = partitions.map(log).collect();
         let deadline = kernel.deadline(header);
-        Ok(Self { keyspace: name, at, level, subject, unsettled, deadline, stage: Stage::Settling })
+        Ok(Self { keyspace: name, at, level, subject, unsettled, deadline })
     }
 
-    pub(super) fn advance(&mut self, replies: Vec<Reply>, turn: &mut Turn<'_>) {
-        if let Err(answer) = self.take(replies, turn) {
-            turn.awaited.clear();
-            turn.answer = Some(*answer);
-        }
+    pub(super) async fn run(self, cx: &mut Context) -> Answer {
+        self.settle(cx).await?;
+        // A failure of one of its reads is passed on. In particular, if the history no longer has the
+        // next write of a key, it is impossible to tell whether that write counts.
+        let read = match &self.subject {
+            Subject::Key(key) => {
+                let versions = self.get_all(cx, std::slice::from_ref(key)).await;
+                versions.map(|mut versions| Response::Value { version: versions.pop().flatten() })
+            }
+            Subject::Page(scan) => self.read_page(cx, scan).await,
+        };
+        Ok(read.unwrap_or_else(|failure| *failure))
     }
 
-    /// Handles the replies to the previous calls, and makes the next ones. `Err` ends the read, and
-    /// holds the response for the client.
-    fn take(&mut self, replies: Vec<Reply>, turn: &mut Turn<'_>) -> Result<(), Answer> {
-        match std::mem::replace(&mut self.stage, Stage::Settling) {
-            Stage::Settling => {
-                replies.into_iter().try_for_each(|reply| check_settled(reply, turn.kernel))?;
-                self.settle(turn);
-                Ok(())
-            }
-            Stage::Scanning => {
-                let Subject::Page(page) = &mut self.subject else { unreachable!("it has scanned") };
-                match Reply::only(replies).into_response() {
-                    Response::Page { rows, cursor } => page.begin(rows.0, cursor, turn.kernel),
-                    other => return Err(Box::new(Ok(other))),
-                }
-                self.continue_page(turn)
-            }
-            Stage::LookingAhead(keys) => {
-                for (key, reply) in keys.iter().zip(replies) {
-                    let at = Some(self.stamp_to_read(reply.into_response())?.into());
-                    let keyspace = self.keyspace.clone();
-                    let get = Request::Get { keyspace, key: key.clone(), at, level: self.level };
-                    turn.awaited.push(Call::table(get));
-                }
-                self.stage = Stage::Getting(keys);
-                Ok(())
-            }
-            Stage::Getting(keys) => {
-                let Subject::Page(page) = &mut self.subject else {
-                    return Err(Box::new(Ok(Reply::only(replies).into_response())));
-                };
-                page.take_values(&keys, replies)?;
-                match page.end_early(&self.keyspace, keys, turn.kernel) {
-                    Some(page) => Err(Box::new(Ok(page))),
-                    None => self.continue_page(turn),
-                }
-            }
-        }
-    }
-
-    /// Settles the next batch of logs. Once all are settled, starts reading.
-    fn settle(&mut self, turn: &mut Turn<'_>) {
-        let timeout_ms = self.deadline.since_ms(turn.kernel.now.mono);
-        let bounds = Bounds { seen: self.at.time, until: HybridTime::MAX, timeout_ms };
+    async fn settle(&self, cx: &mut Context) -> Result<(), Refusal> {
         let key = match &self.subject {
             Subject::Key(key) => Some(Bytes::clone(key)),
             Subject::Page(_) => None,
         };
-        for log in self.unsettled.split_off(self.unsettled.len().saturating_sub(LOGS_MAX)) {
-            let phase = Phase::Settle(key.clone(), self.at);
-            turn.awaited
-                .push(Call::Write(TransactionWrite::new(log, RequestId::default(), phase), bounds));
-        }
-        match &self.subject {
-            _ if !turn.awaited.is_empty() => {}
-            Subject::Key(key) => self.look_ahead(vec![key.clone()], turn),
-            Subject::Page(page) => {
-                turn.awaited.push(Call::table(page.scan_of_present(self.keyspace.clone())));
-                self.stage = Stage::Scanning;
+        for logs in self.unsettled.rchunks(LOGS_MAX) {
+            let timeout_ms = self.deadline.since_ms(cx.kernel(|kernel| kernel.now.mono));
+            let bounds = Bounds { seen: self.at.time, until: HybridTime::MAX, timeout_ms };
+            let mut calls = Vec::with_capacity(logs.len());
+            for &log in logs {
+                let phase = Phase::Settle(key.clone(), self.at);
+                calls.push(Call::Write(
+                    TransactionWrite::new(log, RequestId::default(), phase),
+                    bounds,
+                ));
+            }
+            for reply in cx.call_all(calls).await {
+                cx.kernel(|kernel| check_settled(reply, kernel))?;
             }
         }
-    }
-
-    /// Starts reading the page's next batch of changed keys. If none is left, ends the page.
-    fn continue_page(&mut self, turn: &mut Turn<'_>) -> Result<(), Answer> {
-        let Subject::Page(page) = &mut self.subject else { unreachable!("it has scanned") };
-        let changed = page.present.iter().filter(|row| has_changed(row, self.at));
-        let keys: Vec<Blob> = changed.take(KEYS_MAX).map(|row| row.key.clone()).collect();
-        if keys.is_empty() {
-            return Err(Box::new(Ok(page.end())));
-        }
-        self.look_ahead(keys, turn);
         Ok(())
     }
 
-    fn look_ahead(&mut self, keys: Vec<Blob>, turn: &mut Turn<'_>) {
-        turn.awaited.extend(keys.iter().map(|key| {
-            Call::table(Request::History {
-                keyspace: self.keyspace.clone(),
-                key: key.clone(),
-                from: successor(self.at).into(),
-                to: Stamp::MAX.into(),
-                descending: false,
-                limit: 1,
-                level: self.level,
-            })
-        }));
-        self.stage = Stage::LookingAhead(keys);
+    /// The past versions of these keys.
+    async fn get_all(
+        &self,
+        cx: &mut Context,
+        keys: &[Blob],
+    ) -> Result<Vec<Option<Version>>, Failure> {
+        let calls = keys.iter().map(|key| Call::table(self.first_later_write(key))).collect();
+        let histories = cx.call_all(calls).await;
+        let mut gets = Vec::with_capacity(keys.len());
+        for (key, history) in keys.iter().zip(histories) {
+            let at = Some(self.stamp_to_read(history.into_response())?.into());
+            let (keyspace, key) = (self.keyspace.clone(), key.clone());
+            gets.push(Call::table(Request::Get { keyspace, key, at, level: self.level }));
+        }
+        let values = cx.call_all(gets).await.into_iter().map(|reply| match reply.into_response() {
+            Response::Value { version } => Ok(version),
+            other => Err(Box::new(other)),
+        });
+        values.collect()
+    }
+
+    async fn read_page(&self, cx: &mut Context, scan: &PastScan) -> Result<Response, Failure> {
+        let request = scan_of_present(self.keyspace.clone(), scan);
+        let (present, mut cursor) = match cx.call(Call::table(request)).await.into_response() {
+            Response::Page { rows, cursor } => (rows.0, cursor),
+            other => return Err(Box::new(other)),
+        };
+        let ends_at = cx.kernel(|kernel| kernel.now.mono.plus_ms(PAGE_MS));
+        let changed = present.iter().filter(|row| has_changed(row, self.at));
+        let changed: Vec<Blob> = changed.map(|row| row.key.clone()).collect();
+        let (mut present, mut rows) = (present.into_iter(), Vec::new());
+        for keys in changed.chunks(KEYS_MAX) {
+            for (key, version) in keys.iter().zip(self.get_all(cx, keys).await?) {
+                // This also takes the key's own row, which its past version replaces.
+                rows.extend(present.by_ref().take_while(|row| row.key != *key));
+                rows.extend(version.map(|version| Row { key: key.clone(), version }));
+            }
+            let is_large = PAGE_BYTES <= rows.iter().map(Row::size).sum();
+            if present.len() > 0
+                && (is_large || ends_at <= cx.kernel(|kernel| kernel.now.mono))
+                && let Some(early) =
+                    cx.kernel(|kernel| self.cursor_after(keys.last()?, scan, kernel))
+            {
+                (present, cursor) = (Vec::new().into_iter(), Some(early));
+                break;
+            }
+        }
+        rows.extend(present);
+        rows.retain(|row| scan.deletes || row.version.action == Action::Put);
+        Ok(Response::Page { rows: rows.into(), cursor })
+    }
+
+    /// Where a scan goes on if its page ends with this key. `None` if the keyspace was dropped.
+    fn cursor_after(&self, key: &Blob, scan: &PastScan, kernel: &Kernel) -> Option<Cursor> {
+        let partition = match scan.order {
+            ScanOrder::ByPartition(_) => kernel
+                .cluster
+                .partitioning(&*kernel.keyspace(&self.keyspace).ok()?)
+                .partition_of(key),
+            ScanOrder::ByKey { .. } => 0,
+        };
+        Some(Cursor { partition, after: Some(key.clone()) })
+    }
+
+    /// The request for a key's first write after `at`.
+    fn first_later_write(&self, key: &Blob) -> Request {
+        Request::History {
+            keyspace: self.keyspace.clone(),
+            key: key.clone(),
+            from: successor(self.at).into(),
+            to: Stamp::MAX.into(),
+            descending: false,
+            limit: 1,
+            level: self.level,
+        }
     }
 
     /// The stamp at which to get a key: that of its first write after `at` if that write's
     /// transaction was decided by `at`, or else `at` itself.
     ///
     /// `history` holds that first write, with all its events if it is an append.
-    fn stamp_to_read(&self, history: Response) -> Result<Stamp, Answer> {
-        match history {
-            Response::History { versions, .. } => {
-                let counts = |version: &&starling_wire::Version| {
-                    Attributes::effective_stamp(&version.attributes.0, version.stamp.0) <= self.at
-                };
-                Ok(versions.iter().take_while(counts).last().map_or(self.at, |it| it.stamp.0))
-            }
-            // Pass the failure on. In particular, if the history no longer has the next write, it
-            // is impossible to tell whether that write counts.
-            other => Err(Box::new(Ok(other))),
-        }
+    fn stamp_to_read(&self, history: Response) -> Result<Stamp, Failure> {
+        let Response::History { versions, .. } = history else { return Err(Box::new(history)) };
+        let counts = |version: &&Version| {
+            Attributes::effective_stamp(&version.attributes.0, version.stamp.0) <= self.at
+        };
+        Ok(versions.iter().take_while(counts).last().map_or(self.at, |version| version.stamp.0))
     }
 }
 
-/// The response for the client. Functions return it as `Err` to end the read, even if the read has
-/// succeeded.
-type Answer = Box<Result<Response, Refusal>>;
+/// The response of a read that has failed.
+type Failure = Box<Response>;
 
-fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Answer> {
+fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Refusal> {
     match reply.into_answer() {
         // A full disk keeps logs from settling, but must not stop reads (G14 in `GUARANTEES.md`).
         // So read without settling.
         Err(_) if kernel.storage_health.is_full() => Ok(()),
         Ok(_) | Err(Refusal::DiskFull) => Ok(()),
-        Err(refusal @ (Refusal::Unavailable { .. } | Refusal::KeyspaceDropped)) => {
-            Err(Box::new(Err(refusal)))
-        }
-        Err(_) => Err(Box::new(Err(Refusal::PastUnsettled))),
+        Err(refusal @ (Refusal::Unavailable { .. } | Refusal::KeyspaceDropped)) => Err(refusal),
+        Err(_) => Err(Refusal::PastUnsettled),
     }
 }
 
@@ -302,90 +283,23 @@ fn has_changed(row: &Row, at: Stamp) -> bool {
     at < row.version.stamp.0 || Annotation::of(&row.version.attributes.0).role.is_expiry()
 }
 
-impl Page {
-    fn new(scan: PastScan) -> Box<Self> {
-        Box::new(Self {
-            scan,
-            present: VecDeque::new(),
-            cursor: None,
-            rows: Vec::new(),
-            ends_at: Instant::default(),
-        })
-    }
-
-    /// The request that scans the current state for the page's keys. It includes deleted keys,
-    /// because they may have existed at the past time.
-    fn scan_of_present(&self, keyspace: Text) -> Request {
-        let PastScan { prefix, order, limit, level, .. } = self.scan.clone();
-        match order {
-            ScanOrder::ByPartition(cursor) => {
-                Request::Scan { keyspace, prefix, cursor, limit, deletes: true, level }
-            }
-            ScanOrder::ByKey { from, before, descending } => Request::Range {
-                keyspace,
-                prefix,
-                from,
-                before,
-                descending,
-                limit,
-                deletes: true,
-                level,
-            },
+/// The request that scans the current state for the keys of a page. It includes deleted keys, because
+/// they may have existed at the past time.
+fn scan_of_present(keyspace: Text, scan: &PastScan) -> Request {
+    let PastScan { prefix, order, limit, level, .. } = scan.clone();
+    match order {
+        ScanOrder::ByPartition(cursor) => {
+            Request::Scan { keyspace, prefix, cursor, limit, deletes: true, level }
         }
-    }
-
-    fn begin(&mut self, present: Vec<Row>, cursor: Option<Cursor>, kernel: &Kernel) {
-        self.present = present.into();
-        self.cursor = cursor;
-        self.ends_at = kernel.now.mono.plus_ms(PAGE_MS);
-    }
-
-    /// Moves rows from `present` into the page, up to the last of these changed keys. The changed
-    /// keys get their past values from `replies`.
-    fn take_values(&mut self, keys: &[Blob], replies: Vec<Reply>) -> Result<(), Answer> {
-        for (key, reply) in keys.iter().zip(replies) {
-            let version = match reply.into_response() {
-                Response::Value { version } => version,
-                other => return Err(Box::new(Ok(other))),
-            };
-            while let Some(row) = self.present.pop_front().filter(|row| row.key != *key) {
-                self.rows.push(row);
-            }
-            self.rows.extend(version.map(|version| Row { key: key.clone(), version }));
-        }
-        Ok(())
-    }
-
-    /// Ends the page after the last of these keys, if the page has taken too long or has grown too
-    /// large.
-    fn end_early(
-        &mut self,
-        keyspace: &str,
-        mut keys: Vec<Blob>,
-        kernel: &Kernel,
-    ) -> Option<Response> {
-        let is_large = PAGE_BYTES <= self.rows.iter().map(Row::size).sum();
-        if self.present.is_empty() || !(is_large || self.ends_at <= kernel.now.mono) {
-            return None;
-        }
-        let last = keys.pop()?;
-        let partition = match self.scan.order {
-            ScanOrder::ByPartition(_) => {
-                kernel.cluster.partitioning(&*kernel.keyspace(keyspace).ok()?).partition_of(&last)
-            }
-            ScanOrder::ByKey { .. } => 0,
-        };
-        self.present.clear();
-        self.cursor = Some(Cursor { partition, after: Some(last) });
-        Some(self.end())
-    }
-
-    /// Ends the page, after adding the remaining rows. None of those has changed since the past
-    /// time.
-    fn end(&mut self) -> Response {
-        let mut rows = std::mem::take(&mut self.rows);
-        rows.extend(self.present.drain(..));
-        rows.retain(|row| self.scan.deletes || row.version.action == Action::Put);
-        Response::Page { rows: rows.into(), cursor: self.cursor.take() }
+        ScanOrder::ByKey { from, before, descending } => Request::Range {
+            keyspace,
+            prefix,
+            from,
+            before,
+            descending,
+            limit,
+            deletes: true,
+            level,
+        },
     }
 }

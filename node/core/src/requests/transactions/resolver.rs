@@ -1,4 +1,4 @@
-//! [`Resolver`]: commits or releases the abandoned locks of a transaction, according to its status.
+//! Commits or releases the abandoned locks of a transaction, according to its status.
 //!
 //! The *status* is the transaction's record. If it holds a decision that commits the locks, the
 //! resolver *finishes* the transaction: it has the locks' events written. Otherwise it raises the
@@ -11,133 +11,70 @@
 
 use std::collections::BTreeMap;
 
-use starling_clock::{HybridTime, Stamp};
+use starling_clock::HybridTime;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Lock, LogId};
 
-use super::finisher::Finisher;
+use super::calls::{Call, Context, Put, Stored};
+use super::finisher::finish;
 use super::status::{Commit, NamedLock, Status, StatusKey};
-use super::turn::{Call, Put, Reply, Stored, Turn};
 
-/// What the resolver is waiting for.
-#[derive(Debug, Default)]
-enum Stage {
-    #[default]
-    New,
-    /// Waiting for the keyspace that stores the statuses to be created.
-    Creating,
-    /// Waiting for the status to be read.
-    Asking,
-    /// Waiting for this status to be written.
-    Writing(Status),
-    Finishing(Finisher),
-    Releasing,
-}
-
-/// See the module documentation. A resolver gives up at its first failure, because locks that
-/// remain are found again later.
-#[derive(Debug)]
-pub(super) struct Resolver {
-    key: StatusKey,
-    /// The abandoned locks. Empty if the cleanup has found a committed status that only needs to be
-    /// finished.
-    locks: Vec<Lock>,
-    stage: Stage,
-}
-
-impl Resolver {
-    pub(super) fn new(key: StatusKey, locks: Vec<Lock>) -> Self {
-        Self { key, locks, stage: Stage::New }
-    }
-
-    pub(super) fn key(&self) -> StatusKey {
-        self.key
-    }
-
-    /// Handles the replies to the previous calls, and makes the next ones. Returns `true` when the
-    /// resolver ends after successfully resolving locks.
-    pub(super) fn advance(&mut self, replies: Vec<Reply>, turn: &mut Turn<'_>) -> bool {
-        match std::mem::take(&mut self.stage) {
-            Stage::New if turn.create_table() => self.stage = Stage::Creating,
-            Stage::New | Stage::Creating => self.ask_status(turn),
-            Stage::Asking => {
-                if let Ok(stored) = Reply::only(replies).into_status() {
-                    self.follow_status(stored, turn);
-                }
-            }
-            Stage::Writing(status) => match Reply::only(replies).into_put() {
-                Put::Written(stamp) => self.follow_status(Some(Stored { status, stamp }), turn),
-                Put::Outdated => self.ask_status(turn),
-                Put::Failed(_) | Put::Unknown(_) => {}
-            },
-            Stage::Finishing(finisher) => {
-                return finisher.end(replies, turn).is_ok() && !self.locks.is_empty();
-            }
-            Stage::Releasing => return replies.into_iter().all(|it| it.into_answer().is_ok()),
-        }
-        false
-    }
-
-    fn ask_status(&mut self, turn: &mut Turn<'_>) {
-        turn.get_status(self.key);
-        self.stage = Stage::Asking;
-    }
-
-    fn follow_status(&mut self, stored: Option<Stored>, turn: &mut Turn<'_>) {
+/// Returns whether it has ended the abandoned `locks`. Those are empty if the cleanup has found a
+/// committed status that only needs to be finished.
+///
+/// It gives up at its first failure, because locks that remain are found again later.
+pub(super) async fn resolve(cx: &mut Context, key: StatusKey, locks: &[Lock]) -> bool {
+    cx.create_table().await;
+    let mut read = cx.read_status(key).await;
+    while let Ok(stored) = read {
         if let Some(Stored { status: Status::Committed(commit), stamp }) = &stored {
-            let is_named = |lock: &Lock| commit.locks.iter().any(|it| it.names(lock));
-            if mutation::is(Mutation::DecisionByName) && !self.locks.iter().all(is_named) {
-                return self.finish(self.renamed(commit), *stamp, turn);
+            let is_named = |lock: &Lock| commit.locks.iter().any(|named| named.names(lock));
+            if mutation::is(Mutation::DecisionByName) && !locks.iter().all(is_named) {
+                return finish(cx, key, (&renamed(commit, locks), *stamp), false).await.is_ok();
             }
             // Finish the committed transaction first. Any locks that its decision does not include
             // are found again afterwards, and released then.
-            if !commit.is_finished || self.locks.iter().any(is_named) {
-                return self.finish(commit.clone(), *stamp, turn);
+            if !commit.is_finished || locks.iter().any(is_named) {
+                return finish(cx, key, (commit, *stamp), false).await.is_ok() && !locks.is_empty();
             }
         }
-        let Some(last) = self.locks.iter().map(|lock| lock.stamp).max() else { return };
-        let is_barred =
-            stored.as_ref().is_some_and(|it| last <= it.status.floor().unwrap_or(it.stamp));
+        let Some(last) = locks.iter().map(|lock| lock.stamp).max() else { break };
+        let is_barred = stored
+            .as_ref()
+            .is_some_and(|stored| last <= stored.status.floor().unwrap_or(stored.stamp));
         // Locks that were restored from a backup need no floor, because no coordinator knows them
         // and could commit them.
-        if is_barred || self.key.restored.is_some() || mutation::is(Mutation::ReleaseWithoutFloor) {
-            return self.release(turn);
+        if is_barred || key.restored.is_some() || mutation::is(Mutation::ReleaseWithoutFloor) {
+            return release(cx, key, locks).await;
         }
-        let (old, stamp) = stored.map(|it| (it.status, it.stamp)).unzip();
+        let (old, stamp) = stored.map(|stored| (stored.status, stored.stamp)).unzip();
         // If the status holds a decision that is older than the locks, write it again unchanged,
         // because it might be about to expire.
-        let new = old.map_or(Status::Open { floor: last.into() }, |it| it.raised_to(last));
-        let call = turn.put_status(self.key, stamp, &new, (last.time, HybridTime::MAX));
-        turn.awaited.push(call);
-        self.stage = Stage::Writing(new);
-    }
-
-    fn finish(&mut self, commit: Commit, stamp: Stamp, turn: &mut Turn<'_>) {
-        match Finisher::begin(self.key, (commit, stamp), false, turn) {
-            Ok(finisher) if turn.awaited.is_empty() => _ = finisher.end(Vec::new(), turn),
-            Ok(finisher) => self.stage = Stage::Finishing(finisher),
-            Err(_) => {}
-        }
-    }
-
-    fn release(&mut self, turn: &mut Turn<'_>) {
-        let mut by_log: BTreeMap<LogId, Vec<_>> = BTreeMap::new();
-        for lock in &self.locks {
-            by_log.entry(lock.log).or_default().push((lock.key.clone(), lock.stamp));
-        }
-        let calls =
-            by_log.into_iter().map(|(log, it)| Call::release(log, self.key.transaction, it));
-        turn.awaited.extend(calls);
-        self.stage = Stage::Releasing;
-    }
-
-    /// Used only by a deliberate bug that the simulator must detect: changes the decision so that
-    /// it commits the locks that were found.
-    fn renamed(&self, commit: &Commit) -> Commit {
-        let rename = |named: &NamedLock| {
-            let found = self.locks.iter().find(|it| it.key == named.key.0);
-            NamedLock { stamp: found.map_or(named.stamp, |it| it.stamp.into()), ..named.clone() }
+        let new = old.map_or(Status::Open { floor: last.into() }, |old| old.raised_to(last));
+        read = match cx.write_status(key, stamp, new, (last.time, HybridTime::MAX)).await {
+            Put::Written(stored) => Ok(Some(stored)),
+            Put::Outdated => cx.read_status(key).await,
+            Put::Failed(why) | Put::Unknown(why) => Err(why),
         };
-        Commit { locks: commit.locks.iter().map(rename).collect(), ..commit.clone() }
     }
+    false
+}
+
+async fn release(cx: &mut Context, key: StatusKey, locks: &[Lock]) -> bool {
+    let mut by_log: BTreeMap<LogId, Vec<_>> = BTreeMap::new();
+    for lock in locks {
+        by_log.entry(lock.log).or_default().push((lock.key.clone(), lock.stamp));
+    }
+    let calls = by_log.into_iter().map(|(log, locks)| Call::release(log, key.transaction, locks));
+    cx.call_all(calls.collect()).await.into_iter().all(|reply| reply.into_answer().is_ok())
+}
+
+/// Used only by a deliberate bug that the simulator must detect: changes the decision so that it
+/// commits the locks that were found.
+fn renamed(commit: &Commit, locks: &[Lock]) -> Commit {
+    let rename = |named: &NamedLock| {
+        let found = locks.iter().find(|lock| lock.key == named.key.0);
+        NamedLock { stamp: found.map_or(named.stamp, |lock| lock.stamp.into()), ..named.clone() }
+    };
+    Commit { locks: commit.locks.iter().map(rename).collect(), ..commit.clone() }
 }

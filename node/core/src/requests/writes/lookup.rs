@@ -10,7 +10,6 @@ use super::Writes;
 use super::put::{PutPlan, Start};
 use super::put_work::{PutWork, WriteJob, route};
 use super::search::{Places, Search, Seeker};
-use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::clock::instant::Instant;
 use crate::keyspaces::Keyspace;
@@ -19,6 +18,7 @@ use crate::requests::reads::gather::Candidates;
 use crate::requests::reads::key::{Question, Read, ReadPlan};
 use crate::requests::reads::reader::{Reader, Reading, Receiver};
 use crate::requests::reads::route::ReadParams;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
 /// A repeated write that first looks for the event of an earlier attempt.

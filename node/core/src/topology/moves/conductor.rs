@@ -16,11 +16,11 @@ use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::RingPhase;
 
-use crate::runtime::health::Health;
 use crate::agreement::{Agreement, first_ring};
 use crate::clock::instant::Instant;
 use crate::keyspaces::{RingChange, Step};
 use crate::peer::{Duty, PeerMessage, RingMessage, Standing};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
 /// The least time between two polls outside a joint epoch, in milliseconds.

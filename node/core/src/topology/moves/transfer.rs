@@ -27,7 +27,6 @@ use starling_wire::{KEY_SIZE_MAX, RingPhase};
 
 use super::record::Place;
 use super::standstill::Obstacle;
-use crate::runtime::health::Health;
 use crate::base::limits::{
     LOG_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX,
 };
@@ -40,6 +39,7 @@ use crate::peer::logs::LogQuery;
 use crate::peer::{ReadQuery, WriteOutcome};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::Reply;
 

@@ -176,7 +176,8 @@ impl Target<'_> {
             // Another node may have a majority, but only a numbered batch can safely go there twice.
             let can_go_elsewhere =
                 producer_wait.waiter.is_some() && (source.is_some() || !may_have_written);
-            let is_cut_off = || handle.snapshot().is_cut_off_from_partition(&self.keyspace, self.partition);
+            let is_cut_off =
+                || handle.snapshot().is_cut_off_from_partition(&self.keyspace, self.partition);
             let is_sent_away = may_pass && can_go_elsewhere && is_cut_off();
             // Unlike the other codes, this one makes clients look for a new leader.
             let code = if is_sent_away { Code::NotLeaderOrFollower } else { code };

@@ -18,7 +18,6 @@ use starling_wire::codec::WireStamp;
 use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
 use super::{Writes, across};
-use crate::runtime::health::Health;
 use crate::base::error::Refusal;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
@@ -29,6 +28,7 @@ use crate::peer::{ConditionAnswer, PeerMessage, TransactionAnswer};
 use crate::requests::batch::Placed;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
@@ -254,7 +254,8 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
     let mut proposers = kernel.ranked(homes.iter().flat_map(Homes::iter));
     // An ailing replica is not worth a try if the others can decide: they may just be busy.
-    if homes.clone().is_some_and(|homes| Quorum::majority(homes).is_met(|it| kernel.is_healthy(it))) {
+    if homes.clone().is_some_and(|homes| Quorum::majority(homes).is_met(|it| kernel.is_healthy(it)))
+    {
         proposers.retain(|&node| !kernel.is_ailing(node));
     }
     View {

@@ -1,8 +1,5 @@
-//! [`Turn`]: the interface through which the state machines of transactions make calls and respond
-//! to clients.
-//!
-//! A machine works in *rounds*. In one *turn* it makes any number of calls, and it gets its next
-//! turn once all of them are answered. Every call is answered, by its timeout at the latest.
+//! The calls through which the tasks of transactions reach the logs and the stored statuses. Every call
+//! is answered, by its timeout at the latest.
 //!
 //! A *status* is the record that stores a transaction's decision, in an internal keyspace. A
 //! *stamp* is the timestamp of a write. A *finish* writes the events that a committed transaction's
@@ -23,12 +20,18 @@ use crate::keyspaces::GROUPS;
 use crate::logs::cuts::Settled;
 use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::{Bounds, LOST};
-use crate::runtime::kernel::Kernel;
+use crate::runtime::task;
 
 /// How long a finish or a release may take, in milliseconds.
 const UNLOCK_TIMEOUT_MS: u64 = 5_000;
 
-/// A request that a machine makes.
+/// A task's access to the node.
+pub(super) type Context = task::Context<Call, Reply>;
+
+/// The response for a client, or the refusal of its request.
+pub(super) type Answer = Result<Response, Refusal>;
+
+/// A request that a task makes.
 #[derive(Debug)]
 pub(super) enum Call {
     /// Runs one phase of a transaction in the log of one partition.
@@ -36,6 +39,8 @@ pub(super) enum Call {
     /// An ordinary database request, such as a read or write of a status. A write must be stamped
     /// after `seen`, and no later than `until`.
     Table { request: Request, seen: HybridTime, until: HybridTime },
+    /// Responds to the client before the task ends. Only a deliberate bug does that. Has no reply.
+    Respond(Response),
 }
 
 /// The answer to a [`Call`].
@@ -56,7 +61,7 @@ pub(super) struct Stored {
 /// The result of a conditional write of a status.
 #[derive(Debug)]
 pub(super) enum Put {
-    Written(Stamp),
+    Written(Stored),
     /// The write was refused, because the status has changed since it was read.
     Outdated,
     /// The write did not happen, and will not.
@@ -65,38 +70,62 @@ pub(super) enum Put {
     Unknown(String),
 }
 
-/// Collects what a machine does in one turn. The machine has ended if it leaves `awaited` empty.
-#[derive(Debug)]
-pub(super) struct Turn<'a> {
-    pub(super) kernel: &'a Kernel,
-    /// The calls that the machine waits for. Its next turn gets their replies in this order.
-    pub(super) awaited: Vec<Call>,
-    /// The calls that are made without waiting for them. Their replies are discarded.
-    pub(super) detached: Vec<Call>,
-    /// The response for the client, if this turn has produced one.
-    pub(super) answer: Option<Result<Response, Refusal>>,
-}
-
-impl<'a> Turn<'a> {
-    pub(super) fn new(kernel: &'a Kernel) -> Self {
-        Self { kernel, awaited: Vec::new(), detached: Vec::new(), answer: None }
+impl Context {
+    /// Makes these calls without waiting for their replies.
+    pub(super) fn send_all(&self, calls: Vec<Call>) {
+        for call in calls {
+            self.send(call);
+        }
     }
 
-    /// Creates the keyspace that stores the statuses, if this node does not know it. Returns
-    /// whether the machine must wait for that.
-    pub(super) fn create_table(&mut self) -> bool {
-        let is_missing = self.kernel.keyspaces.get(GROUPS).is_none();
-        self.awaited.extend(is_missing.then(|| Call::table(state_table::create())));
+    /// Creates the keyspace that stores the statuses, if this node does not know it. Returns whether
+    /// it has tried. If that has failed, the next read of a status fails too.
+    pub(super) async fn create_table(&mut self) -> bool {
+        let is_missing = self.kernel(|kernel| kernel.keyspaces.get(GROUPS).is_none());
+        if is_missing {
+            self.call(Call::table(state_table::create())).await;
+        }
         is_missing
     }
 
-    pub(super) fn get_status(&mut self, key: StatusKey) {
-        self.awaited.push(Call::table(state_table::get(key.encode())));
+    /// Reads a status. The error says why it could not be read.
+    pub(super) async fn read_status(&mut self, key: StatusKey) -> Result<Option<Stored>, String> {
+        let version = match self.call(Call::table(state_table::get(key.encode()))).await {
+            Reply::Table(Response::Value { version }) => version,
+            other => return Err(other.into_error().to_string()),
+        };
+        let stored = version.filter(|version| version.action == Action::Put).map(|version| {
+            let status = Status::decode(&version.payload).ok_or("its status is malformed")?;
+            Ok(Stored { status, stamp: version.stamp.0 })
+        });
+        stored.transpose()
     }
 
-    /// Builds the call that writes the status `new`, on condition that the stored one has the stamp
-    /// `old`. The new status gets a time to live, unless it commits locks that may still be held.
-    pub(super) fn put_status(
+    /// Writes the status `new`, on condition that the stored one has the stamp `old`. The stamp of the
+    /// write lies between the two `times`.
+    pub(super) async fn write_status(
+        &mut self,
+        key: StatusKey,
+        old: Option<Stamp>,
+        new: Status,
+        times: (HybridTime, HybridTime),
+    ) -> Put {
+        let write = self.status_write(key, old, &new, times);
+        match self.call(write).await {
+            Reply::Table(Response::Written { stamp, .. }) => {
+                Put::Written(Stored { status: new, stamp: stamp.0 })
+            }
+            Reply::Table(Response::Conflict { .. }) => Put::Outdated,
+            other => match other.into_error() {
+                error if error.kind() == ErrorKind::Unknown => Put::Unknown(error.to_string()),
+                error => Put::Failed(error.to_string()),
+            },
+        }
+    }
+
+    /// Builds the call of [`Self::write_status`]. The new status gets a time to live, unless it commits
+    /// locks that may still be held.
+    pub(super) fn status_write(
         &self,
         key: StatusKey,
         old: Option<Stamp>,
@@ -105,7 +134,7 @@ impl<'a> Turn<'a> {
     ) -> Call {
         let mut attributes = Vec::new();
         if new.unfinished().is_none() || mutation::is(Mutation::ExpireUnfinished) {
-            let ttl = Ttl::Ms(self.kernel.limits.status_age_ms).to_string();
+            let ttl = Ttl::Ms(self.kernel(|kernel| kernel.limits.status_age_ms)).to_string();
             Attributes::put(
                 None,
                 [(TTL_HEADER, Some(ttl.as_bytes()))].into_iter(),
@@ -146,12 +175,6 @@ impl Call {
 }
 
 impl Reply {
-    /// Returns the reply of a round that had exactly one call.
-    pub(super) fn only(mut replies: Vec<Self>) -> Self {
-        assert_eq!(replies.len(), 1);
-        replies.remove(0)
-    }
-
     /// Interprets the reply to a `Call::Write`.
     pub(super) fn into_answer(self) -> Result<TransactionAnswer, Refusal> {
         match self {
@@ -162,32 +185,6 @@ impl Reply {
             Self::Write(Err(refusal)) => Err(refusal),
             // Only a peer that violates the protocol sends such a reply.
             Self::Write(Ok(_)) | Self::Table(_) => Err(LOST),
-        }
-    }
-
-    /// Interprets the reply to [`Turn::get_status`]. The error says why the status could not be
-    /// read.
-    pub(super) fn into_status(self) -> Result<Option<Stored>, String> {
-        let version = match self {
-            Self::Table(Response::Value { version }) => version,
-            other => return Err(other.into_error().to_string()),
-        };
-        let stored = version.filter(|it| it.action == Action::Put).map(|version| {
-            let status = Status::decode(&version.payload).ok_or("its status is malformed")?;
-            Ok(Stored { status, stamp: version.stamp.0 })
-        });
-        stored.transpose()
-    }
-
-    /// Interprets the reply to [`Turn::put_status`].
-    pub(super) fn into_put(self) -> Put {
-        match self {
-            Self::Table(Response::Written { stamp, .. }) => Put::Written(stamp.0),
-            Self::Table(Response::Conflict { .. }) => Put::Outdated,
-            other => match other.into_error() {
-                error if error.kind() == ErrorKind::Unknown => Put::Unknown(error.to_string()),
-                error => Put::Failed(error.to_string()),
-            },
         }
     }
 

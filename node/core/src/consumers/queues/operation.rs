@@ -1,0 +1,188 @@
+//! [`Operation`]: runs the handler of one client request about a queue, and carries out its calls.
+//!
+//! Invariant: the client gets exactly one response, by its deadline at the latest.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use starling_clock::NodeId;
+use starling_storage::KeyspaceId;
+use starling_wire::{ErrorCode, Header, QueueRequest, QueueResponse, Request, Response, WireError};
+
+use super::calls::Calls;
+use super::{Asker as TableAsker, Link, cleanup, handlers, server_of};
+use crate::base::error::Refusal;
+use crate::base::types::{Client, Instant};
+use crate::consumers::state_table::StateTable;
+use crate::peer::{QueueAnswer, QueueAsk, QueueName};
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::task::{self, Made, Task};
+use crate::runtime::work::{self, Mismatch, PeerEvent, Replied, Work};
+
+/// What a handler can do. The *state table* is the internal keyspace in which queues store their state.
+#[derive(Debug)]
+pub(super) enum Call {
+    /// Sends a request to the state table.
+    Table(Request),
+    /// Writes to the state table, within the time limit that the client has set for its attempt.
+    LimitedWrite(Request),
+    /// Sends requests to the nodes that serve these partitions, until all are answered.
+    Servers(Vec<(u32, QueueAsk)>),
+    /// Tells the queue's servers that its settings have changed. Has no reply.
+    Reload,
+    /// Deletes a key of the state table. Has no reply.
+    Delete(Bytes),
+    /// Deletes the keys with this prefix from the state table. Has no reply.
+    DeleteAll(String),
+}
+
+/// The reply to a [`Call`].
+#[derive(Debug)]
+pub(super) enum Reply {
+    Table(Response),
+    Servers(Vec<QueueAnswer>),
+}
+
+/// A handler's access to the node.
+pub(super) type Context = task::Context<Call, Reply>;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Operation {
+    client: Client,
+    header: Header,
+    deadline: Instant,
+    /// The code of the error at the deadline, which says whether the request may have had an effect.
+    timeout_code: ErrorCode,
+    queue: QueueName,
+    pub(super) task: Task<Call, Reply, Result<QueueResponse, WireError>>,
+    /// The requests to the partitions' servers that the handler waits for.
+    calls: Option<Calls>,
+}
+
+impl Operation {
+    /// Starts a validated request. `new_id` becomes the queue's id if the request creates the queue.
+    pub(super) fn new(
+        kernel: &Kernel,
+        (client, header): (Client, Header),
+        queue: QueueName,
+        request: QueueRequest,
+        new_id: u64,
+    ) -> Self {
+        let is_read = request.is_about_all()
+            || matches!(request, QueueRequest::Describe | QueueRequest::DeadLetters { .. });
+        let ids = handlers::Ids { new_queue: new_id, request: header.request };
+        Self {
+            client,
+            header,
+            deadline: kernel.deadline(&header),
+            timeout_code: if is_read { ErrorCode::ReadTimeout } else { ErrorCode::Timeout },
+            task: Task::new(|cx| handlers::handle(cx, queue.clone(), request, ids)),
+            queue,
+            calls: None,
+        }
+    }
+
+    pub(super) fn drive(
+        &mut self,
+        asker: &mut Asker<'_>,
+        link: &mut Link,
+        table: &mut StateTable<TableAsker>,
+    ) -> Next {
+        let result = loop {
+            let (calls, result) = self.task.run(asker.kernel);
+            for call in calls {
+                self.carry_out(call, asker, link, table);
+            }
+            if let Some(result) = result {
+                break result;
+            }
+            let mut wake_at = self.deadline;
+            if let Some(calls) = &mut self.calls {
+                let keyspace = match asker.kernel.keyspace_with(KeyspaceId(self.queue.keyspace)) {
+                    Ok(keyspace) => keyspace,
+                    Err(refusal) => break Err(refusal.into()),
+                };
+                let Some(resend_at) = calls.send(asker, link, &keyspace, &self.queue) else {
+                    self.task.deliver(0, Reply::Servers(calls.take_answers().collect()));
+                    self.calls = None;
+                    continue;
+                };
+                wake_at = wake_at.min(resend_at);
+            }
+            if asker.kernel.now.mono < self.deadline {
+                return Next::Wait(Some(wake_at));
+            }
+            break Err(self.timeout());
+        };
+        asker.kernel.answer(self.client, result.map_or_else(Response::Error, Response::Queue));
+        Next::Done
+    }
+
+    fn carry_out(
+        &mut self,
+        Made { call, place }: Made<Call>,
+        asker: &mut Asker<'_>,
+        link: &mut Link,
+        table: &mut StateTable<TableAsker>,
+    ) {
+        let sender =
+            || TableAsker::Operation(asker.id, place.expect("handlers wait for the table"));
+        match call {
+            Call::Table(request) => table.ask(sender(), request),
+            Call::LimitedWrite(request) => table.ask_within(&self.header, sender(), request),
+            Call::Servers(asks) => self.calls = Some(Calls::new(asks)),
+            Call::Reload => self.tell_servers_to_reload(asker.kernel, link),
+            Call::Delete(key) => cleanup::delete(table, key),
+            Call::DeleteAll(prefix) => cleanup::begin(table, prefix),
+        }
+    }
+
+    /// Servers read the settings before they hand out jobs, so this message may be lost. It only lets
+    /// workers that are already waiting notice the change sooner.
+    fn tell_servers_to_reload(&self, kernel: &mut Kernel, link: &mut Link) {
+        let Ok(keyspace) = kernel.keyspace_with(KeyspaceId(self.queue.keyspace)) else { return };
+        let server = |partition| server_of(kernel, &keyspace, partition);
+        let nodes: BTreeSet<NodeId> = (0..keyspace.partitions()).filter_map(server).collect();
+        for node in nodes {
+            link.send(kernel, node, 0, &self.queue, QueueAsk::Reload);
+        }
+    }
+
+    fn timeout(&mut self) -> WireError {
+        let failure = self.calls.take().and_then(|calls| calls.failure);
+        let cause = failure.map(|error| format!(": {error}")).unwrap_or_default();
+        let message = format!("the replicas of the queue did not answer in time{cause}");
+        WireError::new(self.timeout_code, message)
+    }
+}
+
+impl Work for Operation {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Purpose::Queue(index) = replied.purpose else { return Err(Mismatch) };
+        let answer = match replied.reply {
+            work::Reply::Queue(answer) => answer,
+            work::Reply::Unsent => QueueAnswer::Refused(Refusal::NotAsked.into()),
+            _ => return Err(Mismatch),
+        };
+        if let Some(calls) = &mut self.calls {
+            calls.handle_answer(kernel.now.mono, index, answer);
+        }
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, _: Instant, _: NodeId, _: PeerEvent) -> bool {
+        self.calls.is_some()
+    }
+
+    fn handle_ailing(&mut self, _: &Kernel, _: NodeId) -> bool {
+        self.calls.is_some()
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        self.calls.iter_mut().for_each(Calls::restart);
+        true
+    }
+}
