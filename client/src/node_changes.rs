@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_clock::NodeId;
+use starling_clock::{Backoff, NodeId};
 use tokio::time::sleep;
 
 use crate::error::ClientError;
@@ -22,9 +22,8 @@ use crate::time::Deadline;
 use crate::transport::FrameKind;
 use starling_wire::{ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ErrorKind};
 
-/// Pause between two attempts to reach a node.
-const PAUSE_FIRST: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses between the attempts to subscribe.
+const RETRY: Backoff = Backoff::new(10, 500);
 
 /// A handle to one node of the cluster. Programs need it only to inspect a node: ordinary requests
 /// are routed automatically.
@@ -139,7 +138,7 @@ impl NodeChangeStream {
     /// [`ClientError::UnknownNode`] and [`ClientError::Protocol`] end the subscription.
     pub async fn next(&mut self) -> Result<Option<NodeChangesEvent>, ClientError> {
         let NodeChanges { node, patience, .. } = self.wanted;
-        let mut pause = PAUSE_FIRST;
+        let mut pauses = RETRY.pauses();
         let mut sought_until: Option<Deadline> = None;
         loop {
             if self.ended {
@@ -180,11 +179,11 @@ impl NodeChangeStream {
             let lost = self.stream.take().is_some();
             let until = *sought_until.get_or_insert_with(|| Deadline::after(patience));
             tracing::debug!(%node, %problem, lost, "subscription is interrupted");
+            let pause = pauses.take();
             if until.remaining() <= pause {
                 return Err(ClientError::SubscriptionLost { node, next: self.next, problem });
             }
             sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
-use starling_clock::NodeId;
+use starling_clock::{Backoff, NodeId};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::ClientConfig;
@@ -27,10 +27,8 @@ use crate::transport::{
 };
 use starling_wire::{CLIENT_PROTOCOLS, PROTOCOL_VERSION, Topology};
 
-/// How long a node is avoided after its first failure.
-const COOLING_FIRST: Duration = Duration::from_millis(100);
-/// The longest time a node is avoided.
-const COOLING_MAX: Duration = Duration::from_secs(3);
+/// How long a node is avoided after failures in a row.
+const COOLING: Backoff = Backoff::new(100, 3_000);
 
 /// The known nodes, and the socket to reach them.
 #[derive(Debug)]
@@ -90,9 +88,9 @@ impl EntryState {
     }
 
     fn fail(&mut self) {
-        let pause = COOLING_FIRST * 2_u32.pow(self.failures.min(10));
+        let pause = COOLING.pause(self.failures);
         self.failures = self.failures.saturating_add(1);
-        self.cooling_until = Some(time::now() + pause.min(COOLING_MAX));
+        self.cooling_until = Some(time::now() + pause);
     }
 
     fn succeed(&mut self, connection: Arc<NodeConnection>) {

@@ -7,12 +7,14 @@
 //! simulator can run any clock, and a property test can make it lie.
 
 mod ages;
+mod backoff;
 mod clock;
 mod cluster_time;
 mod stamp;
 mod ttl;
 
 pub use ages::AgeClock;
+pub use backoff::{Backoff, Pauses};
 pub use clock::{BoundNotDurable, Clock, ClockConfig, SkewError};
 pub use cluster_time::{ALONE_MS, ClusterTime, SLOWER, TimeReport};
 pub use stamp::{

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_clock::Backoff;
 use starling_wire::{
     ErrorCode, GroupMember, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, GroupState,
     Text,
@@ -17,9 +18,8 @@ use crate::inner::Inner;
 use crate::requests::Appended;
 use crate::time::Deadline;
 
-/// The first and the longest pause between two polls of a group's offsets.
-const PAUSE_FIRST: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The pauses between the reads of a group's offsets, while waiting for the group.
+const POLLING: Backoff = Backoff::new(2, 100);
 
 /// A handle to inspect and manage a consumer group, from [`Client::group`](crate::Client::group).
 /// It shows the group's offsets and members.
@@ -94,7 +94,7 @@ impl ConsumerGroup {
         if self.client.routing().logs(keyspace).is_none() {
             self.client.find_keyspace(keyspace).await?;
         }
-        let mut pause = PAUSE_FIRST;
+        let mut pauses = POLLING.pauses();
         loop {
             // The group may have offsets in an earlier keyspace of this name.
             let id = self.client.routing().logs(keyspace).map(|(id, _)| id);
@@ -104,8 +104,7 @@ impl ConsumerGroup {
             if self.offsets().await?.iter().any(is_past) {
                 return Ok(());
             }
-            tokio::time::sleep(pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
+            tokio::time::sleep(pauses.take()).await;
         }
     }
 

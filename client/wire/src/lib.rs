@@ -16,6 +16,7 @@ mod backup;
 mod changes;
 pub mod codec;
 mod counts;
+mod describe;
 mod erase;
 mod error;
 mod facts;
@@ -54,6 +55,7 @@ pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
 pub use counts::{COUNTED_RANGES_MAX, LogRange, RangeCount};
+pub use describe::{Description, DurationClass, RequestedLevel};
 pub use erase::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErasuresRequest};
 pub use error::{ErrorCode, ErrorKind, WireError};
 pub use facts::{Fact, NodeHealth, TransactionCounts};

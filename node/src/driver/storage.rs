@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use starling_clock::Backoff;
 use starling_storage::{
     DamageLog, Error, ErrorKind, FoundBy, Job, Progress, Scrub, Work, are_reads_slow,
 };
@@ -59,10 +60,8 @@ const HOLD_MAX: Duration = Duration::from_secs(2);
 const SCRUB_STEP: Duration = Duration::from_millis(250);
 /// Time between two rounds of the scrub.
 const SCRUB_PAUSE: Duration = Duration::from_hours(1);
-/// Delay before failed background work is retried for the first time.
-const RETRY_FIRST: Duration = Duration::from_millis(100);
-/// Longest delay.
-const RETRY_MAX: Duration = Duration::from_secs(5);
+/// The delays before failed background work is retried.
+const RETRY: Backoff = Backoff::new(100, 5_000);
 
 static WORK_FAILED: Repeats = Repeats::new();
 static DAMAGE_FOUND: Repeats = Repeats::new();
@@ -260,10 +259,10 @@ impl Retry {
     fn handle_failure(&mut self, now: Instant) {
         // A success between two failures does not prove that the cause is gone: other work may have
         // had less to do.
-        if later(self.due, 2 * RETRY_MAX) < now {
+        if later(self.due, 2 * RETRY.longest()) < now {
             self.failures = 0;
         }
-        let pause = RETRY_FIRST.saturating_mul(1 << self.failures.min(16)).min(RETRY_MAX);
+        let pause = RETRY.pause(self.failures);
         self.failures += 1;
         self.due = later(now, pause);
     }

@@ -3,15 +3,14 @@
 //!
 //! Invariants:
 //!
-//! - Labels come from the lists here, never from a client, which bounds the number of series.
+//! - Labels come from fixed lists, never from a client, which bounds the number of series.
 
 use std::collections::BTreeMap;
 
 use starling_core::producers::Rejected;
 use starling_core::{Keyspaces, RingProgress};
 use starling_wire::{
-    Action, ErrorCode, Level, QueueRequest, QueueResponse, Request, Response, StepRefusal,
-    UsersStatus,
+    ErrorCode, Level, QueueResponse, Request, RequestedLevel, Response, StepRefusal, UsersStatus,
 };
 
 /// Upper bounds of the histogram's buckets, in microseconds.
@@ -52,78 +51,15 @@ impl Asked {
     const RECEIVE: Self = Self { kind: "receive", level: "" };
 
     pub(crate) fn of(request: &Request, keyspaces: &Keyspaces) -> Self {
-        let (kind, keyspace, level) = match request {
-            Request::Write { action: Action::Put, keyspace, level, .. } => ("put", keyspace, level),
-            Request::Write { action: Action::Delete, keyspace, level, .. } => {
-                ("delete", keyspace, level)
-            }
-            Request::Append { .. } | Request::AppendWithAliases { .. } => {
-                return Self { kind: "append", level: "quorum" };
-            }
-            Request::Update { .. } => return Self { kind: "update", level: "quorum" },
-            Request::Transaction { .. } | Request::LabeledTransaction { .. } => {
-                return Self { kind: "transaction", level: "quorum" };
-            }
-            Request::Get { keyspace, level, .. } => ("get", keyspace, level),
-            Request::History { keyspace, level, .. } => ("history", keyspace, level),
-            Request::Scan { keyspace, level, .. } | Request::Range { keyspace, level, .. } => {
-                ("scan", keyspace, level)
-            }
-            Request::ScanAt { keyspace, scan } => ("scan", keyspace, &scan.level),
-            Request::Index { request, .. } if request.is_query() => {
-                return Self { kind: "query", level: "quorum" };
-            }
-            Request::Erase { .. } => return Self { kind: "erase", level: "" },
-            Request::Erasures(_) => return Self { kind: "erasures", level: "" },
-            Request::Index { .. } => return Self { kind: "index", level: "" },
-            Request::Topology { .. } => return Self { kind: "topology", level: "" },
-            Request::Status => return Self { kind: "status", level: "" },
-            Request::KeyspaceCreate { .. }
-            | Request::KeyspaceCreateWith { .. }
-            | Request::KeyspaceCreateExpiring { .. }
-            | Request::KeyspaceDefine { .. } => {
-                return Self { kind: "keyspace_create", level: "" };
-            }
-            Request::KeyspaceList
-            | Request::KeyspaceLayouts
-            | Request::KeyspaceDefinitions
-            | Request::KeyspaceStates => {
-                return Self { kind: "keyspace_list", level: "" };
-            }
-            Request::KeyspaceAlter { .. } | Request::KeyspaceStep { .. } => {
-                return Self { kind: "keyspace_alter", level: "" };
-            }
-            Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
-            Request::Process => return Self { kind: "process", level: "" },
-            Request::Usage | Request::KeyspaceFacts { .. } | Request::CountEvents { .. } => {
-                return Self { kind: "usage", level: "" };
-            }
-            Request::Health => return Self::HEALTH,
-            Request::Release => return Self { kind: "release", level: "" },
-            Request::Import { .. } => return Self { kind: "import", level: "" },
-            Request::Backup { .. } | Request::BackupTaken { .. } => {
-                return Self { kind: "backup", level: "" };
-            }
-            Request::Ring(_) => return Self { kind: "ring", level: "" },
-            Request::Users | Request::RequireLogins(_) => return Self { kind: "users", level: "" },
-            Request::Load => return Self { kind: "load", level: "" },
-            Request::Group { .. } => return Self { kind: "group", level: "" },
-            Request::Queue { request, .. } => return Self::of_queue(request),
+        let description = request.describe();
+        let settings = |keyspace| keyspaces.get(keyspace).map(|keyspace| &keyspace.settings);
+        let level = match description.level {
+            RequestedLevel::None => None,
+            RequestedLevel::Given(level) => Some(level),
+            RequestedLevel::ReadDefault(keyspace) => settings(keyspace).map(|it| it.read_level),
+            RequestedLevel::WriteDefault(keyspace) => settings(keyspace).map(|it| it.write_level),
         };
-        let usual = || {
-            let settings = &keyspaces.get(keyspace)?.settings;
-            let is_write = matches!(request, Request::Write { .. });
-            Some(if is_write { settings.write_level } else { settings.read_level })
-        };
-        Self { kind, level: level.or_else(usual).map_or("", level_name) }
-    }
-
-    fn of_queue(request: &QueueRequest) -> Self {
-        match request {
-            QueueRequest::Receive { .. } => Self::RECEIVE,
-            QueueRequest::Settle(_) => Self { kind: "settle", level: "" },
-            _ => Self { kind: "queue", level: "" },
-        }
+        Self { kind: description.name, level: level.map_or("", level_name) }
     }
 }
 

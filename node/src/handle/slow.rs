@@ -10,7 +10,7 @@
 use starling_core::Keyspaces;
 use starling_core::producers::Produced;
 use starling_event::KeyspaceId;
-use starling_wire::{IndexRequest, Request, Response};
+use starling_wire::{DurationClass, Request, Response};
 
 use super::metrics::{self, Asked};
 use crate::access::{Need, Right};
@@ -22,15 +22,12 @@ static SLOW: Repeats = Repeats::new();
 /// The keyspace that a request reads or writes; `None` for all other requests.
 pub(crate) fn keyspace_of(request: &Request, keyspaces: &Keyspaces) -> Option<KeyspaceId> {
     let Need::In(Right::Read | Right::Write, name) = Need::of(request) else { return None };
-    let is_of_operator = matches!(
-        request,
-        Request::Backup { .. }
-            | Request::KeyspaceFacts { .. }
-            | Request::CountEvents { .. }
-            | Request::Queue { .. }
-            | Request::Index { request: IndexRequest::List, .. }
-    );
-    if is_of_operator { None } else { keyspaces.get(name).map(|keyspace| keyspace.id) }
+    match request.describe().duration {
+        DurationClass::Keys | DurationClass::Transaction | DurationClass::Page => {
+            keyspaces.get(name).map(|keyspace| keyspace.id)
+        }
+        DurationClass::Long | DurationClass::Control => None,
+    }
 }
 
 /// Empty if the keyspace was dropped meanwhile.

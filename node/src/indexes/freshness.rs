@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join;
 use starling_client::{ClientError, HybridTime, NodeId, Stamp, Start};
+use starling_clock::Backoff;
 use starling_wire::codec::Blob;
 use starling_wire::{Freshness, IndexResponse, LogFrom, LogItem, LogRequest};
 
@@ -19,8 +20,8 @@ use crate::handle::{Item, Wanted};
 /// How long a node waits for an index before it answers that the index is behind. A client would
 /// treat a long silence as a failure.
 pub(super) const WAIT: Duration = Duration::from_millis(300);
-const POLL_FIRST: Duration = Duration::from_millis(2);
-const POLL_MAX: Duration = Duration::from_millis(20);
+/// The pauses between the looks at how far an index has come.
+const POLLING: Backoff = Backoff::new(2, 20);
 /// No event has this stamp, so a subscription from it starts at the end of each log, and waits there
 /// until all earlier writes have arrived.
 const END: Stamp = Stamp::new(HybridTime::MAX, NodeId(0));
@@ -34,7 +35,7 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<Option<IndexResponse>, ClientError> {
     let overdue = tokio::time::sleep(WAIT.min(timeout / 2));
-    let mut pause = POLL_FIRST;
+    let mut pauses = POLLING.pauses();
     tokio::pin!(overdue);
     *freshness = fix(index, freshness).await?;
     let mut counted = Vec::new();
@@ -47,11 +48,10 @@ pub(super) async fn wait(
         if has_reached(&progress, freshness, stage) {
             return Ok(None);
         }
-        if tokio::time::timeout(pause, &mut overdue).await.is_ok() {
+        if tokio::time::timeout(pauses.take(), &mut overdue).await.is_ok() {
             let is_building = !has_reached(&progress, &Freshness::Any, stage);
             return Ok(Some(IndexResponse::Behind { freshness: freshness.clone(), is_building }));
         }
-        pause = (2 * pause).min(POLL_MAX);
     }
 }
 

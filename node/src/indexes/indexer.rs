@@ -23,6 +23,7 @@ use starling_client::{
     Action, ChangeStream, Changes, ChangesEvent, ClientError, Cursor, ErrorCode, Level, NodeId,
     Version,
 };
+use starling_clock::Backoff;
 use starling_core::Keyspace;
 use starling_core::keyspaces::IndexSpec;
 
@@ -39,8 +40,8 @@ const INTERVAL_MS: u64 = 20;
 /// The least time to collect changes, so that a batch gets those that have queued up at their node
 /// meanwhile.
 const LINGER_MIN: Duration = Duration::from_millis(2);
-/// The pause after an error, in milliseconds. It doubles while errors follow each other closely.
-const RETRY_PAUSE_MS: (u64, u64) = (20, 300);
+/// The pauses before an indexer that has failed begins again.
+const RETRY: Backoff = Backoff::new(20, 300);
 /// An indexer that has run for this long before an error takes the shortest pause, in milliseconds.
 const STEADY_MS: u64 = 2000;
 /// How often an idle indexer checks whether a stalled indexer has overwritten the published
@@ -72,7 +73,7 @@ pub(super) async fn run(
     partition: u32,
 ) {
     let handle = &service.context.handle;
-    let mut pause_ms = RETRY_PAUSE_MS.0;
+    let mut pauses = RETRY.pauses();
     loop {
         let began = handle.mono();
         let indexing = async {
@@ -90,10 +91,9 @@ pub(super) async fn run(
             tracing::warn!(keyspace, index, partition, %error, times, "an index cannot follow its keyspace: it is tried again");
         }
         if STEADY_MS <= handle.mono().since_ms(began) {
-            pause_ms = RETRY_PAUSE_MS.0;
+            pauses = RETRY.pauses();
         }
-        sleep(Duration::from_millis(pause_ms)).await;
-        pause_ms = (2 * pause_ms).min(RETRY_PAUSE_MS.1);
+        sleep(pauses.take()).await;
     }
 }
 

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use starling_client::{Client, ClientConfig};
+use starling_clock::Backoff;
 use starling_wire::{Request, Response};
 
 use crate::access::Principal;
@@ -19,9 +20,8 @@ use crate::handle::{Handle, Member, Snapshot, header};
 use crate::listeners::Context;
 use crate::status::settings::has_logins;
 
-/// The first pause between two attempts. It doubles each time.
-const PAUSE_FIRST: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pauses between the attempts to store the requirement.
+const RETRY: Backoff = Backoff::new(250, 30_000);
 /// Timeout for asking all members.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 const PROPOSAL_TIMEOUT_MS: u32 = 5000;
@@ -55,7 +55,7 @@ async fn require_once_all_agree(context: &Context) -> Option<()> {
     requirement.until(|_| true).await;
     let found = requirement.get();
     let is_due = || requirement.get() == found && found.is_some_and(|it| !it.are_required);
-    let mut pause = PAUSE_FIRST;
+    let mut pauses = RETRY.pauses();
     while is_due() {
         handle.until(can_all_be_asked).await?;
         if is_due() && have_all_peers_the_setting(context).await && is_due() {
@@ -66,8 +66,7 @@ async fn require_once_all_agree(context: &Context) -> Option<()> {
                 break;
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = PAUSE_MAX.min(2 * pause);
+        tokio::time::sleep(pauses.take()).await;
     }
     Some(())
 }

@@ -29,7 +29,7 @@ mod types;
 
 use std::time::Duration;
 
-use starling_clock::NodeId;
+use starling_clock::{Backoff, NodeId, Pauses};
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, WireError};
 
@@ -41,9 +41,8 @@ pub use types::{
     Action, Caller, Cause, Context, Event, Failure, Nodes, Options, Progress, Role, Scope, Step,
 };
 
-/// The pause before the second round. It doubles after each round, up to `PAUSE_MAX`.
-const PAUSE_FIRST: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The pauses between rounds, before jitter.
+const BACKOFF: Backoff = Backoff::new(2, 200);
 
 /// After this many refusals for an outdated ring epoch, the request stops naming an epoch. Any node
 /// can then coordinate it. Waiting for a fresh topology might take longer than the request has
@@ -73,7 +72,7 @@ pub struct Retry {
     /// The duration of the longest round so far.
     slowest: Duration,
     /// The next pause between two rounds, before jitter.
-    pause: Duration,
+    pauses: Pauses,
     /// The nodes that have failed in the current pass over all nodes.
     tried: Vec<NodeId>,
     cause: Cause,
@@ -108,7 +107,7 @@ impl Retry {
             misrouted: 0,
             late: 0,
             slowest: Duration::ZERO,
-            pause: PAUSE_FIRST,
+            pauses: BACKOFF.pauses(),
             tried: Vec::new(),
             cause: Cause::default(),
             avoid: None,
@@ -434,7 +433,7 @@ impl Retry {
             return self.give_up();
         }
         let ahead = wait_for_limit(context, self.until);
-        let pause = jittered(self.pause, self.policy.options.id, self.rounds).max(ahead);
+        let pause = jittered(self.pauses.take(), self.policy.options.id, self.rounds).max(ahead);
         // Leave time for twice the slowest answer so far. The first retry of an ordered write needs
         // less: its refusal may have come only after waiting for a cut, and the retry needs no more
         // than one further such wait.
@@ -444,7 +443,6 @@ impl Retry {
         if self.policy.remaining(now) <= pause + needed {
             return self.give_up();
         }
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
         self.state = State::Paused;
         Action::Pause(now + pause)
     }

@@ -15,14 +15,14 @@
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_wire::{EraseRequest, Request, Response};
+use starling_wire::{DurationClass, EraseRequest, Request, Response};
 
 use super::types::{Context, Nodes, Options, Scope};
 use crate::standing::Standing;
 use crate::time::Instant;
 
 /// Hedge after this multiple of the node's usual latency.
-const USUAL_TIMES: u32 = 8;
+const HEDGE_LATENCY_FACTOR: u32 = 8;
 /// The minimum delay before a hedge.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(40);
 /// The minimum delay before the hedge of a write. The delay also sets the attempt's limit, so a
@@ -51,7 +51,7 @@ const ERASED_KEYS_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long to wait for a new connection while another node is already connected. `usual_time` is
 /// that other node's usual latency.
 pub fn connect_timeout(usual_time: Duration) -> Duration {
-    (usual_time * USUAL_TIMES).max(CONNECT_TIMEOUT_MIN)
+    (usual_time * HEDGE_LATENCY_FACTOR).max(CONNECT_TIMEOUT_MIN)
 }
 
 /// The remaining time in milliseconds, for a request's header. It is rounded up, so that it is not
@@ -75,13 +75,7 @@ pub(super) struct RetryPolicy {
     extra_time: Duration,
     /// Whether the request is a put or a delete without a condition.
     pub(super) is_plain_write: bool,
-    is_transaction: bool,
-    /// Whether the request reads a page of a scan, a history or a query.
-    is_page: bool,
-    /// Whether the request may keep nodes busy for long, such as one that reads the ends of
-    /// indexes' logs, or stores a page of a restore or an import. A retry gives the same nodes that
-    /// work again.
-    is_long: bool,
+    duration: DurationClass,
     /// Whether a healthy node responds within a few round trips. That holds for requests about one
     /// key, but not for transactions, which may wait for each other.
     pub(super) is_quick: bool,
@@ -100,23 +94,13 @@ impl RetryPolicy {
             _ => 0,
         };
         let erasing_time = ERASED_KEYS_TIME_MAX.min(ERASED_KEY_TIME * erased_keys);
-        let is_transaction =
-            matches!(request, Request::Transaction { .. } | Request::LabeledTransaction { .. });
+        let duration = request.describe().duration;
         Self {
             options,
             extra_time: Duration::from_secs(1) * size / PACE + erasing_time,
             is_plain_write: matches!(request, Request::Write { condition: None, .. }),
-            is_transaction,
-            is_quick: options.scope == Scope::Key && !is_transaction,
-            is_page: matches!(
-                request,
-                Request::Scan { .. }
-                    | Request::ScanAt { .. }
-                    | Request::Range { .. }
-                    | Request::History { .. }
-            ) || matches!(request, Request::Index { request, .. } if request.is_query()),
-            is_long: matches!(request, Request::Backup { .. } | Request::Import { .. })
-                || matches!(request, Request::Index { request, .. } if !request.is_change()),
+            duration,
+            is_quick: options.scope == Scope::Key && duration != DurationClass::Transaction,
             unanswered: 0,
         }
     }
@@ -140,7 +124,10 @@ impl RetryPolicy {
         // every node in turn, and retries would keep overloaded nodes from catching up. Requests
         // that are usually short start doubling later, so that they still leave a failed node
         // quickly.
-        let doublings = match (self.is_quick, self.is_page || self.is_long) {
+        let doublings = match (
+            self.is_quick,
+            matches!(self.duration, DurationClass::Page | DurationClass::Long),
+        ) {
             (_, true) => self.unanswered,
             (false, false) => self.unanswered.saturating_sub(1),
             (true, false) => self.unanswered.saturating_sub(2),
@@ -154,7 +141,7 @@ impl RetryPolicy {
     /// The hedge of an ordered write, such as a conditional one, fails if the silent node is the
     /// one that orders the partition's writes. Only a new round can then succeed.
     pub(super) fn silence_after_failed_hedge(&self) -> Duration {
-        if self.is_page { self.silence() } else { self.silence() / 2 }
+        if self.duration == DurationClass::Page { self.silence() } else { self.silence() / 2 }
     }
 
     /// How long to wait for a node's response before sending a hedge. `refused` is the number of
@@ -166,7 +153,7 @@ impl RetryPolicy {
         refused: u32,
         slowest: Duration,
     ) -> Duration {
-        if self.is_page && self.options.scope == Scope::Any {
+        if self.duration == DurationClass::Page && self.options.scope == Scope::Any {
             return PAGE_HEDGE_DELAY;
         }
         // Such a request may rightly take long, so a slow response is no sign of a failed node.
@@ -174,7 +161,7 @@ impl RetryPolicy {
             return self.silence();
         }
         let least = if self.options.is_write { WRITE_HEDGE_DELAY_MIN } else { HEDGE_DELAY_MIN };
-        let delay = (usual_time * USUAL_TIMES).max(least) + self.extra_time;
+        let delay = (usual_time * HEDGE_LATENCY_FACTOR).max(least) + self.extra_time;
         if refused == 0 {
             return delay;
         }
@@ -188,7 +175,9 @@ impl RetryPolicy {
     /// `late` counts the earlier attempts that failed after their limits, and `slowest` is the
     /// duration of the longest round so far.
     pub(super) fn window(&self, hedge_delay: Duration, late: u32, slowest: Duration) -> Duration {
-        if self.is_transaction && self.options.caller.is_some_and(|caller| caller.until != 0) {
+        if self.duration == DurationClass::Transaction
+            && self.options.caller.is_some_and(|caller| caller.until != 0)
+        {
             // An attempt that reaches its limit loses its locks. So give it as much as possible of
             // the time that the caller allows, and leave it to the caller to allow more.
             return CALLERS_WINDOW_MAX;

@@ -21,7 +21,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use starling_clock::{NodeId, Stamp};
+use starling_clock::{Backoff, NodeId, Stamp};
 
 use crate::base::error::Refusal;
 use crate::base::quorum::{Count, Quorum};
@@ -31,9 +31,8 @@ use crate::peer::Vote;
 /// How long to wait for a member's vote, in milliseconds: then a message was lost, or the member is
 /// slow.
 const PATIENCE_MS: u64 = 1000;
-/// First and longest pause before another ballot, in milliseconds. Its length is random, to
-/// separate competing proposers.
-const PAUSE_MS: (u64, u64) = (8, 500);
+/// Bounds the random pause before the next ballot.
+const RETRY: Backoff = Backoff::new(8, 500);
 
 /// The vote of one member. Changes must be on disk before the vote is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -438,8 +437,7 @@ impl Proposal {
 
     /// Another proposer is faster, or messages were lost: tries another ballot a little later.
     fn pause(&mut self, now: Instant) {
-        let (first, longest) = PAUSE_MS;
-        let longest = first.saturating_mul(1 << self.failures.min(16)).min(longest);
+        let longest = RETRY.pause_ms(self.failures);
         let chance = xxhash_rust::xxh3::xxh3_64(&self.ballot.to_bytes());
         self.failures += 1;
         self.ask += 1;

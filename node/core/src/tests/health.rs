@@ -61,10 +61,7 @@ fn a_node_that_serves_no_clients_leaves_its_duties_to_others() {
     for (is_closed, expected) in [(true, NodeId(2)), (false, NodeId(1))] {
         rig.core.set_closed(is_closed);
         rig.pass_with_pings(200);
-        assert_eq!(
-            rig.core.kernel.server_among([NodeId(1), NodeId(2)]),
-            Some(expected)
-        );
+        assert_eq!(rig.core.kernel.server_among([NodeId(1), NodeId(2)]), Some(expected));
     }
 }
 

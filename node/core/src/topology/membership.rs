@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_clock::NodeId;
+use starling_clock::{Backoff, NodeId};
 use starling_gossip::{Gossip, GossipConfig, GossipError, NodeState, Status};
 use starling_wire::Liveness;
 use xxhash_rust::xxh3::xxh3_64;
@@ -49,7 +49,7 @@ impl Dial {
     /// Backs off, longer after each failure in a row. `chance` is random: nodes that fail together
     /// do not all retry together.
     fn fail(&mut self, now: Instant, (first, longest): (u64, u64), chance: u64) {
-        let wait_ms = first.saturating_mul(1 << self.failures.min(20)).min(longest);
+        let wait_ms = Backoff::new(first, longest).pause_ms(self.failures);
         self.failures = self.failures.saturating_add(1);
         self.dialled = None;
         self.at = now.plus_ms(wait_ms - chance % (wait_ms / 4 + 1));

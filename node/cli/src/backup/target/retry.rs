@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use object_store::Error;
 use object_store::client::HttpError;
+use starling_clock::Backoff;
 use starling_node::io::time::Clock;
 use tokio::time::error::Elapsed;
 
 const REPETITIONS_MAX: u32 = 10;
-/// The first pause, which doubles up to the second.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(15));
+/// The pauses between the attempts of a request.
+const RETRY: Backoff = Backoff::new(100, 15_000);
 /// Answers after which S3 asks for a repetition. `object_store` tells them only in its texts.
 const PASSING: [&str; 9] = [
     "status code: 5",
@@ -31,15 +32,14 @@ pub(super) async fn repeat<T>(
     timeout: Duration,
     request: impl AsyncFn() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let (mut result, mut pause) = (request().await, PAUSES.0);
+    let (mut result, mut pauses) = (request().await, RETRY.pauses());
     let clock = Clock::start();
     for _ in 0..REPETITIONS_MAX {
         let left = timeout.saturating_sub(Duration::from_micros(clock.mono().0));
         if left.is_zero() || !result.as_ref().is_err_and(is_passing) {
             break;
         }
-        tokio::time::sleep(pause.min(left)).await;
-        pause = PAUSES.1.min(2 * pause);
+        tokio::time::sleep(pauses.take().min(left)).await;
         result = request().await;
     }
     result

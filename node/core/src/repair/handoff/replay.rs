@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use starling_clock::NodeId;
+use starling_clock::{Backoff, NodeId};
 use starling_storage::Event;
 
 use crate::base::limits::transfer_ms;
@@ -277,7 +277,7 @@ impl Replay {
     /// The delay doubles with each failure in a row.
     fn next_try(&mut self, now: Instant) -> Instant {
         let (first, longest) = self.retry_ms;
-        let wait_ms = first.saturating_mul(1 << self.failures.min(20)).min(longest);
+        let wait_ms = Backoff::new(first, longest).pause_ms(self.failures);
         self.failures += 1;
         now.plus_ms(wait_ms)
     }

@@ -15,6 +15,7 @@ use starling_client::{
     Assignment, Change, ChangesEvent, Checkpoint, ClientError, ConsumerGroup, GroupRefusal,
     HybridTime, Keyspace, LogCursor, NodeId, Stamp,
 };
+use starling_clock::Backoff;
 use starling_core::Refusal;
 use tokio::time::sleep;
 
@@ -28,9 +29,8 @@ const MEMBER_TIMES_MS: RangeInclusive<u64> = 1000..=1_800_000;
 /// Shorter than the silence after which proxies close a connection.
 const WAIT_MS: RangeInclusive<u64> = 0..=30_000;
 const WAIT_DEFAULT: Duration = Duration::from_secs(10);
-/// The first and the longest pause between two looks at a group's offsets.
-const PAUSE_FIRST: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The pauses between the reads of a group's offsets, while waiting for the group.
+const POLLING: Backoff = Backoff::new(2, 100);
 
 async fn group(data: &Data, uri: &Uri) -> Result<ConsumerGroup, Problem> {
     Ok(data.client().await?.group(name_in(uri)?))
@@ -190,8 +190,9 @@ pub(super) async fn wait(
         }
     };
     check_cursor(&keyspace, logs, &goal)?;
-    let (mut pause, mut before) = (PAUSE_FIRST, None);
+    let (mut pauses, mut before) = (POLLING.pauses(), None);
     loop {
+        let pause = pauses.take();
         let known =
             group.offsets().await.map_err(problem)?.into_iter().filter(|it| it.id == goal.keyspace);
         let committed = LogCursor {
@@ -202,7 +203,7 @@ pub(super) async fn wait(
         let left = data.handle().time_until(until);
         let mut is_reached = behind(&committed, &goal).next().is_none();
         if !is_reached
-            && (pause == PAUSE_MAX || left.is_zero())
+            && (pause == POLLING.longest() || left.is_zero())
             && before.as_ref() != Some(&committed)
         {
             is_reached = is_rest_hidden(&data, &keyspace, &committed, &goal).await?;
@@ -212,7 +213,6 @@ pub(super) async fn wait(
             return data.json(json!({ "reached": is_reached, "cursor": goal.to_string() }));
         }
         sleep(pause.min(left)).await;
-        pause = PAUSE_MAX.min(2 * pause);
     }
 }
 

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_clock::Stamp;
+use starling_clock::{Backoff, Stamp};
 use starling_core::producers::{Batch, Placed, Record, Rejected};
 use starling_core::{Instant, Keyspace};
 use starling_event::{Partitioning, SHORT_SPAN_MAX, SPAN_MAX};
@@ -25,9 +25,8 @@ use crate::listeners::kafka::messages::Code;
 use crate::listeners::kafka::{Kafka, code_of, logs};
 use crate::listeners::tcp::Presence;
 
-/// The pause before a write is retried. It doubles up to `REPEAT_PAUSE_MAX`.
-const REPEAT_PAUSE: Duration = Duration::from_millis(10);
-const REPEAT_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The pauses before a batch is retried after a transient error.
+const RETRY: Backoff = Backoff::new(10, 200);
 /// The longest that a search for records in the log may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -133,7 +132,7 @@ impl Target<'_> {
         placed: &mut Vec<Placed>,
     ) -> Result<(), Code> {
         let handle = &self.kafka.handle;
-        let mut pause = REPEAT_PAUSE;
+        let mut pauses = RETRY.pauses();
         let mut may_have_written = false;
         loop {
             handle.room_for_writes().await;
@@ -181,11 +180,11 @@ impl Target<'_> {
             let is_sent_away = may_pass && can_go_elsewhere && is_cut_off();
             // Unlike the other codes, this one makes clients look for a new leader.
             let code = if is_sent_away { Code::NotLeaderOrFollower } else { code };
+            let pause = pauses.take();
             if !may_pass || is_sent_away || handle.time_until(producer_wait.deadline) <= pause {
                 return Err(if may_have_written { Code::RequestTimedOut } else { code });
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(REPEAT_PAUSE_MAX);
         }
     }
 
