@@ -5,10 +5,10 @@ import { get, pathOf } from "./api.js";
 
 /** The settings that make each kind. A later one is a special case of those before it. @type {Record<string, Partial<Settings>>} */
 export const KINDS = {
-  Table: {},
-  "Event streams": { conditional_only: true },
+  "Ordinary keyspace": {},
+  "Conditional-only keyspace": { conditional_only: true },
   Topic: { topic: true },
-  "Log-only topic": { topic: true, key_index: false },
+  "Topic without a key index": { topic: true, key_index: false },
   "Compacted topic": { topic: true, compacted: true },
 };
 

@@ -66,7 +66,7 @@ tier_default() {
 clippy() {
   local command=(cargo clippy --locked --workspace --keep-going --features=starling-{cli,gossip,node,storage,wire}/fuzzing)
   "${command[@]}" --all-targets -- -D warnings &&
-    "${command[@]}" --test={cluster,commands,faults,seeds,system,tripwire} -- -D warnings
+    "${command[@]}" --test={client,cluster,commands,faults,io,seeds,system,tripwire} -- -D warnings
 }
 
 old_scripts_parse() { printf 'scripts/%s\n' cluster bench check-dependencies fuzz | xargs -n 1 bash -n; }
@@ -92,8 +92,8 @@ build_starling() {
 }
 
 tier_system() {
-  build_tests --workspace --lib --bins --test={commands,system,tripwire}
-  run_tests 3 '^(bench |node/cli commands)'
+  build_tests --workspace --lib --bins --test={client,commands,io,system,tripwire}
+  run_tests 3 '^(bench |client client|node/cli (commands|io))'
   skipping=soak:: run_tests 2 '^chaos '
   step manual scripts/checks/docs
   # Cargo has built starling-chaos for the tests of its package.
@@ -131,7 +131,10 @@ tier_quick() {
   step format cargo fmt --all --check
   step clippy clippy
   crates=$(changed_crates | paste -sd '|')
-  [ -n "$crates" ] || { echo "no crate differs from main"; return; }
-  build_tests --profile edit --workspace --lib --bins
-  run_tests "$cores" "^($crates) "
+  if [ -z "$crates" ]; then
+    echo "no crate differs from main: testing them all"
+    crates='[^ ]+'
+  fi
+  build_tests --workspace --tests
+  run_tests "$cores" "^($crates) unit"
 }

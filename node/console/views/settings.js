@@ -59,7 +59,7 @@ export function editor(settings, current) {
 }
 
 export function askCreate() {
-  const [name, kind] = [h("input", { required: true }), select(Object.keys(KINDS), "Table")];
+  const [name, kind] = [h("input", { required: true }), select(Object.keys(KINDS), "Ordinary keyspace")];
   const { fields, changed } = editor([...FIXED, ...ALTERABLE], {});
   const create = async () => {
     const body = JSON.stringify({ ...KINDS[kind.value], ...changed() });

@@ -256,7 +256,7 @@ test("a keyspace is created, altered, protected and brought back", async () => {
   await page.goto(`http://${host}/`);
   await follow("Keyspaces");
   await press("New keyspace");
-  await page.getByLabel("Kind").selectOption("Event streams");
+  await page.getByLabel("Kind").selectOption("Conditional-only keyspace");
   await page.getByLabel("Name", { exact: true }).fill("orders");
   await enter("Log kept", "7");
   await see("Log kept: expected a whole number");
@@ -272,7 +272,7 @@ test("a keyspace is created, altered, protected and brought back", async () => {
   await page.getByLabel("Protected").selectOption("yes");
   await enter("Versions kept", "50");
   await see(/^Protected$/);
-  await see("Event streams");
+  await see("Conditional-only keyspace");
   const { conditional_only, log_age_ms, history_versions_max } = JSON.parse(await api("GET", "keyspaces/streams"));
   assert.deepEqual([conditional_only, log_age_ms, history_versions_max], [true, 7 * 86_400_000, 50]);
   await assert.rejects(api("DELETE", "keyspaces/streams"), /protected/);
@@ -361,12 +361,12 @@ test("differences fold what is unchanged, and the first page shows the state of 
   await cluster("starling", "keyspace", "drop", "carts", "--yes");
 });
 
-test("a log-only topic shows its records, and no error", async () => {
+test("a topic without a key index shows its records, and no error", async () => {
   await api("PUT", "keyspaces/clicks", '{"topic":true,"key_index":false,"partitions":1}');
   const broker = await readFile(`${process.env.STARLING_CLUSTER_DIR}/node-1/kafka`, "utf8");
   execFileSync("kcat", ["-P", "-b", broker.trim(), "-t", "clicks", "-k", "home"], { input: HOSTILE });
   await open(page, "keyspace?name=clicks");
-  for (const text of [HOSTILE, "Log-only topic", "Retention"]) await see(text);
+  for (const text of [HOSTILE, "Topic without a key index", "Retention"]) await see(text);
   assert.equal(await page.getByRole("alert").count(), 0);
   await follow("home");
   await see("This topic keeps only its log");

@@ -20,6 +20,12 @@ impl Ranges {
         self.next_absent(offset) != offset
     }
 
+    /// Whether the offset or one of its neighbours is in the set, so that adding it adds no range.
+    pub(crate) fn touches(&self, offset: u64) -> bool {
+        self.next_present(offset.saturating_sub(1))
+            .is_some_and(|next| next <= offset.saturating_add(1))
+    }
+
     /// The first offset from this one on that is not in the set.
     pub(crate) fn next_absent(&self, offset: u64) -> u64 {
         self.ends.range(..=offset).next_back().map_or(offset, |(_, end)| offset.max(*end))

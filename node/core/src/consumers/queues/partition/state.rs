@@ -49,7 +49,7 @@ const REMOVED_MS: u64 = 120_000;
 ///
 /// Without a limit, workers could fragment the finished offsets endlessly by acknowledging jobs
 /// that were never handed out. Real jobs leave about as many ranges as there are unfinished jobs.
-const RANGES_MAX: usize = 30_000;
+pub(super) const RANGES_MAX: usize = 30_000;
 
 /// The maximum number of stored leases in a partition, so that the state fits into one write.
 const LEASES_MAX: usize = 12_000;
@@ -297,7 +297,12 @@ impl State {
                 self.counts.lost += self.finish_unless_revived(offsets.clone());
             }
             Step::LoseRevived(offset) => self.counts.lost += self.finish(offset..offset + 1),
-            Step::Acknowledge(_) if RANGES_MAX <= self.finished.len() => return false,
+            // Other acknowledgements must count even at the limit, because they join the ranges again.
+            Step::Acknowledge(offset)
+                if RANGES_MAX <= self.finished.len() && !self.finished.touches(offset) =>
+            {
+                return false;
+            }
             // The letter of a dying job may already be written, so do not finish the job here. It
             // becomes a dead letter first.
             Step::Acknowledge(offset) if self.dying.contains_key(&offset) => {}

@@ -389,3 +389,14 @@ proptest! {
         prop_assert!(rig.stored.failed.is_empty() && rig.stored.dying.is_empty());
     }
 }
+
+#[test]
+fn a_partition_with_the_most_ranges_still_takes_the_acknowledgements_that_join_them() {
+    let (mut state, settings) = (State::default(), QueueSettings::default());
+    let mut acknowledge = |offset| state.apply(&Step::Acknowledge(offset), &settings, 1);
+    let end = 2 * state::RANGES_MAX as u64;
+    assert!((1..end).step_by(2).all(&mut acknowledge));
+    assert!(!acknowledge(end + 5), "it would add a range");
+    assert!((0..end).step_by(2).all(&mut acknowledge));
+    assert!(acknowledge(end + 5));
+}
