@@ -35,7 +35,7 @@ use super::attempt::Attempt;
 use super::calls::{Answer, Call, Context, Put, Stored};
 use super::finisher::{self, Unfinished};
 use super::locker::{self, Locked};
-use super::plan::{Blame, Part, response_of};
+use super::plan::{Part, RefusedStep, response_of};
 use super::status::{Commit, Status, StatusKey};
 use crate::base::error::Refusal;
 use crate::peer::TransactionAnswer;
@@ -50,7 +50,7 @@ const ID_REUSED: Refusal = Refusal::Malformed(TRANSACTION_ID_REUSED);
 enum Intent {
     /// Holds the outcomes of the steps under their locks, in the order of the client's request.
     Commit(Commit, Vec<StepOutcome>),
-    RefuseStep(Blame),
+    RefuseStep(RefusedStep),
     ReportReusedId(Refusal),
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn run(cx: &mut Context, attempt: &Attempt) -> Answer {
                 locker::release(cx, attempt);
                 let step = attempt.plan.place_of(step.0, &step.1);
                 let step = step.filter(|_| digest == attempt.plan.digest);
-                return step.map(|step| Blame { step, reason }.into()).ok_or(ID_REUSED);
+                return step.map(|step| RefusedStep { step, reason }.into()).ok_or(ID_REUSED);
             }
             ref undecided => {
                 undecided.as_ref().map(|stored| (&stored.status, stored.stamp)).unzip()
@@ -284,14 +284,14 @@ fn last_lock_of(status: &Status, attempt: &Attempt) -> Option<Stamp> {
 
 /// The status that must be stored before the client is told that a step was refused. `floor` is the
 /// floor of the previous status.
-fn status_of_refusal(blame: Blame, floor: Stamp, attempt: &Attempt) -> Status {
+fn status_of_refusal(refused: RefusedStep, floor: Stamp, attempt: &Attempt) -> Status {
     if attempt.plan.is_format_6 && !mutation::is(Mutation::RefusalSticks) {
         return Status::Barred { floor: floor.max(Stamp::new(attempt.arrived, NodeId(0))).into() };
     }
-    let blamed = attempt.plan.steps().find(|(.., place)| *place == blame.step);
-    let (log, step, _) = blamed.expect("a step of the plan is blamed");
+    let found = attempt.plan.steps().find(|(.., place)| *place == refused.step);
+    let (log, step, _) = found.expect("it is a step of the plan");
     let step = (log.keyspace.0, step.key.clone().into());
-    Status::Refused { digest: attempt.plan.digest, step, reason: blame.reason }
+    Status::Refused { digest: attempt.plan.digest, step, reason: refused.reason }
 }
 
 /// Merges a later outcome of a step into the known one. Takes the value from the lock phase, and the stamp from

@@ -32,7 +32,7 @@ use starling_wire::{StepOutcome, TRANSACTION_ID_PARTLY_USED};
 
 use super::attempt::Attempt;
 use super::calls::{Call, Context, Reply, undecided};
-use super::plan::{Blame, Part};
+use super::plan::{Part, RefusedStep};
 use super::status::NamedLock;
 use crate::base::error::Refusal;
 use crate::logs::cuts::Settled;
@@ -59,7 +59,7 @@ enum Answer {
     Pending,
     /// The locks are held. The first step's lock has this stamp.
     Held(Stamp, Vec<StepOutcome>),
-    Refused(Blame),
+    Refused(RefusedStep),
     /// An earlier attempt has already committed the steps. Holds the stamp of its decision, if that
     /// is known.
     Found(Option<Stamp>),
@@ -73,7 +73,7 @@ enum Answer {
 pub(super) enum Locked {
     /// All keys are locked. Holds the outcomes of the steps, in the order of the client's request.
     All(Vec<StepOutcome>),
-    Refused(Blame),
+    Refused(RefusedStep),
     /// All keys to be written already have the request's events, so an earlier attempt has
     /// committed. Holds the stamp of its decision, if that is known.
     Found(Option<Stamp>),
@@ -183,12 +183,12 @@ impl Locker {
     /// The result of the lock phase, if the answers so far end it without all keys locked.
     fn obstacle(&self, attempt: &Attempt) -> Option<Locked> {
         let mut found = Vec::new();
-        let mut blames = Vec::new();
+        let mut refusals = Vec::new();
         let mut failure = None;
         for answer in &self.answers {
             match answer {
                 Answer::Pending | Answer::Held(..) => {}
-                Answer::Refused(blame) => blames.push(*blame),
+                Answer::Refused(refused) => refusals.push(*refused),
                 Answer::Found(decision) => found.push(*decision),
                 Answer::Reused(refusal) => return Some(Locked::Reused(refusal.clone())),
                 Answer::Failed(refusal) => failure = Some(Locked::Failed(refusal.clone())),
@@ -199,7 +199,7 @@ impl Locker {
             return Some(Locked::Found(found.into_iter().max().flatten()));
         }
         let partly_used = Locked::Reused(Refusal::Malformed(TRANSACTION_ID_PARTLY_USED));
-        let refused = blames.into_iter().min_by_key(|blame| blame.step).map(Locked::Refused);
+        let refused = refusals.into_iter().min_by_key(|refused| refused.step).map(Locked::Refused);
         failure.or((!found.is_empty()).then_some(partly_used)).or(refused)
     }
 
@@ -327,7 +327,7 @@ fn answer_of(part: &Part, reply: Reply, was_waiting: bool) -> Answer {
             Answer::Held(first.0, steps.0)
         }
         Ok(TransactionAnswer::Refused { place, reason }) => {
-            Answer::Refused(part.blame(place, reason))
+            Answer::Refused(part.refused_step(place, reason))
         }
         Ok(TransactionAnswer::Found { decision }) => Answer::Found(decision.map(|it| it.0)),
         Ok(_) => Answer::Failed(undecided(LOST)),

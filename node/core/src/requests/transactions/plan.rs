@@ -67,15 +67,15 @@ pub(super) struct Part {
 /// The step that caused a transaction to be refused, and why. `step` is its index in the client's
 /// request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Blame {
+pub(super) struct RefusedStep {
     pub(super) step: usize,
     pub(super) reason: StepRefusal,
 }
 
-impl From<Blame> for Response {
-    fn from(blame: Blame) -> Self {
-        let step = u8::try_from(blame.step).expect("a transaction has at most 100 steps");
-        Self::TransactionRefused { step, reason: blame.reason }
+impl From<RefusedStep> for Response {
+    fn from(refused: RefusedStep) -> Self {
+        let step = u8::try_from(refused.step).expect("a transaction has at most 100 steps");
+        Self::TransactionRefused { step, reason: refused.reason }
     }
 }
 
@@ -153,7 +153,7 @@ impl Plan {
     pub(super) fn in_order(
         &self,
         by_part: Vec<Vec<StepOutcome>>,
-    ) -> Result<Vec<StepOutcome>, Blame> {
+    ) -> Result<Vec<StepOutcome>, RefusedStep> {
         let mut outcomes = vec![StepOutcome::NotKept; self.count];
         for (part, of_part) in self.parts.iter().zip(by_part) {
             for (place, outcome) in part.places.iter().zip(of_part) {
@@ -165,7 +165,7 @@ impl Plan {
             size += outcome.size();
             if TRANSACTION_BYTES_MAX < size {
                 let reason = StepRefusal::Rejected(Rejected::from(RejectionReason::TooLarge));
-                return Err(Blame { step, reason });
+                return Err(RefusedStep { step, reason });
             }
         }
         Ok(outcomes)
@@ -179,9 +179,9 @@ impl Part {
     }
 
     /// Attributes a refusal to the step with the index `place` within this part.
-    pub(super) fn blame(&self, place: u8, reason: StepRefusal) -> Blame {
+    pub(super) fn refused_step(&self, place: u8, reason: StepRefusal) -> RefusedStep {
         let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
-        Blame { step, reason }
+        RefusedStep { step, reason }
     }
 }
 

@@ -6,7 +6,7 @@ use starling_wire::StepOutcome;
 
 use super::attempt::Attempt;
 use super::calls::{Answer, Context, undecided};
-use super::plan::{Blame, response_of};
+use super::plan::{RefusedStep, response_of};
 use crate::base::error::Refusal;
 use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::LOST;
@@ -16,7 +16,7 @@ use crate::requests::writes::ordered::LOST;
 pub(super) enum Applied {
     /// The outcomes of the steps, in the order of the client's request.
     All(Vec<StepOutcome>),
-    Refused(Blame),
+    Refused(RefusedStep),
 }
 
 /// Runs a transaction whose keys are all in one log.
@@ -47,7 +47,7 @@ pub(super) async fn apply(
         match reply.into_answer().map_err(failed)? {
             TransactionAnswer::Done { steps, .. } => by_part.push(steps.0),
             TransactionAnswer::Refused { place, reason } => {
-                return Ok(Applied::Refused(part.blame(place, reason)));
+                return Ok(Applied::Refused(part.refused_step(place, reason)));
             }
             TransactionAnswer::Released { .. } | TransactionAnswer::Found { .. } => {
                 return Err(failed(LOST));

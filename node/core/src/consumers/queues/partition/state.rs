@@ -198,7 +198,7 @@ pub(crate) enum Step {
         stored: Option<StoredLease>,
     },
     /// Finishes a dying job after its dead letter has been written.
-    Bury {
+    DeadLetterWritten {
         offset: u64,
         died_ms: u64,
     },
@@ -254,7 +254,7 @@ impl Step {
             }
             Self::Begin { .. }
             | Self::Lease(..)
-            | Self::Bury { .. }
+            | Self::DeadLetterWritten { .. }
             | Self::Remove { .. }
             | Self::Revive { .. }
             | Self::Removed { .. }
@@ -333,7 +333,7 @@ impl State {
                 return self.leased.get(&attempt.offset) == stored.as_ref()
                     && self.run_out(attempt, settings, now_ms);
             }
-            Step::Bury { offset, died_ms } => {
+            Step::DeadLetterWritten { offset, died_ms } => {
                 if self.dying.get(&offset).is_none_or(|it| it.died_ms != died_ms) {
                     return false;
                 }

@@ -88,10 +88,10 @@ impl Rig {
     }
 
     /// Writes the dead letters, and returns their offsets.
-    fn bury(&mut self) -> Vec<u64> {
+    fn write_dead_letters(&mut self) -> Vec<u64> {
         let dying: Vec<_> = self.stored.dying.iter().map(|(at, it)| (*at, it.died_ms)).collect();
         for &(offset, died_ms) in &dying {
-            self.partition.push(Step::Bury { offset, died_ms });
+            self.partition.push(Step::DeadLetterWritten { offset, died_ms });
         }
         dying.into_iter().map(|(offset, _)| offset).collect()
     }
@@ -210,7 +210,7 @@ fn an_event_that_kills_its_workers_dies_and_can_be_retried() {
         rig.write(true);
     }
     assert_eq!(rig.take(), None, "the letter is not written yet");
-    assert_eq!(rig.bury(), [0]);
+    assert_eq!(rig.write_dead_letters(), [0]);
     rig.write(true);
     assert_eq!((rig.take(), rig.stored.counts.dead), (Some((1, 1)), 1));
     rig.partition.push(Step::Remove { offset: 0, stamp: Stamp::ZERO, retry: true });
@@ -238,7 +238,7 @@ fn a_job_is_retried_for_a_time_after_its_attempts() {
         rig.fail_over();
         rig.wait(2000);
     }
-    assert_eq!((rig.take(), rig.bury()), (None, vec![0]));
+    assert_eq!((rig.take(), rig.write_dead_letters()), (None, vec![0]));
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_job_that_kills_its_worker_even_alone_is_not_retried_for_a_time() {
         rig.wait(LEASE_MS);
         rig.write(true);
     }
-    assert_eq!(rig.bury(), [0]);
+    assert_eq!(rig.write_dead_letters(), [0]);
 }
 
 #[test]
@@ -380,7 +380,7 @@ proptest! {
                 (6, _) => rig.write(false),
                 (7, _) => rig.wait(LEASE_MS),
                 (8, _) => rig.fail_over(),
-                (9, _) => ended.extend(rig.bury()),
+                (9, _) => ended.extend(rig.write_dead_letters()),
                 _ => {}
             }
         }

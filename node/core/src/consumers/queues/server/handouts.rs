@@ -21,8 +21,8 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{LeasedJob, LogEvent};
 
+use super::driver::PartitionDriver;
 use super::io::{Context, Waiter};
-use super::slot::Slot;
 use crate::clock::instant::{Instant, earlier};
 use crate::consumers::queues::partition::{Attempt, Layout, Step};
 use crate::consumers::queues::records;
@@ -37,12 +37,12 @@ pub(super) const LOADING_MS: u64 = 1000;
 const CHECK_MS: u64 = 1500;
 /// How long ready jobs stay reserved for a watcher that was woken, in milliseconds. An allowance
 /// for the network's round trip is added to this.
-const PROMISE_MS: u64 = 5;
+const RESERVATION_MS: u64 = 5;
 
 /// A take or a watch: a node wants up to `max` jobs from these partitions, and waits no longer than
 /// `until`.
 #[derive(Debug)]
-pub(super) struct Demand {
+pub(super) struct JobRequest {
     pub(super) waiter: Waiter,
     pub(super) partitions: Vec<u32>,
     pub(super) max: usize,
@@ -70,29 +70,29 @@ struct ChosenJob {
 }
 
 impl ChosenJob {
-    fn is_waiting(&self, slots: &Slots) -> bool {
-        let is_unstored = |Slot { partition, .. }: &Slot| {
+    fn is_waiting(&self, drivers: &Drivers) -> bool {
+        let is_unstored = |PartitionDriver { partition, .. }: &PartitionDriver| {
             partition.is_held(self.attempt) && !partition.is_stored(self.attempt)
         };
-        self.awaits_storage && slots.get(&self.partition).is_some_and(is_unstored)
+        self.awaits_storage && drivers.get(&self.partition).is_some_and(is_unstored)
     }
 }
 
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Handouts {
-    takes: VecDeque<Demand>,
-    watches: VecDeque<Demand>,
+    takes: VecDeque<JobRequest>,
+    watches: VecDeque<JobRequest>,
     chosen: Vec<Chosen>,
     /// Counts the takes that got jobs, so that each take starts at another partition.
     turn: usize,
     /// The number of jobs that are reserved for watchers that have been woken. The reservation
-    /// lapses at `promised_until`.
-    promised: usize,
-    promised_until: Instant,
+    /// lapses at `reserved_until`.
+    reserved: usize,
+    reserved_until: Instant,
 }
 
-type Slots = BTreeMap<u32, Slot>;
+type Drivers = BTreeMap<u32, PartitionDriver>;
 
 impl Handouts {
     pub(super) fn len(&self) -> usize {
@@ -107,13 +107,13 @@ impl Handouts {
         !self.watches.is_empty()
     }
 
-    pub(super) fn add_take(&mut self, demand: Demand) {
-        self.promised = self.promised.saturating_sub(demand.max);
-        self.takes.push_back(demand);
+    pub(super) fn add_take(&mut self, request: JobRequest) {
+        self.reserved = self.reserved.saturating_sub(request.max);
+        self.takes.push_back(request);
     }
 
-    pub(super) fn add_watch(&mut self, demand: Demand) {
-        self.watches.push_back(demand);
+    pub(super) fn add_watch(&mut self, request: JobRequest) {
+        self.watches.push_back(request);
     }
 
     pub(super) fn cancel(&mut self, node: NodeId, op: u64) {
@@ -121,23 +121,23 @@ impl Handouts {
     }
 
     pub(super) fn into_waiters(self) -> impl Iterator<Item = Waiter> {
-        let demands = self.takes.into_iter().chain(self.watches).map(|it| it.waiter);
-        demands.chain(self.chosen.into_iter().map(|it| it.waiter))
+        let requests = self.takes.into_iter().chain(self.watches).map(|it| it.waiter);
+        requests.chain(self.chosen.into_iter().map(|it| it.waiter))
     }
 
     /// Responds to all takes and watches that can be answered now.
-    pub(super) fn advance(&mut self, context: &mut Context<'_>, slots: &mut Slots) {
-        self.send_checked(context, slots);
-        for demand in std::mem::take(&mut self.takes) {
-            self.take(context, slots, demand);
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, drivers: &mut Drivers) {
+        self.send_checked(context, drivers);
+        for request in std::mem::take(&mut self.takes) {
+            self.take(context, drivers, request);
         }
         if mutation::is(Mutation::HandOutUnchecked) {
-            self.send_checked(context, slots);
+            self.send_checked(context, drivers);
         }
-        self.wake(context, slots);
+        self.wake(context, drivers);
     }
 
-    fn take(&mut self, context: &mut Context<'_>, slots: &mut Slots, demand: Demand) {
+    fn take(&mut self, context: &mut Context<'_>, drivers: &mut Drivers, request: JobRequest) {
         let now = context.now.mono;
         // The worker's lease begins only when the job is sent. This provisional lease is longer, so
         // that it cannot expire while the job waits for its check.
@@ -147,18 +147,19 @@ impl Handouts {
         let mut check = 0;
         let mut bytes = 0;
         let hands_out = context.hands_out();
-        let (last, first) = demand.partitions.split_at(self.turn % demand.partitions.len().max(1));
+        let (last, first) =
+            request.partitions.split_at(self.turn % request.partitions.len().max(1));
         for &number in first.iter().chain(last).filter(|_| hands_out) {
-            let Some(slot) = slots.get_mut(&number) else { continue };
+            let Some(driver) = drivers.get_mut(&number) else { continue };
             let awaits_storage =
-                slot.partition.layout() == Layout::Extended && context.expects_successor(number);
+                driver.partition.layout() == Layout::Extended && context.expects_successor(number);
             let before = jobs.len();
-            while jobs.len() < demand.max && bytes < BYTES_MAX && !is_lone {
-                let is_next_lone = slot.partition.is_next_lone();
+            while jobs.len() < request.max && bytes < BYTES_MAX && !is_lone {
+                let is_next_lone = driver.partition.is_next_lone();
                 if is_next_lone && !jobs.is_empty() {
                     break;
                 }
-                let Some((attempt, event)) = slot.partition.lease(now, lease_ms) else { break };
+                let Some((attempt, event)) = driver.partition.lease(now, lease_ms) else { break };
                 is_lone = is_next_lone;
                 bytes +=
                     event.key.len() + event.version.attributes.len() + event.version.payload.len();
@@ -168,21 +169,21 @@ impl Handouts {
                 check = context.checks.want(number);
             }
             if before < jobs.len() && awaits_storage && !mutation::is(Mutation::HandOutUnchecked) {
-                slot.advance(context);
+                driver.advance(context);
             }
         }
         if !jobs.is_empty() {
             self.turn += 1;
             let until = now.plus_ms(CHECK_MS);
-            self.chosen.push(Chosen { waiter: demand.waiter, jobs, is_lone, check, until });
-        } else if hands_out && now < demand.until && is_loading(context, slots, &demand) {
-            self.takes.push_back(demand);
+            self.chosen.push(Chosen { waiter: request.waiter, jobs, is_lone, check, until });
+        } else if hands_out && now < request.until && is_loading(context, drivers, &request) {
+            self.takes.push_back(request);
         } else {
-            send(context, demand.waiter, Vec::new(), false);
+            send(context, request.waiter, Vec::new(), false);
         }
     }
 
-    fn send_checked(&mut self, context: &mut Context<'_>, slots: &mut Slots) {
+    fn send_checked(&mut self, context: &mut Context<'_>, drivers: &mut Drivers) {
         let now = context.now.mono;
         let ended = context.checks.ended();
         let lease_end = now.plus_ms(context.record.settings.lease_ms);
@@ -190,7 +191,7 @@ impl Handouts {
         let is_due = |chosen: &mut Chosen| {
             let is_stored = || {
                 mutation::is(Mutation::HandOutUnchecked)
-                    || !chosen.jobs.iter().any(|job| job.is_waiting(slots))
+                    || !chosen.jobs.iter().any(|job| job.is_waiting(drivers))
             };
             !hands_out || chosen.until <= now || (chosen.check <= ended && is_stored())
         };
@@ -198,16 +199,16 @@ impl Handouts {
             let may_leave = chosen.check <= ended && hands_out;
             let mut jobs = Vec::with_capacity(chosen.jobs.len());
             for ChosenJob { partition, attempt, event, .. } in chosen.jobs {
-                let Some(slot) = slots.get_mut(&partition) else { continue };
+                let Some(driver) = drivers.get_mut(&partition) else { continue };
                 if !may_leave {
-                    if let step @ Step::Release(_) = slot.partition.release(attempt) {
-                        slot.partition.push(step);
-                        slot.advance(context);
+                    if let step @ Step::Release(_) = driver.partition.release(attempt) {
+                        driver.partition.push(step);
+                        driver.advance(context);
                     }
-                } else if slot.partition.renew(attempt, lease_end) {
+                } else if driver.partition.renew(attempt, lease_end) {
                     let id = records::receipt_id(
                         context.record.id,
-                        slot.partition.stored().reopenings.count,
+                        driver.partition.stored().reopenings.count,
                     );
                     let receipt = records::receipt(context.name, id, partition, attempt);
                     jobs.push(LeasedJob { receipt, event });
@@ -217,25 +218,27 @@ impl Handouts {
         }
     }
 
-    fn wake(&mut self, context: &mut Context<'_>, slots: &mut Slots) {
+    fn wake(&mut self, context: &mut Context<'_>, drivers: &mut Drivers) {
         let now = context.now.mono;
-        if self.promised_until <= now {
-            self.promised = 0;
+        if self.reserved_until <= now {
+            self.reserved = 0;
         }
         let hands_out = context.hands_out();
-        let ready: usize = slots.values().map(|slot| slot.partition.ready()).sum();
+        let ready: usize = drivers.values().map(|driver| driver.partition.ready()).sum();
         self.watches.retain(|watch| {
-            let has_ready = |it: &u32| slots.get(it).is_some_and(|slot| 0 < slot.partition.ready());
+            let has_ready =
+                |it: &u32| drivers.get(it).is_some_and(|driver| 0 < driver.partition.ready());
             // Wake a watcher whose wait is ending, even if the jobs are reserved for others.
-            let is_free = self.promised < ready || watch.until <= now;
+            let is_free = self.reserved < ready || watch.until <= now;
             if hands_out && is_free && watch.partitions.iter().any(has_ready) {
-                self.promised += watch.max;
-                self.promised_until = now.plus_ms(PROMISE_MS + 2 * context.kernel.round_trip.ms());
+                self.reserved += watch.max;
+                self.reserved_until =
+                    now.plus_ms(RESERVATION_MS + 2 * context.kernel.round_trip.ms());
                 context.io.answer(watch.waiter, QueueAnswer::Ready);
                 return false;
             }
             let waits = now < watch.until
-                || (now < watch.until.plus_ms(LOADING_MS) && is_loading(context, slots, watch));
+                || (now < watch.until.plus_ms(LOADING_MS) && is_loading(context, drivers, watch));
             if !waits {
                 let failure = context.checks.error.clone();
                 context
@@ -248,18 +251,18 @@ impl Handouts {
 
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let watched =
-            |it: &Demand| if now < it.until { it.until } else { it.until.plus_ms(LOADING_MS) };
+            |it: &JobRequest| if now < it.until { it.until } else { it.until.plus_ms(LOADING_MS) };
         let ends = self.watches.iter().map(watched).chain(self.takes.iter().map(|it| it.until));
-        let promise = (0 < self.promised && self.is_watched()).then_some(self.promised_until);
-        earlier(ends.chain(self.chosen.iter().map(|it| it.until)).min(), promise)
+        let reservation = (0 < self.reserved && self.is_watched()).then_some(self.reserved_until);
+        earlier(ends.chain(self.chosen.iter().map(|it| it.until)).min(), reservation)
     }
 }
 
-fn is_loading(context: &Context<'_>, slots: &mut Slots, demand: &Demand) -> bool {
-    demand
+fn is_loading(context: &Context<'_>, drivers: &mut Drivers, request: &JobRequest) -> bool {
+    request
         .partitions
         .iter()
-        .any(|it| slots.get_mut(it).is_some_and(|slot| slot.is_loading(context)))
+        .any(|it| drivers.get_mut(it).is_some_and(|driver| driver.is_loading(context)))
 }
 
 fn send(context: &mut Context<'_>, waiter: Waiter, mut jobs: Vec<LeasedJob>, is_lone: bool) {

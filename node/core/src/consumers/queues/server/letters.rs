@@ -101,7 +101,9 @@ impl Letters {
                     partition.forget_error(offset);
                 }
             }
-            LetterWrite::Put { offset, died_ms } => partition.push(Step::Bury { offset, died_ms }),
+            LetterWrite::Put { offset, died_ms } => {
+                partition.push(Step::DeadLetterWritten { offset, died_ms })
+            }
             LetterWrite::Delete { offset, stamp } => {
                 partition.push(Step::Removed { offset, stamp });
             }

@@ -19,11 +19,11 @@
 //! - A server that has no requests and no leases reads and writes nothing, and soon closes.
 
 mod checks;
+mod driver;
 mod handouts;
 mod io;
 mod letters;
 mod reopening;
-mod slot;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -42,10 +42,10 @@ use crate::local::storage::StorageAnswer;
 use crate::peer::{QueueAnswer, QueueAsk, QueueName};
 use crate::runtime::kernel::Kernel;
 use checks::Checks;
-use handouts::{Demand, Handouts, LOADING_MS};
+use driver::PartitionDriver;
+use handouts::{Handouts, JobRequest, LOADING_MS};
 use io::Context;
 pub(crate) use io::{Io, LogRead, Purpose, ServerId, Waiter};
-use slot::Slot;
 
 /// An idle partition is dropped from memory this long after the last request for it, in
 /// milliseconds.
@@ -74,7 +74,7 @@ pub(super) struct Server {
     /// The queue's id and settings. `None` until the first check has read them.
     record: Option<QueueRecord>,
     checks: Checks,
-    slots: BTreeMap<u32, Slot>,
+    drivers: BTreeMap<u32, PartitionDriver>,
     handouts: Handouts,
     /// The state of the pseudorandom generator that picks the first lease id of each partition.
     lease_seed: u16,
@@ -92,7 +92,7 @@ impl Server {
             id: ServerId { name, serial },
             record: None,
             checks: Checks::default(),
-            slots: BTreeMap::new(),
+            drivers: BTreeMap::new(),
             handouts: Handouts::default(),
             lease_seed,
             end: None,
@@ -119,13 +119,14 @@ impl Server {
                 return Ok(());
             }
             QueueAsk::Take { partitions, max } => {
-                let demand = self.demand(kernel, waiter, partitions.0, max, LOADING_MS)?;
-                self.handouts.add_take(demand);
+                let request = self.job_request(kernel, waiter, partitions.0, max, LOADING_MS)?;
+                self.handouts.add_take(request);
                 return Ok(());
             }
             QueueAsk::Watch { partitions, max, wait_ms } => {
-                let demand = self.demand(kernel, waiter, partitions.0, max, wait_ms.into())?;
-                self.handouts.add_watch(demand);
+                let request =
+                    self.job_request(kernel, waiter, partitions.0, max, wait_ms.into())?;
+                self.handouts.add_watch(request);
                 return Ok(());
             }
             QueueAsk::Settle(ref verdicts) => verdicts.first().map_or(0, |(it, _)| it.partition),
@@ -136,26 +137,26 @@ impl Server {
         };
         let keyspace = serving(kernel, &self.id.name)?;
         self.open(kernel, &keyspace, number)?;
-        let slot = self.slots.get_mut(&number).expect("it was opened");
-        if !slot.has_room() {
+        let driver = self.drivers.get_mut(&number).expect("it was opened");
+        if !driver.has_room() {
             return Err(kernel.overloaded());
         }
         let is_unchecked = self
             .record
-            .is_some_and(|record| slot.can_serve_unchecked(&self.id.name, record.id, &ask));
+            .is_some_and(|record| driver.can_serve_unchecked(&self.id.name, record.id, &ask));
         let check = if is_unchecked { 0 } else { self.checks.want(number) };
-        slot.add(waiter, ask, check);
+        driver.add(waiter, ask, check);
         Ok(())
     }
 
-    fn demand(
+    fn job_request(
         &mut self,
         kernel: &Kernel,
         waiter: Waiter,
         partitions: Vec<u32>,
         max: u32,
         wait_ms: u64,
-    ) -> Result<Demand, Refusal> {
+    ) -> Result<JobRequest, Refusal> {
         if DEMANDS_MAX <= self.handouts.len() {
             return Err(kernel.overloaded());
         }
@@ -164,15 +165,16 @@ impl Server {
         let is_paused = self.record.is_some_and(|it| it.settings.is_paused);
         let recheck_ms = if is_paused { PAUSED_RECHECK_MS } else { RECHECK_MS };
         for &number in &partitions {
-            let slot = self.open(kernel, &keyspace, number)?;
-            slot.wanted_until = slot.wanted_until.max(until.plus_ms(LOADING_MS));
-            if slot.partition.has_begun() && recheck_ms <= kernel.now.mono.since_ms(slot.checked_at)
+            let driver = self.open(kernel, &keyspace, number)?;
+            driver.wanted_until = driver.wanted_until.max(until.plus_ms(LOADING_MS));
+            if driver.partition.has_begun()
+                && recheck_ms <= kernel.now.mono.since_ms(driver.checked_at)
             {
-                slot.checked_at = kernel.now.mono;
+                driver.checked_at = kernel.now.mono;
                 self.checks.want(number);
             }
         }
-        Ok(Demand { waiter, partitions, max: max as usize, until })
+        Ok(JobRequest { waiter, partitions, max: max as usize, until })
     }
 
     fn open(
@@ -180,8 +182,8 @@ impl Server {
         kernel: &Kernel,
         keyspace: &Keyspace,
         number: u32,
-    ) -> Result<&mut Slot, Refusal> {
-        let slot = match self.slots.entry(number) {
+    ) -> Result<&mut PartitionDriver, Refusal> {
+        let driver = match self.drivers.entry(number) {
             Entry::Occupied(known) => known.into_mut(),
             // The topic has gained partitions, and this node has not learned of that yet.
             Entry::Vacant(_) if keyspace.partitions() <= number => {
@@ -194,11 +196,16 @@ impl Server {
                 // Use a new seed, so that a partition that is opened again does not reuse its
                 // earlier lease ids.
                 self.lease_seed = self.lease_seed.wrapping_mul(31_421).wrapping_add(6927);
-                place.insert(Slot::new(number, log, self.checks.want(number), self.lease_seed))
+                place.insert(PartitionDriver::new(
+                    number,
+                    log,
+                    self.checks.want(number),
+                    self.lease_seed,
+                ))
             }
         };
-        slot.used_at = kernel.now.mono;
-        Ok(slot)
+        driver.used_at = kernel.now.mono;
+        Ok(driver)
     }
 
     /// Calls `work` with the context that the server's components share. Does nothing if the
@@ -207,9 +214,9 @@ impl Server {
         &mut self,
         kernel: &Kernel,
         io: &mut Io,
-        work: impl FnOnce(&mut Context<'_>, &mut BTreeMap<u32, Slot>, &mut Handouts),
+        work: impl FnOnce(&mut Context<'_>, &mut BTreeMap<u32, PartitionDriver>, &mut Handouts),
     ) {
-        let Self { id, record, checks, slots, handouts, leaving, .. } = self;
+        let Self { id, record, checks, drivers, handouts, leaving, .. } = self;
         let is_handing_over = leaving.is_some() || io.stops_at.is_some();
         let keyspace = kernel.keyspaces.get_live(KeyspaceId(id.name.keyspace));
         let (Some(record), Some(keyspace)) = (record, keyspace) else { return };
@@ -226,21 +233,21 @@ impl Server {
             checks,
             io,
         };
-        work(&mut context, slots, handouts);
+        work(&mut context, drivers, handouts);
     }
 
     /// Like [`Self::with_context`], but for one partition. Does nothing if that partition is no
     /// longer open.
-    fn with_slot(
+    fn with_driver(
         &mut self,
         kernel: &Kernel,
         io: &mut Io,
         partition: u32,
-        work: impl FnOnce(&mut Context<'_>, &mut Slot),
+        work: impl FnOnce(&mut Context<'_>, &mut PartitionDriver),
     ) {
-        self.with_context(kernel, io, |context, slots, _| {
-            if let Some(slot) = slots.get_mut(&partition) {
-                work(context, slot);
+        self.with_context(kernel, io, |context, drivers, _| {
+            if let Some(driver) = drivers.get_mut(&partition) {
+                work(context, driver);
             }
         });
     }
@@ -256,24 +263,24 @@ impl Server {
         let now = kernel.now.mono;
         let result = match (purpose, answer) {
             (Purpose::WriteState { partition, version }, answer) => {
-                return self.with_slot(kernel, io, partition, |context, slot| {
-                    slot.handle_write(context, version, &answer);
+                return self.with_driver(kernel, io, partition, |context, driver| {
+                    driver.handle_write(context, version, &answer);
                 });
             }
             (Purpose::WriteLetter { partition, write }, answer) => {
-                return self.with_slot(kernel, io, partition, |_, slot| {
-                    slot.letters.handle_write(now, &mut slot.partition, write, &answer);
+                return self.with_driver(kernel, io, partition, |_, driver| {
+                    driver.letters.handle_write(now, &mut driver.partition, write, &answer);
                 });
             }
             (Purpose::ListLetters { partition, sweep }, answer) => {
-                return self.with_slot(kernel, io, partition, |context, slot| {
-                    slot.letters.handle_page(context, &mut slot.partition, sweep, answer);
+                return self.with_driver(kernel, io, partition, |context, driver| {
+                    driver.letters.handle_page(context, &mut driver.partition, sweep, answer);
                 });
             }
             (Purpose::ReadRevived { partition, offset, erasures }, answer) => {
                 let answer = (erasures == io.erasures).then_some(answer);
-                return self.with_slot(kernel, io, partition, |context, slot| {
-                    slot.handle_revived(context, offset, answer);
+                return self.with_driver(kernel, io, partition, |context, driver| {
+                    driver.handle_revived(context, offset, answer);
                 });
             }
             (Purpose::ReadSettings, Response::Value { version }) => {
@@ -295,8 +302,8 @@ impl Server {
         known: u64,
         read: Option<&Version>,
     ) -> Result<(), WireError> {
-        let Some(slot) = self.slots.get_mut(&partition) else { return Ok(()) };
-        let version = read.map_or(Some(0), |read| slot.handle_state(kernel.times(), read));
+        let Some(driver) = self.drivers.get_mut(&partition) else { return Ok(()) };
+        let version = read.map_or(Some(0), |read| driver.handle_state(kernel.times(), read));
         // The stored state is older than one that this server has already seen. Either the queue is
         // being dropped, or the database has lost most of its disks, and writes with them.
         if version.ok_or_else(unknown_layout)? < known {
@@ -329,27 +336,27 @@ impl Server {
         answer: StorageAnswer,
     ) {
         let answer = (read.erasures == io.erasures).then_some(answer);
-        self.with_slot(kernel, io, read.partition, |context, slot| {
-            slot.handle_read(context, read.purpose, answer);
+        self.with_driver(kernel, io, read.partition, |context, driver| {
+            driver.handle_read(context, read.purpose, answer);
         });
     }
 
     /// Records that a partition's log has grown. Returns whether workers are waiting for jobs from
     /// that partition.
     pub(super) fn handle_grew(&mut self, kernel: &Kernel, partition: u32, end: u64) -> bool {
-        let Some(slot) = self.slots.get_mut(&partition) else { return false };
-        slot.partition.handle_grew(Some(end));
-        kernel.now.mono <= slot.wanted_until
+        let Some(driver) = self.drivers.get_mut(&partition) else { return false };
+        driver.partition.handle_grew(Some(end));
+        kernel.now.mono <= driver.wanted_until
     }
 
     /// Called when a new version of the ring (an epoch) takes effect. The server begins to close if
     /// this node is no longer a home replica of one of its partitions.
     pub(super) fn handle_epoch(&mut self, kernel: &Kernel) {
         let Ok(keyspace) = kernel.keyspace_with(KeyspaceId(self.id.name.keyspace)) else { return };
-        for (&number, slot) in &mut self.slots {
+        for (&number, driver) in &mut self.drivers {
             // The new epoch may have ended a request that made the log grow, before the growth was
             // reported. So treat the end of the log as unknown.
-            slot.partition.handle_grew(None);
+            driver.partition.handle_grew(None);
             if let Err(refusal) = check_home(kernel, &keyspace, number) {
                 self.leaving.get_or_insert((refusal.into(), kernel.now.mono.plus_ms(HANDOVER_MS)));
             }
@@ -358,20 +365,20 @@ impl Server {
 
     /// Drops the cached events.
     pub(super) fn forget_events(&mut self) {
-        for slot in self.slots.values_mut() {
-            slot.partition.forget_events();
+        for driver in self.drivers.values_mut() {
+            driver.partition.forget_events();
         }
     }
 
     pub(super) fn event_bytes(&self) -> usize {
-        self.slots.values().map(|slot| slot.partition.event_bytes()).sum()
+        self.drivers.values().map(|driver| driver.partition.event_bytes()).sum()
     }
 
     /// Whether a lease or the error message of a dead letter exists only in memory, and would be
     /// lost if another node took over now.
     pub(super) fn has_unstored_work(&self) -> bool {
         self.handouts.has_chosen()
-            || self.slots.values().any(|slot| slot.partition.has_unstored_work())
+            || self.drivers.values().any(|driver| driver.partition.has_unstored_work())
     }
 
     /// Whether any worker is waiting for new events.
@@ -389,19 +396,20 @@ impl Server {
         if let (None, Some(error)) = (self.record, &self.checks.error) {
             self.end = Some(End::Refused(error.clone()));
         }
-        self.slots.retain(|_, slot| now.since_ms(slot.used_at) < IDLE_MS || !slot.is_idle());
-        if self.end.is_some() || self.slots.is_empty() || self.has_left(now) {
+        self.drivers
+            .retain(|_, driver| now.since_ms(driver.used_at) < IDLE_MS || !driver.is_idle());
+        if self.end.is_some() || self.drivers.is_empty() || self.has_left(now) {
             return false;
         }
         let mut wake_at = Some(self.leaving.as_ref().map_or(now.plus_ms(IDLE_MS), |(_, at)| *at));
-        self.with_context(kernel, io, |context, slots, handouts| {
-            for slot in slots.values_mut() {
-                slot.advance(context);
+        self.with_context(kernel, io, |context, drivers, handouts| {
+            for driver in drivers.values_mut() {
+                driver.advance(context);
             }
-            handouts.advance(context, slots);
-            for slot in slots.values_mut() {
-                slot.read(context);
-                wake_at = earlier(wake_at, slot.poll_timeout(now));
+            handouts.advance(context, drivers);
+            for driver in drivers.values_mut() {
+                driver.read(context);
+                wake_at = earlier(wake_at, driver.poll_timeout(now));
             }
             wake_at = earlier(wake_at, handouts.poll_timeout(now));
         });
@@ -429,7 +437,7 @@ impl Server {
         get(Purpose::ReadSettings, records::queue_key(&self.id.name));
         let Some(record) = self.record else { return };
         for partition in partitions {
-            let known = self.slots.get(&partition).map_or(0, |it| it.partition.stored().version);
+            let known = self.drivers.get(&partition).map_or(0, |it| it.partition.stored().version);
             let key = records::jobs_key(self.id.name.keyspace, record.id, partition);
             get(Purpose::ReadState { partition, known }, key);
         }
@@ -437,7 +445,7 @@ impl Server {
 
     /// Closes the server, and responds to all pending requests.
     pub(super) fn close(self, io: &mut Io) {
-        let waiters = self.slots.into_values().flat_map(Slot::into_waiters);
+        let waiters = self.drivers.into_values().flat_map(PartitionDriver::into_waiters);
         for waiter in waiters.chain(self.handouts.into_waiters()) {
             let answer = match &self.end {
                 // Report a missing queue only to requests that arrived before the check began. For

@@ -1,4 +1,4 @@
-//! [`Slot`]: does the reads and writes that one [`Partition`] needs, and responds to the requests
+//! [`PartitionDriver`]: does the reads and writes that one [`Partition`] needs, and responds to the requests
 //! that concern only that partition.
 //!
 //! Terms:
@@ -98,7 +98,7 @@ struct PendingAnswer {
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct PartitionDriver {
     number: u32,
     log: LogId,
     pub(super) partition: Partition,
@@ -129,8 +129,8 @@ pub(super) struct Slot {
     pub(super) checked_at: Instant,
 }
 
-impl Slot {
-    /// Creates the slot of a partition. `check` is the number of the check that will read its
+impl PartitionDriver {
+    /// Creates the driver of a partition. `check` is the number of the check that will read its
     /// stored state.
     pub(super) fn new(number: u32, log: LogId, check: u64, random: u16) -> Self {
         Self {
