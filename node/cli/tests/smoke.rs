@@ -13,16 +13,18 @@ use harness::founders::{Founders, wait_until_complete};
 use harness::{DEADLINE, Node, free_ports};
 
 async fn succeed<T>(mut request: impl AsyncFnMut() -> Result<T, ClientError>) -> T {
+    let mut last_error = None;
     let attempts = async {
         loop {
             match request().await {
                 Ok(result) => return result,
-                Err(error) => eprintln!("trying again after: {error}"),
+                Err(error) => last_error = Some(error),
             }
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(5 * DEADLINE, attempts).await.unwrap()
+    let result = tokio::time::timeout(5 * DEADLINE, attempts).await;
+    result.unwrap_or_else(|_| panic!("the request has kept failing: {last_error:?}"))
 }
 
 async fn value_of(keyspace: &Keyspace, key: &'static str) -> Option<Vec<u8>> {

@@ -208,7 +208,9 @@ mod tests {
     #[test]
     fn a_wait_for_jobs_is_counted_but_is_no_latency() {
         let mut metrics = RequestMetrics::default();
-        let asked = Asked::of_queue(&QueueRequest::Receive { max: 1, wait_ms: 20_000 });
+        let request = starling_wire::QueueRequest::Receive { max: 1, wait_ms: 20_000 };
+        let receive = Request::Queue { keyspace: "shop".into(), queue: "mail".into(), request };
+        let asked = Asked::of(&receive, &Keyspaces::new(3));
         metrics.answered(asked, &Response::Queue(QueueResponse::Missing), 20_000_000);
         assert_eq!(metrics.counts[&(asked, "queue_unknown")], 1);
         assert!(metrics.durations.is_empty());

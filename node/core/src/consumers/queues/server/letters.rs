@@ -102,7 +102,7 @@ impl Letters {
                 }
             }
             LetterWrite::Put { offset, died_ms } => {
-                partition.push(Step::DeadLetterWritten { offset, died_ms })
+                partition.push(Step::DeadLetterWritten { offset, died_ms });
             }
             LetterWrite::Delete { offset, stamp } => {
                 partition.push(Step::Removed { offset, stamp });
