@@ -179,7 +179,7 @@ impl NodeChangeStream {
             let lost = self.stream.take().is_some();
             let until = *sought_until.get_or_insert_with(|| Deadline::after(patience));
             tracing::debug!(%node, %problem, lost, "subscription is interrupted");
-            let pause = pauses.take();
+            let pause = pauses.next_pause();
             if until.remaining() <= pause {
                 return Err(ClientError::SubscriptionLost { node, next: self.next, problem });
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A pause that doubles with each failure, up to a limit. Callers count their failures, and add jitter
-/// where many of them may fail together.
+/// if many callers may fail at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     first_ms: u64,
@@ -17,16 +17,16 @@ impl Backoff {
         Self { first_ms, longest_ms }
     }
 
-    /// The pause in milliseconds, if there have been this many pauses before it.
+    /// The pause in milliseconds before this retry, counted from 0.
     #[must_use]
-    pub fn pause_ms(self, earlier: u32) -> u64 {
-        self.first_ms.saturating_mul(2_u64.saturating_pow(earlier)).min(self.longest_ms)
+    pub fn pause_ms(self, retry: u32) -> u64 {
+        self.first_ms.saturating_mul(2_u64.saturating_pow(retry)).min(self.longest_ms)
     }
 
     /// As [`Self::pause_ms`], as a duration.
     #[must_use]
-    pub fn pause(self, earlier: u32) -> Duration {
-        Duration::from_millis(self.pause_ms(earlier))
+    pub fn pause(self, retry: u32) -> Duration {
+        Duration::from_millis(self.pause_ms(retry))
     }
 
     /// The longest pause.
@@ -35,7 +35,7 @@ impl Backoff {
         Duration::from_millis(self.longest_ms)
     }
 
-    /// The first of the pauses, for a loop that has no count of its own.
+    /// The sequence of pauses, for a loop that has no count of its own.
     #[must_use]
     pub const fn pauses(self) -> Pauses {
         Pauses { backoff: self, taken: 0 }
@@ -51,7 +51,7 @@ pub struct Pauses {
 
 impl Pauses {
     /// Returns the next pause.
-    pub fn take(&mut self) -> Duration {
+    pub fn next_pause(&mut self) -> Duration {
         let pause = self.backoff.pause(self.taken);
         self.taken = self.taken.saturating_add(1);
         pause
@@ -66,7 +66,7 @@ mod tests {
     fn pauses_double_up_to_the_limit() {
         let backoff = Backoff::new(10, 50);
         let mut pauses = backoff.pauses();
-        assert_eq!([(); 5].map(|()| pauses.take().as_millis()), [10, 20, 40, 50, 50]);
+        assert_eq!([(); 5].map(|()| pauses.next_pause().as_millis()), [10, 20, 40, 50, 50]);
         assert_eq!(backoff.pause(u32::MAX), backoff.longest());
     }
 }

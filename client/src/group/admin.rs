@@ -104,7 +104,7 @@ impl ConsumerGroup {
             if self.offsets().await?.iter().any(is_past) {
                 return Ok(());
             }
-            tokio::time::sleep(pauses.take()).await;
+            tokio::time::sleep(pauses.next_pause()).await;
         }
     }
 

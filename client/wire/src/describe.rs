@@ -9,7 +9,7 @@ use crate::{Action, Level, QueueRequest, Request};
 pub struct Description<'a> {
     /// The label `kind` of its metrics.
     pub name: &'static str,
-    /// How long it may rightly take.
+    /// How long it normally takes.
     pub duration: DurationClass,
     /// How many replicas it waits for.
     pub level: RequestedLevel<'a>,
@@ -24,7 +24,7 @@ pub enum DurationClass {
     Transaction,
     /// It reads a page of a scan, a history or a query.
     Page,
-    /// It may keep nodes busy for long, as a page of a restore does. A retry gives them that work again.
+    /// It may keep nodes busy for long, as a page of a restore does. A retry repeats all that work.
     Long,
     /// It is an operator's request, or one of a consumer group or a queue, which may wait by design.
     Control,
@@ -35,7 +35,7 @@ pub enum DurationClass {
 pub enum RequestedLevel<'a> {
     /// Levels do not apply to it.
     None,
-    /// This one.
+    /// The level that the request names, or always uses.
     Given(Level),
     /// The default of this keyspace for reads.
     ReadDefault(&'a str),

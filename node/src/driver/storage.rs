@@ -316,7 +316,7 @@ impl WriteLane {
                 self.exchange_jobs(PAUSE_MAX * pressure / 100);
                 laps.end(Stage::Jobs);
             }
-            laps.finish(count);
+            laps.log_if_slow(count);
         }
     }
 

@@ -1,5 +1,5 @@
 //! [`Laps`]: times the stages of one round of the writing thread. If the round is so slow that the
-//! node may count as stalled, the log says where the time went.
+//! node may count as stalled, it logs where the time went.
 
 use crate::io::repeats::Repeats;
 use crate::io::time::Clock;
@@ -37,15 +37,16 @@ impl Laps {
         Self { clock, last: clock.mono(), spent_us: [0; 6] }
     }
 
-    /// Counts the time since the last stage ended for this one.
+    /// Adds the time since the previous call to `stage`.
     pub(super) fn end(&mut self, stage: Stage) {
         let now = self.clock.mono();
         self.spent_us[stage as usize] += now.0 - self.last.0;
         self.last = now;
     }
 
-    /// Logs the round if it was slow. `requests` is the size of its batch.
-    pub(super) fn finish(self, requests: usize) {
+    /// Logs the round if it was slow, at most once a minute for each slowest stage. `requests`
+    /// is the size of its batch.
+    pub(super) fn log_if_slow(self, requests: usize) {
         let spent_ms = self.spent_us.map(|us| us / 1000);
         let slowest_stage = || (0..spent_ms.len()).max_by_key(|&stage| spent_ms[stage]);
         if spent_ms.iter().sum::<u64>() >= SLOW_ROUND_MS

@@ -48,7 +48,7 @@ pub(super) async fn wait(
         if has_reached(&progress, freshness, stage) {
             return Ok(None);
         }
-        if tokio::time::timeout(pauses.take(), &mut overdue).await.is_ok() {
+        if tokio::time::timeout(pauses.next_pause(), &mut overdue).await.is_ok() {
             let is_building = !has_reached(&progress, &Freshness::Any, stage);
             return Ok(Some(IndexResponse::Behind { freshness: freshness.clone(), is_building }));
         }

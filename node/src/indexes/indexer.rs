@@ -93,7 +93,7 @@ pub(super) async fn run(
         if STEADY_MS <= handle.mono().since_ms(began) {
             pauses = RETRY.pauses();
         }
-        sleep(pauses.take()).await;
+        sleep(pauses.next_pause()).await;
     }
 }
 

@@ -66,7 +66,7 @@ async fn require_once_all_agree(context: &Context) -> Option<()> {
                 break;
             }
         }
-        tokio::time::sleep(pauses.take()).await;
+        tokio::time::sleep(pauses.next_pause()).await;
     }
     Some(())
 }

@@ -392,16 +392,16 @@ impl TreeView {
         Ok(page)
     }
 
-    /// How far back the key's versions go here; `None` if retention dropped none.
+    /// The stamp of the key's newest version that retention has dropped.
     ///
     /// # Errors
     /// As [`Self::get`].
-    pub(crate) fn horizon(
+    pub(crate) fn newest_dropped(
         &self,
         partition: u32,
         keyspace: KeyspaceId,
         key: &[u8],
-    ) -> Result<Option<Horizon>, Error> {
+    ) -> Result<Option<Stamp>, Error> {
         if key.len() > KEY_SIZE_MAX {
             return Ok(None);
         }
@@ -417,8 +417,22 @@ impl TreeView {
             let stored = found.borrowed().ok_or_else(|| damaged(table.path()))?;
             gone = gone.max(marks::gone(found.stamp, stored));
         }
-        let Some(gone) = gone else { return Ok(None) };
-        let newest = internal_key::seek_version(prefix, Stamp::MAX);
+        Ok(gone)
+    }
+
+    /// How far back the key's versions go here; `None` if retention dropped none.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn horizon(
+        &self,
+        partition: u32,
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Horizon>, Error> {
+        let Some(gone) = self.newest_dropped(partition, keyspace, key)? else { return Ok(None) };
+        let newest = internal_key::encode(partition, keyspace, key, Stamp::MAX);
+        let prefix = internal_key::prefix_of(&newest);
         let mut cursor = MergeCursor::new(self.sources(partition, Some(&newest))?);
         cursor.seek_before(&internal_key::seek_version(prefix, gone))?;
         while let Some(internal) = cursor.key().filter(|internal| internal.starts_with(prefix)) {

@@ -433,7 +433,8 @@ impl Retry {
             return self.give_up();
         }
         let ahead = wait_for_limit(context, self.until);
-        let pause = jittered(self.pauses.take(), self.policy.options.id, self.rounds).max(ahead);
+        let pause =
+            jittered(self.pauses.next_pause(), self.policy.options.id, self.rounds).max(ahead);
         // Leave time for twice the slowest answer so far. The first retry of an ordered write needs
         // less: its refusal may have come only after waiting for a cut, and the retry needs no more
         // than one further such wait.

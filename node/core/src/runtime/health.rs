@@ -1,7 +1,7 @@
 //! [`Health`]: which members are healthy in one node's view, and which of them serves a partition.
 //!
-//! Proposers, ordered writes, groups, queues, expiries, indexers and Kafka's leaders all follow this
-//! one order of the replicas. Views can differ for a moment, so a service must stay correct with two
+//! Proposers, ordered writes, groups, queues, expiries, indexers and Kafka's leaders all choose their
+//! node by [`MemberHealth::rank`]. Views can differ for a moment, so a service must stay correct with two
 //! servers. `docs/internals/ailing-nodes.md` says how the verdicts are reached.
 
 use starling_clock::NodeId;
@@ -10,8 +10,8 @@ use crate::base::quorum::{Homes, Quorum};
 
 /// What is wrong with a member that may still be reachable, from the mildest to the worst.
 ///
-/// An ailing member comes last for every duty, and nothing waits for it that can do without it. It is
-/// never left out, because the verdict is quick and may be wrong.
+/// An ailing member comes last for every duty, and requests wait for it only if they need it for a
+/// quorum. It is never left out, because the verdict is quick and may be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ailment {
     /// Its disk is slow or stalled.
@@ -41,8 +41,8 @@ impl MemberHealth {
         self.is_reachable && self.is_complete
     }
 
-    /// Orders members for a duty, best first. The two ends of a cut link would each take a duty without
-    /// seeing the other do so. So both come after a member that hears everybody.
+    /// Orders members for a duty, best first. Two members that cannot reach each other would both take
+    /// the duty, so both come after a member that reaches everybody.
     pub fn rank(self) -> impl Ord + use<> {
         (!self.is_reachable, !self.is_complete, self.ailment, self.has_cut_link)
     }

@@ -19,21 +19,21 @@ scoped_tls::scoped_thread_local!(static KERNEL: Kernel);
 
 /// A call that a task has made.
 #[derive(Debug)]
-pub(crate) struct Made<C> {
+pub(crate) struct PendingCall<C> {
     pub(crate) call: C,
-    /// Where the reply belongs, for [`Task::deliver`]. `None` if the task does not wait for it.
+    /// The index of the reply in its round, for [`Task::deliver`]. `None` if the task does not wait for it.
     pub(crate) place: Option<usize>,
 }
 
 /// What passes between a task and its owner.
 struct Mailbox<C, R> {
-    calls: Vec<Made<C>>,
+    calls: Vec<PendingCall<C>>,
     /// A place for the reply to each call of the current round.
     replies: Vec<Option<R>>,
 }
 
-/// The lock is never contended. It only lets the core move between threads.
-fn open<C, R>(mailbox: &Mutex<Mailbox<C, R>>) -> MutexGuard<'_, Mailbox<C, R>> {
+/// The lock is never contended. The mutex exists only to make a task `Send`.
+fn lock<C, R>(mailbox: &Mutex<Mailbox<C, R>>) -> MutexGuard<'_, Mailbox<C, R>> {
     mailbox.lock().expect("a panic ends the core")
 }
 
@@ -44,14 +44,17 @@ pub(crate) struct Context<C, R> {
 
 impl<C, R> Context<C, R> {
     /// Reads the node's state as it is now. It may have changed after each `await`.
-    #[expect(clippy::unused_self, reason = "only a running task has a context, and a kernel")]
+    #[expect(
+        clippy::unused_self,
+        reason = "`self` shows that a task is running, so `KERNEL` is set"
+    )]
     pub(crate) fn kernel<T>(&self, read: impl FnOnce(&Kernel) -> T) -> T {
         KERNEL.with(read)
     }
 
     /// Makes a call without waiting for its reply.
     pub(crate) fn send(&self, call: C) {
-        open(&self.mailbox).calls.push(Made { call, place: None });
+        lock(&self.mailbox).calls.push(PendingCall { call, place: None });
     }
 
     /// Makes a call, and waits for its reply.
@@ -62,14 +65,16 @@ impl<C, R> Context<C, R> {
     /// Makes these calls at once, and returns their replies in the same order.
     pub(crate) async fn call_all(&mut self, calls: Vec<C>) -> Vec<R> {
         {
-            let mut mailbox = open(&self.mailbox);
+            let mut mailbox = lock(&self.mailbox);
             mailbox.replies.resize_with(calls.len(), || None);
-            let made =
-                calls.into_iter().enumerate().map(|(at, call)| Made { call, place: Some(at) });
+            let made = calls
+                .into_iter()
+                .enumerate()
+                .map(|(at, call)| PendingCall { call, place: Some(at) });
             mailbox.calls.extend(made);
         }
         poll_fn(|_| {
-            let replies = &mut open(&self.mailbox).replies;
+            let replies = &mut lock(&self.mailbox).replies;
             if replies.iter().all(Option::is_some) {
                 Poll::Ready(replies.drain(..).flatten().collect())
             } else {
@@ -97,20 +102,20 @@ impl<C, R, T> Task<C, R, T> {
     }
 
     /// Runs the function until it waits or ends. Returns its new calls, and its result if it has ended.
-    /// While a reply is missing, it does nothing.
+    /// Calling it before the round is complete is harmless.
     ///
     /// # Panics
     /// If the function has ended before.
-    pub(crate) fn run(&mut self, kernel: &Kernel) -> (Vec<Made<C>>, Option<T>) {
+    pub(crate) fn run(&mut self, kernel: &Kernel) -> (Vec<PendingCall<C>>, Option<T>) {
         let mut context = task::Context::from_waker(Waker::noop());
         let result = match KERNEL.set(kernel, || self.future.as_mut().poll(&mut context)) {
             Poll::Ready(result) => Some(result),
             Poll::Pending => None,
         };
-        (std::mem::take(&mut open(&self.mailbox).calls), result)
+        (std::mem::take(&mut lock(&self.mailbox).calls), result)
     }
 
-    /// Takes the reply to a call. Returns whether the round is complete, so that the task can go on.
+    /// Stores the reply to a call. Returns whether the round is complete, so that the task can go on.
     pub(crate) fn deliver(&mut self, place: usize, reply: R) -> bool {
         self.with_replies(|replies| {
             replies[place] = Some(reply);
@@ -118,9 +123,10 @@ impl<C, R, T> Task<C, R, T> {
         })
     }
 
-    /// Shows the replies of the current round. An owner that removes one must make its call again.
+    /// Lets the owner read or change the replies of the current round. It must repeat the call of any reply
+    /// that it clears.
     pub(crate) fn with_replies<U>(&mut self, look: impl FnOnce(&mut [Option<R>]) -> U) -> U {
-        look(&mut open(&self.mailbox).replies)
+        look(&mut lock(&self.mailbox).replies)
     }
 }
 

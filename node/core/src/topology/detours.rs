@@ -1,7 +1,7 @@
 //! [`Detours`]: finds out whether this node is at one end of a cut link.
 //!
-//! Silence alone does not show a cut link, because a dead, deaf or mute member is silent too. So this
-//! node pings each unheard member through a third one. Only a member behind a cut link answers that.
+//! Silence alone does not show a cut link, because a member that has crashed, or cannot receive or send,
+//! is silent too. So this node pings each unheard member through a third one. Only a member behind a cut link answers that.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ const ANSWERS_MIN: u32 = 3;
 /// The answers that have come through third nodes.
 #[derive(Debug, Default)]
 pub(super) struct Detours {
-    /// For each unheard member, how many have come since this node last heard it.
+    /// For each unheard member, the number of relayed answers since this node last heard it.
     answers: BTreeMap<NodeId, u32>,
-    /// Counts the pings, so that each goes through another node.
-    pings: usize,
+    /// Counts the ticks, to rotate the relaying member.
+    ticks: usize,
 }
 
 impl Detours {
-    /// Calls `ping` with a member of `heard` and a member of `unheard`, once for each of the latter.
+    /// Calls `ping(relay, target)` for each unheard member. The relay is one of `heard`.
     pub(super) fn tick(
         &mut self,
         heard: &[NodeId],
@@ -32,10 +32,10 @@ impl Detours {
         if heard.is_empty() {
             return;
         }
-        self.pings = self.pings.wrapping_add(1);
+        self.ticks = self.ticks.wrapping_add(1);
         for &node in unheard {
             self.answers.entry(node).or_default();
-            ping(heard[self.pings % heard.len()], node);
+            ping(heard[self.ticks % heard.len()], node);
         }
     }
 

@@ -39,7 +39,8 @@ impl Storage {
         // The horizon costs reads of tables, so it is looked up only to spare reads of indexes.
         let searches_all = !self.changes.is_search_slow(event.stamp)
             || self.may_be_collected(event)
-            || is_gone(view, event)?;
+            || Some(event.stamp)
+                <= view.newest_dropped(event.partition, event.keyspace, &event.key)?;
         let end = if searches_all { u64::MAX } else { self.repetitions.first_since_start };
         // The change log's index is asked first, because the other way may search the whole log.
         Ok(self.published_before(event, end)?.is_some()
@@ -89,7 +90,8 @@ impl Storage {
     /// answers for it, and the costly searches of the traces and the log are needless.
     fn may_have_dropped_change(&self, event: &Event) -> bool {
         let is_old = event.stamp <= self.recovered.max(self.changes.greatest_removed())
-            || self.logs.may_have_lost(event.log(), event.stamp);
+            // After a gap or a repair, the log may have events that the change log knows nothing of.
+            || !self.logs.accounts_for(event.log(), event.stamp);
         is_old && 1 < self.changes.reader().kept().whole_from()
     }
 

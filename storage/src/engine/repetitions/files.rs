@@ -8,6 +8,7 @@
 //! - Filters take at most their budget, and as much again during a merge. A file without a
 //!   filter costs a binary search, unless it is known to have a [gap](Gaps) there.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Range, RangeInclusive};
@@ -285,6 +286,14 @@ fn search(
     enough: usize,
 ) -> io::Result<Found> {
     let mut gap = Gap::default();
+    // A trace that cannot be decoded now may be the wanted one, and readable next time.
+    let is_intact = Cell::new(true);
+    let read = |file, places: Range<u64>| {
+        let count = places.end - places.start;
+        let traces = read(file, places)?;
+        is_intact.set(is_intact.get() && traces.len() as u64 == count);
+        io::Result::Ok(traces)
+    };
     let first_in = |places: Range<u64>| -> io::Result<Option<(u64, Trace)>> {
         for at in places {
             if let Some(trace) = read(file, at..at + 1)?.pop() {
@@ -318,7 +327,8 @@ fn search(
         }
         traces.extend(page.into_iter().filter(|trace| requests.contains(&trace.request)));
         if has_reached_start || enough <= traces.len() {
-            return Ok(if traces.is_empty() { Found::Nothing(gap) } else { Found::Traces(traces) });
+            let is_gap = traces.is_empty() && is_intact.get();
+            return Ok(if is_gap { Found::Nothing(gap) } else { Found::Traces(traces) });
         }
         places = places.start.saturating_sub(PAGE_TRACES)..places.start;
     }
@@ -395,6 +405,17 @@ mod tests {
             assert_eq!((find(client, sequence + 1), find(client, sequence)), (vec![], vec![trace]));
         }
         assert!(all().all(|trace| find(trace.request.client, trace.request.sequence) == [trace]));
+    }
+
+    #[test]
+    fn a_bad_read_hides_a_request_only_once() {
+        let disk = SimDisk::new(1);
+        let files = stored(&disk, (0..3).map(|change| batch(1, change, change)).collect());
+        let find = || files.find(Wanted::Request(batch(1, 1, 1).request), Depth::All, 16).unwrap();
+        disk.flip_bit(&ORIGIN.path(), 70, 1);
+        assert_eq!(find(), []);
+        disk.flip_bit(&ORIGIN.path(), 70, 1);
+        assert_eq!(find(), [batch(1, 1, 1)]);
     }
 
     #[test]

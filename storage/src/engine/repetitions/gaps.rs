@@ -12,25 +12,26 @@ use crate::RequestId;
 /// The most gaps that are remembered for a file. They take about 100 KiB.
 const GAPS_MAX: usize = 1024;
 
-/// Two neighbouring requests of a file. `None` stands for the start or the end of the file.
+/// An open interval of request ids that a file lacks. `None` stands for the start or the end of the file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Gap {
-    after: Option<RequestId>,
-    before: Option<RequestId>,
+    lower: Option<RequestId>,
+    upper: Option<RequestId>,
 }
 
 impl Gap {
-    /// Narrows the gap around `missing`, because the file has the request `seen`.
+    /// Narrows the gap around `missing`, because the file has the request `seen`. The gap is valid
+    /// only if no seen request is inside `missing`.
     pub(super) fn narrow(&mut self, seen: RequestId, missing: &RangeInclusive<RequestId>) {
         if seen < *missing.start() {
-            self.after = self.after.max(Some(seen));
-        } else if self.before.is_none_or(|before| seen < before) {
-            self.before = Some(seen);
+            self.lower = self.lower.max(Some(seen));
+        } else if self.upper.is_none_or(|upper| seen < upper) {
+            self.upper = Some(seen);
         }
     }
 }
 
-/// The end of each known gap, by its start. They need a lock because a lookup adds to them.
+/// Maps the lower bound of each known gap to its upper bound. A lookup adds to it, so it needs a lock.
 #[derive(Debug, Default)]
 pub(super) struct Gaps(Mutex<BTreeMap<Option<RequestId>, Option<RequestId>>>);
 
@@ -39,15 +40,16 @@ impl Gaps {
     pub(super) fn cover(&self, requests: &RangeInclusive<RequestId>) -> bool {
         let gaps = self.lock();
         let nearest = gaps.range(..Some(*requests.start())).next_back();
-        nearest.is_some_and(|(_, before)| before.is_none_or(|before| *requests.end() < before))
+        nearest.is_some_and(|(_, upper)| upper.is_none_or(|upper| *requests.end() < upper))
     }
 
     pub(super) fn remember(&self, gap: Gap) {
         let mut gaps = self.lock();
         if gaps.len() == GAPS_MAX {
+            // Forgetting a gap costs only one search.
             gaps.clear();
         }
-        gaps.insert(gap.after, gap.before);
+        gaps.insert(gap.lower, gap.upper);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<RequestId>, Option<RequestId>>> {

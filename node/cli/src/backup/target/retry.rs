@@ -39,7 +39,7 @@ pub(super) async fn repeat<T>(
         if left.is_zero() || !result.as_ref().is_err_and(is_passing) {
             break;
         }
-        tokio::time::sleep(pauses.take().min(left)).await;
+        tokio::time::sleep(pauses.next_pause().min(left)).await;
         result = request().await;
     }
     result

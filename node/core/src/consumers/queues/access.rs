@@ -50,12 +50,12 @@ impl Context {
         self.kernel(|kernel| kernel.keyspace_with(KeyspaceId(queue.keyspace)))
     }
 
-    /// Reads from the state table. If this node does not know that keyspace, it first sends `prepare`,
+    /// Reads from the state table. If this node does not know that keyspace, it first sends `if_table_unknown`,
     /// which creates the keyspace or looks it up. `None` means that the keyspace does not exist.
     async fn read(
         &mut self,
         request: Request,
-        prepare: fn() -> Request,
+        if_table_unknown: fn() -> Request,
     ) -> Result<Option<Response>, WireError> {
         let is_unknown = |error: &WireError| error.code == ErrorCode::KeyspaceUnknown;
         loop {
@@ -63,20 +63,23 @@ impl Context {
                 Err(error) if is_unknown(&error) => {}
                 result => return result.map(Some),
             }
-            match self.call(Call::Table(prepare())).await.into_response() {
+            match self.call(Call::Table(if_table_unknown())).await.into_response() {
                 Err(error) if is_unknown(&error) => return Ok(None),
-                result => drop(result?),
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
     }
 
-    /// Reads a queue's record, and the stamp of its version. See [`Self::read`] for `prepare`.
+    /// Reads a queue's record, and the stamp of its version. See [`Self::read`] for `if_table_unknown`.
     pub(super) async fn read_record(
         &mut self,
         queue: &QueueName,
-        prepare: fn() -> Request,
+        if_table_unknown: fn() -> Request,
     ) -> Result<Option<(QueueRecord, Stamp)>, WireError> {
-        let response = self.read(state_table::get(records::queue_key(queue)), prepare).await?;
+        let response =
+            self.read(state_table::get(records::queue_key(queue)), if_table_unknown).await?;
+        // Fail if the keyspace was dropped during the read.
         self.keyspace_of(queue)?;
         let Some(version) = response.map(value_of).transpose()?.flatten() else { return Ok(None) };
         let undecodable = Refusal::Malformed("the stored settings of the queue cannot be decoded");
@@ -84,7 +87,7 @@ impl Context {
     }
 
     /// Writes a queue's record, or deletes it if `record` is `None`. Returns `false` if the stored record
-    /// no longer has the stamp `known`, or is no longer absent.
+    /// has changed: `known` is its expected stamp, or `None` if no record is expected.
     pub(super) async fn write_record(
         &mut self,
         queue: &QueueName,
@@ -95,11 +98,11 @@ impl Context {
         let value = record.as_ref().map(QueueRecord::encode);
         let write =
             state_table::write(records::queue_key(queue), value, Bytes::new(), Some(condition));
-        let response = self.call(Call::LimitedWrite(write)).await.into_response()?;
+        let response = self.call(Call::WriteWithinClientLimit(write)).await.into_response()?;
         Ok(!matches!(response, Response::Conflict { .. }))
     }
 
-    /// Reads up to `limit` keys with a prefix, from behind the key `after`.
+    /// Reads up to `limit` keys with a prefix, after the key `after`.
     pub(super) async fn read_page(
         &mut self,
         prefix: &str,
@@ -132,6 +135,7 @@ impl Context {
             QueueAnswer::Settled(_)
             | QueueAnswer::Progress(_)
             | QueueAnswer::ProgressWithGaps(..) => Ok(Some(answer)),
+            // `Missing`. No server gives any other answer to these requests.
             _ => Ok(None),
         };
         answers.into_iter().map(check).collect()

@@ -26,7 +26,7 @@ pub(super) enum Removal {
     Revive,
 }
 
-/// Returns up to `limit` letters from behind the place `after`, with their error messages.
+/// Returns up to `limit` letters after the place `after`, with their error messages.
 pub(super) async fn list(
     cx: &mut Context,
     queue: &QueueName,

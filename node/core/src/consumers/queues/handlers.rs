@@ -33,7 +33,7 @@ pub(super) type Handled = Result<Option<QueueResponse>, WireError>;
 pub(super) struct Ids {
     /// For the queue, if the request creates it.
     pub(super) new_queue: u64,
-    /// That of the client's request, which its retries share.
+    /// The id of the client's request, which its retries share.
     pub(super) request: RequestId,
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn handle(
         QueueRequest::DropDead(places) => {
             dead_letters::remove(cx, queue, &places, Removal::Drop).await?
         }
-        QueueRequest::Receive { .. } => unreachable!("a `Receive` carries it out"),
+        QueueRequest::Receive { .. } => unreachable!("`Queues::handle` routes it to `Receive`"),
     };
     Ok(response.unwrap_or(QueueResponse::Missing))
 }
@@ -149,7 +149,8 @@ async fn rewind(cx: &mut Context, queue: &QueueName, to_ms: u64, request: Reques
 }
 
 async fn settle(cx: &mut Context, verdicts: Vec<(JobReceipt, Verdict)>) -> Handled {
-    // The servers report the outcomes by partition. This is the place of each in the client's request.
+    // The servers report the outcomes by partition. `places[i]` is the index in the client's request
+    // of outcome `i`.
     let mut places: Vec<usize> = (0..verdicts.len()).collect();
     places.sort_by_key(|&place| verdicts[place].0.partition);
     let mut by_partition: BTreeMap<u32, Vec<_>> = BTreeMap::new();
@@ -166,7 +167,7 @@ async fn settle(cx: &mut Context, verdicts: Vec<(JobReceipt, Verdict)>) -> Handl
     Ok(Some(QueueResponse::Settled(in_order.into())))
 }
 
-/// The names of each queue's keyspace and of the queue itself, sorted.
+/// Returns sorted pairs of a keyspace's name and a queue's name.
 async fn list(cx: &mut Context, scope: &QueueName) -> Result<Vec<(Text, Text)>, WireError> {
     let prefix = records::queues_prefix(Some(scope.keyspace).filter(|_| !scope.name.is_empty()));
     let mut listed = Vec::new();

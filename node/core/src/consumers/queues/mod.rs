@@ -225,7 +225,7 @@ impl Queues {
         match asker {
             Asker::Operation(flight, place) => {
                 if let Some(operation) = self.operations.tell(flight) {
-                    operation.task.deliver(place, operation::Reply::Table(response));
+                    operation.handle_stored(place, response);
                 }
             }
             Asker::Server(id, purpose) => {

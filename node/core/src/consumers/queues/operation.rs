@@ -18,7 +18,7 @@ use crate::peer::{QueueAnswer, QueueAsk, QueueName};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::task::{self, Made, Task};
+use crate::runtime::task::{self, PendingCall, Task};
 use crate::runtime::work::{self, Mismatch, PeerEvent, Replied, Work};
 
 /// What a handler can do. The *state table* is the internal keyspace in which queues store their state.
@@ -27,7 +27,7 @@ pub(super) enum Call {
     /// Sends a request to the state table.
     Table(Request),
     /// Writes to the state table, within the time limit that the client has set for its attempt.
-    LimitedWrite(Request),
+    WriteWithinClientLimit(Request),
     /// Sends requests to the nodes that serve these partitions, until all are answered.
     Servers(Vec<(u32, QueueAsk)>),
     /// Tells the queue's servers that its settings have changed. Has no reply.
@@ -57,9 +57,9 @@ pub(crate) struct Operation {
     /// The code of the error at the deadline, which says whether the request may have had an effect.
     timeout_code: ErrorCode,
     queue: QueueName,
-    pub(super) task: Task<Call, Reply, Result<QueueResponse, WireError>>,
+    task: Task<Call, Reply, Result<QueueResponse, WireError>>,
     /// The requests to the partitions' servers that the handler waits for.
-    calls: Option<Calls>,
+    server_requests: Option<Calls>,
 }
 
 impl Operation {
@@ -81,8 +81,21 @@ impl Operation {
             timeout_code: if is_read { ErrorCode::ReadTimeout } else { ErrorCode::Timeout },
             task: Task::new(|cx| handlers::handle(cx, queue.clone(), request, ids)),
             queue,
-            calls: None,
+            server_requests: None,
         }
+    }
+
+    /// Takes a response of the state table. An error ends the round, so that the client need not wait
+    /// for the other responses.
+    pub(super) fn handle_stored(&mut self, reply_index: usize, response: Response) {
+        if matches!(response, Response::Error(_)) {
+            self.task.with_replies(|replies| {
+                for reply in replies {
+                    reply.get_or_insert_with(|| Reply::Table(response.clone()));
+                }
+            });
+        }
+        self.task.deliver(reply_index, Reply::Table(response));
     }
 
     pub(super) fn drive(
@@ -100,14 +113,15 @@ impl Operation {
                 break result;
             }
             let mut wake_at = self.deadline;
-            if let Some(calls) = &mut self.calls {
+            if let Some(calls) = &mut self.server_requests {
                 let keyspace = match asker.kernel.keyspace_with(KeyspaceId(self.queue.keyspace)) {
                     Ok(keyspace) => keyspace,
                     Err(refusal) => break Err(refusal.into()),
                 };
                 let Some(resend_at) = calls.send(asker, link, &keyspace, &self.queue) else {
+                    // `Call::Servers` is always alone in its round.
                     self.task.deliver(0, Reply::Servers(calls.take_answers().collect()));
-                    self.calls = None;
+                    self.server_requests = None;
                     continue;
                 };
                 wake_at = wake_at.min(resend_at);
@@ -123,17 +137,19 @@ impl Operation {
 
     fn carry_out(
         &mut self,
-        Made { call, place }: Made<Call>,
+        PendingCall { call, place }: PendingCall<Call>,
         asker: &mut Asker<'_>,
         link: &mut Link,
         table: &mut StateTable<TableAsker>,
     ) {
         let sender =
-            || TableAsker::Operation(asker.id, place.expect("handlers wait for the table"));
+            || TableAsker::Operation(asker.id, place.expect("table calls are always awaited"));
         match call {
             Call::Table(request) => table.ask(sender(), request),
-            Call::LimitedWrite(request) => table.ask_within(&self.header, sender(), request),
-            Call::Servers(asks) => self.calls = Some(Calls::new(asks)),
+            Call::WriteWithinClientLimit(request) => {
+                table.ask_within(&self.header, sender(), request)
+            }
+            Call::Servers(asks) => self.server_requests = Some(Calls::new(asks)),
             Call::Reload => self.tell_servers_to_reload(asker.kernel, link),
             Call::Delete(key) => cleanup::delete(table, key),
             Call::DeleteAll(prefix) => cleanup::begin(table, prefix),
@@ -152,7 +168,7 @@ impl Operation {
     }
 
     fn timeout(&mut self) -> WireError {
-        let failure = self.calls.take().and_then(|calls| calls.failure);
+        let failure = self.server_requests.take().and_then(|calls| calls.failure);
         let cause = failure.map(|error| format!(": {error}")).unwrap_or_default();
         let message = format!("the replicas of the queue did not answer in time{cause}");
         WireError::new(self.timeout_code, message)
@@ -167,22 +183,22 @@ impl Work for Operation {
             work::Reply::Unsent => QueueAnswer::Refused(Refusal::NotAsked.into()),
             _ => return Err(Mismatch),
         };
-        if let Some(calls) = &mut self.calls {
+        if let Some(calls) = &mut self.server_requests {
             calls.handle_answer(kernel.now.mono, index, answer);
         }
         Ok(())
     }
 
     fn handle_peer(&mut self, _: Instant, _: NodeId, _: PeerEvent) -> bool {
-        self.calls.is_some()
+        self.server_requests.is_some()
     }
 
     fn handle_ailing(&mut self, _: &Kernel, _: NodeId) -> bool {
-        self.calls.is_some()
+        self.server_requests.is_some()
     }
 
     fn handle_epoch(&mut self, _: &Kernel) -> bool {
-        self.calls.iter_mut().for_each(Calls::restart);
+        self.server_requests.iter_mut().for_each(Calls::restart);
         true
     }
 }

@@ -34,7 +34,8 @@ pub(super) struct Attempt {
     /// because older transactions get locks first.
     pub(super) holder: Holder,
     pub(super) deadline: Instant,
-    /// The attempt's task shares it with the handlers of other nodes' messages about its locks.
+    /// The state of this attempt's locks. It is in a mutex because both the attempt's task and the
+    /// handlers of lock messages from other nodes use it.
     pub(super) locker: Mutex<Locker>,
 }
 

@@ -13,6 +13,7 @@
 //! - The *status* is the transaction record. Its *floor* is a stamp: locks at or below the floor
 //!   can no longer commit. A node raises the floor before it releases a lock that it considers
 //!   abandoned.
+//! - A refused attempt leaves a *bar* in the status: attempts that arrived earlier cannot commit.
 //! - To *finish* a log is to write the events that its locks hold, and to release the locks.
 //! - *Data format 5* is the older storage format, which has different rules for retries.
 //!
@@ -58,8 +59,11 @@ fn key_of(attempt: &Attempt) -> StatusKey {
     StatusKey { transaction: attempt.plan.status, restored: None }
 }
 
+/// Each turn of the loop looks at the latest known status. If that holds a decision, the attempt follows
+/// it. Otherwise the attempt locks the keys, and in the next turn writes a decision of its own.
 pub(super) async fn run(cx: &mut Context, attempt: &Attempt) -> Answer {
-    // In data format 5, only the status can recognize a retry. Other attempts start locking at once.
+    // Most attempts lock without reading the status. A retry in data format 5 must read it, because only
+    // the status recognizes that retry. After creating the table, the read shows whether that has worked.
     let reads_first = cx.create_table().await || (attempt.is_retry && !attempt.plan.is_format_6);
     let mut stored = if reads_first { read_status(cx, attempt).await? } else { None };
     let mut intent = None;
@@ -89,7 +93,9 @@ pub(super) async fn run(cx: &mut Context, attempt: &Attempt) -> Answer {
                         return Ok(step.into());
                     }
                     Locked::Refused(step) => Intent::RefuseStep(step),
-                    Locked::Found(decision) => return repeat_answer(cx, attempt, decision).await,
+                    Locked::Found(decision) => {
+                        return answer_committed_retry(cx, attempt, decision).await;
+                    }
                     Locked::Failed(refusal) => return Err(refusal),
                     // The request id seems to be reused, but another attempt may just have committed
                     // between the responses of two logs. The status tells which it is.
@@ -111,7 +117,7 @@ pub(super) async fn run(cx: &mut Context, attempt: &Attempt) -> Answer {
                 let why = "another attempt under its id has overtaken it".to_owned();
                 return Err(give_up(cx, attempt, why));
             }
-            // Another node has taken the locks for abandoned, so they can no longer commit.
+            // Another node has declared the locks abandoned and raised the floor, so lock again.
             Some(Intent::Commit(commit, _)) if lock_times(commit).0 <= floor.time => {
                 locker::release_and_wait(cx, attempt).await;
                 intent = None;
@@ -166,7 +172,7 @@ async fn finish(
     (commit, decision): (&Commit, Stamp),
     intent: Option<Intent>,
 ) -> Answer {
-    let locked = match intent {
+    let own_outcomes = match intent {
         Some(Intent::Commit(own, outcomes)) if own.locks == commit.locks => Some(outcomes),
         _ => {
             locker::release(cx, attempt);
@@ -176,18 +182,21 @@ async fn finish(
     if commit.digest != attempt.plan.digest {
         return Err(ID_REUSED);
     }
-    if let Some(steps) = locked.as_ref().filter(|_| mutation::is(Mutation::AnswerBeforeFinish)) {
+    if let Some(steps) =
+        own_outcomes.as_ref().filter(|_| mutation::is(Mutation::AnswerBeforeFinish))
+    {
         cx.send(Call::Respond(Response::Transacted { steps: steps.clone().into() }));
     }
+    let wants_values = own_outcomes.is_none();
     let finished =
-        match finisher::finish(cx, key_of(attempt), (commit, decision), locked.is_none()).await {
+        match finisher::finish(cx, key_of(attempt), (commit, decision), wants_values).await {
             Ok(finished) => finished,
             Err(Unfinished::NotAsked(refusal)) => {
                 return Err(Refusal::Unconfirmed(refusal.to_string()));
             }
             Err(Unfinished::Unanswered) => return Err(unanswered()),
         };
-    let mut outcomes = locked.unwrap_or_else(|| unknown_outcomes(attempt));
+    let mut outcomes = own_outcomes.unwrap_or_else(|| unknown_outcomes(attempt));
     for (lock, outcome) in commit.locks.iter().zip(finished) {
         if let Some(place) = attempt.plan.place_of(lock.keyspace, &lock.key) {
             merge(&mut outcomes[place], outcome);
@@ -204,12 +213,17 @@ async fn finish(
     Ok(response_of(outcomes))
 }
 
-/// Answers after the logs have found the events of an earlier attempt: checks that it had the same
-/// steps, and recalls their results. `decision` is the stamp of its decision, if the events have it.
+/// Answers a retry whose earlier attempt has already committed. Checks that both attempts have the same
+/// steps, and asks the logs for the original results. `decision` is the stamp of the earlier commit, if
+/// the stored events record it.
 ///
-/// The status is consulted because it covers all steps and tells when they committed, even if the keys
-/// have dropped the events since.
-async fn repeat_answer(cx: &mut Context, attempt: &Attempt, decision: Option<Stamp>) -> Answer {
+/// It also reads the status, which covers all steps and gives the time of the commit even if some of the
+/// events have since been removed.
+async fn answer_committed_retry(
+    cx: &mut Context,
+    attempt: &Attempt,
+    decision: Option<Stamp>,
+) -> Answer {
     let status = cx.read_status(key_of(attempt)).await.ok().flatten().map(|stored| stored.status);
     if matches!(&status, Some(Status::Committed(commit)) if commit.digest != attempt.plan.digest) {
         return Err(ID_REUSED);

@@ -67,7 +67,7 @@ use crate::peer::TransactionAnswer;
 use crate::requests::writes::ordered::{self, Origin};
 use crate::requests::writes::{self, Writes};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::task::{Made, Task};
+use crate::runtime::task::{PendingCall, Task};
 use ages::Ages;
 use attempt::Attempt;
 use calls::{Answer, Call, Reply};
@@ -383,7 +383,7 @@ impl Transactions {
     fn run(&mut self, id: u64, kernel: &mut Kernel, writes: &mut Writes) {
         let (calls, ended) =
             self.tasks.get_mut(&id).expect("a ready task is running").task.run(kernel);
-        for Made { call, place } in calls {
+        for PendingCall { call, place } in calls {
             if let Call::Respond(response) = call {
                 self.answer(id, Ok(response), kernel);
             } else {

@@ -62,8 +62,8 @@ fn is_future(kernel: &Kernel, at: Stamp) -> bool {
     known.max(kernel.time.clock.last()).plus_ms(AHEAD_MS_MAX) < at.time
 }
 
-/// Whether the keyspace may have events of transactions that carry the stamp of their commit
-/// decision.
+/// Whether the keyspace may contain events that transactions wrote, and that record the stamp of the
+/// commit decision besides their own stamp.
 fn takes_transactions(kernel: &Kernel, keyspace: &Keyspace) -> bool {
     keyspace.settings.conditional_only && !keyspace.is_topic() && kernel.features().has_past_scans()
 }

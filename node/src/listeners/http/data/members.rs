@@ -192,7 +192,7 @@ pub(super) async fn wait(
     check_cursor(&keyspace, logs, &goal)?;
     let (mut pauses, mut before) = (POLLING.pauses(), None);
     loop {
-        let pause = pauses.take();
+        let pause = pauses.next_pause();
         let known =
             group.offsets().await.map_err(problem)?.into_iter().filter(|it| it.id == goal.keyspace);
         let committed = LogCursor {

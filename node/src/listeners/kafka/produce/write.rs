@@ -180,7 +180,7 @@ impl Target<'_> {
             let is_sent_away = may_pass && can_go_elsewhere && is_cut_off();
             // Unlike the other codes, this one makes clients look for a new leader.
             let code = if is_sent_away { Code::NotLeaderOrFollower } else { code };
-            let pause = pauses.take();
+            let pause = pauses.next_pause();
             if !may_pass || is_sent_away || handle.time_until(producer_wait.deadline) <= pause {
                 return Err(if may_have_written { Code::RequestTimedOut } else { code });
             }
