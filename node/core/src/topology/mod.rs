@@ -2,7 +2,7 @@
 
 pub(crate) mod admission;
 pub mod cluster;
-mod detours;
+pub(crate) mod detours;
 pub mod disks;
 pub(crate) mod fence;
 pub mod format;

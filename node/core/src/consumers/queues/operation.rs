@@ -147,7 +147,7 @@ impl Operation {
         match call {
             Call::Table(request) => table.ask(sender(), request),
             Call::WriteWithinClientLimit(request) => {
-                table.ask_within(&self.header, sender(), request)
+                table.ask_within(&self.header, sender(), request);
             }
             Call::Servers(asks) => self.server_requests = Some(Calls::new(asks)),
             Call::Reload => self.tell_servers_to_reload(asker.kernel, link),
