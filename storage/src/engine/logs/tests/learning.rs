@@ -301,7 +301,8 @@ fn a_crash_at_any_call_of_dropping_and_learning_again_leaves_no_hole() {
 fn the_upkeep_of_a_learner_does_not_grow_with_what_it_has_copied() {
     let disk = SimDisk::new(1);
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
-    let config = Config { logs: LogsConfig::tiny(), ..small() };
+    // Saving request ids is upkeep too, but begins only once the change log is long.
+    let config = Config { logs: LogsConfig::tiny(), request_age_ms: 0, ..small() };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
     flag(&mut storage, true);
     let [early, late] = [0..500, 500..3000].map(|keys: std::ops::Range<u64>| {

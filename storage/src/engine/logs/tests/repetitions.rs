@@ -135,19 +135,21 @@ fn a_new_request_reads_hardly_any_file() {
     let mut storage = open_with(&disk, small());
     fill(&mut storage, 1..401);
     let mut storage = restart(&disk, storage);
-    let calls = |storage: &Storage, repeated: bool| {
+    let calls = |storage: &Storage, repeated: bool, count: u64| {
         let before = disk.calls();
-        for ms in 1000..1100 {
+        for ms in 1000..1000 + count {
             // So distant a stamp is not looked for in the indexes of the change log.
             let new = Event { stamp: stamp(2 * HOUR_MS), repeated, ..event("k", ms) };
             assert!(storage.attempts_of(&new).unwrap().is_empty());
         }
         disk.calls() - before
     };
-    assert_eq!(calls(&storage, false), 0, "no file has a filter yet");
-    let unfiltered = calls(&storage, true);
+    assert_eq!(calls(&storage, false, 100), 0, "no file has a filter yet");
+    let unfiltered = calls(&storage, true, 1);
+    assert!(2 * calls(&storage, true, 100) < 100 * unfiltered, "the gaps spare the searches");
+    storage = restart(&disk, storage);
     work_all(&mut storage, 401);
-    assert!(2 * calls(&storage, true) < unfiltered);
+    assert!(2 * calls(&storage, true, 1) < unfiltered, "so do the filters");
 }
 
 /// A replica that catches up gets the first attempts of writes whose retries it has already.
