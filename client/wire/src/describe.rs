@@ -26,7 +26,7 @@ pub enum DurationClass {
     Page,
     /// It may keep nodes busy for long, as a page of a restore does. A retry repeats all that work.
     Long,
-    /// It is an operator's request, or one of a consumer group or a queue, which may wait by design.
+    /// It comes from an operator, a consumer group or a queue's worker. Such requests may wait by design.
     Control,
 }
 

@@ -44,7 +44,8 @@ pub(super) async fn run(service: Rc<Service>) {
     }
 }
 
-/// Even a node with an incomplete disk indexes if no other replica is reachable, since it reads through the cluster.
+/// Even a node with an incomplete disk indexes if no other replica is reachable, since it reads
+/// through the cluster.
 fn is_first(snapshot: &Snapshot, source: &Keyspace, partition: u32) -> bool {
     let homes = snapshot.homes(source, partition).iter().copied();
     snapshot.ranked(homes).first() == Some(&snapshot.node)

@@ -167,7 +167,8 @@ fn looking_for_many_new_requests_does_not_read_every_index() {
     assert!((1..500).all(|sequence| is_found(&storage, sequence)));
 }
 
-/// A new node copies a table in the order of its keys, so every segment of its change log has stamps of all times.
+/// A new node copies a table in the order of its keys, so every segment of its change log has stamps
+/// of all times.
 #[test]
 fn copying_a_table_does_not_cost_more_as_the_change_log_grows() {
     const KEYS: u64 = 600;

@@ -28,7 +28,7 @@ pub(crate) struct PendingCall<C> {
 /// What passes between a task and its owner.
 struct Mailbox<C, R> {
     calls: Vec<PendingCall<C>>,
-    /// A place for the reply to each call of the current round.
+    /// The replies to the calls that the task is waiting for, in order. `None` until one arrives.
     replies: Vec<Option<R>>,
 }
 

@@ -1,7 +1,8 @@
 //! [`Detours`]: finds out whether this node is at one end of a cut link.
 //!
 //! Silence alone does not show a cut link, because a member that has crashed, or cannot receive or send,
-//! is silent too. So this node pings each unheard member through a third one. Only a member behind a cut link answers that.
+//! is silent too. So this node pings each unheard member through a third one. Only a member behind a
+//! cut link answers that.
 
 use std::collections::BTreeMap;
 

@@ -50,8 +50,10 @@ impl Context {
         self.kernel(|kernel| kernel.keyspace_with(KeyspaceId(queue.keyspace)))
     }
 
-    /// Reads from the state table. If this node does not know that keyspace, it first sends `if_table_unknown`,
-    /// which creates the keyspace or looks it up. `None` means that the keyspace does not exist.
+    /// Reads from the state table. If this node does not know that keyspace, it first sends
+    /// `if_table_unknown`, which creates the keyspace or looks it up.
+    ///
+    /// `None` means that the keyspace does not exist.
     async fn read(
         &mut self,
         request: Request,

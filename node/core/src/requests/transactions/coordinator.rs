@@ -308,8 +308,8 @@ fn status_of_refusal(refused: RefusedStep, floor: Stamp, attempt: &Attempt) -> S
     Status::Refused { digest: attempt.plan.digest, step, reason: refused.reason }
 }
 
-/// Merges a later outcome of a step into the known one. Takes the value from the lock phase, and the stamp from
-/// the finish phase or the recall.
+/// Merges a later outcome of a step into the known one. Takes the value from the lock phase, and
+/// the stamp from the finish phase or the recall.
 fn merge(known: &mut StepOutcome, later: StepOutcome) {
     *known = match (std::mem::replace(known, StepOutcome::NotKept), later) {
         (
