@@ -29,7 +29,7 @@ property_round() {
 
 simulation_round() {
   local profile sizes=(5 3 7) seeds="$(($1 * cores))..$((($1 + 1) * cores - 1))"
-  for profile in all disk net clock queues calm ring topics expiry erasures jobs lists machines; do
+  for profile in all disk net clock queues calm ring topics expiry erasures jobs lists indexes machines; do
     step "sim $profile $seeds" "$target/sim/starling-chaos" sim --profile $profile --seeds "$seeds" --jobs "$cores" \
       --nodes "${sizes[$1 % 3]}"
   done

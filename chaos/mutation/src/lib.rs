@@ -81,6 +81,18 @@ mutations! {
         "a write to a topic goes to the partition that its key hashes to, wherever its records are";
     CompactLast: "topics", "compaction",
         "compaction removes the last record of a key";
+    QueryWithoutWaiting: "indexes", "indexes",
+        "a query does not wait for the indexer to reach the end of the log";
+    RowUnchecked: "indexes", "indexes",
+        "a query returns the row of an entry although the row no longer matches";
+    MovedRowsMissed: "indexes", "indexes",
+        "a query does not look for rows whose entries have moved past it";
+    RowForEachElement: "indexes", "indexes",
+        "a query returns a row again for each further element of its array";
+    IndexWithoutOldKeys: "indexes", "indexes",
+        "a new index is ready before it has scanned the keys that existed";
+    IndexerResumesAtEnd: "indexes", "moving_indexers",
+        "an indexer that takes over begins at the end of the log";
     AckBeforeStored: "queues", "killed_after_ack",
         "an acknowledgement is answered before it is stored";
     HandOutUnchecked: "queues", "two_servers",

@@ -66,12 +66,14 @@ impl World {
             self.finish_topics();
             self.finish_expiry();
             self.finish_transactions();
+            self.finish_indexes();
             self.settle_logs();
             self.drain_queues();
             self.finish_sinks();
             self.group.stopped = true;
             self.settle_logs();
         }
+        self.stop_indexes();
         self.run_until(self.now_us + 1_000_000);
         self.let_requests_end();
         self.sample();

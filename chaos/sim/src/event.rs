@@ -51,6 +51,9 @@ pub(super) enum Event {
     ErasureClientsAct,
     QueueClientsAct,
     TransactionClientsAct,
+    IndexClientsAct,
+    /// Passes a result to the node's tasks for indexes, which then run.
+    IndexTasks(Box<dyn FnOnce()>),
     /// A change of the ring that was aimed at another one.
     ChangeBegins(usize),
     Answered {
@@ -93,6 +96,8 @@ impl Event {
             Self::ErasureClientsAct => 39,
             Self::QueueClientsAct => 41,
             Self::TransactionClientsAct => 43,
+            Self::IndexClientsAct => 48,
+            Self::IndexTasks(_) => 45,
         }
     }
 
@@ -201,6 +206,8 @@ pub(super) fn describe(event: &Event) -> String {
         Event::ErasureClientsAct => "the clients that erase act".to_owned(),
         Event::TransactionClientsAct => "the clients of transactions act".to_owned(),
         Event::QueueClientsAct => "the clients of queues act".to_owned(),
+        Event::IndexClientsAct => "the clients of indexes act".to_owned(),
+        Event::IndexTasks(_) => "the tasks for indexes run".to_owned(),
         Event::Sample => "sample".to_owned(),
     }
 }

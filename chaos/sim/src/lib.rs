@@ -31,6 +31,7 @@ mod expiry;
 mod faults;
 mod floors;
 pub mod history;
+mod indexes;
 mod keyspaces;
 mod lanes;
 mod members;
@@ -89,7 +90,7 @@ const CLIENTS_PER_NODE: u64 = 6;
 pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
-    /// Number of nodes. In the profiles `ring`, `topics`, `expiry`, `erasures`, `jobs` and `lists`, some seeds begin with fewer.
+    /// Number of nodes. In the profiles `ring`, `topics`, `expiry`, `erasures`, `jobs`, `lists` and `indexes`, some seeds begin with fewer.
     /// In `machines`, it is rounded up to fill them.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
@@ -144,7 +145,12 @@ impl Settings {
     fn has_own_load(&self) -> bool {
         matches!(
             self.profile,
-            Profile::Topics | Profile::Expiry | Profile::Erasures | Profile::Jobs | Profile::Lists
+            Profile::Topics
+                | Profile::Expiry
+                | Profile::Erasures
+                | Profile::Jobs
+                | Profile::Lists
+                | Profile::Indexes
         )
     }
 
@@ -166,6 +172,7 @@ impl Settings {
                     | Profile::Erasures
                     | Profile::Jobs
                     | Profile::Lists
+                    | Profile::Indexes
                     | Profile::Machines
             ) && self.seed % 11 < 5
     }
@@ -322,6 +329,9 @@ fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &
     }
     if tuning.has_queues {
         world.start_queues();
+    }
+    if settings.profile == Profile::Indexes {
+        world.start_indexes(settings.duration_us);
     }
     if let Some(age_ms) = tuning.status_age_ms {
         world.settings.limits.status_age_ms = age_ms;

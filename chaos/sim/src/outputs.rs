@@ -9,6 +9,7 @@ use rand::RngExt;
 use starling_clock::NodeId;
 use starling_core::format::NodeFormats;
 use starling_core::peer::PeerMessage;
+use starling_core::reads::SHORT_GETS;
 use starling_core::storage::{StorageAnswer, StorageRequest};
 use starling_core::types::{ConnectionId, Input, Output, SubscriptionId, Ticket};
 use starling_event::is_lock_key;
@@ -21,6 +22,7 @@ use super::consumers::TABLES;
 use super::erasures::{ERASURES, ErasureClients};
 use super::event::Event;
 use super::expiry::{EXPIRY, ExpiryClients};
+use super::indexes::INDEXES;
 use super::members::MEMBERS;
 use super::moves::{JOINS, RING_OPERATOR};
 use super::node::guard;
@@ -79,6 +81,7 @@ impl World {
             running.subscribed = true;
             self.subscribe(node);
         }
+        self.look_after_index_service(node);
     }
 
     fn do_output(&mut self, node: usize, output: Output) {
@@ -129,6 +132,9 @@ impl World {
                 let after_us = busy_us + self.running(node).consumer_us;
                 self.at_life(after_us, node, Event::Input(Box::new(ready)));
             }
+            Output::LogItem { subscription, item } if INDEXES.0 <= subscription.0 => {
+                self.take_index_item(node, subscription, LogItem::clone(&item));
+            }
             Output::LogItem { subscription, item } if ErasureClients::owns(subscription.0) => {
                 self.take_erasable_item(node, subscription, &item);
             }
@@ -171,6 +177,7 @@ impl World {
             ERASURES => self.take_erasing_answer(id, *response),
             QUEUES => self.take_queuing_answer(id, *response),
             TRANSACTIONS => self.take_transaction_answer(id, *response),
+            INDEXES | SHORT_GETS => self.take_index_answer(node, id, *response),
             TABLES => self.answer_consumer(node, id, &response),
             _ => self.answer_client(node, busy_us, id, response),
         }

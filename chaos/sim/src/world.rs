@@ -27,6 +27,7 @@ use super::consumers::Consumer;
 use super::erasures::ErasureClients;
 use super::event::{Event, describe};
 use super::expiry::ExpiryClients;
+use super::indexes::Indexes;
 use super::members::Group;
 use super::moves::{RingOperator, first_ring};
 use super::network::Network;
@@ -99,6 +100,7 @@ pub(super) struct World {
     pub(super) erasures: ErasureClients,
     pub(super) queues: QueueClients,
     pub(super) transactions: TransactionClients,
+    pub(super) indexes: Indexes,
     pub(super) alterations: Vec<Alteration>,
     pub(super) ring_operator: RingOperator,
     /// When a disk was last replaced, unless all replicas have been equal since.
@@ -169,6 +171,7 @@ impl World {
             erasures: ErasureClients::default(),
             queues: QueueClients::default(),
             transactions: TransactionClients::default(),
+            indexes: Indexes::default(),
             alterations: Vec::new(),
             ring_operator,
             wiped_us: None,
@@ -353,6 +356,7 @@ impl World {
             Event::ErasureClientsAct => self.erasure_clients_act(),
             Event::TransactionClientsAct => self.transaction_clients_act(),
             Event::QueueClientsAct => self.queue_clients_act(),
+            Event::IndexClientsAct => self.index_clients_act(),
             Event::ChangeBegins(index) => self.begin_change(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {
@@ -437,6 +441,10 @@ impl World {
             Event::Step => self.step_job(node),
             Event::Finish => self.finish_job(node),
             Event::Dial(peer) => self.dial(node, peer),
+            Event::IndexTasks(tell) => {
+                tell();
+                self.run_index_tasks(node);
+            }
             Event::Restart => self.crash(node),
             _ => unreachable!("events of the world have no node"),
         }

@@ -11,7 +11,7 @@ use starling_sim::{Settings, check};
 
 use crate::runs::{passes, settings};
 
-const PROFILES: [Profile; 13] = [
+const PROFILES: [Profile; 14] = [
     Profile::All,
     Profile::Disk,
     Profile::Net,
@@ -24,6 +24,7 @@ const PROFILES: [Profile; 13] = [
     Profile::Erasures,
     Profile::Jobs,
     Profile::Lists,
+    Profile::Indexes,
     Profile::Machines,
 ];
 
@@ -37,7 +38,7 @@ fn main() -> ExitCode {
     tests.extend(short_runs(1, &PROFILES[..7], [5, 3, 1]).take(14));
     tests.extend(short_runs(1, &[Profile::Machines], [6, 6, 6]).take(3));
     let first = std::env::var("STARLING_SEED").map_or(100, |seed| seed.parse().expect("a number"));
-    // Without `jobs` and `lists`, whose runs are among the trials and in the program `cluster`.
+    // Without `jobs`, `lists` and `indexes`, whose runs are among the trials and in the program `cluster`.
     tests.extend(short_runs(first, &PROFILES[..10], [5, 3, 7]).take(20));
     if let Ok(wanted) = std::env::var("STARLING_RUNS") {
         tests.extend(wanted_runs(&wanted));

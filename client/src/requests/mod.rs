@@ -15,6 +15,7 @@ mod index;
 mod mismatch;
 mod omission;
 mod query;
+mod raw;
 mod rejection;
 mod repetition;
 mod republish;

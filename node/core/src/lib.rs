@@ -45,7 +45,7 @@ pub use base::error::{Refusal, StartError};
 pub use base::types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
 pub use base::{error, limits, quorum, types};
 pub use consumers::{changes, groups, queues};
-pub use driver::Core;
+pub use driver::{Core, Member, MemberState, Snapshot};
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
 pub use local::storage::{META_CLOCK, META_DISKS};
 pub use local::{executor, replica, storage};

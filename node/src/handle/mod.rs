@@ -26,10 +26,10 @@ pub(crate) mod metrics;
 mod missing_topics;
 mod outside_commits;
 mod prior;
+mod publisher;
 mod session;
 mod short_gets;
 pub(crate) mod slow;
-mod snapshot;
 mod subscription;
 #[cfg(test)]
 mod tests;
@@ -53,8 +53,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use connections::{Admitted, Protocol};
 pub(crate) use inbox::{Command, Inbox, Query, Reply, Submission};
+pub(crate) use publisher::Publisher;
 pub(crate) use session::Session;
-pub(crate) use snapshot::{Member, Publisher, Snapshot};
+pub(crate) use starling_core::{Member, Snapshot};
 pub(crate) use subscription::{Item, Subscription, Wanted};
 pub(crate) use time::PublishedTime;
 

@@ -28,6 +28,7 @@ mod expiry;
 mod facts;
 mod gaps;
 mod groups;
+mod indexes;
 mod local_log;
 mod logs;
 mod losses;
@@ -114,6 +115,8 @@ pub enum Guarantee {
     Expiry,
     /// G22: only its own keyspace takes records from a log.
     Retention,
+    /// G24: a query of an index returns the rows that match.
+    Index,
     /// G25: erased values are gone.
     Erasure,
     /// G26: requests succeed soon while a majority is sound.
@@ -155,6 +158,7 @@ impl Guarantee {
             Self::Append => "G19 Append",
             Self::Expiry => "G21 Expiry",
             Self::Retention => "G22 Retention",
+            Self::Index => "G24 Index",
             Self::Erasure => "G25 Erasure",
             Self::Progress => "G26 Progress",
             Self::Sink => "G27 Sink",
@@ -199,7 +203,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 32] = [
+pub const CHECKERS: [(&str, Checker); 33] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -225,6 +229,7 @@ pub const CHECKERS: [(&str, Checker); 32] = [
     ("groups", groups::check),
     ("ring", ring::check),
     ("retention", retention::check),
+    ("indexes", indexes::check),
     ("erasure", erasure::check),
     ("sink", sink::check),
     ("queues", queues::check),

@@ -17,6 +17,7 @@ mod consumers;
 mod erasing;
 mod expiring;
 mod incidents;
+mod indexes;
 mod keyspace;
 mod ledger;
 mod lists;
@@ -42,6 +43,7 @@ pub use consumers::{
 pub use erasing::{Erasing, KeyRequest, Look};
 pub use expiring::{Expiring, Received, TimedRead, TimedWrite};
 pub use incidents::{Incident, IncidentKind};
+pub use indexes::{IndexedWrite, Indexing, RecordedQuery, WriteOutcome};
 pub use keyspace::{KeyspaceFacts, LogPromise};
 pub use ledger::{Ledger, Posting, Statement, Transfer};
 pub use lists::{ListGet, ListRefusal, ListStep, ListTransaction, ListValue, Lists};
@@ -113,6 +115,8 @@ pub struct History {
     pub queuing: Queuing,
     /// Transactions on lists. They are not among the operations.
     pub lists: Lists,
+    /// Queries of secondary indexes, and the writes that they find. They are not among the operations.
+    pub indexing: Indexing,
     /// How long clients waited while a majority was sound. Trials only.
     pub waits: Vec<Wait>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all

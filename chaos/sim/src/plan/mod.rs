@@ -64,6 +64,9 @@ pub enum Profile {
     /// As `all`, with transactions on lists, and a twentieth of the usual load. The ring changes in five
     /// seeds of eleven.
     Lists,
+    /// As `all`, with secondary indexes and their queries, and a twentieth of the usual load. The ring
+    /// changes in five seeds of eleven.
+    Indexes,
     /// As `all`, on three or four machines with several nodes each. Most faults strike whole machines.
     /// The placement is even, or is rebalanced. The ring changes otherwise in five seeds of eleven.
     Machines,
@@ -91,6 +94,7 @@ impl fmt::Display for Profile {
             Self::Erasures => "erasures",
             Self::Jobs => "jobs",
             Self::Lists => "lists",
+            Self::Indexes => "indexes",
             Self::Machines => "machines",
         })
     }
@@ -432,6 +436,7 @@ impl Plan {
                         | Profile::Erasures
                         | Profile::Jobs
                         | Profile::Lists
+                        | Profile::Indexes
                         | Profile::Machines
                 ) || profile.changes_ring())
             {
@@ -471,6 +476,7 @@ impl Draw {
             | Profile::Erasures
             | Profile::Jobs
             | Profile::Lists
+            | Profile::Indexes
             | Profile::Machines => [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)],
         };
         match family {

@@ -67,7 +67,7 @@ impl World {
     /// topic may grow to `partitions_max`.
     pub(crate) fn declare_keyspace(
         &mut self,
-        name: &'static str,
+        name: &str,
         (settings, layout): (KeyspaceSettings, Layout),
         partitions_max: u32,
     ) -> Request {

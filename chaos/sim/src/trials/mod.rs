@@ -61,6 +61,8 @@ pub const TRIALS: &[Trial] = trials![
     storms::appends,
     storms::erasures,
     storms::jobs,
+    storms::indexes,
+    storms::moving_indexers,
     storms::transactions,
     storms::stalled_coordinators,
     storms::stalled_in_format_5,

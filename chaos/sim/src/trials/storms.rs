@@ -132,6 +132,20 @@ pub(super) fn jobs(seed: u64) -> History {
     storm.run()
 }
 
+/// Rows are rewritten while queries read their pages, and an index is built meanwhile.
+pub(super) fn indexes(seed: u64) -> History {
+    let mut storm = Storm::new(seed, 3, 4);
+    storm.settings.profile = Profile::Indexes;
+    storm.run()
+}
+
+/// Nodes pause in turn. So other nodes take over their indexers, and then two run at once.
+pub(super) fn moving_indexers(seed: u64) -> History {
+    let mut storm = Storm::new(seed, 3, 6);
+    storm.settings.profile = Profile::Indexes;
+    storm.repeat(1_400..1_800, 700..1_100, |_, node| FaultKind::Pause(node)).run()
+}
+
 /// Delays messages, so that a pause often falls between two phases of a transaction.
 const SLOW_PHASES: FaultKind = FaultKind::Rough { lost: 0, repeated: 0, delay_us: 10_000 };
 

@@ -30,5 +30,6 @@ profiles! {
     erasures: Erasures,
     jobs: Jobs,
     lists: Lists,
+    indexes: Indexes,
     machines: Machines,
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// The simulated code: outside of comments and tests, none of these files may use anything in
 /// [`BANNED`].
-const CORES: [&str; 9] = [
+const CORES: [&str; 10] = [
     "chaos/mutation/src",
     "clock/src",
     "storage/event/src",
@@ -14,6 +14,7 @@ const CORES: [&str; 9] = [
     "client/wire/src",
     "client/core/src",
     "node/core/src",
+    "node/index/src",
 ];
 /// The operating system's disk, which is not simulated.
 const EXCEPT: [&str; 1] = ["storage/src/disk/os.rs"];

@@ -18,6 +18,7 @@ fn one_seed_gives_one_run_byte_for_byte() {
         (15, Profile::Expiry),
         (16, Profile::Erasures),
         (17, Profile::Jobs),
+        (18, Profile::Indexes),
     ] {
         let settings = settings(seed, profile, 3, 3, 60);
         let (first, second) =
@@ -175,6 +176,18 @@ fn erased_values_are_gone_and_sinks_equal_their_tables() {
         [("erasure", "erased values"), ("erasure", "other values"), ("sink", "keys of sinks")]
     {
         assert!(0 < tally.judged(checker, subject), "{subject}\n{tally}");
+    }
+}
+
+#[test]
+fn queries_find_their_rows_amid_faults() {
+    let mut tally = check::Tally::default();
+    for seed in [2, 5] {
+        let run = passes(&settings(seed, Profile::Indexes, 4, 6, 200));
+        tally.add(&check::judge(&run.history).tally);
+    }
+    for subject in ["returned rows", "unchanged rows", "rewritten rows", "final queries"] {
+        assert!(tally.judged("indexes", subject) > 0, "{subject}\n{tally}");
     }
 }
 

@@ -13,6 +13,7 @@ mod owners;
 mod peers;
 mod registry;
 mod requests;
+mod snapshot;
 mod turns;
 
 use starling_clock::NodeId;
@@ -31,6 +32,7 @@ use crate::runtime::work::Reply;
 use crate::topology::disks::Disks;
 use crate::topology::membership::gossip_now;
 pub use owners::Core;
+pub use snapshot::{Member, MemberState, Snapshot};
 
 impl Core {
     /// Handles one input that came at `now`, whose monotonic part never goes back.

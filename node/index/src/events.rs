@@ -1,17 +1,22 @@
 //! [`Events`]: the events of one append to the keyspace of an index, besides that of the state.
 
 use bytes::Bytes;
-use starling_client::{Append, Attributes, ClientError};
-use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, KEY_SIZE_MAX};
+use starling_clock::Stamp;
+use starling_wire::codec::{Blob, WireAttributes};
+use starling_wire::{
+    APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Action, Attributes, Expectation, KEY_SIZE_MAX, KeyEvents,
+    NewEvent,
+};
 
-use super::layout::{self, Keys};
+use crate::error::Error;
+use crate::layout::{self, Keys, State};
 
 /// The room for the state, in bytes. As JSON, a byte of its key may take four.
 const STATE_BYTES_MAX: usize = 8 * KEY_SIZE_MAX;
 
 /// See the module documentation.
 #[derive(Default)]
-pub(super) struct Events {
+pub(crate) struct Events {
     /// Each key with its payload and attributes, or with `None` for a delete.
     events: Vec<(Bytes, Option<(Bytes, Attributes)>)>,
     /// Their size, as the limit of an append counts it.
@@ -21,12 +26,12 @@ pub(super) struct Events {
 impl Events {
     /// The events that lead from the `old` to the `new` reverse entry of a key of the source. Entries
     /// that both have stay untouched.
-    pub(super) fn of_change(
+    pub(crate) fn of_change(
         keys: Keys,
         key: &Bytes,
         old: Option<&Bytes>,
         new: Option<&Bytes>,
-    ) -> Result<Self, ClientError> {
+    ) -> Result<Self, Error> {
         let before = layout::sort_keys_in(old.map_or(&[], |it| it))?;
         let after = layout::sort_keys_in(new.map_or(&[], |it| it))?;
         let entry = |sort_key: &[u8]| keys.entry(&layout::position(sort_key, key));
@@ -48,22 +53,40 @@ impl Events {
         self.events.push((key, put));
     }
 
-    pub(super) fn has_room_for(&self, other: &Self) -> bool {
+    pub(crate) fn has_room_for(&self, other: &Self) -> bool {
         self.events.len() + other.events.len() < APPEND_EVENTS_MAX
             && self.bytes + other.bytes + STATE_BYTES_MAX <= APPEND_BYTES_MAX
     }
 
-    pub(super) fn extend(&mut self, other: Self) {
+    pub(crate) fn extend(&mut self, other: Self) {
         self.bytes += other.bytes;
         self.events.extend(other.events);
     }
 
-    pub(super) fn add_to(self, append: Append) -> Append {
-        self.events.into_iter().fold(append, |append, (key, put)| match put {
-            Some((payload, attributes)) => append.key(key).event_with(payload, attributes),
-            None => append.key(key).delete(),
-        })
+    /// The whole append: first the new `state`, on condition that the stored one has the stamp
+    /// `version`, and then these events.
+    pub(crate) fn into_append(
+        self,
+        keys: Keys,
+        state: &State,
+        version: Option<Stamp>,
+    ) -> Vec<KeyEvents> {
+        let expected =
+            version.map_or(Expectation::Absent, |stamp| Expectation::Version(stamp.into()));
+        let put = Some((layout::encode(state), Attributes::default()));
+        let first = key_events(keys.state().into(), expected, put);
+        let rest = self.events.into_iter().map(|(key, put)| key_events(key, Expectation::Any, put));
+        std::iter::once(first).chain(rest).collect()
     }
+}
+
+/// One put of a key, or a delete if `put` is `None`.
+fn key_events(key: Bytes, expected: Expectation, put: Option<(Bytes, Attributes)>) -> KeyEvents {
+    let action = if put.is_some() { Action::Put } else { Action::Delete };
+    let (payload, attributes) = put.unwrap_or_default();
+    let attributes = attributes.encode().expect("the only header is a key, which is short enough");
+    let event = NewEvent { action, attributes: WireAttributes(attributes), payload: Blob(payload) };
+    KeyEvents { key: Blob(key), expected, events: vec![event].into() }
 }
 
 #[cfg(test)]

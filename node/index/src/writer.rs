@@ -12,15 +12,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{ClientError, Cursor, Keyspace, Level, Stamp};
+use starling_clock::Stamp;
 use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 
-use super::events::Events;
-use super::layout::{self, Keys, Progress, Stage, State};
+use crate::error::Error;
+use crate::events::Events;
+use crate::layout::{self, Keys, Progress, Stage, State};
+use crate::store::{KeyRange, Store};
 
 /// The most keys in a batch. Outside arrays, each key takes up to three events of an append, and the
 /// state takes one.
-pub(super) const KEYS_MAX: u32 = 340;
+pub(crate) const KEYS_MAX: u32 = 340;
 /// How many reverse entries are read concurrently.
 const SMALL_READS: usize = 128;
 
@@ -28,38 +30,38 @@ const _: () = assert!(3 * (KEYS_MAX as usize) < APPEND_EVENTS_MAX);
 
 /// The new values of the reverse entries of some keys; `None` for a key that has no value.
 #[derive(Default)]
-pub(super) struct Batch {
-    pub(super) keys: BTreeMap<Bytes, Option<Bytes>>,
+pub(crate) struct Batch {
+    pub(crate) keys: BTreeMap<Bytes, Option<Bytes>>,
     /// The size of these keys and values, in bytes.
     bytes: usize,
 }
 
 impl Batch {
-    pub(super) fn add(&mut self, key: &[u8], value: Option<Bytes>) {
+    pub(crate) fn add(&mut self, key: &[u8], value: Option<Bytes>) {
         self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         // Copy the key: it shares its buffer with values, which would otherwise stay in memory.
         self.keys.insert(Bytes::copy_from_slice(key), value);
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         KEYS_MAX as usize <= self.keys.len() || APPEND_BYTES_MAX / 4 <= self.bytes
     }
 }
 
-pub(super) struct Writer {
-    entries: Keyspace,
-    pub(super) keys: Keys,
-    pub(super) state: State,
+pub(crate) struct Writer {
+    entries: Store,
+    pub(crate) keys: Keys,
+    pub(crate) state: State,
     /// The state of the last append.
     stored: State,
     /// The stamp of the stored state.
-    pub(super) version: Option<Stamp>,
+    pub(crate) version: Option<Stamp>,
 }
 
 impl Writer {
-    pub(super) async fn open(entries: Keyspace, partition: u32) -> Result<Self, ClientError> {
+    pub(crate) async fn open(entries: Store, partition: u32) -> Result<Self, Error> {
         let keys = Keys(partition);
-        let stored = entries.get(keys.state()).level(Level::Quorum).await?;
+        let stored = entries.get(keys.state()).await?;
         let state: State = match &stored {
             Some(stored) => layout::decode(&stored.payload)?,
             None => State {
@@ -67,50 +69,53 @@ impl Writer {
                 ..State::default()
             },
         };
-        let version = stored.map(|it| it.stamp);
+        let version = stored.map(|version| version.stamp.0);
         Ok(Self { entries, keys, stored: state.clone(), state, version })
     }
 
     /// Whether the partition has no entries.
-    pub(super) fn is_clear(&self) -> bool {
+    pub(crate) fn is_clear(&self) -> bool {
         self.state.progress.indexed == 0
     }
 
     /// Deletes a batch of entries, as a step of a sweep in which no key has a value. That makes it
     /// safe to stop after any step: an indexer then builds the entries again.
-    pub(super) async fn clear_some(&mut self) -> Result<(), ClientError> {
+    pub(crate) async fn clear_some(&mut self) -> Result<(), Error> {
         if self.state.progress.stage != Stage::Sweeping {
             self.state.progress.stage = Stage::Sweeping;
             self.state.after = None;
         }
-        let cursor =
-            Cursor { partition: self.keys.0, after: self.state.after.take().map(Into::into) };
-        let scan = self.entries.scan(self.keys.reverse(b"")).from("").resume(cursor);
-        let mut pages = scan.level(Level::Quorum).page_size(KEYS_MAX).pages();
+        let (batch, next) = self.read_known_keys().await?;
+        self.state.after = next;
+        self.commit(batch).await
+    }
+
+    /// Reads the next keys that have a reverse entry, as a batch in which none has a value. Also
+    /// returns the new value of `state.after`, which is `None` after the last keys.
+    pub(crate) async fn read_known_keys(&self) -> Result<(Batch, Option<Vec<u8>>), Error> {
+        let all = KeyRange { prefix: self.keys.reverse(b""), ..KeyRange::default() };
+        let page = self.entries.range(all.after(self.state.after.as_deref()), KEYS_MAX).await?;
         let mut batch = Batch::default();
-        let rows = pages.next().await?.unwrap_or_default();
-        self.state.after = pages.cursor().and_then(|it| it.after.as_ref()).map(|key| key.to_vec());
-        for row in rows {
+        for row in page.rows {
             batch.add(&layout::key_of(self.keys, &row), None);
             if batch.is_full() {
-                self.state.after = Some(row.key.to_vec());
-                break;
+                return Ok((batch, Some(row.key.to_vec())));
             }
         }
-        self.commit(batch).await
+        Ok((batch, page.cursor.and_then(|cursor| cursor.after).map(|key| key.to_vec())))
     }
 
     /// Writes the entries that have changed for the keys of a batch, together with the state, and
     /// then publishes the progress.
-    pub(super) async fn commit(&mut self, batch: Batch) -> Result<(), ClientError> {
+    pub(crate) async fn commit(&mut self, batch: Batch) -> Result<(), Error> {
         let entries = self.entries.clone();
         let keys = self.keys;
-        let read = |key: &Bytes| entries.get(keys.reverse(key)).level(Level::Quorum).into_future();
+        let read = |key: &Bytes| entries.get(keys.reverse(key));
         let stored: Vec<_> =
             stream::iter(batch.keys.keys()).map(read).buffered(SMALL_READS).try_collect().await?;
         let mut events = Events::default();
         for ((key, new), old) in batch.keys.into_iter().zip(stored) {
-            let old = old.map(|version| version.payload);
+            let old = old.map(|version| version.payload.0);
             if new == old {
                 continue;
             }
@@ -123,8 +128,7 @@ impl Writer {
             self.count(old.as_ref(), -1);
         }
         self.append(self.state.clone(), events).await?;
-        let progress = entries.put(keys.progress(), layout::encode(&self.state.progress));
-        progress.level(Level::Quorum).await.map(drop)
+        entries.put(keys.progress(), layout::encode(&self.state.progress)).await
     }
 
     fn count(&mut self, reverse: Option<&Bytes>, step: i64) {
@@ -150,10 +154,9 @@ impl Writer {
         state
     }
 
-    async fn append(&mut self, state: State, events: Events) -> Result<(), ClientError> {
-        let append = self.entries.append(self.keys.state()).expect(self.version);
-        let append = events.add_to(append.event(layout::encode(&state)));
-        self.version = Some(append.await?.versions[0]);
+    async fn append(&mut self, state: State, events: Events) -> Result<(), Error> {
+        let append = events.into_append(self.keys, &state, self.version);
+        self.version = Some(self.entries.append(append).await?);
         self.stored = state;
         Ok(())
     }

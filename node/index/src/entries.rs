@@ -7,43 +7,44 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{ClientError, Level, Scan};
 use starling_core::Instant;
 
-use super::Index;
-use super::layout::Keys;
-use super::range::Range;
+use crate::error::Error;
+use crate::index::Index;
+use crate::layout::Keys;
+use crate::range::Range;
+use crate::store::{KeyRange, Store};
 
 /// How many partitions' entries are scanned concurrently.
 const SCANS: usize = 128;
 /// Each further page of a partition is this many times as long as the one before.
 const GROWTH: u32 = 4;
 
-pub(super) struct Entry {
-    pub(super) position: Bytes,
-    pub(super) key: Bytes,
+pub(crate) struct Entry {
+    pub(crate) position: Bytes,
+    pub(crate) key: Bytes,
 }
 
 /// See the module documentation.
-pub(super) struct Entries {
+pub(crate) struct Entries {
     /// In the order of the query. Not empty if there are more.
-    pub(super) found: Vec<Entry>,
-    pub(super) has_more: bool,
+    pub(crate) found: Vec<Entry>,
+    pub(crate) has_more: bool,
     /// Each partition was read in one page, which shows every append of its indexer whole or not at
     /// all. So no entry can have moved out of sight.
-    pub(super) is_one_view: bool,
+    pub(crate) is_one_view: bool,
 }
 
 impl Entries {
     /// Reads up to `limit` entries, or fewer if further rounds would be needed after `due`.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         index: &Index,
         range: &Range<'_>,
         limit: u32,
         due: Instant,
-    ) -> Result<Self, ClientError> {
+    ) -> Result<Self, Error> {
         let partitions = if range.positions.is_empty() { 0 } else { index.described.partitions() };
-        let mut runs: Vec<Run> =
+        let mut runs: Vec<Run<'_>> =
             (0..partitions).map(|partition| Run::new(index, range, partition, limit)).collect();
         stream::iter(&mut runs).map(Ok).try_for_each_concurrent(SCANS, Run::fill).await?;
         let mut found = Vec::new();
@@ -57,7 +58,7 @@ impl Entries {
             }
             let run = &mut runs[at];
             found.extend(run.read.pop_front());
-            if run.read.is_empty() && run.rest.is_some() && due <= index.handle.mono() {
+            if run.read.is_empty() && run.rest.is_some() && due <= index.host.now() {
                 break true;
             }
             run.fill().await?;
@@ -67,10 +68,11 @@ impl Entries {
 }
 
 /// The entries of one partition, as a sorted input to the merge.
-struct Run {
+struct Run<'a> {
+    store: &'a Store,
     read: VecDeque<Entry>,
-    /// The scan of the entries after those; `None` if there are none.
-    rest: Option<Scan>,
+    /// The range of the entries after those; `None` if there are none.
+    rest: Option<KeyRange>,
     prefix_size: usize,
     page_size: u32,
     page_size_max: u32,
@@ -78,15 +80,18 @@ struct Run {
     pages: u32,
 }
 
-impl Run {
-    fn new(index: &Index, range: &Range<'_>, partition: u32, limit: u32) -> Self {
+impl<'a> Run<'a> {
+    fn new(index: &'a Index, range: &Range<'_>, partition: u32, limit: u32) -> Self {
         let keys = Keys(partition);
-        let scan = index.entries.scan(keys.entry(b"")).level(Level::Quorum);
-        let scan =
-            scan.from(keys.entry(&range.positions.start)).before(keys.entry(&range.positions.end));
         Self {
+            store: &index.entries,
             read: VecDeque::new(),
-            rest: Some(if range.is_descending { scan.descending() } else { scan }),
+            rest: Some(KeyRange {
+                prefix: keys.entry(b""),
+                from: keys.entry(&range.positions.start),
+                before: Some(keys.entry(&range.positions.end)),
+                is_descending: range.is_descending,
+            }),
             prefix_size: keys.entry(b"").len(),
             // Read twice a partition's fair share, so that it rarely needs a second page.
             page_size: (2 * limit / index.described.partitions() + 4).min(limit + 1),
@@ -96,16 +101,17 @@ impl Run {
     }
 
     /// Reads pages until there is an entry, or the scan has ended.
-    async fn fill(&mut self) -> Result<(), ClientError> {
+    async fn fill(&mut self) -> Result<(), Error> {
         while self.read.is_empty()
-            && let Some(scan) = self.rest.take()
+            && let Some(range) = self.rest.take()
         {
-            let mut pages = scan.clone().page_size(self.page_size).pages();
-            for row in pages.next().await?.unwrap_or_default() {
-                let position = row.key.slice(self.prefix_size..);
-                self.read.push_back(Entry { position, key: row.version.payload });
+            let page = self.store.range(range.clone(), self.page_size).await?;
+            for row in page.rows {
+                let position = row.key.0.slice(self.prefix_size..);
+                self.read.push_back(Entry { position, key: row.version.payload.0 });
             }
-            self.rest = pages.cursor().map(|cursor| scan.resume(cursor.clone()));
+            self.rest =
+                page.cursor.map(|cursor| range.after(cursor.after.as_ref().map(|key| &key[..])));
             self.page_size = (GROWTH * self.page_size).min(self.page_size_max);
             self.pages += 1;
         }

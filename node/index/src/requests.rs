@@ -1,27 +1,29 @@
-//! Answers requests about indexes. The handle has already checked the client's rights.
+//! Answers requests about indexes. The caller has already checked the client's rights.
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{
-    ClientError, Durability, ErrorCode, KeyspaceDefinition, KeyspaceSettings, LogRetention, Start,
-};
 use starling_core::keyspaces::IndexSpec;
-use starling_core::{Keyspace, Refusal};
+use starling_core::{Keyspace, Refusal, Snapshot};
 use starling_wire::{
-    Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState, KEYSPACE_NAME_SIZE_MAX, Scalar,
-    split_fields,
+    Durability, ErrorCode, Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState,
+    KEYSPACE_NAME_SIZE_MAX, KeyspaceSettings, Layout, LogRetention, Request, Scalar, split_fields,
 };
 
-use super::erased::erase_obsolete;
-use super::layout::{Progress, SEPARATOR, Stage};
-use super::writer::Writer;
-use super::{BATCHES_MAX, Index, STALLED, Service, freshness, query, refused};
-use crate::handle::{Handle, Snapshot};
-use crate::json;
+use crate::erased::erase_obsolete;
+use crate::error::Error;
+use crate::host::{BATCHES_MAX, Host, Start};
+use crate::index::Index;
+use crate::layout::{Progress, SEPARATOR, Stage};
+use crate::store::Store;
+use crate::writer::Writer;
+use crate::{freshness, query};
 
+/// How long a node waits for an index before it answers that the index is behind, in milliseconds. A
+/// client would treat a long silence as a failure.
+const WAIT_MS_MAX: u64 = 300;
 /// The logs of an index are kept short, because only replicas that catch up read them.
 const LOG_AGE_MS: u64 = 10 * 60 * 1000;
 const LOG_BYTES: u64 = 8 << 20;
@@ -29,37 +31,43 @@ const LOG_BYTES: u64 = 8 << 20;
 /// available to consumers.
 const PARTITIONS_PER_NODE_MAX: usize = 256;
 
-pub(super) async fn answer(
-    service: &Service,
+/// Answers a request about the indexes of `keyspace`. The caller ends it after `timeout_ms`.
+///
+/// # Errors
+/// [`Error::Refused`] if the request is invalid, or this node cannot serve it now. Other errors mean
+/// that too few replicas have answered.
+pub async fn answer(
+    host: &Rc<dyn Host>,
     keyspace: &str,
     request: IndexRequest,
-    timeout: Duration,
-) -> Result<IndexResponse, ClientError> {
-    let snapshot = service.context.handle.snapshot();
+    timeout_ms: u32,
+) -> Result<IndexResponse, Error> {
+    let wait_ms = WAIT_MS_MAX.min(u64::from(timeout_ms) / 2);
+    let snapshot = host.snapshot();
     if !snapshot.knows_all_keyspaces {
-        return Err(refused(
+        return Err(Error::refused(
             ErrorCode::NotReady,
             "the node may not know all indexes: try again, or use another node",
         ));
     }
     if snapshot.has_given_up_duties {
-        return Err(refused(ErrorCode::NotReady, STALLED));
+        return Err(Error::stalled(ErrorCode::NotReady));
     }
     if snapshot.is_cut_off {
-        return Err(ClientError::Refused(Refusal::CutOff.into()));
+        return Err(Refusal::CutOff.into());
     }
     if let IndexRequest::Forget(wanted) = &request
         && snapshot.keyspaces.get(keyspace).is_none()
         && let Some(dropped) = snapshot.keyspaces.last_dropped(keyspace)
     {
-        return forget(service, dropped, Vec::new(), wanted.clone(), timeout).await;
+        return forget(host, dropped, Vec::new(), wanted.clone(), wait_ms).await;
     }
     let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
     let specs: Vec<_> = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec).collect();
     let named = |name: &str| specs.iter().find(|it| it.name == name);
     let find = async |fixed: &[Scalar], wanted: IndexQuery| {
         let spec = named(&wanted.name).ok_or_else(|| unknown("index", &wanted.name))?;
-        query::answer(service, &service.open(source, spec).await?, fixed, wanted, timeout).await
+        query::answer(&Index::open(host, source, spec)?, fixed, wanted, wait_ms).await
     };
     match request {
         IndexRequest::Create { name, field } => match named(&name) {
@@ -68,29 +76,30 @@ pub(super) async fn answer(
                 let fields = split_fields(field).join(",");
                 let problem =
                     format!("index {name:?} exists, on the field {fields:?}: drop it first");
-                return Err(refused(ErrorCode::KeyspaceExists, problem));
+                return Err(Error::refused(ErrorCode::KeyspaceExists, problem));
             }
             None => {
                 let spec = IndexSpec { source: source.id, name: name.0, field: field.0 };
-                service
-                    .client()
-                    .await?
-                    .define_keyspace(definition(&snapshot, source, &spec)?)
-                    .await?;
+                check_new(&snapshot, source, &spec)?;
+                let (settings, layout) = keyspace_for(source, &spec);
+                host.request(Request::KeyspaceCreateWith { settings, layout }).await?;
             }
         },
         IndexRequest::Drop { name } => {
-            if let Some(spec) = named(&name) {
-                service.client().await?.drop_keyspace(&spec.keyspace()).await?;
+            let mut indexes = snapshot.keyspaces.indexes(source.id);
+            if let Some((_, entries)) = indexes.find(|(spec, _)| spec.name == name.0) {
+                // Drop it by id: a retry must not drop a new index of the same name.
+                let name = entries.settings.name.clone();
+                host.request(Request::KeyspaceDrop { name, id: Some(entries.id.0) }).await?;
             }
         }
         IndexRequest::Forget(wanted) => {
-            return forget(service, source, specs.clone(), wanted, timeout).await;
+            return forget(host, source, specs.clone(), wanted, wait_ms).await;
         }
-        IndexRequest::List => return list(service, source, specs.clone()).await,
+        IndexRequest::List => return list(host, source, specs.clone()).await,
         IndexRequest::Coverage { name } => {
             let spec = named(&name).ok_or_else(|| unknown("index", &name))?;
-            return coverage(&service.open(source, spec).await?, spec).await;
+            return coverage(&Index::open(host, source, spec)?, spec).await;
         }
         IndexRequest::Query(wanted) => return find(&[], *wanted).await,
         IndexRequest::QueryWithin(fixed, wanted) => return find(&fixed, *wanted).await,
@@ -101,21 +110,21 @@ pub(super) async fn answer(
 /// Removes erased values from a keyspace's indexes, whose keys contain those values. Waits until
 /// the indexes have deleted the entries of the erased keys, and then erases all obsolete entries.
 async fn forget(
-    service: &Service,
+    host: &Rc<dyn Host>,
     source: &Arc<Keyspace>,
     mut specs: Vec<IndexSpec>,
     mut wanted: Freshness,
-    timeout: Duration,
-) -> Result<IndexResponse, ClientError> {
+    wait_ms: u64,
+) -> Result<IndexResponse, Error> {
     for spec in &specs {
-        let index = service.open(source, spec).await?;
-        if let Some(behind) = freshness::wait(&index, &mut wanted, Stage::Filling, timeout).await? {
+        let index = Index::open(host, source, spec)?;
+        if let Some(behind) = freshness::wait(&index, &mut wanted, Stage::Filling, wait_ms).await? {
             return Ok(behind);
         }
     }
     // The erasure also covers dropped keyspaces of the same name. No indexer follows those, so
     // clear their indexes here.
-    let snapshot = service.context.handle.snapshot();
+    let snapshot = host.snapshot();
     let mut left = Vec::new();
     for dropped in snapshot
         .keyspaces
@@ -123,31 +132,31 @@ async fn forget(
         .filter(|it| !it.is_live() && it.settings.name == source.settings.name)
     {
         for (spec, _) in snapshot.keyspaces.indexes(dropped.id) {
-            let entries = service.client().await?.keyspace(spec.keyspace());
+            let entries = Store::new(host, &spec.keyspace());
             left.extend((0..dropped.partitions()).map(|partition| (entries.clone(), partition)));
             specs.push(spec);
         }
     }
-    if !clear(&service.context.handle, left, freshness::WAIT.min(timeout / 2)).await? {
+    if !clear(&**host, left, wait_ms).await? {
         return Ok(IndexResponse::Behind { freshness: wanted, is_building: true });
     }
     for spec in specs {
-        erase_obsolete(service, &spec.keyspace()).await?;
+        erase_obsolete(&**host, &spec.keyspace()).await?;
     }
     Ok(IndexResponse::Done)
 }
 
-/// Deletes the entries in these partitions of indexes, for about as long as `wait`. Returns whether
+/// Deletes the entries in these partitions of indexes, for about as long as `wait_ms`. Returns whether
 /// none are left.
 ///
 /// The time counts only after a first batch, and no batch is cancelled. Otherwise a node that needs
-/// longer than `wait` for one batch would never get further.
+/// longer than `wait_ms` for one batch would never get further.
 async fn clear(
-    handle: &Handle,
-    partitions: Vec<(starling_client::Keyspace, u32)>,
-    wait: Duration,
-) -> Result<bool, ClientError> {
-    let due = handle.mono().plus_ms(json::milliseconds(wait));
+    host: &dyn Host,
+    partitions: Vec<(Store, u32)>,
+    wait_ms: u64,
+) -> Result<bool, Error> {
+    let due = host.now().plus_ms(wait_ms);
     let is_overdue = Cell::new(false);
     let is_all_clear = Cell::new(true);
     let clear_one = async |(entries, partition)| {
@@ -155,7 +164,7 @@ async fn clear(
             let mut writer = Writer::open(entries, partition).await?;
             while !writer.is_clear() && !is_overdue.get() {
                 writer.clear_some().await?;
-                is_overdue.set(due <= handle.mono());
+                is_overdue.set(due <= host.now());
             }
             if writer.is_clear() {
                 return Ok(());
@@ -166,26 +175,22 @@ async fn clear(
     };
     match stream::iter(partitions).map(Ok).try_for_each_concurrent(BATCHES_MAX, clear_one).await {
         Ok(()) => Ok(is_all_clear.get()),
-        Err(ClientError::Conflict { .. }) => Ok(false),
+        Err(Error::Conflict) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-fn unknown(thing: &str, name: &str) -> ClientError {
+fn unknown(thing: &str, name: &str) -> Error {
     let name = &name[..name.floor_char_boundary(KEYSPACE_NAME_SIZE_MAX)];
-    refused(
+    Error::refused(
         ErrorCode::KeyspaceUnknown,
         format!("no such {thing}: {name:?}; create it first (starling {thing} create)"),
     )
 }
 
-/// The definition of the keyspace that will store a new index.
-fn definition(
-    snapshot: &Snapshot,
-    source: &Keyspace,
-    spec: &IndexSpec,
-) -> Result<KeyspaceDefinition, ClientError> {
-    let fields = spec.check().map_err(|refusal| ClientError::Refused(refusal.into()))?;
+/// Checks that the cluster can take a new index.
+fn check_new(snapshot: &Snapshot, source: &Keyspace, spec: &IndexSpec) -> Result<(), Error> {
+    let fields = spec.check()?;
     let (is_possible, problem) = if fields.is_basic() {
         (snapshot.features().has_indexes(), "indexes need data format 4: upgrade all nodes first")
     } else {
@@ -199,7 +204,7 @@ fn definition(
         } else {
             ErrorCode::NotReady
         };
-        return Err(refused(code, problem));
+        return Err(Error::refused(code, problem));
     }
     // No indexer follows a dropped keyspace, so its indexes take no subscriptions.
     let indexes = snapshot.keyspaces.iter().flat_map(|live| snapshot.keyspaces.indexes(live.id));
@@ -209,8 +214,13 @@ fn definition(
         let problem = format!(
             "all indexes together would have {partitions} partitions, and the limit is {PARTITIONS_PER_NODE_MAX} for each node: drop one, or add nodes"
         );
-        return Err(refused(ErrorCode::OutOfBounds, problem));
+        return Err(Error::refused(ErrorCode::OutOfBounds, problem));
     }
+    Ok(())
+}
+
+/// The settings and the layout of the keyspace that stores an index.
+pub fn keyspace_for(source: &Keyspace, spec: &IndexSpec) -> (KeyspaceSettings, Layout) {
     let settings = KeyspaceSettings {
         name: spec.keyspace().into(),
         replication: source.settings.replication,
@@ -223,10 +233,10 @@ fn definition(
         log_bytes: Some(LOG_BYTES),
         ..KeyspaceSettings::default()
     };
-    Ok(KeyspaceDefinition::new(settings).with_key_separator(SEPARATOR))
+    (settings, Layout { separator: Some(SEPARATOR), ..Layout::default() })
 }
 
-async fn coverage(index: &Index, spec: &IndexSpec) -> Result<IndexResponse, ClientError> {
+async fn coverage(index: &Index, spec: &IndexSpec) -> Result<IndexResponse, Error> {
     let progress = index.progress().await?;
     let total = |count: fn(&Progress) -> u64| progress.iter().flatten().map(count).sum();
     Ok(IndexResponse::Coverage {
@@ -238,16 +248,16 @@ async fn coverage(index: &Index, spec: &IndexSpec) -> Result<IndexResponse, Clie
 }
 
 async fn list(
-    service: &Service,
+    host: &Rc<dyn Host>,
     source: &Arc<Keyspace>,
     mut specs: Vec<IndexSpec>,
-) -> Result<IndexResponse, ClientError> {
+) -> Result<IndexResponse, Error> {
     specs.sort_by(|one, other| one.name.cmp(&other.name));
     let mut states = Vec::new();
     for spec in specs {
-        let index = service.open(source, &spec).await?;
+        let index = Index::open(host, source, &spec)?;
         let partitions: Vec<u32> = (0..source.partitions()).collect();
-        let ends: Vec<u64> = index.ends(Start::Latest, &partitions).await?.into_values().collect();
+        let ends: Vec<u64> = index.ends(Start::Latest, partitions).await?.into_values().collect();
         let name = spec.name.into();
         let field = spec.field.into();
         let mut state = IndexState {

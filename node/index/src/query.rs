@@ -10,41 +10,42 @@
 //!   behind the cursor, it counts as a move.
 //! - A page ends by rows, by bytes or by time. So it may be short or empty, but its cursor advances.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures_util::future::try_join;
-use starling_client::{Action, ClientError, NodeId, Stamp};
+use starling_clock::{NodeId, Stamp};
 use starling_core::limits::PAGE_MS;
 use starling_core::replica::predecessor;
-use starling_wire::{IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row, Scalar};
+use starling_mutation::{self as mutation, Mutation};
+use starling_wire::{Action, IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row, Scalar};
 
-use super::cursor::{Cursor, Span};
-use super::entries::Entries;
-use super::layout::Stage;
-use super::moves::Moves;
-use super::range::Range;
-use super::rows::{Lookup, ROUND_FIRST, ROUND_MIN, RowReader};
-use super::{Index, Service, freshness};
+use crate::cursor::{Cursor, Span};
+use crate::entries::Entries;
+use crate::error::Error;
+use crate::freshness;
+use crate::index::Index;
+use crate::layout::Stage;
+use crate::moves::Moves;
+use crate::range::Range;
+use crate::rows::{Lookup, ROUND_FIRST, ROUND_MIN, RowReader};
 
 const ROWS_MAX: u32 = 1000;
 
-pub(super) async fn answer(
-    service: &Service,
+/// Answers `Behind` if the index is not fresh enough after `wait_ms`.
+pub(crate) async fn answer(
     index: &Index,
     fixed: &[Scalar],
     mut query: IndexQuery,
-    timeout: Duration,
-) -> Result<IndexResponse, ClientError> {
+    wait_ms: u64,
+) -> Result<IndexResponse, Error> {
     let cursor = query.cursor.as_ref().map(|it| Cursor::decode(&it.0)).transpose()?;
     let after = match &cursor {
         Some(Cursor::Entries { after, .. }) => Some(&after[..]),
         Some(Cursor::Moves(_)) | None => None,
     };
-    let due = index.handle.mono().plus_ms(PAGE_MS);
+    let due = index.host.now().plus_ms(PAGE_MS);
     let first_round = if cursor.is_none() { ROUND_FIRST } else { ROUND_MIN };
     let mut page = Page {
-        reader: RowReader { service, index, due, first_round },
+        reader: RowReader { index, due, first_round },
         range: Range::of(&index.fields, fixed, &query, after)?,
         limit: query.limit.clamp(1, ROWS_MAX),
         rows: Vec::new(),
@@ -61,7 +62,7 @@ pub(super) async fn answer(
         let progress = index.progress().await?;
         let is_promising = freshness::has_reached(&progress, &query.freshness, Stage::Ready);
         let entries = if is_promising { Some(page.read_entries().await?) } else { None };
-        Ok::<_, ClientError>((progress, entries))
+        Ok::<_, Error>((progress, entries))
     };
     let (wanted, (progress, early)) =
         try_join(freshness::fix(index, &query.freshness), early).await?;
@@ -70,7 +71,7 @@ pub(super) async fn answer(
         Some(entries) if freshness::has_reached(&progress, &query.freshness, Stage::Ready) => {
             entries
         }
-        _ => match freshness::wait(index, &mut query.freshness, Stage::Ready, timeout).await? {
+        _ => match freshness::wait(index, &mut query.freshness, Stage::Ready, wait_ms).await? {
             Some(behind) => return Ok(behind),
             None => page.read_entries().await?,
         },
@@ -78,8 +79,8 @@ pub(super) async fn answer(
 
     let began = match cursor {
         Some(Cursor::Entries { began, .. }) => began,
-        _ if page.range.is_one_value() => None,
-        _ if !index.handle.snapshot().features().has_dated_query_cursors() => None,
+        _ if page.range.is_one_value() || mutation::is(Mutation::MovedRowsMissed) => None,
+        _ if !index.host.snapshot().features().has_dated_query_cursors() => None,
         _ => freshness::stamp_of(index, &query.freshness),
     };
     let is_one_view = cursor.is_none() && entries.is_one_view;
@@ -104,7 +105,9 @@ fn is_repetition(
 ) -> bool {
     let is_further =
         further.iter().any(|position| Some(&position[..]) == entry && position != first);
-    is_further && !range.positions.contains(&first.to_vec())
+    is_further
+        && !range.positions.contains(&first.to_vec())
+        && !mutation::is(Mutation::RowForEachElement)
 }
 
 /// A page that is being filled.
@@ -118,7 +121,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    async fn read_entries(&self) -> Result<Entries, ClientError> {
+    async fn read_entries(&self) -> Result<Entries, Error> {
         Entries::read(self.reader.index, &self.range, self.limit, self.reader.due).await
     }
 
@@ -127,7 +130,7 @@ impl Page<'_> {
     async fn add(
         &mut self,
         keys: impl Iterator<Item = (Bytes, Option<&[u8]>)>,
-    ) -> Result<usize, ClientError> {
+    ) -> Result<usize, Error> {
         let Self { reader, range, limit, rows, bytes } = self;
         let room = if *bytes < PAGE_BYTES_MAX { *limit as usize - rows.len() } else { 0 };
         let (lookups, entries): (Vec<Lookup>, Vec<_>) =
@@ -150,7 +153,7 @@ impl Page<'_> {
     }
 
     /// Begins the search for moved rows, after the last entry was read.
-    async fn begin_moved(&mut self, began: Stamp) -> Result<Option<Cursor>, ClientError> {
+    async fn begin_moved(&mut self, began: Stamp) -> Result<Option<Cursor>, Error> {
         let until = Stamp::new(self.reader.index.times().await.end, NodeId(u64::MAX));
         let span = Span { began, after: began, until };
         if self.reader.is_overdue() {
@@ -160,7 +163,7 @@ impl Page<'_> {
     }
 
     /// Adds the rows that moved at the beginning of `span`, and returns the cursor for the rest.
-    async fn add_moved(&mut self, span: Span) -> Result<Option<Cursor>, ClientError> {
+    async fn add_moved(&mut self, span: Span) -> Result<Option<Cursor>, Error> {
         let Moves { keys, reached } = Moves::find(&self.reader, &self.range, span).await?;
         let done = self.add(keys.values().map(|key| (key.clone(), None))).await?;
         let after = keys.keys().nth(done).map_or(reached, |left| predecessor(*left));

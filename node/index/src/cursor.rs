@@ -9,17 +9,17 @@
 //! Each time is a stamp of 16 bytes. Nodes before data format 5 know only the first form.
 
 use bytes::Bytes;
-use starling_client::{ClientError, ErrorCode, Stamp};
-use starling_wire::KEY_SIZE_MAX;
+use starling_clock::Stamp;
+use starling_wire::{ErrorCode, KEY_SIZE_MAX};
 
-use super::refused;
+use crate::error::Error;
 
 const DATED: u8 = 1;
 const MOVES: u8 = 2;
 
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Cursor {
+pub(crate) enum Cursor {
     /// After this position. `began` is set if the query will also look for moved rows.
     Entries {
         after: Bytes,
@@ -30,17 +30,17 @@ pub(super) enum Cursor {
 
 /// The changes of the source that a query has yet to search for moved rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(crate) struct Span {
     /// The index had all changes up to this stamp when the query read its first entry.
-    pub(super) began: Stamp,
+    pub(crate) began: Stamp,
     /// The changes up to this stamp have been searched.
-    pub(super) after: Stamp,
+    pub(crate) after: Stamp,
     /// The index had no change beyond this stamp when the query read its last entry.
-    pub(super) until: Stamp,
+    pub(crate) until: Stamp,
 }
 
 impl Cursor {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         match self {
             Self::Entries { after, began: None } => after.clone(),
             Self::Entries { after, began: Some(began) } => {
@@ -53,9 +53,11 @@ impl Cursor {
         }
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, ClientError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Error> {
         let cursor = (bytes.len() <= KEY_SIZE_MAX / 2).then_some(bytes).and_then(Self::parse);
-        cursor.ok_or_else(|| refused(ErrorCode::Malformed, "the cursor is not that of a query"))
+        cursor.ok_or_else(|| {
+            Error::refused(ErrorCode::Malformed, "the cursor is not that of a query")
+        })
     }
 
     fn parse(bytes: &[u8]) -> Option<Self> {
@@ -82,7 +84,7 @@ fn split_stamp(bytes: &[u8]) -> Option<(Stamp, &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use starling_client::{HybridTime, NodeId};
+    use starling_clock::{HybridTime, NodeId};
 
     use super::*;
 

@@ -1,52 +1,49 @@
-//! [`Snapshot`]: the members and keyspaces as the core knows them, for any thread to read.
-//!
-//! It is the only place where listeners learn of members: when the ring changes, [`Publisher`] sees
-//! another digest, which covers the number of the epoch, and publishes the new ones.
+//! [`Snapshot`]: a copy of what the core knows of members and keyspaces, for code that runs outside it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use starling_clock::{DiskId, NodeId, Stamp};
-use starling_core::format::Features;
-use starling_core::quorum::Homes;
-use starling_core::{Core, Health, Keyspace, Keyspaces, MemberHealth};
+use starling_clock::{DiskId, NodeId};
 use starling_ring::{Partition, RoutingTable};
-use tokio::sync::watch;
 
-use super::PublishedTime;
+use super::Core;
+use crate::base::quorum::Homes;
+use crate::keyspaces::{Keyspace, Keyspaces};
+use crate::runtime::health::{Health, MemberHealth};
+use crate::topology::format::Features;
 
 /// The members and keyspaces at one moment.
 #[derive(Debug)]
-pub(crate) struct Snapshot {
+pub struct Snapshot {
     /// The cluster's name.
-    pub(crate) cluster: String,
+    pub cluster: String,
     /// This node.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// By id: spares too, but not the dead.
-    pub(crate) members: Vec<Member>,
+    pub members: Vec<Member>,
     /// The number of nodes that store data.
-    pub(crate) storing: usize,
+    pub storing: usize,
     /// Whether the ring has ever been changed.
-    pub(crate) has_changed: bool,
+    pub has_changed: bool,
     /// The number of the ring's partitions.
-    pub(crate) partitions: u32,
-    pub(crate) keyspaces: Keyspaces,
+    pub partitions: u32,
+    /// The keyspaces, including dropped ones that are still stored.
+    pub keyspaces: Keyspaces,
     /// See [`Core::has_learned_keyspaces`].
-    pub(crate) has_learned_keyspaces: bool,
+    pub has_learned_keyspaces: bool,
     /// See [`Core::knows_all_keyspaces`].
-    pub(crate) knows_all_keyspaces: bool,
+    pub knows_all_keyspaces: bool,
     /// See [`Core::is_confirmed`].
-    pub(crate) is_confirmed: bool,
+    pub is_confirmed: bool,
     /// See [`Core::has_given_up_duties`].
-    pub(crate) has_given_up_duties: bool,
+    pub has_given_up_duties: bool,
     /// See [`Health::is_cut_off`].
-    pub(crate) is_cut_off: bool,
+    pub is_cut_off: bool,
     /// The node has begun to stop.
-    pub(crate) is_stopping: bool,
+    pub is_stopping: bool,
     /// The data format that the cluster uses.
-    pub(crate) format: u32,
+    pub format: u32,
     /// The same, unless it may be about to rise.
-    pub(crate) settled_format: Option<u32>,
+    pub settled_format: Option<u32>,
     ring_digest: u64,
     /// By the number of replicas.
     tables: BTreeMap<u8, RoutingTable>,
@@ -54,25 +51,30 @@ pub(crate) struct Snapshot {
 
 /// A member as this node sees it.
 #[derive(Debug)]
-pub(crate) struct Member {
-    pub(crate) node: NodeId,
-    pub(crate) zone: String,
+pub struct Member {
+    /// Its id.
+    pub node: NodeId,
+    /// Its zone; empty if it has none.
+    pub zone: String,
     /// Where it serves Starling's clients, as `host:port`.
-    pub(crate) address: String,
+    pub address: String,
     /// Where it serves Kafka's; `None` if it does not, or that is not known yet.
-    pub(crate) kafka: Option<String>,
+    pub kafka: Option<String>,
     /// It has handed over its data, and is about to exit.
-    pub(crate) has_left: bool,
-    pub(crate) state: MemberState,
+    pub has_left: bool,
+    /// Its health and its disk.
+    pub state: MemberState,
 }
 
 /// What changes about a member when nodes and disks fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemberState {
-    pub(crate) health: MemberHealth,
+pub struct MemberState {
+    /// Whether it can serve.
+    pub health: MemberHealth,
     /// Its disk is not its first one.
-    pub(crate) is_replaced: bool,
-    pub(crate) disk: Option<DiskId>,
+    pub is_replaced: bool,
+    /// Its current disk, if that is known.
+    pub disk: Option<DiskId>,
 }
 
 impl MemberState {
@@ -87,7 +89,8 @@ impl MemberState {
 }
 
 impl Snapshot {
-    fn of(core: &Core) -> Self {
+    /// Copies what the core knows now.
+    pub fn of(core: &Core) -> Self {
         let cluster = core.cluster();
         let members = cluster.members().map(|node| {
             let storing = cluster.epoch().member(node);
@@ -124,7 +127,7 @@ impl Snapshot {
     }
 
     /// Whether a new one would be the same. Allocates nothing.
-    fn is_current(&self, core: &Core) -> bool {
+    pub fn is_current(&self, core: &Core) -> bool {
         let is_current = |member: &Member| {
             member.state == MemberState::of(core, member.node)
                 && member.kafka.as_deref() == core.kafka_address(member.node)
@@ -144,22 +147,23 @@ impl Snapshot {
     }
 
     /// What the cluster's data format has.
-    pub(crate) fn features(&self) -> Features {
+    pub fn features(&self) -> Features {
         Features::of(self.format)
     }
 
-    pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
+    /// The member with this id, unless it is dead or unknown.
+    pub fn member(&self, node: NodeId) -> Option<&Member> {
         let at = self.members.binary_search_by_key(&node, |member| member.node).ok()?;
         Some(&self.members[at])
     }
 
     /// Whether this node is cut off from the cluster, and from a majority of a partition's replicas.
-    pub(crate) fn is_cut_off_from_partition(&self, keyspace: &Keyspace, partition: u32) -> bool {
+    pub fn is_cut_off_from_partition(&self, keyspace: &Keyspace, partition: u32) -> bool {
         self.is_cut_off_from(Homes::new(self.homes(keyspace, partition).iter().copied()))
     }
 
     /// The home replicas of a keyspace's partition, preferred one first.
-    pub(crate) fn homes(&self, keyspace: &Keyspace, partition: u32) -> &[NodeId] {
+    pub fn homes(&self, keyspace: &Keyspace, partition: u32) -> &[NodeId] {
         let place = Partition(keyspace.partitioning(self.partitions).ring_partition(partition));
         let table = self.tables.get(&keyspace.settings.replication);
         table.map_or(&[], |table| table.preference_list(place))
@@ -182,84 +186,4 @@ impl Health for Snapshot {
 
 fn settled_format(core: &Core) -> Option<u32> {
     (!core.format_may_rise()).then(|| core.formats().cluster)
-}
-
-/// What tells in constant time that a snapshot may be outdated, except for who is reachable.
-#[derive(Debug, PartialEq, Eq)]
-struct Revision {
-    ring: u64,
-    disks: u64,
-    keyspaces: Stamp,
-    is_cut_off: bool,
-    is_serving: bool,
-    format: u32,
-    has_learned_keyspaces: bool,
-    is_complete: bool,
-}
-
-impl Revision {
-    fn of(core: &Core) -> Self {
-        Self {
-            ring: core.cluster().digest(),
-            disks: core.disks().table().revision(),
-            keyspaces: core.keyspaces_stamp(),
-            is_cut_off: core.health().is_cut_off(),
-            is_serving: core.is_serving(),
-            format: core.formats().cluster,
-            has_learned_keyspaces: core.has_learned_keyspaces(),
-            is_complete: core.disks().is_complete(),
-        }
-    }
-}
-
-/// The driver's end of the snapshots.
-#[derive(Debug)]
-pub(crate) struct Publisher {
-    snapshots: watch::Sender<Arc<Snapshot>>,
-    revision: Revision,
-    time: PublishedTime,
-    is_frozen: bool,
-}
-
-impl Publisher {
-    pub(crate) fn new(core: &Core) -> Self {
-        let snapshots = watch::Sender::new(Arc::new(Snapshot::of(core)));
-        Self {
-            snapshots,
-            revision: Revision::of(core),
-            time: PublishedTime::default(),
-            is_frozen: false,
-        }
-    }
-
-    /// Publishes nothing more.
-    pub(crate) fn freeze(&mut self) {
-        self.is_frozen = true;
-    }
-
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
-        self.snapshots.subscribe()
-    }
-
-    pub(crate) fn time(&self) -> PublishedTime {
-        self.time.clone()
-    }
-
-    /// Publishes the time, and a snapshot if something has changed. This runs after every batch of
-    /// inputs, so all members are compared only if the inputs were `about_members`, or the
-    /// [`Revision`] is new.
-    pub(crate) fn update(&mut self, core: &Core, about_members: bool) {
-        if let Some((time_ms, at)) = core.time_reading() {
-            self.time.publish(time_ms, at);
-        }
-        let revision = Revision::of(core);
-        if self.is_frozen || (!about_members && revision == self.revision) {
-            return;
-        }
-        self.revision = revision;
-        let is_current = self.snapshots.borrow().is_current(core);
-        if !is_current {
-            self.snapshots.send_replace(Arc::new(Snapshot::of(core)));
-        }
-    }
 }

@@ -16,15 +16,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use starling_client::{Action, ChangesEvent, ClientError, Level, Stamp, Start};
+use starling_clock::Stamp;
 use starling_core::replica::{predecessor, successor};
-use starling_wire::Response;
+use starling_wire::{Action, Response};
 
-use super::cursor::Span;
-use super::layout::Keys;
-use super::range::Range;
-use super::rows::{Lookup, RowReader};
-use super::{Index, ailing};
+use crate::ailing;
+use crate::cursor::Span;
+use crate::error::Error;
+use crate::host::{Change, Item, Start, Subscription};
+use crate::index::Index;
+use crate::layout::Keys;
+use crate::range::Range;
+use crate::rows::{Lookup, RowReader};
 
 /// The most changes that one search examines.
 const CHANGES_MAX: usize = 1000;
@@ -39,23 +42,23 @@ struct Put {
 }
 
 /// The result of one search.
-pub(super) struct Moves {
+pub(crate) struct Moves {
     /// The key of each row, by the stamp of its last move.
-    pub(super) keys: BTreeMap<Stamp, Bytes>,
+    pub(crate) keys: BTreeMap<Stamp, Bytes>,
     /// The changes up to this stamp were searched.
-    pub(super) reached: Stamp,
+    pub(crate) reached: Stamp,
 }
 
 impl Moves {
     /// Searches the beginning of `span`.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         reader: &RowReader<'_>,
         range: &Range<'_>,
         span: Span,
-    ) -> Result<Self, ClientError> {
+    ) -> Result<Self, Error> {
         let index = reader.index;
         let (puts, mut reached) =
-            ailing::evade(&index.handle, || read_puts(reader, range, span)).await?;
+            ailing::evade(&*index.host, || read_puts(reader, range, span)).await?;
         // Where a row was before its first put, only its earlier version tells.
         let mut seen = BTreeSet::new();
         let firsts: Vec<(&Stamp, &Put)> =
@@ -102,26 +105,27 @@ async fn read_puts(
     reader: &RowReader<'_>,
     range: &Range<'_>,
     span: Span,
-) -> Result<(BTreeMap<Stamp, Put>, Stamp), ClientError> {
+) -> Result<(BTreeMap<Stamp, Put>, Stamp), Error> {
     let index = reader.index;
-    let changes = index.source.changes().from(Start::Stamp(successor(span.after)));
-    let mut changes = index.subscribe(changes.only(Action::Put).watermarks().follow(false)).await?;
+    let partitions = (0..index.described.partitions()).collect();
+    let all = index.subscription(partitions, Start::Stamp(successor(span.after)));
+    let subscription = Subscription { only_puts: true, with_watermarks: true, ..all };
+    let mut changes = index.host.subscribe(subscription).await?;
     let mut puts = BTreeMap::new();
     let mut end = span.until;
     let mut reached = span.after;
     while reached < end && (reached == span.after || !reader.is_overdue()) {
         match changes.next().await? {
             None => reached = end,
-            Some(ChangesEvent::Watermark(stamp)) => reached = reached.max(stamp),
-            Some(ChangesEvent::Change(change)) => {
-                let stamp = change.version.stamp;
+            Some(Item::Watermark(stamp)) => reached = reached.max(stamp),
+            Some(Item::Change(Change { partition, key, stamp, value: Some(value), .. })) => {
                 if span.after < stamp
                     && stamp <= end
-                    && let Some(position) = range.position_of(&change.key, &change.version.payload)
+                    && let Some(position) = range.position_of(&key, &value)
                 {
                     // Copy the key: it shares its buffer with values.
-                    let key = Bytes::copy_from_slice(&change.key);
-                    puts.insert(stamp, Put { partition: change.partition, key, position });
+                    let key = Bytes::copy_from_slice(&key);
+                    puts.insert(stamp, Put { partition, key, position });
                 }
                 if CHANGES_MAX < puts.len()
                     && let Some((newest, _)) = puts.pop_last()
@@ -144,8 +148,8 @@ async fn unless_in_place(
     began: Stamp,
     stamp: Stamp,
     put: &Put,
-) -> Result<Option<(Bytes, Stamp)>, ClientError> {
+) -> Result<Option<(Bytes, Stamp)>, Error> {
     let key = Keys(put.partition).entry(&put.position);
-    let entry = index.entries.get(key).level(Level::Quorum).await?;
-    Ok(entry.is_none_or(|it| began < it.stamp).then(|| (put.key.clone(), stamp)))
+    let entry = index.entries.get(key).await?;
+    Ok(entry.is_none_or(|it| began < it.stamp.0).then(|| (put.key.clone(), stamp)))
 }

@@ -9,16 +9,15 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_client::{Attributes, ClientError, ErrorCode, Row};
 use starling_storage::json::{IndexedFields, Number};
-use starling_wire::Scalar;
+use starling_wire::{Attributes, Row, Scalar};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::refused;
+use crate::error::Error;
 
-pub(super) const SEPARATOR: u8 = b'#';
+pub(crate) const SEPARATOR: u8 = b'#';
 /// The prefix of the keys that hold each partition's [`Progress`], so that one scan reads them all.
-pub(super) const PROGRESS: &str = "done#";
+pub(crate) const PROGRESS: &str = "done#";
 /// An entry holds at most this many bytes of a string or a number.
 const VALUE_BYTES_MAX: usize = 512;
 /// The same in an index of several fields or of an array. All entries of a key must fit into one append.
@@ -36,18 +35,18 @@ const KEY_HEADER: &str = "key";
 
 /// How far the indexing of one partition has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
-    pub(super) partition: u32,
+pub(crate) struct Progress {
+    pub(crate) partition: u32,
     /// The offset of the first event that has not been indexed.
-    pub(super) next: u64,
-    pub(super) stage: Stage,
+    pub(crate) next: u64,
+    pub(crate) stage: Stage,
     /// The number of keys that have an entry.
-    pub(super) indexed: u64,
+    pub(crate) indexed: u64,
     /// The number of keys whose value has no field that can be indexed.
-    pub(super) skipped: u64,
+    pub(crate) skipped: u64,
     /// The number of keys, of either kind, of which elements of an array are left out.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub(super) partial: u64,
+    pub(crate) partial: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -58,7 +57,7 @@ fn is_zero(count: &u64) -> bool {
 /// The stage of an index's build. The indexer follows the log in all stages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// The indexer rechecks the keys that the index already has against the source.
     #[default]
     Sweeping,
@@ -69,69 +68,62 @@ pub(super) enum Stage {
 
 /// The point from which an indexer resumes. It is written in the same append as the entries.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct State {
-    pub(super) progress: Progress,
+pub(crate) struct State {
+    pub(crate) progress: Progress,
     /// The position in the source's log.
-    pub(super) checkpoint: String,
+    pub(crate) checkpoint: String,
     /// The last key that the current stage has processed.
-    pub(super) after: Option<Vec<u8>>,
+    pub(crate) after: Option<Vec<u8>>,
     /// Set while the deleted entries of erased keys may still have to be erased themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) unerased: Option<Unerased>,
+    pub(crate) unerased: Option<Unerased>,
 }
 
 /// Which append has last deleted entries of erased keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Unerased {
+pub(crate) enum Unerased {
     /// The one that stores this state, whose stamp is not known before.
     ThisAppend,
     /// An earlier one, with this packed time.
     Time(u64),
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Bytes {
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("it has no map").into()
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ClientError> {
-    serde_json::from_slice(bytes).map_err(|_| foreign())
-}
-
-pub(super) fn foreign() -> ClientError {
-    refused(
-        ErrorCode::Malformed,
-        "something else has written to the keyspace of the index: drop the index, and create it again",
-    )
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(bytes).map_err(|_| Error::foreign_state())
 }
 
 /// Builds the index's keys for one partition of the source.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Keys(pub(super) u32);
+pub(crate) struct Keys(pub(crate) u32);
 
 impl Keys {
-    pub(super) fn state(self) -> String {
+    pub(crate) fn state(self) -> String {
         format!("{}#at", self.0)
     }
 
-    pub(super) fn progress(self) -> String {
+    pub(crate) fn progress(self) -> String {
         format!("{PROGRESS}{}", self.0)
     }
 
     /// The key of the entry at a [`position`]. The entry's payload is the source's key.
-    pub(super) fn entry(self, position: &[u8]) -> Bytes {
+    pub(crate) fn entry(self, position: &[u8]) -> Bytes {
         [format!("{}#v/", self.0).as_bytes(), position].concat().into()
     }
 
     /// The key of the reverse entry for a key of the source. Its payload is made by
     /// [`reverse_of`].
-    pub(super) fn reverse(self, key: &[u8]) -> Bytes {
+    pub(crate) fn reverse(self, key: &[u8]) -> Bytes {
         position(format!("{}#k/", self.0).as_bytes(), key).into()
     }
 }
 
 /// The position among the entries of a key whose field has the sort key `value`.
-pub(super) fn position(value: &[u8], key: &[u8]) -> Vec<u8> {
+pub(crate) fn position(value: &[u8], key: &[u8]) -> Vec<u8> {
     if key.len() <= KEY_BYTES_MAX {
         return [value, key].concat();
     }
@@ -139,31 +131,29 @@ pub(super) fn position(value: &[u8], key: &[u8]) -> Vec<u8> {
 }
 
 /// The attributes of a key's reverse entry.
-pub(super) fn attributes(key: &Bytes) -> Attributes {
+pub(crate) fn attributes(key: &Bytes) -> Attributes {
     let header = (KEY_BYTES_MAX < key.len()).then(|| (KEY_HEADER.to_owned(), Some(key.clone())));
     Attributes { headers: header.into_iter().collect(), produced_ms: None }
 }
 
 /// The key of the source that a reverse entry describes.
-pub(super) fn key_of(keys: Keys, reverse: &Row) -> Bytes {
-    reverse
-        .version
-        .header(KEY_HEADER)
-        .cloned()
-        .unwrap_or_else(|| reverse.key.slice(keys.reverse(b"").len()..))
+pub(crate) fn key_of(keys: Keys, reverse: &Row) -> Bytes {
+    let attributes = Attributes::decode(&reverse.version.attributes).unwrap_or_default();
+    let whole = attributes.header(KEY_HEADER).cloned();
+    whole.unwrap_or_else(|| reverse.key.0.slice(keys.reverse(b"").len()..))
 }
 
 /// How many bytes of a string or a number the entries of an index hold.
-pub(super) fn value_bytes_max(fields: &IndexedFields) -> usize {
+pub(crate) fn value_bytes_max(fields: &IndexedFields) -> usize {
     if fields.is_basic() { VALUE_BYTES_MAX } else { SHORT_VALUE_BYTES_MAX }
 }
 
 /// The values of an entry's fields. The first field always has one.
-pub(super) struct Values(pub(super) Vec<Option<Value>>);
+pub(crate) struct Values(pub(crate) Vec<Option<Value>>);
 
 impl Values {
     /// The values of each entry that a payload needs.
-    pub(super) fn all(fields: &IndexedFields, payload: &[u8]) -> impl Iterator<Item = Self> {
+    pub(crate) fn all(fields: &IndexedFields, payload: &[u8]) -> impl Iterator<Item = Self> {
         Self::of_rows(fields.find(payload))
     }
 
@@ -174,7 +164,7 @@ impl Values {
     }
 
     /// The concatenated sort keys of the fields.
-    pub(super) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
         let of_field = |value: &Option<Value>| {
             value.as_ref().map_or(vec![NO_VALUE], |it| it.sort_key(bytes_max))
         };
@@ -184,7 +174,7 @@ impl Values {
 
 /// The payload of the reverse entry for a value of the source. It is empty if the value has no entry,
 /// unless it gets a mark for elements that are left out. `may_mark`: the data format has that mark.
-pub(super) fn reverse_of(fields: &IndexedFields, payload: &[u8], may_mark: bool) -> Bytes {
+pub(crate) fn reverse_of(fields: &IndexedFields, payload: &[u8], may_mark: bool) -> Bytes {
     let rows = fields.find(payload);
     let is_partial = may_mark && fields.omits_elements(payload, &rows);
     let sort_keys = Values::of_rows(rows).map(|values| values.sort_key(value_bytes_max(fields)));
@@ -202,12 +192,12 @@ pub(super) fn reverse_of(fields: &IndexedFields, payload: &[u8], may_mark: bool)
 }
 
 /// Whether the key of a reverse entry has any entry.
-pub(super) fn has_entries(reverse: &[u8]) -> bool {
+pub(crate) fn has_entries(reverse: &[u8]) -> bool {
     !matches!(reverse, [] | [SEVERAL, PARTIAL])
 }
 
 /// Whether a reverse entry says that elements of an array are left out.
-pub(super) fn is_partial(reverse: &[u8]) -> bool {
+pub(crate) fn is_partial(reverse: &[u8]) -> bool {
     let [SEVERAL, rest @ ..] = reverse else { return false };
     let mut rest = rest;
     while let Some((size, tail)) = rest.split_first_chunk() {
@@ -217,7 +207,7 @@ pub(super) fn is_partial(reverse: &[u8]) -> bool {
 }
 
 /// The sort keys in the payload of a reverse entry.
-pub(super) fn sort_keys_in(reverse: &[u8]) -> Result<BTreeSet<&[u8]>, ClientError> {
+pub(crate) fn sort_keys_in(reverse: &[u8]) -> Result<BTreeSet<&[u8]>, Error> {
     let mut rest = match reverse {
         [] => return Ok(BTreeSet::new()),
         [SEVERAL, rest @ ..] => rest,
@@ -225,8 +215,9 @@ pub(super) fn sort_keys_in(reverse: &[u8]) -> Result<BTreeSet<&[u8]>, ClientErro
     };
     let mut sort_keys = BTreeSet::new();
     while let Some((size, tail)) = rest.split_first_chunk() {
-        let (sort_key, tail) =
-            tail.split_at_checked(u16::from_be_bytes(*size).into()).ok_or_else(foreign)?;
+        let (sort_key, tail) = tail
+            .split_at_checked(u16::from_be_bytes(*size).into())
+            .ok_or_else(Error::foreign_state)?;
         sort_keys.insert(sort_key);
         rest = tail;
     }
@@ -235,7 +226,7 @@ pub(super) fn sort_keys_in(reverse: &[u8]) -> Result<BTreeSet<&[u8]>, ClientErro
 
 /// A field value that can be indexed.
 #[derive(Clone, Debug)]
-pub(super) enum Value {
+pub(crate) enum Value {
     Bool(bool),
     Number(Number),
     String(String),
@@ -251,7 +242,7 @@ impl Value {
         }
     }
 
-    pub(super) fn of_scalar(scalar: &Scalar) -> Option<Self> {
+    pub(crate) fn of_scalar(scalar: &Scalar) -> Option<Self> {
         match scalar {
             Scalar::Bool(flag) => Some(Self::Bool(*flag)),
             Scalar::Number(text) => Number::parse(text).map(Self::Number),
@@ -261,7 +252,7 @@ impl Value {
 
     /// Bytes that sort in the same order as the values, judged by their first `bytes_max` bytes.
     /// The first byte names the type, and no sort key is a prefix of another.
-    pub(super) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
         match self {
             Self::Bool(flag) => vec![b'b', u8::from(*flag)],
             Self::Number(number) => [&b"n"[..], &number.sort_key(bytes_max)].concat(),

@@ -10,20 +10,21 @@
 
 use std::sync::Arc;
 
-use starling_client::{ClientError, ErrorCode, Version};
 use starling_core::{Instant, Keyspace};
-use starling_wire::{EraseRequest, Request};
+use starling_wire::{EraseRequest, ErrorCode, Request};
 
-use super::layout::Unerased;
-use super::writer::Writer;
-use super::{Index, Service, refused};
+use crate::error::Error;
+use crate::host::{Change, Host};
+use crate::index::Index;
+use crate::layout::Unerased;
+use crate::writer::Writer;
 
 /// How long the client of an erasure has to erase the entries, in milliseconds.
-const PATIENCE_MS: u64 = 10_000;
+const DELAY_MS: u64 = 10_000;
 const TIMEOUT_MS: u32 = 5000;
 
 /// See the module documentation.
-pub(super) struct ErasedEntries {
+pub(crate) struct ErasedEntries {
     /// The keyspace that stores the index.
     entries: Arc<Keyspace>,
     /// When to check on the deleted entries, if there are any.
@@ -31,50 +32,49 @@ pub(super) struct ErasedEntries {
 }
 
 impl ErasedEntries {
-    pub(super) fn new(index: &Index, writer: &mut Writer) -> Result<Self, ClientError> {
-        let entries = index.handle.snapshot().keyspaces.get(index.entries.name()).cloned();
-        let entries =
-            entries.ok_or_else(|| refused(ErrorCode::KeyspaceDropped, "the index was dropped"))?;
-        let now = index.handle.mono();
-        let mut erased = Self { entries, due: now.plus_ms(PATIENCE_MS) };
+    pub(crate) fn new(index: &Index, writer: &mut Writer) -> Result<Self, Error> {
+        let entries = index.host.snapshot().keyspaces.get(&index.entries.name).cloned();
+        let entries = entries
+            .ok_or_else(|| Error::refused(ErrorCode::KeyspaceDropped, "the index was dropped"))?;
+        let now = index.host.now();
+        let mut erased = Self { entries, due: now.plus_ms(DELAY_MS) };
         erased.note_stored(now, writer);
         Ok(erased)
     }
 
-    /// The next commit has a change with this version.
-    pub(super) fn note(&self, version: &Version, writer: &mut Writer) {
+    /// The next commit has this change.
+    pub(crate) fn note(&self, change: &Change, writer: &mut Writer) {
         // An index that is younger than an erasure has never had the erased values.
-        if version.is_erased() && self.entries.created < version.stamp {
+        if change.is_erased && self.entries.created < change.stamp {
             writer.state.unerased = Some(Unerased::ThisAppend);
         }
     }
 
     /// The writer's state is the stored one.
-    pub(super) fn note_stored(&mut self, now: Instant, writer: &mut Writer) {
+    pub(crate) fn note_stored(&mut self, now: Instant, writer: &mut Writer) {
         if writer.state.unerased == Some(Unerased::ThisAppend) {
             writer.state.unerased = writer.version.map(|it| Unerased::Time(it.time.packed()));
-            self.due = now.plus_ms(PATIENCE_MS);
+            self.due = now.plus_ms(DELAY_MS);
         }
     }
 
     /// Erases the deleted entries if that is due. Returns whether the writer's state has changed.
     /// After a failure it tries again later, so that the index goes on following its keyspace.
-    pub(super) async fn erase_if_due(&mut self, service: &Service, writer: &mut Writer) -> bool {
-        let handle = &service.context.handle;
+    pub(crate) async fn erase_if_due(&mut self, host: &dyn Host, writer: &mut Writer) -> bool {
         let Some(Unerased::Time(deleted)) = writer.state.unerased else { return false };
-        if handle.mono() < self.due {
+        if host.now() < self.due {
             return false;
         }
-        let erased_before = handle.obsolete_before(self.entries.id).await;
+        let erased_before = host.obsolete_before(self.entries.id).await;
         let is_erased = erased_before.is_some_and(|before| deleted <= before.time.packed())
-            || erase_obsolete(service, &self.entries.settings.name).await.is_ok();
-        self.due = handle.mono().plus_ms(PATIENCE_MS);
+            || erase_obsolete(host, &self.entries.settings.name).await.is_ok();
+        self.due = host.now().plus_ms(DELAY_MS);
         writer.state.unerased.take_if(|_| is_erased).is_some()
     }
 }
 
 /// Erases all replaced and deleted entries in the keyspace of an index.
-pub(super) async fn erase_obsolete(service: &Service, keyspace: &str) -> Result<(), ClientError> {
+pub(crate) async fn erase_obsolete(host: &dyn Host, keyspace: &str) -> Result<(), Error> {
     let request = Request::Erase { keyspace: keyspace.into(), request: EraseRequest::Obsolete };
-    service.ask(request, TIMEOUT_MS).await.map(drop)
+    host.request_here(request, TIMEOUT_MS).await.map(drop)
 }

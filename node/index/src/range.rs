@@ -4,42 +4,42 @@
 use std::cmp::Ordering;
 use std::ops::{Bound, RangeBounds};
 
-use starling_client::{ClientError, ErrorCode};
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::json::IndexedFields;
-use starling_wire::{IndexQuery, Scalar};
+use starling_wire::{ErrorCode, IndexQuery, Scalar};
 
-use super::layout::{self, Value, Values};
-use super::refused;
+use crate::error::Error;
+use crate::layout::{self, Value, Values};
 
 /// The range that a query asks for.
-pub(super) struct Range<'a> {
+pub(crate) struct Range<'a> {
     fields: &'a IndexedFields,
     /// The full sort keys of the first fields. Entries hold only a prefix of a long value.
     fixed: Vec<Vec<u8>>,
     /// The bounds on the full sort key of the next field.
     bounds: (Bound<Vec<u8>>, Bound<Vec<u8>>),
     /// The positions at which matching entries can be, from the cursor on.
-    pub(super) positions: std::ops::Range<Vec<u8>>,
-    pub(super) is_descending: bool,
+    pub(crate) positions: std::ops::Range<Vec<u8>>,
+    pub(crate) is_descending: bool,
 }
 
-fn malformed(problem: impl Into<String>) -> ClientError {
-    refused(ErrorCode::Malformed, problem)
+fn malformed(problem: impl Into<String>) -> Error {
+    Error::refused(ErrorCode::Malformed, problem)
 }
 
-fn parse(scalar: &Scalar) -> Result<Value, ClientError> {
+fn parse(scalar: &Scalar) -> Result<Value, Error> {
     Value::of_scalar(scalar).ok_or_else(|| malformed("a bound of the query is not a JSON number"))
 }
 
 impl<'a> Range<'a> {
     /// The part of the query's range that follows the position `after`. The first fields have the
     /// values in `fixed`.
-    pub(super) fn of(
+    pub(crate) fn of(
         fields: &'a IndexedFields,
         fixed: &[Scalar],
         query: &IndexQuery,
         after: Option<&[u8]>,
-    ) -> Result<Self, ClientError> {
+    ) -> Result<Self, Error> {
         let named = fixed.len() + usize::from(query.lower.is_some() || query.upper.is_some());
         if fields.count() < named {
             return Err(malformed(format!(
@@ -65,7 +65,7 @@ impl<'a> Range<'a> {
     }
 
     /// Whether each field has only one value that matches, so that no row can move within the range.
-    pub(super) fn is_one_value(&self) -> bool {
+    pub(crate) fn is_one_value(&self) -> bool {
         let is_fixed =
             matches!(self.bounds.0, Bound::Included(_)) && self.bounds.0 == self.bounds.1;
         self.fixed.len() + usize::from(is_fixed) == self.fields.count()
@@ -80,9 +80,10 @@ impl<'a> Range<'a> {
     }
 
     /// The positions of a row's entries that match, in the order of the query. The cursor does not count.
-    pub(super) fn positions_of(&self, key: &[u8], payload: &[u8]) -> Vec<Vec<u8>> {
+    pub(crate) fn positions_of(&self, key: &[u8], payload: &[u8]) -> Vec<Vec<u8>> {
         let bytes_max = layout::value_bytes_max(self.fields);
-        let matching = Values::all(self.fields, payload).filter(|values| self.matches(values));
+        let matching = Values::all(self.fields, payload)
+            .filter(|values| self.matches(values) || mutation::is(Mutation::RowUnchecked));
         let mut positions: Vec<_> =
             matching.map(|values| layout::position(&values.sort_key(bytes_max), key)).collect();
         positions.sort_by(|one, other| self.order(one, other));
@@ -90,12 +91,12 @@ impl<'a> Range<'a> {
     }
 
     /// The position at which the query returns a row: that of its first entry that matches.
-    pub(super) fn position_of(&self, key: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn position_of(&self, key: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
         self.positions_of(key, payload).into_iter().next()
     }
 
     /// Compares two positions in the order of the query.
-    pub(super) fn order(&self, one: &[u8], other: &[u8]) -> Ordering {
+    pub(crate) fn order(&self, one: &[u8], other: &[u8]) -> Ordering {
         if self.is_descending { other.cmp(one) } else { one.cmp(other) }
     }
 }
@@ -103,12 +104,12 @@ impl<'a> Range<'a> {
 /// The bounds of a query on full sort keys, and the range of what follows the fixed fields in a position.
 type Bounds = ((Bound<Vec<u8>>, Bound<Vec<u8>>), std::ops::Range<Vec<u8>>);
 
-fn bounds_of(query: &IndexQuery, bytes_max: usize) -> Result<Bounds, ClientError> {
+fn bounds_of(query: &IndexQuery, bytes_max: usize) -> Result<Bounds, Error> {
     let sort_keys = |(scalar, is_included): &(Scalar, bool)| {
         let value = parse(scalar)?;
         let whole = value.sort_key(usize::MAX);
         let bound = if *is_included { Bound::Included(whole) } else { Bound::Excluded(whole) };
-        Ok::<_, ClientError>((value.sort_key(bytes_max), bound))
+        Ok::<_, Error>((value.sort_key(bytes_max), bound))
     };
     let lower = query.lower.as_ref().map(sort_keys).transpose()?;
     let upper = query.upper.as_ref().map(sort_keys).transpose()?;

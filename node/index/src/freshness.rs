@@ -4,22 +4,19 @@
 //! each partition's log, and then the time at which those were asked for.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::try_join;
-use starling_client::{ClientError, HybridTime, NodeId, Stamp, Start};
-use starling_clock::Backoff;
+use starling_clock::{Backoff, HybridTime, NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 use starling_wire::codec::Blob;
 use starling_wire::{Freshness, IndexResponse, LogFrom, LogItem, LogRequest};
 
-use super::Index;
-use super::layout::{Progress, Stage};
-use crate::access::Principal;
-use crate::handle::{Item, Wanted};
+use crate::error::Error;
+use crate::host::{Start, after};
+use crate::index::Index;
+use crate::layout::{Progress, Stage};
 
-/// How long a node waits for an index before it answers that the index is behind. A client would
-/// treat a long silence as a failure.
-pub(super) const WAIT: Duration = Duration::from_millis(300);
 /// The pauses between the looks at how far an index has come.
 const POLLING: Backoff = Backoff::new(2, 20);
 /// No event has this stamp, so a subscription from it starts at the end of each log, and waits there
@@ -27,16 +24,15 @@ const POLLING: Backoff = Backoff::new(2, 20);
 const END: Stamp = Stamp::new(HybridTime::MAX, NodeId(0));
 
 /// Waits until the index has reached `stage` in all partitions, and is as fresh as requested.
-/// Returns `None` then, or the answer `Behind` if the wait runs out. `freshness` is [fixed](fix).
-pub(super) async fn wait(
+/// Returns `None` then, or the answer `Behind` after `wait_ms`. `freshness` is [fixed](fix).
+pub(crate) async fn wait(
     index: &Index,
     freshness: &mut Freshness,
     stage: Stage,
-    timeout: Duration,
-) -> Result<Option<IndexResponse>, ClientError> {
-    let overdue = tokio::time::sleep(WAIT.min(timeout / 2));
+    wait_ms: u64,
+) -> Result<Option<IndexResponse>, Error> {
+    let deadline = index.host.now().plus_ms(wait_ms);
     let mut pauses = POLLING.pauses();
-    tokio::pin!(overdue);
     *freshness = fix(index, freshness).await?;
     let mut counted = Vec::new();
     loop {
@@ -48,7 +44,9 @@ pub(super) async fn wait(
         if has_reached(&progress, freshness, stage) {
             return Ok(None);
         }
-        if tokio::time::timeout(pauses.next_pause(), &mut overdue).await.is_ok() {
+        let next_look = after(&*index.host, pauses.next_pause());
+        index.host.sleep_until(next_look.min(deadline)).await;
+        if deadline <= next_look {
             let is_building = !has_reached(&progress, &Freshness::Any, stage);
             return Ok(Some(IndexResponse::Behind { freshness: freshness.clone(), is_building }));
         }
@@ -71,19 +69,22 @@ async fn skip_empty_ends(index: &Index, progress: &[Option<Progress>], freshness
 }
 
 /// Whether all partitions have reached `stage`, and the offsets of `freshness` if it has some.
-pub(super) fn has_reached(
+pub(crate) fn has_reached(
     progress: &[Option<Progress>],
     freshness: &Freshness,
     stage: Stage,
 ) -> bool {
-    let ends = if let Freshness::Offsets(ends) = freshness { &ends[..] } else { &[] };
+    let ends = match freshness {
+        Freshness::Offsets(ends) if !mutation::is(Mutation::QueryWithoutWaiting) => &ends[..],
+        _ => &[],
+    };
     progress.iter().all(|it| it.is_some_and(|it| stage <= it.stage))
         && progress.iter().flatten().zip(ends).all(|(it, end)| *end <= it.next)
 }
 
 /// Replaces `Freshness::Now` by the current ends of the logs, so that a retry waits for the same
 /// offsets.
-pub(super) async fn fix(index: &Index, freshness: &Freshness) -> Result<Freshness, ClientError> {
+pub(crate) async fn fix(index: &Index, freshness: &Freshness) -> Result<Freshness, Error> {
     if *freshness != Freshness::Now {
         return Ok(freshness.clone());
     }
@@ -93,25 +94,25 @@ pub(super) async fn fix(index: &Index, freshness: &Freshness) -> Result<Freshnes
 }
 
 /// The stamp up to which an index has all changes, once it has reached this fixed `freshness`.
-pub(super) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
+pub(crate) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
     let Freshness::Offsets(numbers) = freshness else { return None };
     let time = HybridTime::from_packed(*numbers.0.get(index.described.partitions() as usize)?)?;
     Some(Stamp::new(time, NodeId(u64::MAX)))
 }
 
 /// Where each log ends, once it has all writes that were acknowledged before.
-async fn ends(index: &Index) -> Result<BTreeMap<u32, u64>, ClientError> {
-    let snapshot = index.handle.snapshot();
+async fn ends(index: &Index) -> Result<BTreeMap<u32, u64>, Error> {
+    let snapshot = index.host.snapshot();
     let is_here = |it: &u32| snapshot.homes(&index.described, *it).contains(&snapshot.node);
     let (here, elsewhere): (Vec<u32>, Vec<u32>) =
         (0..index.described.partitions()).partition(is_here);
     let of_here = async {
         let mut ends = ends_here(index, &here).await;
         let left: Vec<u32> = here.iter().copied().filter(|it| !ends.contains_key(it)).collect();
-        ends.extend(index.ends(Start::Stamp(END), &left).await?);
-        Ok::<_, ClientError>(ends)
+        ends.extend(index.ends(Start::Stamp(END), left).await?);
+        Ok::<_, Error>(ends)
     };
-    let (mut ends, others) = try_join(of_here, index.ends(Start::Stamp(END), &elsewhere)).await?;
+    let (mut ends, others) = try_join(of_here, index.ends(Start::Stamp(END), elsewhere)).await?;
     ends.extend(others);
     Ok(ends)
 }
@@ -133,14 +134,14 @@ async fn ends_here(index: &Index, partitions: &[u32]) -> BTreeMap<u32, u64> {
         follow: false,
     };
     let mut refused = BTreeSet::new();
-    let mut subscription = index.handle.subscribe(&Principal::Node, Wanted::Logs(request));
-    while let Some(Item::Log(item)) = subscription.next().await {
-        match &*item {
+    let mut subscription = index.host.subscribe_here(request);
+    while let Some(item) = subscription.next().await {
+        match item {
             LogItem::Batches(batches) => {
                 ends.extend(batches.iter().map(|it| (it.partition, it.next)));
             }
             LogItem::Gap { partition, .. } | LogItem::Refused { partition, .. } => {
-                refused.insert(*partition);
+                refused.insert(partition);
             }
             LogItem::End => {
                 ends.retain(|partition, _| !refused.contains(partition));
