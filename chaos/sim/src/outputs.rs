@@ -8,6 +8,7 @@
 use rand::RngExt;
 use starling_clock::NodeId;
 use starling_core::format::NodeFormats;
+use starling_core::keyspaces::IndexSpec;
 use starling_core::peer::PeerMessage;
 use starling_core::reads::SHORT_GETS;
 use starling_core::storage::{StorageAnswer, StorageRequest};
@@ -132,16 +133,8 @@ impl World {
                 let after_us = busy_us + self.running(node).consumer_us;
                 self.at_life(after_us, node, Event::Input(Box::new(ready)));
             }
-            Output::LogItem { subscription, item } if INDEXES.0 <= subscription.0 => {
-                self.take_index_item(node, subscription, LogItem::clone(&item));
-            }
-            Output::LogItem { subscription, item } if ErasureClients::owns(subscription.0) => {
-                self.take_erasable_item(node, subscription, &item);
-            }
             Output::LogItem { subscription, item } => {
-                if !self.take_followed(node, subscription, &item) {
-                    self.log_item(node, subscription, &item);
-                }
+                self.route_log_item(node, subscription, &item)
             }
             Output::Dial { peer, .. } => {
                 let peer = peer.expect("members have ids");
@@ -180,6 +173,16 @@ impl World {
             INDEXES | SHORT_GETS => self.take_index_answer(node, id, *response),
             TABLES => self.answer_consumer(node, id, &response),
             _ => self.answer_client(node, busy_us, id, response),
+        }
+    }
+
+    fn route_log_item(&mut self, node: usize, subscription: SubscriptionId, item: &LogItem) {
+        if INDEXES.0 <= subscription.0 {
+            self.take_index_item(node, subscription, item.clone());
+        } else if ErasureClients::owns(subscription.0) {
+            self.take_erasable_item(node, subscription, item);
+        } else if !self.take_followed(node, subscription, item) {
+            self.log_item(node, subscription, item);
         }
     }
 
@@ -353,8 +356,11 @@ impl World {
         let log = running.writer.storage().disk_id().0;
         for change in changes {
             let keyspace = change.event.keyspace;
+            let stored = running.core.keyspaces().get_id(keyspace);
             let reason = if is_lock_key(&change.event.key) {
                 Withheld::Lock
+            } else if stored.is_some_and(|it| IndexSpec::of(&it.settings.name).is_some()) {
+                Withheld::IndexEntry
             } else if self.history.dropped.contains_key(&keyspace)
                 || running.core.keyspaces().get_live(keyspace).is_none()
             {

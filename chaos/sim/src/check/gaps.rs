@@ -58,7 +58,7 @@ fn may_follow(
 ) -> bool {
     let may_be_skipped =
         |sequence| match facts.history.withheld.get(&(item.node, from.log, sequence)) {
-            Some(Withheld::Lock) => true,
+            Some(Withheld::Lock | Withheld::IndexEntry) => true,
             Some(Withheld::Keyspace(keyspace)) => facts.is_dropped(*keyspace),
             None => false,
         };

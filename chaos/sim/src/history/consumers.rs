@@ -30,6 +30,8 @@ pub struct TailItem {
 pub enum Withheld {
     /// The change is a lock of a transaction.
     Lock,
+    /// The change is in the keyspace of an index, whose old entries may show erased values.
+    IndexEntry,
     /// The change is of this keyspace, which may have been dropped.
     Keyspace(KeyspaceId),
 }

@@ -257,7 +257,9 @@ impl World {
     pub(super) fn close_dead_subscriptions(&mut self) {
         let dead = self.indexes.subscribers.iter().filter(|(_, it)| !self.is_connected(it));
         let dead: Vec<SubscriptionId> = dead.map(|(subscription, _)| *subscription).collect();
-        dead.into_iter().for_each(|subscription| self.close_subscription(subscription));
+        for subscription in dead {
+            self.close_subscription(subscription);
+        }
     }
 
     fn close_subscription(&mut self, subscription: SubscriptionId) {

@@ -203,17 +203,17 @@ impl PlannedStream {
                 look.ends.extend(batches.iter().map(|batch| (batch.partition, batch.end)));
             }
             (Some(look), Some(LogItem::End)) => {
-                self.plan.handle_ends(now, *stream, *node, &look.ends)
+                self.plan.handle_ends(now, *stream, *node, &look.ends);
             }
             (Some(_), None | Some(LogItem::Error(_))) => {
-                self.plan.handle_ends(now, *stream, *node, &[])
+                self.plan.handle_ends(now, *stream, *node, &[]);
             }
             (Some(_), Some(LogItem::Gap { .. } | LogItem::Refused { .. })) => {}
             (None, Some(item)) => {
-                self.plan.handle_item(now, *stream, item).map_err(Error::Refused)?
+                self.plan.handle_item(now, *stream, item).map_err(Error::Refused)?;
             }
             (None, None) => {
-                self.plan.handle_lost(now, *stream, "the connection is lost".to_owned())
+                self.plan.handle_lost(now, *stream, "the connection is lost".to_owned());
             }
         }
         if has_ended {
