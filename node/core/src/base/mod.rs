@@ -4,6 +4,7 @@ pub(crate) mod asks;
 pub(crate) mod config;
 pub(crate) mod counters;
 pub mod error;
+pub(crate) mod failover;
 pub(crate) mod fields;
 pub mod limits;
 pub mod quorum;

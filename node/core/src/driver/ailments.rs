@@ -14,8 +14,8 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::Core;
+use crate::base::failover::TICK_MS;
 use crate::runtime::health::{Ailment, Health};
-use crate::runtime::stall::TICK_MS;
 
 impl Core {
     /// Time has passed. Early calls change nothing.

@@ -7,16 +7,11 @@
 
 use std::collections::BTreeMap;
 
-/// The length of a tick, in milliseconds.
-pub(crate) const TICK_MS: u64 = 100;
-/// The disk is stalled if a request has waited for this many ticks.
-const STALL_TICKS: u64 = 10;
-/// A request is late once it has waited for this many ticks, plus this many round trips to peers.
-/// A round trip includes the peer's disk, so no request is late merely because all nodes are busy.
-const LATE_TICKS: u64 = 2;
+use crate::base::failover::{LATE_TICKS, SLOW_TICKS, STALL_TICKS, TICK_MS};
+
+/// A request is late once it has waited for [`LATE_TICKS`] and this many round trips to peers. A round
+/// trip includes the peer's disk, so no request is late merely because all nodes are busy.
 const LATE_ROUND_TRIPS: u64 = 2;
-/// The disk is slow once the ticks with a late request outnumber the others by this many.
-const SLOW_TICKS: u64 = 5;
 /// A verdict holds for this many ticks after its cause. Without that delay, a slow disk would get its
 /// duties back after every answer.
 const RECOVERY_TICKS: u64 = 30;

@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 
-/// The link counts as cut after this many answers through third nodes. A member that has just started
-/// or resumed may give one or two before its direct answers arrive.
-const ANSWERS_MIN: u32 = 3;
+use crate::base::failover::RELAYED_ANSWERS_MIN;
 
 /// The answers that have come through third nodes.
 #[derive(Debug, Default)]
@@ -49,7 +47,7 @@ impl Detours {
 
     /// Whether some member answers only through third nodes.
     pub(super) fn has_cut_link(&self) -> bool {
-        self.answers.values().any(|&count| count >= ANSWERS_MIN)
+        self.answers.values().any(|&count| count >= RELAYED_ANSWERS_MIN)
     }
 }
 

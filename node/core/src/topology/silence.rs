@@ -17,12 +17,9 @@ use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 
-/// A peer is pinged once it has been quiet for this many ticks.
-const PING_AFTER_TICKS: u32 = 2;
-/// A peer is silent if its answer to the first ping takes this many ticks, unless recent answers
-/// have taken longer. The patience then grows up to the second number.
-const PATIENCE_TICKS: (u32, u32) = (3, 18);
-/// Patience that has grown shrinks by one tick in this many ticks.
+use crate::base::failover::{PING_AFTER_TICKS, PING_TIMEOUT_TICKS_MAX, PING_TIMEOUT_TICKS_MIN};
+
+/// A timeout that has grown shrinks by one tick in this many ticks.
 const SHRINK_TICKS: u32 = 10;
 /// An isolation has recurred if the last one began at most this many ticks before.
 const RECURRENCE_TICKS: u32 = 150;
@@ -42,14 +39,15 @@ pub(super) struct Silence {
 struct Peer {
     /// The ticks since its last answer.
     quiet_ticks: u32,
-    patience_ticks: u32,
+    timeout_ticks: u32,
     /// This node has become isolated since the peer's last answer, which explains a late next answer.
     is_excused: bool,
 }
 
 impl Silence {
     pub(super) fn handle_connected(&mut self, node: NodeId) {
-        let peer = Peer { quiet_ticks: 0, patience_ticks: PATIENCE_TICKS.0, is_excused: false };
+        let peer =
+            Peer { quiet_ticks: 0, timeout_ticks: PING_TIMEOUT_TICKS_MIN, is_excused: false };
         self.peers.insert(node, peer);
     }
 
@@ -65,8 +63,9 @@ impl Silence {
         let waited_ticks = std::mem::take(&mut peer.quiet_ticks).saturating_sub(ping_after);
         let is_excused = std::mem::take(&mut peer.is_excused);
         // A longer silence was an outage, which says nothing about the time that answers take.
-        if waited_ticks < PATIENCE_TICKS.1 && !is_excused {
-            peer.patience_ticks = peer.patience_ticks.max((waited_ticks + 2).min(PATIENCE_TICKS.1));
+        if waited_ticks < PING_TIMEOUT_TICKS_MAX && !is_excused {
+            peer.timeout_ticks =
+                peer.timeout_ticks.max((waited_ticks + 2).min(PING_TIMEOUT_TICKS_MAX));
         }
     }
 
@@ -77,7 +76,7 @@ impl Silence {
         for (&node, peer) in &mut self.peers {
             peer.quiet_ticks = peer.quiet_ticks.saturating_add(1);
             if self.ticks.is_multiple_of(SHRINK_TICKS) {
-                peer.patience_ticks = PATIENCE_TICKS.0.max(peer.patience_ticks - 1);
+                peer.timeout_ticks = PING_TIMEOUT_TICKS_MIN.max(peer.timeout_ticks - 1);
             }
             if ping_after <= peer.quiet_ticks {
                 ping(node);
@@ -85,7 +84,7 @@ impl Silence {
         }
         // A single peer that does not answer is as likely to be at fault as this node.
         let least_quiet = self.peers.values().map(|peer| peer.quiet_ticks).min();
-        if 1 < self.peers.len() && least_quiet == Some(ping_after + PATIENCE_TICKS.0) {
+        if 1 < self.peers.len() && least_quiet == Some(ping_after + PING_TIMEOUT_TICKS_MIN) {
             self.begin_isolation();
         }
     }
@@ -99,7 +98,7 @@ impl Silence {
     }
 
     pub(super) fn is_silent(&self, node: NodeId) -> bool {
-        let is_overdue = |peer: &Peer| self.ping_after() + peer.patience_ticks <= peer.quiet_ticks;
+        let is_overdue = |peer: &Peer| self.ping_after() + peer.timeout_ticks <= peer.quiet_ticks;
         self.peers.get(&node).is_some_and(|peer| peer.is_excused || is_overdue(peer))
     }
 

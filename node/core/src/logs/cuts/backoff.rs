@@ -7,13 +7,12 @@
 use starling_clock::Stamp;
 use starling_storage::Ballot;
 
+use crate::base::failover::TAKEOVER_MS;
 use crate::base::limits::{LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS};
 use crate::clock::instant::Instant;
 
 /// The shortest wait after failed attempts, in milliseconds.
 const RETRY_MS: u64 = 20;
-/// A home replica waits at least this long for each one before it to propose a cut, in milliseconds.
-const TAKEOVER_MS: u64 = 200;
 /// A cut takes at most this many milliseconds, plus that many round trips, unless something fails.
 /// That includes catching up, and waiting for a silent replica's report.
 const CUT_MS: u64 = 50;

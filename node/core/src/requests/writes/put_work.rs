@@ -7,6 +7,7 @@ use starling_wire::{Level, RequestId};
 
 use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
 use crate::base::error::Refusal;
+use crate::base::failover::BYPASS_MS_MAX;
 use crate::base::limits::transfer_ms;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
@@ -29,8 +30,6 @@ use starling_mutation::{self as mutation, Mutation};
 const RESTAMP_MS: u64 = 40;
 /// The same limit for the first stamp of a write.
 const STAMP_MS: u64 = 1000;
-/// The longest that the size of a value delays the bypass of a slow replica, in milliseconds.
-const BYPASS_MS_MAX: u64 = 700;
 
 /// A client's write.
 #[derive(Debug)]

@@ -24,6 +24,7 @@ use starling_storage::{Expected, OrderedWrite, StampedWrite};
 use starling_wire::Variation;
 
 use crate::base::error::Refusal;
+use crate::base::failover::{PROPOSER_TIMEOUT_MS, STAMP_WINDOW_MS};
 use crate::base::limits::transfer_ms;
 use crate::base::quorum::{Count, Homes, Quorum};
 use crate::base::types::Instant;
@@ -36,14 +37,8 @@ const RETRY_MS: u64 = 50;
 /// Pause before a write that waits for a lock tries again, in milliseconds. Usually the release of
 /// the lock wakes the write sooner.
 const RECHECK_MS: u64 = 50;
-/// How long the first node to which a write is forwarded may stamp it, in milliseconds. A longer
-/// window delays the next try, so the window doubles only after a forwarded try has timed out.
-const STAMP_WINDOW_MS: u64 = 500;
 /// How far a try may push the next proposer's clock ahead, in milliseconds.
 const PUSH_MS_MAX: u64 = 50;
-/// How long the first home replica may take to decide, in milliseconds. The time doubles after each
-/// replica that times out.
-const PROPOSER_TIMEOUT_MS: u64 = 1_000;
 /// The maximum number of times that `PROPOSER_TIMEOUT_MS` doubles.
 const DOUBLINGS_MAX: usize = 3;
 
