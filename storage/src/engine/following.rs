@@ -4,6 +4,7 @@
 //! Invariants:
 //!
 //! - A page continues the log only if each of its events is here or was dropped here.
+//! - Readers do not get a copied event that has passed its keyspace's bounds at the source.
 
 use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
@@ -47,14 +48,21 @@ impl Storage {
         let votes_from = self.logs.votes_from(log);
         let end = pending.map(|pending| LogEnd { position, pending });
         let events = events.into_iter().map(|logged| (logged.change.event, logged.marks)).collect();
-        Ok(Reply::Ready(LogAnswer::Page(LogPage { first, events, end, votes_from })))
+        let removed_before = logs.start(log);
+        Ok(Reply::Ready(LogAnswer::Page(LogPage {
+            first,
+            events,
+            end,
+            votes_from,
+            removed_before,
+        })))
     }
 
     /// See [`LogRequest::Oldest`](crate::LogRequest::Oldest).
     pub(super) fn read_oldest(&self, log: LogId) -> Result<Reply, Error> {
         let LogSlice { first, events, .. } = self.view().log(log, 0, 1, 1)?;
         let events = events.into_iter().map(|logged| (logged.change.event, logged.marks)).collect();
-        Ok(Reply::Ready(LogAnswer::Page(LogPage { first, events, end: None, votes_from: 0 })))
+        Ok(Reply::Ready(LogAnswer::Page(LogPage { first, events, ..LogPage::default() })))
     }
 
     /// See [`LogRequest::Fill`](crate::LogRequest::Fill).
@@ -67,6 +75,7 @@ impl Storage {
         if !page.events.is_empty() && !self.reserve.is_whole() {
             return Ok(Reply::At(log));
         }
+        self.logs.archive.adopt_start(log, page.removed_before.min(page.next()));
         let events = page.events.iter().map(|(event, marks)| (event.clone(), *marks, 0));
         match self.logs.archive.fill(log, from..page.first, Logged::copies(page.first, events)) {
             Err(Error::Full { .. }) => Ok(Reply::At(log)),
@@ -121,6 +130,8 @@ impl Storage {
         if !end.map_or(!new.is_empty(), |end| fits(end) && changes_end(end)) {
             return Ok(None);
         }
+        // This comes before the events, so that no reader gets them in between.
+        self.logs.archive.adopt_start(log, page.removed_before.min(next));
         // If the log here begins with a gap, its changes are a copy of the tree: in key order, and
         // perhaps far more than the change log holds. So it is served from an archive.
         let has_gap = position.next < first;

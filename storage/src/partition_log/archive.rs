@@ -192,6 +192,15 @@ impl Archive {
         self.store.files().add(log, events)
     }
 
+    /// Removes the offsets before `start`, as the retention of another replica has done. A log without
+    /// bounds of its own keeps them, because that replica may only have been short of space.
+    pub(crate) fn adopt_start(&mut self, log: LogId, start: u64) {
+        if self.policy(log.keyspace).is_chosen() && self.store.start(log) < start {
+            self.store.change(log, |holding| holding.expire(start));
+            self.note_starts();
+        }
+    }
+
     /// Whether all logs have archived what they need of the changes before `change`.
     pub(crate) fn has_all_before(&self, change: u64) -> bool {
         self.policies.is_some()

@@ -311,6 +311,9 @@ pub struct LogPage {
     /// [`LogReport::votes_from`] of the replica that was read. From another node: whether that one
     /// may vote on the next cut.
     pub votes_from: u64,
+    /// Readers of the replica that was read no longer get the offsets before this one. The page may
+    /// have them all the same, because a replica that is behind needs every event.
+    pub removed_before: u64,
 }
 
 impl LogPage {

@@ -149,7 +149,7 @@ pub(crate) fn restored_page(
     events: Vec<(Event, Marks)>,
     end: Option<Stamp>,
 ) -> LogPage {
-    let page = LogPage { first, events, end: None, votes_from: 0 };
+    let page = LogPage { first, events, ..LogPage::default() };
     let next = page.next();
     let position = |up_to| LogPosition { cuts: 1, ballot: Ballot::default(), next, up_to };
     let end = end.map(|up_to| LogEnd { position: position(up_to), pending: Vec::new() });
@@ -214,6 +214,52 @@ pub enum LogReply {
     },
     /// Tombstone floors.
     Floors(List<WireFloor>),
+    /// A part of the log that begins with offsets which retention has removed. From data format 6 on.
+    RemovedPage {
+        /// The part.
+        page: WirePage,
+        /// See `LogPage::removed_before`.
+        removed_before: u64,
+    },
+}
+
+/// The fields of [`LogReply::Page`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct WirePage {
+    first: u64,
+    events: List<(Blob, u8)>,
+    end: Option<(WirePosition, Blob)>,
+    is_voter: bool,
+}
+
+impl WirePage {
+    fn new(page: &LogPage) -> Self {
+        let event = |(event, marks): &(Event, Marks)| (encode_event(event), marks.bits());
+        let end = page.end.as_ref().map(|LogEnd { position, pending }| {
+            (position_to_wire(position), encode_stamps(position.up_to, pending))
+        });
+        let events = page.events.iter().map(event).collect();
+        Self { first: page.first, events, end, is_voter: 0 < page.votes_from }
+    }
+
+    fn decode(
+        self,
+        event: impl Fn(&Blob) -> Option<Event>,
+        removed_before: u64,
+    ) -> Option<LogPage> {
+        let marked = |(bytes, marks): &(Blob, u8)| Some((event(bytes)?, Marks::from_bits(*marks)?));
+        let end = match self.end {
+            Some((position, pending)) => Some(LogEnd {
+                position: position_of(position),
+                pending: stamps_of(decode_cut(&pending)?.events),
+            }),
+            None => None,
+        };
+        let events = self.events.iter().map(marked).collect::<Option<_>>()?;
+        let votes_from = u64::from(self.is_voter);
+        Some(LogPage { first: self.first, events, end, votes_from, removed_before })
+    }
 }
 
 impl LogReply {
@@ -226,7 +272,9 @@ impl LogReply {
             Self::Lacks(stamps) => stamps.len(),
             Self::Newest(stamps) => stamps.len() * Stamp::SIZE,
             Self::Events(events) => events.iter().map(|event| event.len()).sum(),
-            Self::Page { events, .. } => events.iter().map(|(event, _)| event.len()).sum(),
+            Self::Page { events, .. } | Self::RemovedPage { page: WirePage { events, .. }, .. } => {
+                events.iter().map(|(event, _)| event.len()).sum()
+            }
             Self::Hinted(nodes) => nodes.len() * size_of::<u64>(),
             Self::Settled { partitions, logs } => {
                 partitions.len() * size_of::<u32>()
@@ -263,13 +311,13 @@ impl LogReply {
             Some(LogAnswer::Events(events)) => {
                 Self::Events(events.iter().map(encode_event).collect())
             }
-            Some(LogAnswer::Page(LogPage { first, events, end, votes_from })) => {
-                let event = |(event, marks): &(Event, Marks)| (encode_event(event), marks.bits());
-                let end = end.map(|LogEnd { position, pending }| {
-                    (position_to_wire(&position), encode_stamps(position.up_to, &pending))
-                });
-                let events = events.iter().map(event).collect();
-                Self::Page { first, events, end, is_voter: 0 < votes_from }
+            Some(LogAnswer::Page(page)) if page.first < page.removed_before => Self::RemovedPage {
+                page: WirePage::new(&page),
+                removed_before: page.removed_before,
+            },
+            Some(LogAnswer::Page(page)) => {
+                let WirePage { first, events, end, is_voter } = WirePage::new(&page);
+                Self::Page { first, events, end, is_voter }
             }
             Some(LogAnswer::Hinted(nodes)) => {
                 Self::Hinted(nodes.into_iter().map(|node| node.0).collect())
@@ -326,18 +374,10 @@ impl LogReply {
                 LogAnswer::Events(events.iter().map(event).collect::<Option<_>>()?)
             }
             Self::Page { first, events, end, is_voter } => {
-                let marked =
-                    |(bytes, marks): &(Blob, u8)| Some((event(bytes)?, Marks::from_bits(*marks)?));
-                let end = match end {
-                    Some((position, pending)) => Some(LogEnd {
-                        position: position_of(position),
-                        pending: stamps_of(decode_cut(&pending)?.events),
-                    }),
-                    None => None,
-                };
-                let events = events.iter().map(marked).collect::<Option<_>>()?;
-                let votes_from = u64::from(is_voter);
-                LogAnswer::Page(LogPage { first, events, end, votes_from })
+                LogAnswer::Page(WirePage { first, events, end, is_voter }.decode(event, 0)?)
+            }
+            Self::RemovedPage { page, removed_before } => {
+                LogAnswer::Page(page.decode(event, removed_before)?)
             }
             Self::Hinted(nodes) => LogAnswer::Hinted(nodes.0.into_iter().map(NodeId).collect()),
             Self::Settled { partitions, logs } => {
@@ -593,6 +633,13 @@ mod tests {
         let reply = LogReply::new(Some(LogAnswer::Page(page.clone())));
         let received = reply.decode(LOG, |_, _| Some(LOG.partition + 1));
         matches!(received, Some(LogAnswer::Page(it)) if it == page)
+    }
+
+    #[test]
+    fn a_page_tells_what_retention_has_removed_of_it() {
+        let page = LogPage { first: 3, removed_before: 7, ..LogPage::default() };
+        let answer = Some(LogAnswer::Page(page));
+        assert_eq!(LogReply::new(answer.clone()).decode(LOG, |_, _| None), answer);
     }
 
     /// A purge leaves holes in the logs of an index, whose keys have fixed partitions.

@@ -52,6 +52,9 @@ pub(super) fn as_voter(kernel: &Kernel, answer: LogAnswer) -> Option<LogAnswer> 
                 .as_ref()
                 .is_none_or(|end| may_vote_on(kernel, end.position.cuts + 1, page.votes_from));
             page.votes_from = u64::from(is_voter);
+            if !kernel.features().has_removed_pages() {
+                page.removed_before = 0;
+            }
             Some(LogAnswer::Page(page))
         }
         answer => Some(answer),

@@ -237,6 +237,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// A page of a log tells another replica which of its events retention has removed.
+    pub const fn has_removed_pages(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's repetitions.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format

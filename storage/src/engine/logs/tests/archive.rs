@@ -391,7 +391,7 @@ fn an_append_whose_last_event_came_first_stays_whole() {
     let position = LogPosition { cuts: 1, ballot: ballot(1), next: 3, up_to: stamp(20) };
     let end = Some(LogEnd { position, pending: Vec::new() });
     let events = events.into_iter().map(|event| (event, Marks::NONE)).collect();
-    let page = LogPage { first: 0, events, end, votes_from: 0 };
+    let page = LogPage { first: 0, events, end, ..LogPage::default() };
     ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
     assert_eq!(log(&storage).len(), 3);
     for ms in 130..1000 {

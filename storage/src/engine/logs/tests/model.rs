@@ -415,7 +415,7 @@ impl Run {
         if 0 < cut {
             self.take_page(
                 partition,
-                LogPage { first, events: kept[..cut].to_vec(), end: None, votes_from: 0 },
+                LogPage { first, events: kept[..cut].to_vec(), ..LogPage::default() },
             )?;
             let (ballot, number) = (ballot(1 << 40), position.cuts);
             let refused = self.ask(LogRequest::Accept { log, ballot, number, cut: Cut::default() });
@@ -425,7 +425,7 @@ impl Run {
         let first = first + cut as u64;
         self.take_page(
             partition,
-            LogPage { first, events: kept[cut..].to_vec(), end, votes_from: 0 },
+            LogPage { first, events: kept[cut..].to_vec(), end, ..LogPage::default() },
         )?;
         self.closed = self.closed.max(position.up_to);
         Ok(())
