@@ -507,6 +507,11 @@ impl TreeView {
         }
         let target = target();
         let target = target.borrow().as_bytes();
+        if best.is_none() {
+            // Wait for the filters of all tables at once, and not for each in turn.
+            let spanning = tables.iter().filter(|table| table.spans(partition));
+            spanning.for_each(|table| table.prefetch_filter(target, hash));
+        }
         for table in tables {
             let bounds = table.bounds();
             let newest = best.as_ref().map(Located::stamp);

@@ -406,11 +406,25 @@ impl Arena {
 
 /// Size of a cache line, in bytes.
 const LINE_SIZE: usize = 64;
+/// The longest slice that is prefetched whole, in bytes: two blocks of the default size.
+const PREFETCH_SIZE_MAX: usize = 8 << 10;
 
 /// Prefetches memory that is read soon.
 #[inline]
 pub(in crate::tree) fn prefetch<T>(at: &T) {
     prefetch_at(at);
+}
+
+/// Prefetches a slice that is about to be searched, so that the search waits for memory once and not at
+/// each step. A long slice is left alone, since a search reads little of it.
+#[inline]
+pub(in crate::tree) fn prefetch_all<T>(items: &[T]) {
+    let size = size_of_val(items);
+    if size <= PREFETCH_SIZE_MAX {
+        for offset in (0..size).step_by(LINE_SIZE) {
+            prefetch_at(items.as_ptr().wrapping_byte_add(offset));
+        }
+    }
 }
 
 #[inline]

@@ -46,7 +46,7 @@ use skiplist::Heights;
 use starling_event::{Event, KeyspaceId, LogId};
 use sync::{AtomicU32, AtomicUsize, Ordering};
 
-pub(super) use arena::prefetch;
+pub(super) use arena::{prefetch, prefetch_all};
 pub(crate) use bulk::Bulk;
 pub(crate) use cursor::{Entry, MemtableCursor};
 

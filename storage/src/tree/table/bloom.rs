@@ -13,6 +13,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::tree::internal_key;
+use crate::tree::memtable::prefetch;
 
 /// Bits set for each key, whatever the size of the filter: optimal for 10 bits per key (x ln 2,
 /// rounded).
@@ -62,6 +63,13 @@ impl Bloom {
     /// The bytes to store.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bits
+    }
+
+    /// Prefetches what [`Self::may_contain`] reads for this hash.
+    #[inline]
+    pub(crate) fn prefetch(&self, hash: u64) {
+        let bits = probes(hash, self.bits.len() as u64 * 8);
+        bits.filter_map(|bit| self.bits.get(bit / 8)).for_each(prefetch);
     }
 
     /// Whether the key with this hash may have been added.

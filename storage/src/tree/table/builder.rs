@@ -39,6 +39,8 @@ const SECTION_INDEX_MIN: usize = 1 << 10;
 /// A section is full at this many keys, whatever its size, so that filters stay small.
 const SECTION_KEYS_MAX: usize = 1 << 16;
 
+/// An event is large if it would fill more than this many blocks. It has a block to itself.
+const LARGE_BLOCKS: usize = 16;
 /// After this many data blocks in a row that did not compress, only one in this many is tried.
 const SAMPLE_DISTANCE: usize = 16;
 
@@ -55,6 +57,8 @@ pub(crate) struct TableBuilder {
     block: EntriesBuilder,
     /// The lower bound of the current block: above all previous keys, not above any in the block.
     block_lower: Vec<u8>,
+    /// Whether the current block is that of a large event.
+    is_block_large: bool,
     /// Data blocks since the last compressed one.
     plain_blocks: usize,
     index: EntriesBuilder,
@@ -93,6 +97,7 @@ impl TableBuilder {
             buffer: Vec::new(),
             block: EntriesBuilder::new(RESTART_INTERVAL),
             block_lower: Vec::new(),
+            is_block_large: false,
             plain_blocks: 0,
             index: EntriesBuilder::new(SEARCHED_RESTART_INTERVAL),
             section_lower: Vec::new(),
@@ -139,7 +144,7 @@ impl TableBuilder {
             self.end_block()?;
         }
         if self.block.is_empty() {
-            self.begin_block(internal);
+            self.begin_block(internal, LARGE_BLOCKS * self.config.block_bytes < entry);
         }
         self.note(internal, stored);
         self.block.add(internal, &[header, stored.body]);
@@ -228,14 +233,20 @@ impl TableBuilder {
         bounds.bytes += bytes;
     }
 
-    /// Sets the block's lower bound: the shortest prefix of its first key that is above the
+    /// Sets the block's lower bound, usually to the shortest prefix of its first key that is above the
     /// previous key. The first block of the table uses the whole key, to bound what precedes the
-    /// table.
-    fn begin_block(&mut self, first: &[u8]) {
+    /// table. The bounds around large events leave room for no other key, so that a search for a
+    /// neighbouring key does not read their blocks.
+    fn begin_block(&mut self, first: &[u8], is_large: bool) {
         let before = self.block.last_key();
-        let lower = match self.bounds.events {
-            0 => first,
-            _ => &first[..=common_prefix(before, first)],
+        let past_large;
+        let lower = if mem::replace(&mut self.is_block_large, is_large) {
+            past_large = [before, &[0]].concat();
+            &past_large
+        } else if is_large || self.bounds.events == 0 {
+            first
+        } else {
+            &first[..=common_prefix(before, first)]
         };
         self.block_lower.clear();
         self.block_lower.extend_from_slice(lower);

@@ -3,8 +3,8 @@
 //! Invariants:
 //!
 //! - A cursor is at an event with a valid internal key, or past either end.
-//! - A move to the first or last event reads nothing if the table itself knows its key: callers
-//!   that need more than the key must call [`TableCursor::arrive`] first.
+//! - A move to the first or last event, or forwards to a large one, reads nothing if the table or its
+//!   index has the key: callers that need more than the key must call [`TableCursor::arrive`] first.
 //! - Damage is an error of the move that finds it, which leaves the cursor at no event.
 //! - Memory is one index, one data block, and the window of `readahead.rs`.
 
@@ -46,15 +46,19 @@ pub(crate) struct TableCursor {
     block: EntriesCursor,
     handle: Handle,
     readahead: Readahead,
-    /// Set if the cursor is at this end of the table, but has not read the event.
-    ahead: Option<End>,
+    /// Set if the cursor is at this event, but has not read it.
+    unread: Option<Unread>,
 }
 
-/// An end of a table.
+/// An event whose key is known without reading its block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum Unread {
+    /// The first event of the table.
     First,
+    /// The last event of the table.
     Last,
+    /// The only event of the current block.
+    Alone,
 }
 
 impl TableCursor {
@@ -70,7 +74,7 @@ impl TableCursor {
             block: EntriesCursor::default(),
             handle: Handle::default(),
             readahead: Readahead::new(!keep),
-            ahead: None,
+            unread: None,
         }
     }
 
@@ -98,15 +102,14 @@ impl TableCursor {
         self.handle.offset
     }
 
-    /// Defers reading the event at an end of the table, if possible. A merge never defers, as it
-    /// wants every event.
-    fn puts_off(&mut self, end: End) -> bool {
-        let waits = self.keep && self.key_at(end).is_some_and(is_sound);
-        if waits {
+    /// Moves to an event without reading it, if possible. A merge never defers, as it wants every event.
+    fn defers(&mut self, event: Unread) -> bool {
+        let is_deferred = self.keep && self.key_of(event).is_some_and(is_sound);
+        if is_deferred {
             self.leave();
-            self.ahead = Some(end);
+            self.unread = Some(event);
         }
-        waits
+        is_deferred
     }
 
     /// Reads the current event, if that was deferred.
@@ -115,47 +118,59 @@ impl TableCursor {
     /// [`Error::Corrupt`] if it differs from what the table says; otherwise as any move.
     #[inline]
     pub(crate) fn arrive(&mut self) -> Result<(), Error> {
-        match self.ahead.take() {
+        match self.unread.take() {
             None => Ok(()),
-            Some(end) => self.arrive_at(end),
+            Some(event) => self.arrive_at(event),
         }
     }
 
     #[cold]
-    fn arrive_at(&mut self, end: End) -> Result<(), Error> {
-        let number = if end == End::First { 0 } else { self.table.sections() - 1 };
-        self.enter_section(number)?;
-        match end {
-            End::First => {
+    fn arrive_at(&mut self, event: Unread) -> Result<(), Error> {
+        match event {
+            Unread::First => {
+                self.enter_section(0)?;
                 self.enter_block(|_| 0)?;
                 self.on_block(EntriesCursor::first)?;
             }
-            End::Last => {
+            Unread::Last => {
+                self.enter_section(self.table.sections() - 1)?;
                 self.enter_block(last_of)?;
                 self.on_block(EntriesCursor::last)?;
             }
+            Unread::Alone => self.enter_current_block()?,
         }
-        if self.block.valid() && Some(self.block.key()) == self.key_at(end) {
+        if self.block.valid() && Some(self.block.key()) == self.key_of(event) {
             return Ok(());
         }
         self.leave();
         Err(self.table.damaged(self.handle))
     }
 
-    /// The internal key at this end, according to the table.
-    fn key_at(&self, end: End) -> Option<&[u8]> {
-        match end {
-            End::First => Some(self.table.first_key()),
-            End::Last => self.table.last_key(),
+    /// The internal key of this event, according to the table or its index.
+    fn key_of(&self, event: Unread) -> Option<&[u8]> {
+        match event {
+            Unread::First => Some(self.table.first_key()),
+            Unread::Last => self.table.last_key(),
+            Unread::Alone => {
+                let (section, index) = self.section.as_ref()?;
+                let is_last = self.place == last_of(index);
+                let next = if is_last {
+                    self.table.lower_of(section + 1)
+                } else {
+                    index.key(self.place + 1)
+                };
+                // No other key lies between a key and the same key with a zero byte added.
+                next.strip_suffix(&[0]).filter(|key| *key == index.key(self.place))
+            }
         }
     }
 
     /// Moves to the first event at or after `from`.
     pub(crate) fn reseek(&mut self, from: &[u8]) -> Result<(), Error> {
-        if from <= self.table.first_key() && self.puts_off(End::First) {
+        if from <= self.table.first_key() && self.defers(Unread::First) {
             return Ok(());
         }
-        self.ahead = None;
+        self.unread = None;
         let Some(number) = self.table.section_of(from) else {
             self.leave();
             return Ok(());
@@ -168,10 +183,10 @@ impl TableCursor {
 
     /// Moves to the last event before `end`.
     pub(crate) fn seek_before(&mut self, end: &[u8]) -> Result<(), Error> {
-        if self.table.last_key().is_some_and(|last| last < end) && self.puts_off(End::Last) {
+        if self.table.last_key().is_some_and(|last| last < end) && self.defers(Unread::Last) {
             return Ok(());
         }
-        self.ahead = None;
+        self.unread = None;
         if let Some(number) = self.table.section_of(end) {
             self.enter_section(number)?;
             self.enter_block(|index| index.floor(end))?;
@@ -187,9 +202,9 @@ impl TableCursor {
     /// The internal key of the current event, `None` past either end.
     #[inline]
     pub(crate) fn key(&self) -> Option<&[u8]> {
-        match self.ahead {
+        match self.unread {
             None => self.block.valid().then(|| self.block.key()),
-            Some(end) => self.key_at(end),
+            Some(event) => self.key_of(event),
         }
     }
 
@@ -259,18 +274,29 @@ impl TableCursor {
     fn settle(&mut self) -> Result<(), Error> {
         while !self.block.valid() {
             let Some((number, index)) = &self.section else { return Ok(()) };
-            let (number, place) = (*number, self.place + 1);
-            if place < index.len() {
-                self.enter_block(|_| place)?;
+            if self.place + 1 < index.len() {
+                self.place += 1;
             } else if number + 1 < self.table.sections() {
                 self.enter_section(number + 1)?;
-                self.enter_block(|_| 0)?;
+                self.place = 0;
             } else {
                 return Ok(());
             }
-            self.on_block(EntriesCursor::first)?;
+            if self.defers(Unread::Alone) {
+                let (_, index) = self.section.as_ref().expect("a section was entered");
+                self.handle = *index.value(self.place);
+                return Ok(());
+            }
+            self.enter_current_block()?;
         }
         self.check()
+    }
+
+    /// Moves to the first event of the block at `self.place`.
+    fn enter_current_block(&mut self) -> Result<(), Error> {
+        let place = self.place;
+        self.enter_block(|_| place)?;
+        self.on_block(EntriesCursor::first)
     }
 
     /// Continues with the previous block while the current one is at its front, then checks the

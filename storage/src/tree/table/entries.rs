@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::block::Damaged;
-use crate::tree::memtable::prefetch;
+use crate::tree::memtable::{prefetch, prefetch_all};
 use crate::tree::words::{self, common_prefix};
 use crate::varint;
 
@@ -147,6 +147,11 @@ impl EntriesBlock {
     /// Memory held, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// Prefetches the contents. A cached block has usually left the processor's caches.
+    pub(crate) fn prefetch_all(&self) {
+        prefetch_all(&self.bytes);
     }
 
     /// Whether the key of `found`, the result of a search for `target`, starts with the first

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::block::Damaged;
 use super::entries::{EntriesBlock, EntriesCursor};
+use crate::tree::memtable::prefetch_all;
 use crate::tree::words;
 
 /// See the module documentation. `V` is what starts at a lower bound.
@@ -96,6 +97,8 @@ impl<V> Index<V> {
 
     /// The last entry whose key is not above `target`, or else the first one.
     pub(super) fn floor(&self, target: &[u8]) -> usize {
+        prefetch_all(&self.heads);
+        prefetch_all(&self.values);
         let common = &self.keys[..self.common];
         if !words::starts_with(target, common) {
             return if target < common { 0 } else { self.len() - 1 };

@@ -112,6 +112,7 @@ fn named(table: &Arc<Table>, log: LogId, blocks: Range<u64>) -> Result<u64, Erro
     let rest_of_block = |cursor: &mut TableCursor| {
         let (block, mut named) = (cursor.offset(), 0);
         while is_own(cursor) && cursor.offset() == block {
+            cursor.arrive()?;
             named += cursor.borrowed()?.place().map_or(0, |place| place.size() as u64);
             cursor.advance()?;
         }

@@ -257,6 +257,15 @@ impl Table {
         Ok(self.lower_of(section + 1).starts_with(prefix))
     }
 
+    /// Prefetches the bits that [`Self::get`] will test, if their filter is pinned.
+    pub(crate) fn prefetch_filter(&self, target: &[u8], hash: u64) {
+        if let Some(filter) =
+            self.section_of_key(target).and_then(|section| self.filters.get(section))
+        {
+            filter.prefetch(hash);
+        }
+    }
+
     /// The first event at or after the internal key `target`, if it has the same key. `hash` is the
     /// key's [`super::key_hash`].
     ///
@@ -405,7 +414,7 @@ impl Table {
     }
 
     /// The lower bound of this section, or the end of the last one.
-    fn lower_of(&self, section: usize) -> &[u8] {
+    pub(super) fn lower_of(&self, section: usize) -> &[u8] {
         if section < self.sections.len() { self.sections.key(section) } else { &self.upper }
     }
 
@@ -472,7 +481,10 @@ impl Table {
     /// The block at `handle`, if it is in the cache.
     pub(super) fn cached(&self, handle: Handle) -> Result<Option<Entries>, Error> {
         match self.cache.get(self.number, handle.offset) {
-            Some(CachedBlock::Entries(entries)) => Ok(Some(entries)),
+            Some(CachedBlock::Entries(entries)) => {
+                entries.prefetch_all();
+                Ok(Some(entries))
+            }
             Some(_) => Err(self.damaged(handle)),
             None => Ok(None),
         }

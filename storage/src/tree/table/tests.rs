@@ -279,6 +279,30 @@ fn a_move_to_either_end_reads_nothing_before_it_has_to() {
     assert!(before < disk.calls());
 }
 
+#[test]
+fn searches_beside_large_values_do_not_read_them() {
+    const LARGE: usize = 100_000;
+    let row_of = |key: &str, size: usize| {
+        let (kind, request) = (Action::Put.into(), RequestId::default());
+        let internal = internal_key::encode(0, KeyspaceId(5), key.as_bytes(), stamp(1));
+        (internal, Stored { kind, request, body: vec![b'x'; size].into() })
+    };
+    let rows = vec![row_of("a", 10), row_of("c", LARGE), row_of("d", LARGE), row_of("z", 10)];
+    let disk = SimDisk::new(1);
+    let size = write(&disk, &rows, &tiny(256));
+    let cache = Arc::new(BlockCache::new(1 << 24, 256));
+    let table = Table::open(&disk, "t", (7, 7, size), Arc::clone(&cache), &ValueFiles::default());
+    let mut cursor = TableCursor::new(Arc::new(table.unwrap()), true);
+    for (target, next) in [("e", 3), ("b", 1)] {
+        cursor.reseek(&row_of(target, 0).0).unwrap();
+        assert_eq!(cursor.key(), Some(&rows[next].0[..]));
+        assert!(cache.bytes() < LARGE as u64, "{target}");
+    }
+    cursor.arrive().unwrap();
+    assert_eq!(row(&cursor), Some(rows[1].clone()));
+    assert!(cache.bytes() > LARGE as u64);
+}
+
 /// Any flipped bit is reported by the read that meets it, and a walk or a read meets every byte of
 /// the file.
 #[test]
