@@ -29,6 +29,8 @@ use crate::{
 
 /// The name of the named value that stores the progress of purges.
 const META_PURGED: &str = "purged-erasures";
+/// The name of the named value that stores how many erasures must be purged without delay.
+const META_HURRIED: &str = "hurried-erasures";
 /// A pass rewrites many files, so it waits this many milliseconds for further erasures to share the
 /// cost.
 const PASS_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
@@ -66,7 +68,7 @@ pub(super) struct Purges {
     /// The number of erasures whose values have left the disk.
     purged: usize,
     passed: VecDeque<Coverage>,
-    /// Whether `purged` or `passed` has changed since it was last stored.
+    /// Whether `purged`, `passed` or `hurried` has changed since it was last stored.
     is_unsaved: bool,
     pass: Option<Pass>,
     /// The first this many erasures must be purged without delay.
@@ -92,7 +94,10 @@ impl Purges {
         let purged = passed.pop_front().map_or(0, |it| it.count);
         erasures.add(file.list());
         erasures.set_unpurged(&file.list()[purged..]);
-        Self { file, purged, passed, is_unsaved: false, pass: None, hurried: 0 }
+        let hurried = metas.get(META_HURRIED).and_then(|value| Reader(value).u64().ok());
+        let hurried = hurried.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+        let hurried = hurried.min(file.list().len());
+        Self { file, purged, passed, is_unsaved: false, pass: None, hurried }
     }
 
     fn encode(&self) -> Bytes {
@@ -171,8 +176,9 @@ impl Storage {
                 self.note_purged(self.purges.file.list().len());
             }
         }
-        if hurry {
+        if hurry && self.purges.hurried < self.purges.file.list().len() {
             self.purges.hurried = self.purges.file.list().len();
+            self.purges.is_unsaved = true;
         }
         let stored = self.check_poison().and_then(|()| self.store_erasures());
         drop(self.poison_on(stored));
@@ -258,8 +264,13 @@ impl Storage {
     }
 
     fn save_purges(&mut self, now_ms: u64) -> Result<(), Error> {
-        let write = Write::Meta { name: META_PURGED.to_owned(), value: self.purges.encode() };
-        self.commit(vec![write], Sync::Now, now_ms)?;
+        let mut writes =
+            vec![Write::Meta { name: META_PURGED.to_owned(), value: self.purges.encode() }];
+        if self.purges.purged < self.purges.hurried {
+            let value = (self.purges.hurried as u64).to_le_bytes().to_vec().into();
+            writes.push(Write::Meta { name: META_HURRIED.to_owned(), value });
+        }
+        self.commit(writes, Sync::Now, now_ms)?;
         self.purges.is_unsaved = false;
         Ok(())
     }

@@ -130,6 +130,23 @@ fn a_hurried_erasure_keeps_the_requests_of_all_keys() {
 }
 
 #[test]
+fn a_hurried_erasure_stays_hurried_after_a_restart() {
+    let disk = SimDisk::new(1);
+    let mut storage = open_with(&disk, small());
+    put(&mut storage, "k", 1);
+    cut_all(&mut storage, 20).unwrap();
+    let scope = Scope::Key(Scope::hash(b"k"));
+    let erasure =
+        Erasure { keyspace: LOG.keyspace, name: 0, partition: None, scope, before: stamp(20) };
+    storage.erase(&[erasure], true);
+    storage.purge(21).unwrap();
+    let mut storage = restart(&disk, storage);
+    assert_eq!(storage.erasure_report().purged, 0);
+    work_all(&mut storage, 22);
+    assert_eq!(storage.erasure_report().purged, 1);
+}
+
+#[test]
 fn a_new_request_reads_hardly_any_file() {
     let disk = SimDisk::new(1);
     let mut storage = open_with(&disk, small());
