@@ -146,6 +146,7 @@ impl StorageThreads {
             work_retry: Retry::default(),
             job_retry: Retry::default(),
             changes_end: None,
+            changes_start: 0,
             jobs: jobs.clone(),
             points: points.clone(),
             events: events.clone(),
@@ -243,6 +244,8 @@ struct WriteLane {
     /// When to retry jobs.
     job_retry: Retry,
     changes_end: Option<u64>,
+    /// The first change in the change log, when that was last looked at.
+    changes_start: u64,
     jobs: Arc<Jobs>,
     points: Arc<Readers>,
     events: Arc<Events>,
@@ -309,6 +312,7 @@ impl WriteLane {
                 self.answer();
                 steps -= 1;
             }
+            self.retry_after_trim();
             laps.end(Stage::Upkeep);
             let pressure = u32::from(self.writer.storage().pressure());
             self.jobs.throttle.set_behind(0 < pressure);
@@ -317,6 +321,16 @@ impl WriteLane {
                 laps.end(Stage::Jobs);
             }
             laps.log_if_slow(count);
+        }
+    }
+
+    /// Lets failed work begin again at once if the change log has dropped a segment. A full disk gets its
+    /// space back one segment at a time, and a long pause after each would refuse writes for minutes.
+    fn retry_after_trim(&mut self) {
+        let (start, _) = self.writer.storage().change_range();
+        if std::mem::replace(&mut self.changes_start, start) < start {
+            (self.work_retry, self.job_retry) = Default::default();
+            self.work_due = self.clock.mono();
         }
     }
 
@@ -453,7 +467,11 @@ fn scrub_lane(mut scrub: Scrub, bytes_per_second: u64, log: &DamageLog, end: &Ma
     let bytes = usize::try_from(bytes_per_second / steps_per_second).unwrap_or(usize::MAX);
     let mut pause = SCRUB_STEP;
     while end.take(&mut Vec::new(), Some(pause)) != Taken::Closed {
+        let read_before = Work::Scrub.traffic().read;
         let scrubbed = Work::Scrub.run(|| scrub.step(bytes));
+        // A step ends only with a whole block or frame, and so may read more than its share.
+        let read = Work::Scrub.traffic().read - read_before;
+        let owed = Duration::from_millis(read.saturating_mul(1000) / bytes_per_second);
         for damage in &scrubbed.damage {
             log.note_scrubbed(damage);
             let Some(times) = DAMAGE_FOUND.note(&damage.file) else { continue };
@@ -465,7 +483,7 @@ fn scrub_lane(mut scrub: Scrub, bytes_per_second: u64, log: &DamageLog, end: &Ma
                 "the disk is damaged: it is not served; stop the node and look with `starling storage verify`"
             );
         }
-        pause = if scrubbed.round_ended { SCRUB_PAUSE } else { SCRUB_STEP };
+        pause = if scrubbed.round_ended { SCRUB_PAUSE } else { SCRUB_STEP.max(owed) };
         if scrubbed.round_ended {
             let status = scrub.status();
             log.set_scrub(status);

@@ -16,6 +16,8 @@ const LIMITED: [Work; 3] = [Work::Merge, Work::Archive, Work::RequestIds];
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Up to this many unused microseconds carry over, so that short stalls do not lower the mean rate.
 const CATCH_UP_US: u64 = 100_000;
+/// One step that reads far more than usual holds up later work for at most this many microseconds.
+const DEBT_US_MAX: u64 = 20_000_000;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -60,7 +62,8 @@ impl Throttle {
             return None;
         }
         let cost_us = bytes.saturating_mul(1_000_000) / self.bytes_per_second;
-        account.paid_at.0 = account.paid_at.0.max(now.0.saturating_sub(CATCH_UP_US)) + cost_us;
+        let paid_at_us = account.paid_at.0.max(now.0.saturating_sub(CATCH_UP_US)) + cost_us;
+        account.paid_at.0 = paid_at_us.min(now.0 + DEBT_US_MAX);
         let owed = Duration::from_micros(account.paid_at.0.saturating_sub(now.0));
         (!owed.is_zero()).then(|| owed.min(PAUSE_MAX))
     }
@@ -86,6 +89,14 @@ mod tests {
             now.0 += pause.map_or(1000, |pause| u64::try_from(pause.as_micros()).unwrap());
         }
         steps
+    }
+
+    #[test]
+    fn one_large_step_does_not_stop_the_work_for_minutes() {
+        let throttle = Throttle::new(MIB);
+        let total = throttle.account.lock().unwrap().charged + 500 * MIB;
+        assert!(throttle.pause_after(total, Instant(0)).is_some());
+        assert_eq!(throttle.pause_after(total, Instant(DEBT_US_MAX)), None);
     }
 
     #[test]

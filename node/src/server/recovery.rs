@@ -36,9 +36,12 @@ pub(super) fn recover(
     let (cluster, node, drawn) = (core_config.cluster.clone(), core_config.node, core_config.disk);
     let identity = starling_storage::Identity { cluster, node, disk: drawn };
     let is_empty = !disk.root().join("identity").exists();
+    // Some file systems tell no size.
+    let sizes = rustix::fs::statvfs(disk.root()).ok().filter(|sizes| sizes.f_blocks > 0);
+    let disk_bytes = sizes.map_or(u64::MAX, |sizes| sizes.f_blocks.saturating_mul(sizes.f_frsize));
     let storage_config = starling_storage::Config {
         log_salt: u32::try_from(draw_seed()? >> 32).expect("half of it"),
-        ..storage_config(config, memory)
+        ..storage_config(config, memory, disk_bytes)
     };
     let storage = open_storage(&disk, storage_config, identity)?;
     let metas = storage.metas("");

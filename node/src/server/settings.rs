@@ -168,17 +168,19 @@ fn core_limits(config: &Config, memory: &MemoryPlan) -> starling_core::limits::L
     }
 }
 
-pub(super) fn storage_config(config: &Config, memory: &MemoryPlan) -> starling_storage::Config {
+/// `disk_bytes` is the size of the file system that has the data directory.
+pub(super) fn storage_config(
+    config: &Config,
+    memory: &MemoryPlan,
+    disk_bytes: u64,
+) -> starling_storage::Config {
     let usual = starling_storage::Config::default();
     let settings = &config.storage;
     let size = |bytes: u64| usize::try_from(bytes).expect("the configuration was validated");
     starling_storage::Config {
         payload_size_max: config.limits.payload_size_max,
         memtable_bytes_max: size(memory.memtable_bytes),
-        // Retention removes whole segments: a quarter of the limit is fine enough.
-        change_segment_bytes_max: usual
-            .change_segment_bytes_max
-            .min((settings.changes_bytes_max / 4).max(1)),
+        change_segment_bytes_max: change_segment_bytes(settings.changes_bytes_max, disk_bytes),
         change_bytes_max: settings.changes_bytes_max,
         change_age_ms_max: settings.changes_age_ms_max,
         keeps_previous_stamps: settings.changes_keep_previous,
@@ -193,6 +195,13 @@ pub(super) fn storage_config(config: &Config, memory: &MemoryPlan) -> starling_s
         tree: starling_storage::TreeConfig { block_cache_bytes: memory.cache_bytes, ..usual.tree },
         ..usual
     }
+}
+
+/// The size of a segment of the change log. Space is freed only by whole segments, and a segment can
+/// go only after its records were copied. So it must be a small part of the log and of the disk.
+fn change_segment_bytes(changes_bytes_max: u64, disk_bytes: u64) -> u64 {
+    let usual = starling_storage::Config::default().change_segment_bytes_max;
+    usual.min((changes_bytes_max / 4).max(1)).min((disk_bytes / 32).max(1 << 20))
 }
 
 pub(super) fn memory(config: &Config) -> MemoryPlan {
@@ -225,5 +234,17 @@ pub(super) fn limits(config: &Config, memory: &MemoryPlan) -> Limits {
         changes_age_ms_max: config.storage.changes_age_ms_max,
         connections_max: [memory.quic_connections, memory.kafka_connections],
         memory: *memory,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_disk_holds_many_segments_of_the_change_log() {
+        assert_eq!(change_segment_bytes(4 << 30, 100 << 30), 64 << 20);
+        assert_eq!(change_segment_bytes(4 << 30, 96 << 20), 3 << 20);
+        assert_eq!(change_segment_bytes(2 << 20, 96 << 20), 512 << 10);
     }
 }

@@ -88,7 +88,10 @@ impl Storage {
         if self.wal.is_poisoned() {
             return None;
         }
-        if let Some(job) = self.tree.begin_job(now_ms, &self.retentions) {
+        // A flush would take the room that is lent for freeing a segment of the change log, and fail.
+        if !self.space.is_borrowing()
+            && let Some(job) = self.tree.begin_job(now_ms, &self.retentions)
+        {
             return Some(Job { task: Task::Tree(Box::new(job)) });
         }
         // An archive job fails to start only if a sync has failed and poisoned storage.

@@ -7,6 +7,7 @@
 //! - A recent segment goes only once the traces of its requests are in a file.
 //! - Space comes back in this order: what is dead; the change log, if much of it is dead; keyspaces that wait for an
 //!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
+//!   If those keyspaces have no archives, their oldest events move there from the change log.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -112,10 +113,16 @@ impl Storage {
         };
         let spared_ms = SPARED_INTERVALS * config.logs.expire_interval_ms;
         let oldest = self.changes.oldest().filter(|(_, ms)| ms.saturating_add(spared_ms) < now_ms);
+        let is_exhausted = self.space.room == Room::Exhausted;
+        let kept_bytes =
+            || if is_exhausted { archive.lasting_recent_bytes() } else { archive.recent_bytes() };
+        // Finish with a segment once its copying has begun. Half a copy frees nothing.
+        let has_begun = is_exhausted && self.space.is_reclaiming();
         let end = oldest.map(|(end, _)| end).filter(|end| {
             Room::Short <= self.space.room
-                && (archive.has_all_before(*end)
-                    || archive.recent_bytes() <= changes - changes / DEAD_PART)
+                && (has_begun
+                    || archive.has_all_before(*end)
+                    || kept_bytes() <= changes - changes / DEAD_PART)
         });
         let (first, _) = self.change_range();
         self.space.shortens_early =
@@ -179,6 +186,7 @@ impl Storage {
             return Ok(false);
         }
         self.space.measured_ms = None;
+        self.space.shortens_early = false;
         let removed = self.changes.remove_oldest();
         self.repetitions.note_dropped(self.changes.reader().range().0);
         removed.map(|()| true)

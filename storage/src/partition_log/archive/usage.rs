@@ -24,6 +24,24 @@ impl Archive {
         self.store.holdings().values().map(Holding::recent_bytes).sum()
     }
 
+    /// The part of [`Self::recent_bytes`] that a full disk cannot get back by archiving it. Only archives
+    /// give way or are cut to a size, so those that exist go first.
+    pub(crate) fn lasting_recent_bytes(&self) -> u64 {
+        let holdings = self.store.holdings();
+        let rule_of = |log: &LogId| self.policy(log.keyspace).rule;
+        let can_give_way = holdings.iter().any(|(log, holding)| {
+            rule_of(log) == RetentionRule::Default && !holding.segments.is_empty()
+        });
+        let lasting = holdings.iter().map(|(log, holding)| match rule_of(log) {
+            RetentionRule::Default if !can_give_way => 0,
+            RetentionRule::Default | RetentionRule::Topic => holding.recent_bytes(),
+            RetentionRule::Own(own) | RetentionRule::Extended { enforced: own, .. } => {
+                holding.recent_bytes().min(own.bytes.unwrap_or(u64::MAX))
+            }
+        });
+        lasting.sum()
+    }
+
     /// The logs that have an offset or a file.
     pub(crate) fn logs(&self) -> Vec<LogId> {
         let holdings = self.store.holdings();

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use super::archive::{HOUR_MS, OTHER, archived, fill, open_small, small, stamps, work_all};
+use super::archive::{
+    HOUR_MS, OTHER, archived, cut_all, fill, open_small, small, stamps, work_all,
+};
 use super::batches::{batch, produce};
 use super::*;
 use crate::offline::{self, RepairOptions};
@@ -77,6 +79,27 @@ fn a_short_age_holds_while_the_change_log_has_everything_and_after_a_restart() {
     work_all(&mut storage, HOUR_MS);
     assert_eq!(stamps(&storage), (58..101).collect::<Vec<_>>(), "a longer one brings nothing back");
     assert_eq!(storage.take_lacks(HOUR_MS), []);
+}
+
+#[test]
+fn a_replica_that_catches_up_does_not_serve_what_its_source_has_removed() {
+    let mut source = open_with(&SimDisk::new(1), roomy(), for_ms(HOUR_MS).into());
+    fill(&mut source, 1..101);
+    work_all(&mut source, HOUR_MS + 58);
+    for (policy, first) in [(for_ms(HOUR_MS).into(), 58), (LogPolicy::default(), 1)] {
+        let mut replica = open_with(&SimDisk::new(2), roomy(), policy);
+        let mut from = 0;
+        while from < 100 {
+            let read = LogRequest::Read { log: LOG, from, bytes_max: 1 << 20 };
+            let LogAnswer::Page(page) = ask(&mut source, read) else { panic!("it has the log") };
+            for (event, _) in &page.events {
+                apply(&mut replica, Mode::Copy, event);
+            }
+            from = page.next();
+            ask(&mut replica, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
+        }
+        assert_eq!(stamps(&replica), (first..101).collect::<Vec<_>>());
+    }
 }
 
 #[test]
@@ -160,6 +183,36 @@ fn on_a_full_disk_only_a_log_without_a_retention_gives_way() {
         let gives_way = policy == LogPolicy::default();
         assert_eq!(stamps(&storage).len() < 100, gives_way, "{policy:?}");
         assert_eq!(storage.given_way().contains_key(&LOG.keyspace), gives_way);
+    }
+}
+
+#[test]
+fn a_disk_that_is_smaller_than_the_change_log_gets_back_what_may_go() {
+    let capped = LogRetention { age_ms: None, bytes: Some(500) }.into();
+    for (policy, may_go) in
+        [(LogPolicy::default(), true), (capped, true), (by(RetentionRule::Topic), false)]
+    {
+        let disk = SimDisk::new(1);
+        let config = Config { reserve_bytes: 16 << 10, ..roomy() };
+        let mut storage = open_with(&disk, config, LogPolicy::default());
+        for ms in 1..201_u64 {
+            // A value that does not compress.
+            let noise = (0..40)
+                .flat_map(|at| (ms * 40 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+            apply(
+                &mut storage,
+                Mode::Direct,
+                &Event { payload: noise.collect(), ..event("k", ms) },
+            );
+            cut_all(&mut storage, ms).unwrap();
+            work_all(&mut storage, ms);
+        }
+        disk.set_capacity(Some(disk.used()));
+        storage.set_log_retentions([(LOG.keyspace, policy)].into());
+        (1..20).for_each(|minute| try_work(&mut storage, minute * 60_000));
+        assert_eq!(stamps(&storage).len() < 200, may_go, "{policy:?}");
+        assert_eq!(storage.change_range().0 > 1, may_go, "{policy:?}");
+        assert_eq!(disk.free().unwrap() > 4 << 10, may_go, "{policy:?}");
     }
 }
 
@@ -423,7 +476,7 @@ fn an_event_that_comes_back_after_a_repair_does_not_stop_the_log() {
 fn a_short_age_holds_while_the_time_of_ages_is_behind_the_stamps() {
     let mut storage = open_with(&SimDisk::new(1), roomy(), for_ms(60_000).into());
     put(&mut storage, "k", 9 * HOUR_MS);
-    archive::cut_all(&mut storage, 9 * HOUR_MS).unwrap();
+    cut_all(&mut storage, 9 * HOUR_MS).unwrap();
     work_all(&mut storage, 1);
     // A leap of that time is no age.
     (0..60).for_each(|seconds| work_all(&mut storage, HOUR_MS + seconds * 1000));
@@ -458,7 +511,7 @@ fn a_replica_keeps_what_it_has_before_a_gap() {
     let position = LogPosition { cuts: 9, next: 51, up_to: stamp(100), ballot: ballot(1) };
     let (events, end) =
         (vec![(event("k", 100), Marks::NONE)], LogEnd { position, pending: vec![] });
-    let page = LogPage { first: 50, events, end: Some(end), votes_from: 0 };
+    let page = LogPage { first: 50, events, end: Some(end), ..LogPage::default() };
     ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
     drop(storage);
     disk.restart(CrashMode::LoseUnsynced);
@@ -518,7 +571,7 @@ fn a_small_size_holds_within_a_large_segment() {
     for ms in 1..=300 {
         apply(&mut storage, Mode::Direct, &Event { payload: noise(ms, 1250), ..event("k", ms) });
     }
-    archive::cut_all(&mut storage, 300).unwrap();
+    cut_all(&mut storage, 300).unwrap();
     for count in [50, 40, 30, 20, 10] {
         let own = LogRetention { age_ms: None, bytes: Some(count * 10_000) };
         storage.set_log_retentions([(LOG.keyspace, own.into())].into());
@@ -537,7 +590,7 @@ fn a_size_holds_with_a_few_large_events_among_many_small_ones() {
         let payload = noise(ms, if ms <= 200 { 1 } else { 5000 });
         apply(&mut storage, Mode::Direct, &Event { payload, ..event("k", ms) });
     }
-    archive::cut_all(&mut storage, 203).unwrap();
+    cut_all(&mut storage, 203).unwrap();
     (1..=2).for_each(|hours| work_all(&mut storage, hours * HOUR_MS));
     assert_eq!(stamps(&storage), [203]);
 }
@@ -644,8 +697,12 @@ fn a_log_that_has_an_event_twice_is_followed() {
     copy(&mut storage, "k", 10);
     let position = LogPosition { cuts: 4, ballot: ballot(1), next: 4, up_to: stamp(30) };
     let end = Some(LogEnd { position, pending: Vec::new() });
-    let page =
-        LogPage { first: 3, events: vec![(event("k", 10), Marks::LATE)], end, votes_from: 0 };
+    let page = LogPage {
+        first: 3,
+        events: vec![(event("k", 10), Marks::LATE)],
+        end,
+        ..LogPage::default()
+    };
     ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
     assert_eq!(stamps(&storage), [10, 20, 15, 10]);
 }
