@@ -134,7 +134,7 @@ impl World {
                 self.at_life(after_us, node, Event::Input(Box::new(ready)));
             }
             Output::LogItem { subscription, item } => {
-                self.route_log_item(node, subscription, &item)
+                self.route_log_item(node, subscription, &item);
             }
             Output::Dial { peer, .. } => {
                 let peer = peer.expect("members have ids");
@@ -177,7 +177,7 @@ impl World {
     }
 
     fn route_log_item(&mut self, node: usize, subscription: SubscriptionId, item: &LogItem) {
-        if INDEXES.0 <= subscription.0 {
+        if subscription.0 / INDEXES.0 == 1 {
             self.take_index_item(node, subscription, item.clone());
         } else if ErasureClients::owns(subscription.0) {
             self.take_erasable_item(node, subscription, item);
