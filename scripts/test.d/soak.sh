@@ -24,7 +24,7 @@ rounds() {
 
 property_round() {
   progress seed "PROPTEST_RNG_SEED=$1"
-  STARLING_WHOLE_SEARCHES=1 PROPTEST_RNG_SEED=$1 run_tests "$cores" -v '^(chaos/sim |node/cli io)'
+  STARLING_WHOLE_SEARCHES=1 PROPTEST_RNG_SEED=$1 run_tests "$cores" -v '^(chaos/sim |node/cli nodes)'
 }
 
 simulation_round() {

@@ -66,7 +66,7 @@ tier_default() {
 clippy() {
   local command=(cargo clippy --locked --workspace --keep-going --features=starling-{cli,gossip,node,storage,wire}/fuzzing)
   "${command[@]}" --all-targets -- -D warnings &&
-    "${command[@]}" --test={client,cluster,commands,faults,io,seeds,system,tripwire} -- -D warnings
+    "${command[@]}" --test={client,cluster,commands,faults,nodes,seeds,system,tripwire} -- -D warnings
 }
 
 old_scripts_parse() { printf 'scripts/%s\n' cluster bench check-dependencies fuzz | xargs -n 1 bash -n; }
@@ -92,8 +92,8 @@ build_starling() {
 }
 
 tier_system() {
-  build_tests --workspace --lib --bins --test={client,commands,io,system,tripwire}
-  run_tests 3 '^(bench |client client|node/cli (commands|io))'
+  build_tests --workspace --lib --bins --test={client,commands,nodes,system,tripwire}
+  run_tests 3 '^(bench |client client|node/cli (commands|nodes))'
   skipping=soak:: run_tests 2 '^chaos '
   step manual scripts/checks/docs
   # Cargo has built starling-chaos for the tests of its package.

@@ -1,4 +1,4 @@
-"""Compares the library, HTTP and the command line by the table of docs/interfaces.md.
+"""Compares the library, HTTP and the command line by the table of docs/internals/interfaces.md.
 
 All that one of them offers must be in a row, and all that a row names must exist. A row with a dash needs a reason.
 """
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from . import commands, pages
 from .results import Result, verdict
 
-PAGE = "docs/interfaces.md"
+PAGE = "docs/internals/interfaces.md"
 TYPES = (
     "Client|Keyspace|Write|Get|History|Scan|Append|Update|Index|Query|Changes|Group|GroupStream|ConsumerGroup|Ring"
     "|Queue|Receive|Job|Worker"
