@@ -3,7 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
-#[expect(dead_code, reason = "the tests in `io` use the rest")]
+#[expect(dead_code, reason = "the tests in `nodes` use the rest")]
 #[path = "harness/mod.rs"]
 mod harness;
 
