@@ -29,7 +29,10 @@ pub(crate) async fn unless_changed<F: Future>(
 }
 
 /// Runs a read, and begins it again whenever another member starts to ail.
-pub(crate) async fn evade<F: Future>(host: &dyn Host, read: impl Fn() -> F) -> F::Output {
+pub(crate) async fn restart_if_member_ails<F: Future>(
+    host: &dyn Host,
+    read: impl Fn() -> F,
+) -> F::Output {
     loop {
         let known = members(&host.snapshot());
         let has_another = |now: &Snapshot| members(now).iter().any(|node| !known.contains(node));

@@ -43,7 +43,8 @@ impl Entries {
         limit: u32,
         due: Instant,
     ) -> Result<Self, Error> {
-        let partitions = if range.positions.is_empty() { 0 } else { index.described.partitions() };
+        let partitions =
+            if range.positions.is_empty() { 0 } else { index.source_info.partitions() };
         let mut runs: Vec<Run<'_>> =
             (0..partitions).map(|partition| Run::new(index, range, partition, limit)).collect();
         stream::iter(&mut runs).map(Ok).try_for_each_concurrent(SCANS, Run::fill).await?;
@@ -94,7 +95,7 @@ impl<'a> Run<'a> {
             }),
             prefix_size: keys.entry(b"").len(),
             // Read twice a partition's fair share, so that it rarely needs a second page.
-            page_size: (2 * limit / index.described.partitions() + 4).min(limit + 1),
+            page_size: (2 * limit / index.source_info.partitions() + 4).min(limit + 1),
             page_size_max: limit + 1,
             pages: 0,
         }

@@ -9,10 +9,10 @@ pub enum Error {
     /// An error that a client can be given as it is.
     #[error("{0}")]
     Refused(WireError),
-    /// The condition of an append has failed, because two indexers are running for one partition.
+    /// The condition of an append has failed, because another writer has changed the same partition.
     #[error("another indexer has changed the index")]
     Conflict,
-    /// The cluster did not answer in time, or not as expected. A write may have happened.
+    /// Any other failure, such as a timeout. A write may have happened.
     #[error("{0}")]
     Failed(String),
 }
@@ -23,14 +23,14 @@ impl Error {
     }
 
     /// The stored state of an index cannot be decoded.
-    pub fn foreign_state() -> Self {
+    pub fn corrupt_state() -> Self {
         Self::refused(
             ErrorCode::Malformed,
             "something else has written to the keyspace of the index: drop the index, and create it again",
         )
     }
 
-    /// The error of a node that has given up its duties.
+    /// The error of a node whose disk is stalled.
     pub fn stalled(code: ErrorCode) -> Self {
         Self::refused(code, "the node's disk is stalled: use another node")
     }

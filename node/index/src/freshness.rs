@@ -37,7 +37,7 @@ pub(crate) async fn wait(
     let mut counted = Vec::new();
     loop {
         let progress = index.progress().await?;
-        if index.described.may_have_locks() && progress != counted {
+        if index.source_info.may_have_locks() && progress != counted {
             skip_empty_ends(index, &progress, freshness).await;
             counted.clone_from(&progress);
         }
@@ -88,7 +88,7 @@ pub(crate) async fn fix(index: &Index, freshness: &Freshness) -> Result<Freshnes
     if *freshness != Freshness::Now {
         return Ok(freshness.clone());
     }
-    let time = index.times().await.start;
+    let time = index.now_bounds().await.start;
     let ends = ends(index).await?;
     Ok(Freshness::Offsets(ends.into_values().chain([time.packed()]).collect()))
 }
@@ -96,16 +96,16 @@ pub(crate) async fn fix(index: &Index, freshness: &Freshness) -> Result<Freshnes
 /// The stamp up to which an index has all changes, once it has reached this fixed `freshness`.
 pub(crate) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
     let Freshness::Offsets(numbers) = freshness else { return None };
-    let time = HybridTime::from_packed(*numbers.0.get(index.described.partitions() as usize)?)?;
+    let time = HybridTime::from_packed(*numbers.0.get(index.source_info.partitions() as usize)?)?;
     Some(Stamp::new(time, NodeId(u64::MAX)))
 }
 
 /// Where each log ends, once it has all writes that were acknowledged before.
 async fn ends(index: &Index) -> Result<BTreeMap<u32, u64>, Error> {
     let snapshot = index.host.snapshot();
-    let is_here = |it: &u32| snapshot.homes(&index.described, *it).contains(&snapshot.node);
+    let is_here = |it: &u32| snapshot.homes(&index.source_info, *it).contains(&snapshot.node);
     let (here, elsewhere): (Vec<u32>, Vec<u32>) =
-        (0..index.described.partitions()).partition(is_here);
+        (0..index.source_info.partitions()).partition(is_here);
     let of_here = async {
         let mut ends = ends_here(index, &here).await;
         let left: Vec<u32> = here.iter().copied().filter(|it| !ends.contains_key(it)).collect();
@@ -125,7 +125,7 @@ async fn ends_here(index: &Index, partitions: &[u32]) -> BTreeMap<u32, u64> {
         return ends;
     }
     let request = LogRequest {
-        keyspace: index.described.id.0,
+        keyspace: index.source_info.id.0,
         partitions: partitions.iter().map(|it| (*it, LogFrom::Stamp(END.into()))).collect(),
         prefix: Blob::default(),
         action: None,

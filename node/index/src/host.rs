@@ -19,7 +19,8 @@ use starling_wire::{LogItem, LogRange, LogRequest, RangeCount, Request, Response
 
 use crate::error::Error;
 
-/// How many indexers of a node may read or write a batch at the same time.
+/// How many indexers of a node may read or write a batch at the same time. An erasure clears as many
+/// partitions of a dropped index at once.
 pub const BATCHES_MAX: usize = 8;
 
 /// See the module documentation.
@@ -76,6 +77,7 @@ pub trait Host {
     ) -> LocalBoxFuture<'a, Vec<RangeCount>>;
 
     /// The stamp before which this node has erased the old entries in the keyspace of an index.
+    /// `None` if the node is stopping.
     fn obsolete_before(&self, entries: KeyspaceId) -> LocalBoxFuture<'_, Option<Stamp>>;
 
     /// Tells the operator that an indexer has failed, and will begin again.

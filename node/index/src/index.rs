@@ -26,7 +26,7 @@ pub(crate) struct Index {
     pub(crate) host: Rc<dyn Host>,
     pub(crate) fields: IndexedFields,
     /// The core's description of the source keyspace.
-    pub(crate) described: Arc<Keyspace>,
+    pub(crate) source_info: Arc<Keyspace>,
     /// The keyspace that is indexed.
     pub(crate) source: Store,
     /// The keyspace that stores the index.
@@ -42,7 +42,7 @@ impl Index {
         Ok(Self {
             host: Rc::clone(host),
             fields: spec.check()?,
-            described: Arc::clone(source),
+            source_info: Arc::clone(source),
             source: Store::new(host, &source.settings.name),
             entries: Store::new(host, &spec.keyspace()),
         })
@@ -51,7 +51,7 @@ impl Index {
     /// A subscription that reads the visible events of some of the source's logs, up to their ends.
     pub(crate) fn subscription(&self, partitions: Vec<u32>, start: Start) -> Subscription {
         Subscription {
-            source: Arc::clone(&self.described),
+            source: Arc::clone(&self.source_info),
             partitions,
             start,
             with_hidden: false,
@@ -76,7 +76,7 @@ impl Index {
             while changes.next().await?.is_some() {}
             Ok(changes.offsets())
         };
-        ailing::evade(&*self.host, read_to_ends).await
+        ailing::restart_if_member_ails(&*self.host, read_to_ends).await
     }
 
     /// Counts the events that each partition of the index has yet to process, from its `progress` to
@@ -91,12 +91,12 @@ impl Index {
         };
         let ranges: Vec<_> = progress.iter().zip(ends).map(range).collect();
         let begun: Vec<LogRange> = ranges.iter().flatten().copied().collect();
-        let mut counts = self.host.count_events(&self.described, &begun).await.into_iter();
+        let mut counts = self.host.count_events(&self.source_info, &begun).await.into_iter();
         ranges.into_iter().map(|range| Some((range?, counts.next()?))).collect()
     }
 
-    /// Bounds on the present time, as the core takes it for a subscription that reads to the end.
-    pub(crate) async fn times(&self) -> std::ops::Range<HybridTime> {
+    /// Bounds on the time that the core would use as "now" for a subscription that reads to the end.
+    pub(crate) async fn now_bounds(&self) -> std::ops::Range<HybridTime> {
         let ClockReading { last, time_ms } = self.host.read_clock().await;
         let at = |ms: u64| last.max(HybridTime::new(ms.min(HybridTime::PHYSICAL_MS_MAX), 0));
         at(time_ms.saturating_sub(TIME_ERROR_MS))..at(time_ms + TIME_ERROR_MS)
@@ -104,7 +104,7 @@ impl Index {
 
     /// The published progress of each partition; `None` where indexing has not begun.
     pub(crate) async fn progress(&self) -> Result<Vec<Option<Progress>>, Error> {
-        let mut all = vec![None; self.described.partitions() as usize];
+        let mut all = vec![None; self.source_info.partitions() as usize];
         let mut cursor = None;
         loop {
             let page = self.entries.scan(layout::PROGRESS, cursor, PROGRESS_ROWS).await?;

@@ -1,6 +1,6 @@
 //! [`Indexer`]: keeps the index entries of one partition in step with that partition's log.
 //!
-//! An *entry* maps a field value to a key, and a *reverse entry* maps the key to its indexed value.
+//! An *entry* maps a field value to a key, and a *reverse entry* lists the entries of a key.
 //! A build has two stages: *sweeping* rechecks the keys that the index has, and *filling* scans the
 //! source keyspace.
 //!
@@ -32,7 +32,8 @@ use crate::index::Index;
 use crate::layout::{self, Stage};
 use crate::writer::{Batch, KEYS_MAX, Writer};
 
-/// The least interval between partial batches, in milliseconds. Each batch costs a cut.
+/// The least interval between partial batches, in milliseconds. Each batch costs a round of
+/// agreement among the replicas.
 const INTERVAL_MS: u64 = 20;
 /// The least time to collect changes, so that a batch gets those that have queued up at their node
 /// meanwhile, in milliseconds.
@@ -131,7 +132,7 @@ impl Indexer {
             let was_ready = self.is_ready();
             let soonest = host.now().plus_ms(LINGER_MS_MIN);
             let deadline = if was_ready { due.max(soonest) } else { soonest };
-            before(&*host, deadline, self.fill(&mut batch)).await.transpose()?;
+            before(&*host, deadline, self.collect_changes(&mut batch)).await.transpose()?;
             let _permit = host.admit(Work::Batch).await;
             let began = host.now();
             // Changes and the build each get a batch, so that neither starves the other.
@@ -168,7 +169,7 @@ impl Indexer {
         }
     }
 
-    async fn fill(&mut self, batch: &mut Batch) -> Result<(), Error> {
+    async fn collect_changes(&mut self, batch: &mut Batch) -> Result<(), Error> {
         while !batch.is_full() {
             let item = self.changes.next().await?;
             self.take(item, batch)?;
@@ -196,8 +197,8 @@ impl Indexer {
     /// The payload of the reverse entry for a key with this value. It is empty if the field is missing
     /// or cannot be indexed.
     fn reverse_of(&self, value: &[u8]) -> Bytes {
-        let may_mark = self.index.host.snapshot().features().has_partial_key_counts();
-        layout::reverse_of(&self.index.fields, value, may_mark)
+        let may_mark_partial = self.index.host.snapshot().features().has_partial_key_counts();
+        layout::reverse_of(&self.index.fields, value, may_mark_partial)
     }
 
     /// Reads the next page of the current build stage as a batch, and advances the state past that
@@ -206,7 +207,7 @@ impl Indexer {
         let is_sweep = self.writer.state.progress.stage == Stage::Sweeping;
         let (batch, next) = if is_sweep { self.sweep().await? } else { self.scan_source().await? };
         // The reads above named the keyspace, so make sure that the name still means the same one.
-        if self.index.host.snapshot().keyspaces.get_live(self.index.described.id).is_none() {
+        if self.index.host.snapshot().keyspaces.get_live(self.index.source_info.id).is_none() {
             return Err(Error::refused(ErrorCode::KeyspaceDropped, "the keyspace was dropped"));
         }
         if next.is_none() {
@@ -239,7 +240,7 @@ impl Indexer {
         let page = self.index.source.scan("", Some(cursor), KEYS_MAX).await?;
         let mut batch = Batch::default();
         // A page may continue into the next partitions.
-        let settings = &self.index.described.settings;
+        let settings = &self.index.source_info.settings;
         for row in page.rows.iter().filter(|row| settings.partition_of(&row.key) == partition) {
             batch.add(&row.key, Some(self.reverse_of(&row.version.payload)));
             if batch.is_full() {

@@ -94,7 +94,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(bytes).map_err(|_| Error::foreign_state())
+    serde_json::from_slice(bytes).map_err(|_| Error::corrupt_state())
 }
 
 /// Builds the index's keys for one partition of the source.
@@ -173,10 +173,10 @@ impl Values {
 }
 
 /// The payload of the reverse entry for a value of the source. It is empty if the value has no entry,
-/// unless it gets a mark for elements that are left out. `may_mark`: the data format has that mark.
-pub(crate) fn reverse_of(fields: &IndexedFields, payload: &[u8], may_mark: bool) -> Bytes {
+/// unless it gets a mark for elements that are left out. `may_mark_partial`: the data format has that mark.
+pub(crate) fn reverse_of(fields: &IndexedFields, payload: &[u8], may_mark_partial: bool) -> Bytes {
     let rows = fields.find(payload);
-    let is_partial = may_mark && fields.omits_elements(payload, &rows);
+    let is_partial = may_mark_partial && fields.omits_elements(payload, &rows);
     let sort_keys = Values::of_rows(rows).map(|values| values.sort_key(value_bytes_max(fields)));
     let mut sort_keys: BTreeSet<Vec<u8>> = sort_keys.collect();
     if sort_keys.len() < 2 && !is_partial {
@@ -217,7 +217,7 @@ pub(crate) fn sort_keys_in(reverse: &[u8]) -> Result<BTreeSet<&[u8]>, Error> {
     while let Some((size, tail)) = rest.split_first_chunk() {
         let (sort_key, tail) = tail
             .split_at_checked(u16::from_be_bytes(*size).into())
-            .ok_or_else(Error::foreign_state)?;
+            .ok_or_else(Error::corrupt_state)?;
         sort_keys.insert(sort_key);
         rest = tail;
     }

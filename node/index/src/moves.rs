@@ -58,7 +58,7 @@ impl Moves {
     ) -> Result<Self, Error> {
         let index = reader.index;
         let (puts, mut reached) =
-            ailing::evade(&*index.host, || read_puts(reader, range, span)).await?;
+            ailing::restart_if_member_ails(&*index.host, || read_puts(reader, range, span)).await?;
         // Where a row was before its first put, only its earlier version tells.
         let mut seen = BTreeSet::new();
         let firsts: Vec<(&Stamp, &Put)> =
@@ -107,7 +107,7 @@ async fn read_puts(
     span: Span,
 ) -> Result<(BTreeMap<Stamp, Put>, Stamp), Error> {
     let index = reader.index;
-    let partitions = (0..index.described.partitions()).collect();
+    let partitions = (0..index.source_info.partitions()).collect();
     let all = index.subscription(partitions, Start::Stamp(successor(span.after)));
     let subscription = Subscription { only_puts: true, with_watermarks: true, ..all };
     let mut changes = index.host.subscribe(subscription).await?;

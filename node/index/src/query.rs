@@ -154,7 +154,7 @@ impl Page<'_> {
 
     /// Begins the search for moved rows, after the last entry was read.
     async fn begin_moved(&mut self, began: Stamp) -> Result<Option<Cursor>, Error> {
-        let until = Stamp::new(self.reader.index.times().await.end, NodeId(u64::MAX));
+        let until = Stamp::new(self.reader.index.now_bounds().await.end, NodeId(u64::MAX));
         let span = Span { began, after: began, until };
         if self.reader.is_overdue() {
             return Ok(Some(Cursor::Moves(span)));

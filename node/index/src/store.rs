@@ -26,7 +26,7 @@ pub(crate) struct Page {
     pub(crate) cursor: Option<Cursor>,
 }
 
-/// The keys that have a prefix and lie between two bounds, in an order.
+/// The keys that have a prefix and lie between two bounds, ascending or descending.
 #[derive(Clone, Default)]
 pub(crate) struct KeyRange {
     pub(crate) prefix: Bytes,
@@ -65,7 +65,7 @@ impl Store {
         }
     }
 
-    /// The request for the version that was the key's newest at a stamp, or is now.
+    /// A get of the key's newest version at the stamp `at`, or now if that is `None`.
     pub(crate) fn get_request(&self, key: Bytes, at: Option<Stamp>) -> Request {
         let keyspace = self.name.clone();
         Request::Get { keyspace, key: Blob(key), at: at.map(Into::into), level: LEVEL }
@@ -107,15 +107,11 @@ impl Store {
     ) -> Result<Page, Error> {
         let keyspace = self.name.clone();
         let prefix = Blob(prefix.into());
-        self.read_page(Request::Scan {
-            keyspace,
-            prefix,
-            cursor,
-            limit,
-            deletes: false,
-            level: LEVEL,
-        })
-        .await
+        let place = |cursor: &Cursor| (cursor.partition, cursor.after.clone());
+        let began = cursor.as_ref().map(place);
+        let request =
+            Request::Scan { keyspace, prefix, cursor, limit, deletes: false, level: LEVEL };
+        self.read_page(request, |next| began < Some(place(next))).await
     }
 
     /// Reads the first keys of a range.
@@ -130,13 +126,22 @@ impl Store {
             deletes: false,
             level: LEVEL,
         };
-        self.read_page(request).await
+        self.read_page(request, |next| next.after.is_some()).await
     }
 
-    async fn read_page(&self, request: Request) -> Result<Page, Error> {
-        match self.host.request(request).await? {
-            Response::Page { rows, cursor } => Ok(Page { rows: rows.0, cursor }),
-            _ => Err(Error::unexpected_response()),
+    /// Refuses a cursor that `advances` rejects. An indexer would take it for the end of its keys.
+    async fn read_page(
+        &self,
+        request: Request,
+        advances: impl FnOnce(&Cursor) -> bool,
+    ) -> Result<Page, Error> {
+        let Response::Page { rows, cursor } = self.host.request(request).await? else {
+            return Err(Error::unexpected_response());
+        };
+        if cursor.as_ref().is_none_or(advances) {
+            Ok(Page { rows: rows.0, cursor })
+        } else {
+            Err(Error::Failed("the cursor of a scan does not advance".to_owned()))
         }
     }
 }

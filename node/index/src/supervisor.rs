@@ -50,8 +50,8 @@ fn start(
     handle
 }
 
-/// Even a node with an incomplete disk indexes if no other replica is reachable, since it reads
-/// through the cluster.
+/// Whether this node ranks first among the replicas of a partition. Even a node with an incomplete disk
+/// indexes if no other replica is reachable, since it reads through the cluster.
 fn is_first(snapshot: &Snapshot, source: &Keyspace, partition: u32) -> bool {
     let homes = snapshot.homes(source, partition).iter().copied();
     snapshot.ranked(homes).first() == Some(&snapshot.node)

@@ -23,7 +23,7 @@ pub(super) async fn subscribe(
         Start::Latest => changes,
         Start::Stamp(stamp) => changes.from(stamp),
         Start::Checkpoint(text) => {
-            changes.resume(text.parse().map_err(|_| Error::foreign_state())?)
+            changes.resume(text.parse().map_err(|_| Error::corrupt_state())?)
         }
     };
     if wanted.with_hidden {

@@ -48,19 +48,20 @@ pub(crate) fn start(
 async fn answer(handle: &Handle, host: &Rc<dyn Host>, submission: Submission) {
     let Submission { header, request: Request::Index { keyspace, request }, reply } = submission
     else {
-        unreachable!("the handle passes on no other")
+        unreachable!("the handle sends only requests about indexes here")
     };
-    let late = if request.is_change() { ErrorCode::Timeout } else { ErrorCode::ReadTimeout };
+    let timeout_code =
+        if request.is_change() { ErrorCode::Timeout } else { ErrorCode::ReadTimeout };
     let timeout_ms = header.timeout_ms.min(TIMEOUT_MS_MAX);
     let caller = Caller { until: header.until, is_first: false };
-    let after = if header.attempt == 0 { 0 } else { header.observed };
-    let (attempt, _waiting) = Attempt::new(handle.clone(), caller, after);
+    let observed = if header.attempt == 0 { 0 } else { header.observed };
+    let (attempt, _waiting) = Attempt::new(handle.clone(), caller, observed);
     let work = async {
         let stalled = handle.until(|snapshot| snapshot.has_given_up_duties);
         tokio::select! {
             biased;
             answer = starling_index::answer(host, &keyspace, request, timeout_ms) => answer,
-            Some(()) = stalled => Err(Error::stalled(late)),
+            Some(()) = stalled => Err(Error::stalled(timeout_code)),
             () = handle.until_cut_off() => Err(Error::Failed(Refusal::CutOff.to_string())),
         }
     };
@@ -68,9 +69,9 @@ async fn answer(handle: &Handle, host: &Rc<dyn Host>, submission: Submission) {
     reply(match tokio::time::timeout(Duration::from_millis(timeout_ms.into()), answer).await {
         Ok(Ok(response)) => Response::Index(response),
         Ok(Err(Error::Refused(error))) => Response::Error(error),
-        Ok(Err(error)) => Response::Error(WireError::new(late, error.to_string())),
+        Ok(Err(error)) => Response::Error(WireError::new(timeout_code, error.to_string())),
         Err(_) => Response::Error(WireError::new(
-            late,
+            timeout_code,
             "too few replicas of the index or its keyspace answered in time",
         )),
     });

@@ -150,12 +150,14 @@ impl Storage {
             }
             Task::Archive(job) => {
                 self.check_poison()?;
-                let result = self.finish_archive_job(*job);
+                let result =
+                    self.finish_archive_job(*job).inspect_err(|_| self.space.stop_borrowing());
                 self.poison_on(result)
             }
             Task::Traces(job) => {
                 self.check_poison()?;
-                let result = self.finish_trace_job(*job);
+                let result =
+                    self.finish_trace_job(*job).inspect_err(|_| self.space.stop_borrowing());
                 self.poison_on(result)
             }
             Task::Tree(job) => {

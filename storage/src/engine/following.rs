@@ -130,13 +130,13 @@ impl Storage {
         if !end.map_or(!new.is_empty(), |end| fits(end) && changes_end(end)) {
             return Ok(None);
         }
-        // This comes before the events, so that no reader gets them in between.
-        self.logs.archive.adopt_start(log, page.removed_before.min(next));
         // If the log here begins with a gap, its changes are a copy of the tree: in key order, and
         // perhaps far more than the change log holds. So it is served from an archive.
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
         let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
+        // This comes before the events, so that no reader gets them in between.
+        self.logs.archive.adopt_start(log, page.removed_before.min(next));
         let kept = self.changes.reader().kept();
         if events.iter().any(|(_, place)| is_copy || kept.is_gone(place.sequence())) {
             // Readers get the page at once, so the earlier changes must be readable too.

@@ -77,6 +77,13 @@ impl Space {
         self.copying == Copying::Borrows
     }
 
+    /// A copy has failed although room was lent to it. Other work must not wait for it.
+    pub(super) fn stop_borrowing(&mut self) {
+        if self.is_borrowing() {
+            self.copying = Copying::Fits;
+        }
+    }
+
     /// Whether the change log is about to free some.
     pub(super) fn is_reclaiming(&self) -> bool {
         self.shortens_early && self.copying != Copying::Stuck
@@ -117,7 +124,8 @@ impl Storage {
         let kept_bytes =
             || if is_exhausted { archive.lasting_recent_bytes() } else { archive.recent_bytes() };
         // Finish with a segment once its copying has begun. Half a copy frees nothing.
-        let has_begun = is_exhausted && self.space.is_reclaiming();
+        let is_copying = self.space.is_borrowing() || archive.is_working();
+        let has_begun = is_exhausted && is_copying && self.space.is_reclaiming();
         let end = oldest.map(|(end, _)| end).filter(|end| {
             Room::Short <= self.space.room
                 && (has_begun
@@ -186,7 +194,6 @@ impl Storage {
             return Ok(false);
         }
         self.space.measured_ms = None;
-        self.space.shortens_early = false;
         let removed = self.changes.remove_oldest();
         self.repetitions.note_dropped(self.changes.reader().range().0);
         removed.map(|()| true)

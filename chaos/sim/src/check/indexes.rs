@@ -5,7 +5,8 @@
 //!
 //! Not judged:
 //!
-//! - Anything but the first promise, if replicas may have lost the keyspace or an index (G1, G7).
+//! - Anything except that returned rows match, if replicas may have lost the keyspace or an index
+//!   (G1, G7).
 //! - Whether a range query finds a row that was rewritten by a write that may be `late`, or while
 //!   retention may have removed the changes of that time.
 

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use starling_clock::Stamp;
 
-/// See the module documentation. A write is named by its index in `writes`.
+/// See the module documentation. A write is named by its position in `writes`.
 #[derive(Clone, Debug, Default)]
 pub struct Indexing {
     /// The indexed keyspace, and then those that store its indexes. Empty in a run without indexes.
@@ -52,10 +52,10 @@ pub enum WriteOutcome {
     },
 }
 
-/// A query that waits for its index, with all its pages.
+/// A query with `Freshness::Now`, with all its pages.
 #[derive(Clone, Debug)]
 pub struct RecordedQuery {
-    /// Its index, as a place in [`IndexedWrite::fields`].
+    /// Which index it queries, as a position in [`IndexedWrite::fields`].
     pub index: usize,
     /// The numbers that match.
     pub range: RangeInclusive<u32>,

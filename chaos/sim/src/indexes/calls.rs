@@ -47,7 +47,7 @@ pub(super) async fn call(link: &Link, request: Request) -> Result<Response, Erro
     let mut retry = Retry::new(&request, options);
     let nodes = Members { link, turn: usize::try_from(id.sequence).expect("runs are short") };
     let mut attempts = Attempts::new();
-    let mut connected = (NodeId::default(), link.library_now());
+    let (mut connected, mut connected_at) = (NodeId::default(), link.library_now());
     let mut event = Event::Resume;
     loop {
         let context = Context { now: link.library_now(), session: &link.session, nodes: &nodes };
@@ -55,7 +55,7 @@ pub(super) async fn call(link: &Link, request: Request) -> Result<Response, Erro
         let wake_at = match retry.handle(context, event).action {
             Action::Connect(node) => {
                 attempts.clear();
-                connected = (node, link.library_now());
+                (connected, connected_at) = (node, link.library_now());
                 event = Event::Connected { usual_time: USUAL_TIME, progress: (0, 0) };
                 continue;
             }
@@ -66,7 +66,7 @@ pub(super) async fn call(link: &Link, request: Request) -> Result<Response, Erro
                 continue;
             }
             Action::Send { header, wake_at } => {
-                attempts.push((Role::First, send(connected.0, header)));
+                attempts.push((Role::First, send(connected, header)));
                 wake_at
             }
             Action::Hedge { node, header, wake_at } => {
@@ -79,7 +79,7 @@ pub(super) async fn call(link: &Link, request: Request) -> Result<Response, Erro
             Action::Done(Err(failure)) => return Err(Error::Failed(format!("{failure:?}"))),
         };
         event = next_answer(link, &mut attempts, wake_at).await.unwrap_or_else(|| {
-            let quiet = link.library_now().saturating_duration_since(connected.1);
+            let quiet = link.library_now().saturating_duration_since(connected_at);
             Event::Timeout { sent: true, progress: (0, 0), quiet }
         });
     }

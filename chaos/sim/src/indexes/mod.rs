@@ -55,9 +55,9 @@ pub(crate) struct Indexes {
     /// The requests that were sent to cores, by id.
     awaited: BTreeMap<u64, Awaited>,
     /// The request that creates the keyspace, until it is acknowledged.
-    uncreated: Option<Request>,
+    keyspace_request: Option<Request>,
     /// When to create each index that does not exist yet, by its number in the history.
-    unbuilt: BTreeMap<usize, u64>,
+    creations_due: BTreeMap<usize, u64>,
     /// By their numbers in the history.
     open_queries: BTreeMap<usize, OpenQuery>,
 }
@@ -74,7 +74,7 @@ enum Awaited {
 
 impl World {
     /// Declares the keyspace, and starts its clients. The first index exists before the faults begin,
-    /// and the second one is built within `load_us` after that.
+    /// and the second one is created in the first half of `load_us`.
     pub(crate) fn start_indexes(&mut self, load_us: u64) {
         let has_short_log = self.random.random_ratio(1, 4);
         let partitions = 1 << self.random.random_range(0..3);
@@ -92,8 +92,8 @@ impl World {
         let request = self.declare_keyspace(PEOPLE, (settings, Layout::default()), partitions);
         let second_us = self.now_us + crate::SETTLE_US + self.random.random_range(0..=load_us / 2);
         self.indexes.is_running = true;
-        self.indexes.uncreated = Some(request);
-        self.indexes.unbuilt = [(0, 0), (1, second_us)].into();
+        self.indexes.keyspace_request = Some(request);
+        self.indexes.creations_due = [(0, 0), (1, second_us)].into();
         self.history.indexing.keyspaces = vec![PEOPLE.to_owned()];
         self.history.indexing.has_short_log = has_short_log;
         self.at(crate::SETTLE_US / 2, NOBODY, Event::IndexClientsAct);
@@ -104,7 +104,7 @@ impl World {
         if !self.indexes.is_running {
             return;
         }
-        if let Some(request) = self.indexes.uncreated.clone() {
+        if let Some(request) = self.indexes.keyspace_request.clone() {
             self.post_for_indexes(request, Awaited::Keyspace);
         } else {
             self.create_indexes();
@@ -121,7 +121,7 @@ impl World {
     pub(crate) fn finish_indexes(&mut self) {
         let until_us = self.now_us + FINISH_US_MAX;
         let is_busy = |world: &Self| {
-            !world.indexes.unbuilt.is_empty() || !world.indexes.open_queries.is_empty()
+            !world.indexes.creations_due.is_empty() || !world.indexes.open_queries.is_empty()
         };
         while self.indexes.is_running && self.now_us < until_us {
             if self.history.indexing.final_values.is_none() {
@@ -160,7 +160,7 @@ impl World {
         match self.indexes.awaited.remove(&id).expect("a request is answered once") {
             Awaited::Keyspace => {
                 self.indexes
-                    .uncreated
+                    .keyspace_request
                     .take_if(|_| matches!(response, Response::KeyspaceCreated { .. }));
             }
             Awaited::Write(write) => self.record_write_outcome(write, &response),

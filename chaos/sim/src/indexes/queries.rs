@@ -39,16 +39,16 @@ impl World {
     /// Asks for the indexes that are due, until a node has acknowledged each.
     pub(super) fn create_indexes(&mut self) {
         self.declare_index_keyspaces();
-        let due = self.indexes.unbuilt.iter().filter(|(_, due_us)| **due_us <= self.now_us);
+        let due = self.indexes.creations_due.iter().filter(|(_, due_us)| **due_us <= self.now_us);
         for index in due.map(|(index, _)| *index).collect::<Vec<_>>() {
-            self.indexes.unbuilt.insert(index, self.now_us + 4 * PAUSE_US);
+            self.indexes.creations_due.insert(index, self.now_us + 4 * PAUSE_US);
             let (name, field) = DEFINITIONS[index];
             let request = IndexRequest::Create { name: name.into(), field: field.into() };
             self.ask_service(request, Asked::Creation { index });
         }
     }
 
-    /// Tells the checkers of the keyspaces that will store the indexes. Their names contain the id of the
+    /// Tells the checkers about the keyspaces that will store the indexes. Their names contain the id of the
     /// indexed keyspace, so they are known only once that exists.
     fn declare_index_keyspaces(&mut self) {
         let mut cores = self.nodes.iter().filter_map(|node| Some(&node.running.as_ref()?.core));
@@ -66,7 +66,7 @@ impl World {
     pub(super) fn begin_queries(&mut self) {
         let index = self.random.random_range(0..DEFINITIONS.len());
         if self.indexes.open_queries.len() >= OPEN_QUERIES_MAX
-            || self.indexes.unbuilt.contains_key(&index)
+            || self.indexes.creations_due.contains_key(&index)
             || !self.random.random_ratio(1, 2)
         {
             return;
@@ -135,13 +135,15 @@ impl World {
     ) {
         self.trace.note(self.now_us, 0, 47, 0, || format!("{asked:?} is answered {result:?}"));
         match asked {
-            Asked::Creation { index } if result.is_ok() => _ = self.indexes.unbuilt.remove(&index),
+            Asked::Creation { index } if result.is_ok() => {
+                _ = self.indexes.creations_due.remove(&index)
+            }
             Asked::Creation { .. } => {}
             Asked::Page { query, attempt } => self.take_page(query, attempt, result),
         }
     }
 
-    /// Goes on as the client library does.
+    /// Records a page, and prepares the next request as the client library does.
     fn take_page(&mut self, query: usize, attempt: u64, result: Result<IndexResponse, Error>) {
         let open = self.indexes.open_queries.get_mut(&query);
         let Some(open) = open.filter(|open| open.attempt == attempt) else { return };

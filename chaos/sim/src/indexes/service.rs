@@ -143,7 +143,9 @@ impl World {
         };
         service.refresh(&running.core, Instant(self.now_us));
         match guard(|| service.run()) {
-            Ok(commands) => commands.into_iter().for_each(|command| self.obey(node, command)),
+            Ok(commands) => {
+                commands.into_iter().for_each(|command| self.run_command(node, command))
+            }
             Err(message) => self.panicked(node, message),
         }
     }
@@ -155,7 +157,7 @@ impl World {
         }
     }
 
-    fn obey(&mut self, node: usize, command: Command) {
+    fn run_command(&mut self, node: usize, command: Command) {
         let process = self.process(node);
         match command {
             Command::Spawn(_) => unreachable!("the service starts its own tasks"),

@@ -171,8 +171,8 @@ impl PlannedStream {
         }
     }
 
-    /// Waits for an item, or for the end of a reader's items, and returns it with the reader's index.
-    /// Returns `None` when a timeout is due.
+    /// Waits for an item, and returns it with its reader's place in `readers`. The item is `None` if the
+    /// connection is lost. Returns `None` when a timeout is due.
     async fn next_arrival(&mut self) -> Option<(usize, Option<LogItem>)> {
         let looks = self.readers.iter().filter_map(|reader| Some(reader.look.as_ref()?.deadline));
         let wake_at = looks.chain(self.plan.poll_timeout()).min();

@@ -22,7 +22,7 @@ const NEW_KEY_US: u64 = 400_000;
 pub(super) fn write_of(row: &Row) -> usize {
     let value: Value = serde_json::from_slice(&row.version.payload).expect("all values are JSON");
     let number = value["write"].as_u64().expect("each value names its write");
-    usize::try_from(number).expect("it was an index")
+    usize::try_from(number).expect("it was a usize")
 }
 
 impl World {

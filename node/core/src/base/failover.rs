@@ -1,7 +1,8 @@
 //! The times that decide how long one faulty node can hold up a request. G26 of `GUARANTEES.md`
 //! promises the bounds, and the assertions at the end check that the times add up to less.
 //!
-//! `docs/internals/ailing-nodes.md` explains the verdicts. The client library's own times are in
+//! `docs/internals/ailing-nodes.md` explains how a node is judged silent or slow.
+//! The client library's own times are in
 //! `client/core/src/retry/policy.rs`.
 
 /// The longest delay by a node that is killed, frozen or cut off, in milliseconds.
@@ -21,7 +22,7 @@ pub(crate) const PING_AFTER_TICKS: u32 = 2;
 pub(crate) const PING_TIMEOUT_TICKS_MIN: u32 = 3;
 /// Slow answers make that timeout grow up to this many ticks.
 pub(crate) const PING_TIMEOUT_TICKS_MAX: u32 = 18;
-/// A link counts as cut after this many answers through third nodes, of which one comes in each tick.
+/// A link counts as cut after this many answers that were relayed by third nodes, one per tick.
 /// A member that has just started or resumed may give one or two before its direct answers arrive.
 pub(crate) const RELAYED_ANSWERS_MIN: u32 = 3;
 
@@ -32,7 +33,8 @@ pub(crate) const LATE_TICKS: u64 = 2;
 /// The disk is slow once the ticks with a late request outnumber the others by this many.
 pub(crate) const SLOW_TICKS: u64 = 5;
 
-/// A home replica waits at least this long for each one before it to propose a cut, in milliseconds.
+/// Before it proposes a cut itself, a replica waits at least this many milliseconds for each replica
+/// that ranks higher.
 pub(crate) const TAKEOVER_MS: u64 = 200;
 /// How long the first node to which an ordered write is forwarded may stamp it, in milliseconds. A
 /// longer window delays the next try, so the window doubles only after a forwarded try has timed out.
@@ -40,7 +42,7 @@ pub(crate) const STAMP_WINDOW_MS: u64 = 500;
 /// How long the first home replica may take to decide an ordered write, in milliseconds. The time
 /// doubles after each replica that times out.
 pub(crate) const PROPOSER_TIMEOUT_MS: u64 = 1_000;
-/// The longest that the size of a value delays a put's bypass of a slow replica, in milliseconds.
+/// The longest that a large put waits before it bypasses a slow replica, in milliseconds.
 pub(crate) const BYPASS_MS_MAX: u64 = 700;
 
 const _: () = {

@@ -235,8 +235,8 @@ impl TableBuilder {
 
     /// Sets the block's lower bound, usually to the shortest prefix of its first key that is above the
     /// previous key. The first block of the table uses the whole key, to bound what precedes the
-    /// table. The bounds around large events leave room for no other key, so that a search for a
-    /// neighbouring key does not read their blocks.
+    /// table. The bounds around a run of large events leave room for no other key, so that a search
+    /// for a key before or after the run reads none of its blocks.
     fn begin_block(&mut self, first: &[u8], is_large: bool) {
         let before = self.block.last_key();
         let past_large;
