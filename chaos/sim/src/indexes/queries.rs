@@ -136,7 +136,7 @@ impl World {
         self.trace.note(self.now_us, 0, 47, 0, || format!("{asked:?} is answered {result:?}"));
         match asked {
             Asked::Creation { index } if result.is_ok() => {
-                _ = self.indexes.creations_due.remove(&index)
+                _ = self.indexes.creations_due.remove(&index);
             }
             Asked::Creation { .. } => {}
             Asked::Page { query, attempt } => self.take_page(query, attempt, result),

@@ -144,7 +144,9 @@ impl World {
         service.refresh(&running.core, Instant(self.now_us));
         match guard(|| service.run()) {
             Ok(commands) => {
-                commands.into_iter().for_each(|command| self.run_command(node, command))
+                for command in commands {
+                    self.run_command(node, command);
+                }
             }
             Err(message) => self.panicked(node, message),
         }

@@ -2,8 +2,7 @@
 //! promises the bounds, and the assertions at the end check that the times add up to less.
 //!
 //! `docs/internals/ailing-nodes.md` explains how a node is judged silent or slow.
-//! The client library's own times are in
-//! `client/core/src/retry/policy.rs`.
+//! The client library's own times are in `client/core/src/retry/policy.rs`.
 
 /// The longest delay by a node that is killed, frozen or cut off, in milliseconds.
 const SILENT_NODE_BOUND_MS: u64 = 1_000;
