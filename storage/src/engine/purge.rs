@@ -29,7 +29,7 @@ use crate::{
 
 /// The name of the named value that stores the progress of purges.
 const META_PURGED: &str = "purged-erasures";
-/// The name of the named value that stores how many erasures must be purged without delay.
+/// The name under which the engine stores how many erasures must be purged without delay.
 const META_HURRIED: &str = "hurried-erasures";
 /// A pass rewrites many files, so it waits this many milliseconds for further erasures to share the
 /// cost.

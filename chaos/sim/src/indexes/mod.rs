@@ -39,7 +39,7 @@ pub(crate) const INDEXES: ConnectionId = ConnectionId(1 << 61);
 const PEOPLE: &str = "people";
 /// Time between the decisions of the clients, in microseconds.
 const TICK_US: u64 = 20_000;
-/// How long nodes may take for a request of a client, in milliseconds.
+/// The timeout of each request of the simulated clients, in milliseconds.
 const TIMEOUT_MS: u32 = 1_500;
 /// How long the last requests may take after the cluster has healed, in microseconds.
 const FINISH_US_MAX: u64 = 30_000_000;
@@ -154,7 +154,7 @@ impl World {
         true
     }
 
-    /// Routes an answer of this node's core.
+    /// Passes the response to request `id` to the simulated client or index task that waits for it.
     pub(crate) fn take_index_answer(&mut self, node: usize, id: u64, response: Response) {
         self.trace.note(self.now_us, 0, 46, id, || format!("indexes are told {response:?}"));
         match self.indexes.awaited.remove(&id).expect("a request is answered once") {
