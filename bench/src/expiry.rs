@@ -22,7 +22,7 @@ const WRITERS: u32 = 64;
 const FILL_RATE_MIN: u32 = 8_000;
 
 /// The consumer gives up this long after the last deadline.
-const PATIENCE: Duration = Duration::from_mins(1);
+const EXPIRY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// `starling-bench expiry`.
 #[derive(Clone, Debug, Args)]
@@ -104,7 +104,7 @@ async fn fill(args: &LoadArgs, deadlines: Deadlines) -> Result<(), LoadError> {
 async fn consume(args: &LoadArgs, deadlines: Deadlines) -> Result<Measured, LoadError> {
     let client = load::connect(args).await?;
     let mut changes = client.keyspace(KEYSPACE).changes().from(Start::Latest).await?;
-    let (mut delays, end) = (Measured::new(), deadlines.of(deadlines.count) + PATIENCE);
+    let (mut delays, end) = (Measured::new(), deadlines.of(deadlines.count) + EXPIRY_TIMEOUT);
     while delays.count() < deadlines.count.into()
         && let Ok(event) = tokio::time::timeout_at(end.into(), changes.next()).await
     {

@@ -18,7 +18,7 @@ const CLIENTS: u32 = 64;
 /// Keys with the same value.
 const ROWS: u32 = 10;
 const QUERIES: u32 = 200;
-const PATIENCE: Duration = Duration::from_mins(30);
+const QUERY_TIMEOUT: Duration = Duration::from_mins(30);
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -136,7 +136,7 @@ async fn fill(keyspace: &Keyspace, keys: u32) -> Outcome<Duration> {
 
 async fn query(index: &Index, group: u32) -> Outcome<Duration> {
     let began = now();
-    let rows = index.query().equal_to(group).timeout(PATIENCE).collect().await?.len();
+    let rows = index.query().equal_to(group).timeout(QUERY_TIMEOUT).collect().await?.len();
     if rows < ROWS as usize {
         Err(format!("group {group} has {rows} rows").into())
     } else {

@@ -27,7 +27,7 @@ use tempfile::TempDir;
 use crate::child::Process;
 
 /// Timeout of every wait. It is generous because the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_mins(1);
+pub const HARNESS_TIMEOUT: Duration = Duration::from_mins(1);
 /// Name of every cluster started here.
 pub const CLUSTER: &str = "chaos";
 /// Lines of a node's log that a failed test shows.
@@ -63,8 +63,8 @@ pub enum HarnessError {
         stderr: String,
     },
     /// This did not happen in time.
-    #[error("timed out after {PATIENCE:?} waiting for {0}")]
-    Patience(String),
+    #[error("timed out after {HARNESS_TIMEOUT:?} waiting for {0}")]
+    Timeout(String),
     /// The cluster failed a request that the harness depends on.
     #[error("{what}: {source}")]
     Client {
@@ -392,7 +392,7 @@ impl ProcessCluster {
     /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// [`HarnessError::Patience`] if it does not exit, [`HarnessError::Command`] if its exit code
+    /// [`HarnessError::Timeout`] if it does not exit, [`HarnessError::Command`] if its exit code
     /// is not 0.
     pub fn stop(&mut self, index: usize) -> Result<(), HarnessError> {
         self.signal(index, Signal::TERM)?;
@@ -471,9 +471,9 @@ impl Drop for ProcessCluster {
 /// Polls `probe` until it returns a value.
 ///
 /// # Errors
-/// [`HarnessError::Patience`] after [`PATIENCE`].
+/// [`HarnessError::Timeout`] after [`HARNESS_TIMEOUT`].
 pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> Result<T, HarnessError> {
-    let rounds = PATIENCE.as_millis() / POLL.as_millis();
+    let rounds = HARNESS_TIMEOUT.as_millis() / POLL.as_millis();
     for _ in 0..rounds {
         if let Some(found) = probe() {
             return Ok(found);
@@ -484,7 +484,7 @@ pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> Result<T
         )]
         std::thread::sleep(POLL);
     }
-    Err(HarnessError::Patience(what.to_owned()))
+    Err(HarnessError::Timeout(what.to_owned()))
 }
 
 /// `STARLING_BIN`, or the program that cargo built beside the running program or test.

@@ -37,7 +37,7 @@ async fn main() -> Result<(), ClientError> {
         // It may have happened. Repeating it with the same id is safe: there will be one event.
         Err(ClientError::Unknown { request, .. }) => {
             let written = paid.level(Level::Quorum).repeating(request).await?;
-            println!("paid, after a repetition: stamp {}", written.stamp);
+            println!("paid, after a retry: stamp {}", written.stamp);
         }
         // Too few replicas for ALL. Nothing happened, so this is a new request with a lower level.
         Err(error) if error.kind() == ErrorKind::NothingHappened => {

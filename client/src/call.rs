@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Fuse;
-use starling_client_core::Standing;
+use starling_client_core::Health;
 use starling_client_core::retry::{
     self, Action, Caller, Cause, Context, Event, Failure, Options, Retry, Role, Scope,
 };
@@ -351,7 +351,7 @@ impl retry::Nodes for Route<'_> {
         turn: usize,
         tried: &[NodeId],
         failed: Option<NodeId>,
-    ) -> Option<(NodeId, Standing)> {
+    ) -> Option<(NodeId, Health)> {
         let has_failed = |node| Some(node) == failed || self.client.nodes.is_cooling(node);
         self.routing.pick(self.key, self.is_write, turn, tried, has_failed)
     }
@@ -384,7 +384,7 @@ struct Driver<'a> {
     is_sent_away: bool,
     /// A node has answered the request with something other than an error.
     is_answered: bool,
-    /// Kept apart from the answer, so that [`Retry`] sees a repetition as any other success.
+    /// Kept apart from the answer, so that [`Retry`] treats this like any other success.
     variation: Variation,
 }
 

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_client_core::Standing;
+use starling_client_core::Health;
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_wire::codec::List;
@@ -63,7 +63,7 @@ impl Homes {
 #[derive(Debug)]
 pub(crate) struct Routing {
     topology: Topology,
-    standing: BTreeMap<NodeId, Standing>,
+    health: BTreeMap<NodeId, Health>,
     /// By number of replicas, and by keyspace; empty if the tables are unknown.
     by_replication: BTreeMap<u8, Arc<Homes>>,
     by_keyspace: BTreeMap<String, Placed>,
@@ -86,8 +86,7 @@ impl Routing {
     /// same epoch.
     pub(crate) fn new(topology: Topology, keyspaces: &[Listed], before: Option<&Self>) -> Self {
         let members = topology.members.iter();
-        let standing =
-            members.map(|member| (member.node.0, Standing::of(member.liveness))).collect();
+        let health = members.map(|member| (member.node.0, Health::of(member.liveness))).collect();
         let local = before.and_then(|before| before.local.clone());
         let before = before.filter(|it| it.topology.epoch_digest == topology.epoch_digest);
         let mut by_replication =
@@ -117,7 +116,7 @@ impl Routing {
         });
         let by_keyspace = by_keyspace.collect();
         let topology = Topology { tables: List::default(), ..topology };
-        Self { topology, standing, by_replication, by_keyspace, local }
+        Self { topology, health, by_replication, by_keyspace, local }
     }
 
     /// The routing of a client that runs in this node, as are all that follow from it.
@@ -159,7 +158,7 @@ impl Routing {
     }
 
     pub(crate) fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.standing.keys().copied()
+        self.health.keys().copied()
     }
 
     /// The home replicas of each partition of a keyspace; empty if the keyspace or the ring is
@@ -198,13 +197,13 @@ impl Routing {
     }
 
     /// How likely a node is to answer; `has_failed`: it failed recently.
-    pub(crate) fn standing(&self, node: NodeId, has_failed: bool) -> Standing {
-        let told = self.standing.get(&node).copied().unwrap_or(Standing::Doubtful);
-        let is_ailing = || self.local.as_ref().is_some_and(|local| local.is_ailing(node));
-        if has_failed || is_ailing() { Standing::Bad } else { told }
+    pub(crate) fn health(&self, node: NodeId, has_failed: bool) -> Health {
+        let told = self.health.get(&node).copied().unwrap_or(Health::Doubtful);
+        let is_degraded = || self.local.as_ref().is_some_and(|local| local.is_degraded(node));
+        if has_failed || is_degraded() { Health::Bad } else { told }
     }
 
-    /// The best node that is not in `tried`: by standing, then the node that the client runs in,
+    /// The best node that is not in `tried`: by health, then the node that the client runs in,
     /// then home replicas of `key`, then in turn. `failed` tells which nodes failed recently.
     ///
     /// Writes use the home replicas in the ring's order. If one node coordinates all writes of a
@@ -216,11 +215,11 @@ impl Routing {
         turn: usize,
         tried: &[NodeId],
         failed: impl Fn(NodeId) -> bool,
-    ) -> Option<(NodeId, Standing)> {
-        let standing = |node: NodeId| self.standing(node, failed(node));
+    ) -> Option<(NodeId, Health)> {
+        let health = |node: NodeId| self.health(node, failed(node));
         let homes = key.map_or(&[][..], |(keyspace, key)| self.homes(keyspace, key));
-        let mut best: Option<(NodeId, Standing)> = None;
-        let others = in_turn(self.standing.len(), turn)
+        let mut best: Option<(NodeId, Health)> = None;
+        let others = in_turn(self.health.len(), turn)
             .filter_map(|at| self.topology.members.get(at).map(|member| member.node.0));
         let home_turn = if is_write { 0 } else { favourite(homes, turn / READS_PER_TURN) };
         for node in self
@@ -232,8 +231,8 @@ impl Routing {
             if tried.contains(&node) {
                 continue;
             }
-            match standing(node) {
-                Standing::Good => return Some((node, Standing::Good)),
+            match health(node) {
+                Health::Good => return Some((node, Health::Good)),
                 found if best.is_none_or(|(_, least)| found < least) => best = Some((node, found)),
                 _ => {}
             }
@@ -352,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn standing_goes_before_home() {
+    fn health_goes_before_home() {
         use Liveness::{Alive, Dead, Suspect};
         let routing = Routing::new(topology(&[Dead, Suspect, Alive]), &[keyspace(1)], None);
         for key in 0..50_u8 {
@@ -361,7 +360,7 @@ mod tests {
         }
         let key = Some(("k", &b"key"[..]));
         let failed = routing.pick(key, false, 0, &[NodeId(2)], |node| node == NodeId(3));
-        assert_eq!(failed.unwrap().1, Standing::Bad);
+        assert_eq!(failed.unwrap().1, Health::Bad);
     }
 
     #[test]

@@ -69,8 +69,8 @@ impl AgeClock {
         assert!(self.jumps.len() <= JUMPS_MAX);
     }
 
-    /// The state to persist: the time, then size and standing of each jump, 8 bytes each,
-    /// little-endian.
+    /// The state to persist: the time, then the size of each jump and how long it has stood, 8
+    /// bytes each, little-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
         let jumps = self.jumps.iter().flat_map(|jump| [jump.size_ms, jump.stood_ms]);
         std::iter::once(self.now_ms).chain(jumps).flat_map(u64::to_le_bytes).collect()

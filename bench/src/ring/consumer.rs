@@ -14,7 +14,7 @@ use super::{KEYSPACE, POLL, RingError};
 use crate::load::now;
 
 /// How long it may receive nothing although there is more.
-const PATIENCE: Duration = Duration::from_mins(1);
+const CONSUMER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The number of the key at each partition and offset.
 type Log = BTreeMap<(u64, u64), u64>;
@@ -116,7 +116,7 @@ impl Consumer {
 
     /// Waits a moment, unless it has ended or has had its time.
     async fn pause(&mut self, waited: Duration, what: &str) -> Result<(), RingError> {
-        if PATIENCE < waited || self.child.try_wait().is_ok_and(|status| status.is_some()) {
+        if CONSUMER_TIMEOUT < waited || self.child.try_wait().is_ok_and(|status| status.is_some()) {
             let said = self.said();
             let last = said.lines().rfind(|line| !line.contains("Reached end")).unwrap_or_default();
             return Err(RingError::Wrong(format!("kcat {what}: {last}")));

@@ -236,7 +236,7 @@ mutations! {
     DenyUnanswered: "errors", "rough",
         "the client says that nothing happened, though an attempt has no answer";
     RepeatAsNew: "local log", "partitions",
-        "the client sends a repetition as if it were the first attempt";
+        "the client sends a retry as if it were the first attempt";
     AmendNextEpoch: "ring", "epoch_decided_alone",
         "a proposer changes a value of the next epoch that it finds accepted";
     InstallAccepted: "ring", "epoch_accepted_alone",
@@ -390,7 +390,7 @@ mutations! {
     ConditionBeforeLookup: "transactions", "repeated_without_status",
         "a log refuses a step before it looks for an event of the request";
     AnswerAtFirstFind: "transactions", "repeated_while_finishing",
-        "a repetition is answered as soon as one log has its event";
+        "a retry is answered as soon as one log has its event";
     StatusOutlivesKeyspace: "transactions", "keyspaces_made_anew",
         "the status of a transaction also answers for a later keyspace of the same name";
     NeverGiveWay: "progress", "rivals_at_all_nodes",

@@ -8,7 +8,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::RingPhase;
 
 use super::world::World;
-use crate::history::{Ask, LackingAck, Sides};
+use crate::history::{Command, LackingAck, Sides};
 
 impl World {
     /// Records the home replicas that lack the write that a node acks in an epoch.
@@ -20,7 +20,7 @@ impl World {
         }
         // A script's requests are not recorded.
         let Some(asked) = self.history.operations.get(operation) else { return };
-        let Ask::Write { key, condition, .. } = &asked.ask else { return };
+        let Command::Write { key, condition, .. } = &asked.command else { return };
         // A cut of an earlier epoch may have decided it, or of one that this node has not heard of.
         let install = self.history.installs.iter().rfind(|it| it.node == asked.coordinator);
         let is_older = 0 < asked.attempt || install.is_some_and(|it| asked.from_us <= it.at_us);
@@ -33,7 +33,7 @@ impl World {
             return;
         }
         let partition = facts.partitioning.ring_partition_of(key);
-        // A repetition is acked with the stamp of its first attempt. Every replica has proved that
+        // A retry is acked with the stamp of its first attempt. Every replica has proved that
         // it had what is below the floor, and may have dropped it since.
         if stamp < self.floor_of(partition) {
             return;

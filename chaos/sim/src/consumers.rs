@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rand::RngExt;
-use starling_client_core::Standing;
+use starling_client_core::Health;
 use starling_client_core::plan::{Action, News, Nodes, Plan, StreamId};
 use starling_clock::{NodeId, Stamp};
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
@@ -254,10 +254,10 @@ impl World {
     /// Lets the plan decide, and carries that out.
     fn proceed(&mut self, index: usize) {
         let consumer = &mut self.consumers[index];
-        let healthy = if consumer.is_careless { Standing::Doubtful } else { Standing::Good };
+        let healthy = if consumer.is_careless { Health::Doubtful } else { Health::Good };
         let Reading { plan, homes, shunned, turn, .. } = consumer.reading();
-        let standing = |node| if shunned.contains(&node) { Standing::Bad } else { healthy };
-        plan.proceed(instant(self.now_us), &Nodes { homes, standing: &standing, turn: *turn });
+        let health = |node| if shunned.contains(&node) { Health::Bad } else { healthy };
+        plan.proceed(instant(self.now_us), &Nodes { homes, health: &health, turn: *turn });
         self.record_news(index, None);
         while let Some(action) = self.consumers[index].reading().plan.poll_action() {
             self.carry_out_plan(index, action);

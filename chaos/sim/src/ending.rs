@@ -14,7 +14,7 @@ use super::keyspaces::SHED;
 use super::members::SESSION_US;
 use super::node::Node;
 use super::world::World;
-use crate::history::{Ask, Equal, Replica};
+use crate::history::{Command, Equal, Replica};
 
 /// Time for everything to heal, in microseconds.
 const HEAL_US_MAX: u64 = 60_000_000;
@@ -159,15 +159,15 @@ impl World {
             for (number, keyspace) in keyspaces.iter().enumerate() {
                 let sequence = (index * keyspaces.len() + number) as u64;
                 let request = RequestId { client: FINAL_CLIENT + sequence, sequence };
-                let ask = if index % 8 == 7 {
+                let command = if index % 8 == 7 {
                     let (from, limit) = (Stamp::ZERO, 1_000);
-                    Ask::Versions { key: key.clone(), from, limit, level: None }
+                    Command::Versions { key: key.clone(), from, limit, level: None }
                 } else {
-                    Ask::Get { key: key.clone(), at: None, level: None }
+                    Command::Get { key: key.clone(), at: None, level: None }
                 };
                 let coordinator = self.in_service[(index + number) % self.in_service.len()];
                 let keyspace = keyspace.clone();
-                self.send_final_read(&Intent { request, coordinator, keyspace, ask });
+                self.send_final_read(&Intent { request, coordinator, keyspace, command });
             }
             if index % 16 == 15 {
                 self.run_until(self.now_us + 10_000);

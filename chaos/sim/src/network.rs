@@ -108,7 +108,7 @@ impl Network {
         Some(after_us)
     }
 
-    /// Adds loss, repetition and delay.
+    /// Adds loss, duplication and delay.
     pub(super) fn make_rough(&mut self, lost: u32, repeated: u32, delay_us: u64) {
         let known = self.rough.unwrap_or((0, 0, 0));
         self.rough = Some((known.0.max(lost), known.1.max(repeated), known.2.max(delay_us)));

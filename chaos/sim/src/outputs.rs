@@ -103,10 +103,10 @@ impl World {
                 self.send(node, to, busy_us, Input::PushPull { from, exchange, bytes });
             }
             Output::PushPullAnswer { exchange, bytes } => {
-                if let Some((asker, life)) = self.exchanges.remove(&exchange)
-                    && self.nodes[asker].life == life
+                if let Some((requester, life)) = self.exchanges.remove(&exchange)
+                    && self.nodes[requester].life == life
                 {
-                    let (from, to) = (self.nodes[node].id, self.nodes[asker].id);
+                    let (from, to) = (self.nodes[node].id, self.nodes[requester].id);
                     self.send(node, to, busy_us, Input::PushPullAnswer { from, bytes });
                 }
             }

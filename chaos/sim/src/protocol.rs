@@ -17,7 +17,7 @@ use crate::history::{Drain, OutdatedAnswer, ProposedSwitch};
 /// What must be remembered from one message to another.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// The epochs of questions that came after their end, by receiver, sender and number.
+    /// The epochs of requests that came after their end, by receiver, sender and number.
     outdated: BTreeMap<(NodeId, NodeId, u64), u64>,
     /// The members and fences of the drains that are recorded.
     drained: BTreeSet<(NodeId, Stamp)>,
@@ -31,11 +31,11 @@ impl World {
     /// A node is about to get an input.
     pub(super) fn watch_input(&mut self, node: usize, input: &Input) {
         let Input::Peer { from, message } = input else { return };
-        let (Some(op), Some(epoch)) = (message.question(), message.epoch()) else { return };
+        let (Some(op), Some(epoch)) = (message.request_number(), message.epoch()) else { return };
         let Node { id, running: Some(running), .. } = &self.nodes[node] else { return };
-        self.history.protocol.questions += 1;
+        self.history.protocol.requests += 1;
         if epoch < running.core.cluster().epoch().number() {
-            self.history.protocol.outdated_questions += 1;
+            self.history.protocol.outdated_requests += 1;
             self.watch.outdated.insert((*id, *from, op), epoch);
         } else {
             // A sender that has restarted may use a number again.
@@ -46,10 +46,10 @@ impl World {
     /// A node sends a message.
     pub(super) fn watch_output(&mut self, node: usize, to: NodeId, message: &PeerMessage) {
         let (at_us, id) = (self.now_us, self.nodes[node].id);
-        if let Some((op, question)) = served(message)
+        if let Some((op, request)) = served(message)
             && let Some(epoch) = self.watch.outdated.remove(&(id, to, op))
         {
-            let answer = OutdatedAnswer { at_us, node: id, asker: to, epoch, question };
+            let answer = OutdatedAnswer { at_us, node: id, requester: to, epoch, request };
             self.history.protocol.outdated_answers.push(answer);
         }
         match message {
@@ -60,9 +60,9 @@ impl World {
             PeerMessage::Ring(RingMessage::Polled {
                 epoch,
                 duty: Duty::Drain(fence),
-                standing,
-            }) if standing.left == 0 && self.watch.drained.insert((id, fence.0)) => {
-                let drain = self.drain(node, (*epoch, standing.keyspaces), fence.0);
+                progress,
+            }) if progress.left == 0 && self.watch.drained.insert((id, fence.0)) => {
+                let drain = self.drain(node, (*epoch, progress.keyspaces), fence.0);
                 self.history.protocol.drains.extend(drain);
             }
             // Whoever finds a value accepted must propose it again, whatever it knows by then.
@@ -103,7 +103,7 @@ impl World {
     }
 }
 
-/// The number and the kind of the question that a message answers, unless it is a refusal.
+/// The number and the kind of the request that a message answers, unless it is a refusal.
 fn served(message: &PeerMessage) -> Option<(u64, &'static str)> {
     match message {
         PeerMessage::Written { op, outcomes } if outcomes.iter().any(WriteOutcome::is_taken) => {

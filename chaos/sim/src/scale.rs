@@ -10,7 +10,7 @@ use starling_wire::{Action, KeyspaceSettings, Level, Request, Response, RingEdit
 
 use crate::Script;
 use crate::clients::wire;
-use crate::history::{Ask, Sides};
+use crate::history::{Command, Sides};
 use crate::workload::key_of;
 
 /// The keyspace with the data. It has three replicas.
@@ -145,7 +145,7 @@ pub fn filled(seed: u64, Size { nodes, partitions, keyspaces, keys }: Size) -> S
     script.run_ms(100);
     for first in (0..keys).step_by(WRITERS.into()) {
         let put = |key: u64| {
-            let ask = Ask::Write {
+            let command = Command::Write {
                 key: key_of(key),
                 action: Action::Put,
                 payload: Bytes::from_static(&PAYLOAD),
@@ -153,7 +153,7 @@ pub fn filled(seed: u64, Size { nodes, partitions, keyspaces, keys }: Size) -> S
                 durability: None,
                 condition: None,
             };
-            script.send(key % nodes + 1, script.header(5_000), wire(DATA, &ask))
+            script.send(key % nodes + 1, script.header(5_000), wire(DATA, &command))
         };
         for pending in (first..keys.min(first + u64::from(WRITERS))).map(put).collect::<Vec<_>>() {
             let written = script.wait(pending);

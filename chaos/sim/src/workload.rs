@@ -17,7 +17,7 @@ use starling_clock::Stamp;
 use starling_storage::Action;
 use starling_wire::{Durability, Level};
 
-use crate::history::Ask;
+use crate::history::Command;
 
 /// Longest payload, in bytes.
 const PAYLOAD_SIZE_MAX: usize = 20_000;
@@ -83,7 +83,7 @@ impl Workload {
     ///
     /// # Panics
     /// If `keyspaces` is 0.
-    pub fn draw(&mut self, keyspaces: usize) -> (usize, Ask) {
+    pub fn draw(&mut self, keyspaces: usize) -> (usize, Command) {
         self.next += 1;
         let keyspace = if self.random.random_range(0..2) == 0 {
             self.random.random_range(0..keyspaces)
@@ -94,26 +94,26 @@ impl Workload {
         let named = self.random.random_range(0..1000) < self.mix.levels;
         let kind = self.random.random_range(0..1000);
         let Mix { puts, deletes, versions, scans, .. } = self.mix;
-        let ask = if kind < puts + deletes {
+        let command = if kind < puts + deletes {
             let action = if kind < puts { Action::Put } else { Action::Delete };
             let payload = if kind < puts { self.draw_payload() } else { Bytes::new() };
             let level = named.then(|| self.draw_write_level());
             let durability = self.draw_durability();
-            Ask::Write { key, action, payload, level, durability, condition: None }
+            Command::Write { key, action, payload, level, durability, condition: None }
         } else {
             let level = named.then(|| self.draw_read_level());
             if kind < puts + deletes + versions {
                 let limit = self.random.random_range(1..30);
-                Ask::Versions { key, from: Stamp::ZERO, limit, level }
+                Command::Versions { key, from: Stamp::ZERO, limit, level }
             } else if kind < puts + deletes + versions + scans {
                 let prefix = self.draw_prefix();
                 let limit = self.random.random_range(1..40);
-                Ask::Scan { prefix, after: None, limit, level }
+                Command::Scan { prefix, after: None, limit, level }
             } else {
-                Ask::Get { key, at: None, level }
+                Command::Get { key, at: None, level }
             }
         };
-        (keyspace, ask)
+        (keyspace, command)
     }
 
     fn draw_key(&mut self) -> Bytes {
@@ -199,9 +199,9 @@ mod tests {
         };
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
-        let asks = draw(3);
-        let payloads = asks.iter().filter_map(|(_, ask)| match ask {
-            Ask::Write { payload, action: Action::Put, .. } => Some(payload.clone()),
+        let commands = draw(3);
+        let payloads = commands.iter().filter_map(|(_, command)| match command {
+            Command::Write { payload, action: Action::Put, .. } => Some(payload.clone()),
             _ => None,
         });
         let payloads: Vec<Bytes> = payloads.collect();
@@ -215,7 +215,7 @@ mod tests {
         let mut workload = Workload::new(1, mix);
         workload.set_hot(Some((7, 800)));
         let hot = (0..1_000).filter(|_| match workload.draw(1).1 {
-            Ask::Write { key, .. } | Ask::Get { key, .. } => key == key_of(7),
+            Command::Write { key, .. } | Command::Get { key, .. } => key == key_of(7),
             _ => false,
         });
         assert!((750..900).contains(&hot.count()));

@@ -130,7 +130,7 @@ pub(super) struct World {
     pub(super) inbox: Option<Inbox>,
     pub(super) stalls: Stalls,
     pub(super) watch: Watch,
-    /// The epoch in which a node first acked a stamp. It answers repetitions from memory.
+    /// The epoch in which a node first acked a stamp. It answers retries from memory.
     pub(super) first_acks: BTreeMap<(usize, Stamp), u64>,
 }
 
@@ -405,7 +405,7 @@ impl World {
                     at_us: self.now_us,
                     node: node.id,
                     in_flight: running.core.in_flight(),
-                    flights: running.core.flights(),
+                    operations: running.core.operations(),
                     storage_waiting: running.writes.len() + running.reads_waiting,
                 });
             }

@@ -14,7 +14,7 @@ use super::model::Space;
 use super::read;
 use super::retention::Retention;
 use super::wait::{POLL, insist};
-use crate::processes::PATIENCE;
+use crate::processes::HARNESS_TIMEOUT;
 
 /// Histories that are read at once. Their requests then share packets and wake-ups.
 const HISTORIES_AT_ONCE: usize = 8;
@@ -76,7 +76,7 @@ impl Space {
                 judge::learn(self, *partition, entries);
             }
             self.apply_retention(access.clock.now_ms(), access.change_log_bytes);
-            let has_time = u128::from(began_ms - first_ms) < PATIENCE.as_millis();
+            let has_time = u128::from(began_ms - first_ms) < HARNESS_TIMEOUT.as_millis();
             let mut is_whole = true;
             for partition in 0..self.definition.partitions() {
                 let entries = logs.entry(partition).or_default();
@@ -85,7 +85,7 @@ impl Space {
                 ensure(awaited == 0 || has_time, || {
                     let end = self.end(partition);
                     format!(
-                        "partition {partition} ends at offset {end}, and still lacks {awaited} acknowledged writes after {PATIENCE:?}"
+                        "partition {partition} ends at offset {end}, and still lacks {awaited} acknowledged writes after {HARNESS_TIMEOUT:?}"
                     )
                 })?;
                 is_whole &= awaited == 0;

@@ -11,7 +11,7 @@ use super::failure::{Outcome, Problem, ensure};
 use super::wait::insist;
 use super::{Settings, Step};
 use crate::child::Process;
-use crate::processes::{NodeProcess, PATIENCE, ProcessCluster, free_places, io_error};
+use crate::processes::{HARNESS_TIMEOUT, NodeProcess, ProcessCluster, free_places, io_error};
 use crate::real::disk::Disk;
 use crate::real::run::NODE_SETTINGS;
 use crate::real::time::Clock;
@@ -146,7 +146,7 @@ impl Cluster {
         let credentials = Credentials::from_files(&TlsFiles::of_client(&self.processes.tls_dir()));
         let mut config =
             ClientConfig::new(self.addresses(), credentials.map_err(ClientError::from)?);
-        config.request_timeout = PATIENCE / 4;
+        config.request_timeout = HARNESS_TIMEOUT / 4;
         let client =
             insist("a connection", async || Ok(Client::connect(config.clone()).await?)).await?;
         Ok(Access {
@@ -196,10 +196,10 @@ impl Cluster {
         let path = self.processes.path().join("last-command");
         let output = File::create(&path).map_err(failed())?;
         let mut command = self.processes.command_at(&self.addresses());
-        command.args(["--timeout", &format!("{}s", PATIENCE.as_secs())]).args(arguments);
+        command.args(["--timeout", &format!("{}s", HARNESS_TIMEOUT.as_secs())]).args(arguments);
         command.stderr(output.try_clone().map_err(failed())?).stdout(output);
         let mut running = Process::spawn(&mut command).map_err(failed())?;
-        let ended = tokio::time::timeout(2 * PATIENCE, running.exited()).await;
+        let ended = tokio::time::timeout(2 * HARNESS_TIMEOUT, running.exited()).await;
         let said = fs::read_to_string(path).unwrap_or_default();
         let hangs =
             |_| Problem::Broken(format!("`starling {}` does not end: {said}", arguments.join(" ")));

@@ -9,7 +9,7 @@ use super::failure::{Outcome, Problem};
 use super::model::{Record, Space};
 use super::retention::Retention;
 use super::wait::insist;
-use crate::processes::PATIENCE;
+use crate::processes::HARNESS_TIMEOUT;
 
 /// What was erased.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Space {
             }
             Outcome::Ok(())
         };
-        tokio::time::timeout(PATIENCE, told)
+        tokio::time::timeout(HARNESS_TIMEOUT, told)
             .await
             .map_err(|_| Problem::Broken(format!("{what} reaches no consumer")))??;
         self.apply_erasure(erasure);

@@ -11,7 +11,7 @@ use super::judge::{self, Fate, Logs};
 use super::model::Space;
 use super::read;
 use super::wait::{POLL, insist};
-use crate::processes::PATIENCE;
+use crate::processes::HARNESS_TIMEOUT;
 
 const NAME: &str = "jobs";
 /// The lease is short, because a check waits for abandoned jobs. No job uses up its attempts, so the
@@ -88,7 +88,7 @@ impl Space {
             };
             let Some(behind) = info.partitions.iter().find(is_behind) else { return Ok(info) };
             let idle = Duration::from_millis(access.clock.now_ms() - idle_since_ms);
-            ensure(idle < PATIENCE, || {
+            ensure(idle < HARNESS_TIMEOUT, || {
                 format!("its queue has had no job for {idle:?}: {behind:?}")
             })?;
             tokio::time::sleep(POLL).await;

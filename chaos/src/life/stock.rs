@@ -11,7 +11,7 @@ use super::cluster::Access;
 use super::failure::{Outcome, ensure};
 use super::model::{Record, Space};
 use super::wait::insist;
-use crate::processes::PATIENCE;
+use crate::processes::HARNESS_TIMEOUT;
 
 const INDEX: &str = "by-count";
 const TAG_INDEX: &str = "by-tag";
@@ -46,7 +46,7 @@ pub(super) async fn update(keyspace: &Keyspace, record: &mut Record) -> Outcome 
         .add("count", 1)
         .remove("tags", json!([removed]).to_string())
         .include("tags", json!(included).to_string());
-    let updated = update.timeout(PATIENCE).await.map_err(ClientError::from)?;
+    let updated = update.timeout(HARNESS_TIMEOUT).await.map_err(ClientError::from)?;
     record.stamp = updated.stamp.to_bits();
     ensure(updated.payload == record.value, || {
         let count = updated.payload.as_ref().and_then(|it| number(it, "count"));

@@ -5,14 +5,14 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::failure::{Outcome, Problem};
-use crate::processes::PATIENCE;
+use crate::processes::HARNESS_TIMEOUT;
 
 /// Pause between two looks at a condition.
 pub(super) const POLL: Duration = Duration::from_millis(100);
 /// Kafka's library tries forever, ever more rarely; after this long an attempt starts anew.
 const ATTEMPT: Duration = Duration::from_secs(20);
 
-/// Repeats an attempt until it succeeds. Fails with its last error after [`PATIENCE`].
+/// Repeats an attempt until it succeeds. Fails with its last error after [`HARNESS_TIMEOUT`].
 pub(super) async fn insist<T>(
     what: &str,
     mut attempt: impl AsyncFnMut() -> Outcome<T>,
@@ -28,6 +28,6 @@ pub(super) async fn insist<T>(
             sleep(POLL).await;
         }
     });
-    let done = timeout(PATIENCE, trying).await;
-    done.map_err(|_| last.at(&format!("waited {PATIENCE:?} for {what}")))
+    let done = timeout(HARNESS_TIMEOUT, trying).await;
+    done.map_err(|_| last.at(&format!("waited {HARNESS_TIMEOUT:?} for {what}")))
 }

@@ -16,7 +16,7 @@ use super::model::{Record, Space};
 use super::retention::Retention;
 use super::wait::insist;
 use super::{Kind, stock};
-use crate::processes::PATIENCE;
+use crate::processes::HARNESS_TIMEOUT;
 use crate::real::kafka;
 
 /// The header in which a delete has its serial number.
@@ -174,14 +174,14 @@ async fn put(keyspace: &Keyspace, record: &mut Record) -> Outcome {
         Some(value) => keyspace.put(key, value),
         None => keyspace.delete(key).header(SERIAL, record.serial.to_be_bytes().to_vec()),
     };
-    record.stamp = write.timeout(PATIENCE).await?.stamp.to_bits();
+    record.stamp = write.timeout(HARNESS_TIMEOUT).await?.stamp.to_bits();
     Ok(())
 }
 
 async fn append(keyspace: &Keyspace, records: &mut [Record]) -> Outcome {
     let append = keyspace.append(records[0].key.clone().unwrap_or_default());
     let values = records.iter().filter_map(|record| record.value.clone());
-    let appended = append.events(values).timeout(PATIENCE).await?;
+    let appended = append.events(values).timeout(HARNESS_TIMEOUT).await?;
     let mut offsets = appended.offsets.unwrap_or_default();
     for (record, stamp) in records.iter_mut().zip(appended.stamps) {
         (record.stamp, record.offset) = (stamp.to_bits(), offsets.next());

@@ -15,7 +15,7 @@ use starling_client::{
 };
 use starling_clock::Stamp;
 use starling_event::Marks;
-use starling_sim::history::{Ask, Consumed, Consumer, Place, Reply, Seen};
+use starling_sim::history::{Command, Consumed, Consumer, Place, Reply, Seen};
 use starling_storage::Action;
 use tokio::task::JoinSet;
 
@@ -76,9 +76,9 @@ pub(super) async fn finish(load: &Load) {
         // All replicas hold all earlier events. Those are in the log when this one is.
         let (key, payload) = (Bytes::from_static(b"the end"), Bytes::from_static(b"the end"));
         let action = Action::Put;
-        let ask =
-            Ask::Write { key, action, payload, level: None, durability: None, condition: None };
-        let last = session.ask(keyspace, ask, None, FINAL_TIMEOUT).await;
+        let command =
+            Command::Write { key, action, payload, level: None, durability: None, condition: None };
+        let last = session.ask(keyspace, command, None, FINAL_TIMEOUT).await;
         let last = load.recorder.history.borrow().operations[last].reply.clone();
         if let Reply::Written { stamp, .. } = last {
             catch_up(&load.recorder, keyspace, stamp).await;
@@ -86,8 +86,8 @@ pub(super) async fn finish(load: &Load) {
         let mut after = None;
         loop {
             let (prefix, limit) = (Bytes::new(), 1_000);
-            let ask = Ask::Scan { prefix, after, limit, level: None };
-            let index = session.ask(keyspace, ask, None, FINAL_TIMEOUT).await;
+            let command = Command::Scan { prefix, after, limit, level: None };
+            let index = session.ask(keyspace, command, None, FINAL_TIMEOUT).await;
             after = match &load.recorder.history.borrow().operations[index].reply {
                 Reply::Rows { end: Some(Place { partition, key }), .. } => {
                     Some(Place { partition: *partition, key: key.clone() })

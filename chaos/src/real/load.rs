@@ -10,7 +10,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_client::{Client, ClientConfig, ErrorKind, Level};
 use starling_clock::NodeId;
-use starling_sim::history::{Ask, Reply};
+use starling_sim::history::{Command, Reply};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, spawn_local};
 
@@ -82,15 +82,15 @@ impl Load {
             let which = random.random_range(0..workloads.len());
             let (workload, keyspace) = &mut workloads[which];
             let tag = format!("{slot}-{asked}");
-            let ask = workload.draw(&mut Draw { random: &mut random, tag, seen });
+            let command = workload.draw(&mut Draw { random: &mut random, tag, seen });
             // Sometimes pick a node that the library would not choose, so that it coordinates and
             // keeps hints.
-            let coordinator = (random.random_range(0..3) == 0 || is_any(&ask))
+            let coordinator = (random.random_range(0..3) == 0 || is_any(&command))
                 .then(|| nth_node(&it.client, random.next_u32() as usize));
             let timeout = Duration::from_millis(random.random_range(300..3_000));
             // Always drawn, so that answers do not influence later requests.
-            let (patience, repeats) = (random.random_range(0..100), random.next_u64());
-            let asking = it.ask(keyspace, ask, coordinator, timeout);
+            let (retry_draw, repeats) = (random.random_range(0..100), random.next_u64());
+            let asking = it.ask(keyspace, command, coordinator, timeout);
             let index = tokio::select! {
                 index = asking => index,
                 () = self.vanish.notified() => {
@@ -98,10 +98,10 @@ impl Load {
                     continue;
                 }
             };
-            let index = self.repeat(it, index, repeats, patience < 70).await;
+            let index = self.repeat(it, index, repeats, retry_draw < 70).await;
             let reply = self.reply(index);
             seen = newest(&reply).or(seen);
-            if is_unknown(&reply) && patience < 85 && self.is_write(index) {
+            if is_unknown(&reply) && retry_draw < 85 && self.is_write(index) {
                 // The client vanishes, and a new one takes its place.
                 session = None;
             }
@@ -115,17 +115,17 @@ impl Load {
         }
     }
 
-    /// Retries a write while its outcome is unknown, if the client is patient.
+    /// Retries a write while its outcome is unknown, if `may_retry`.
     async fn repeat(
         &self,
         session: &mut Session,
         mut index: usize,
         seed: u64,
-        is_patient: bool,
+        may_retry: bool,
     ) -> usize {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         for _ in 1..ATTEMPTS_MAX {
-            if !is_patient || !is_unknown(&self.reply(index)) || !self.is_write(index) {
+            if !may_retry || !is_unknown(&self.reply(index)) || !self.is_write(index) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(random.random_range(1..300))).await;
@@ -141,8 +141,8 @@ impl Load {
 
     fn is_write(&self, index: usize) -> bool {
         matches!(
-            self.recorder.history.borrow().operations[index].ask,
-            Ask::Write { .. } | Ask::Append { .. }
+            self.recorder.history.borrow().operations[index].command,
+            Command::Write { .. } | Command::Append { .. }
         )
     }
 
@@ -154,8 +154,8 @@ impl Load {
             spawn_local(async move {
                 let Some(mut session) = load.session().await else { return };
                 let key = bytes::Bytes::from_static(b"r0");
-                let ask = Ask::Get { key, at: None, level: None };
-                session.ask(&keyspace, ask, None, Duration::from_secs(3)).await;
+                let command = Command::Get { key, at: None, level: None };
+                session.ask(&keyspace, command, None, Duration::from_secs(3)).await;
             });
         }
     }
@@ -168,14 +168,14 @@ impl Load {
             // Where keys are abandoned, the last ones are the newest.
             let skipped = keys.len().saturating_sub(FINAL_READS_MAX);
             for (number, key) in keys.into_iter().skip(skipped).enumerate() {
-                let ask = if number % 4 == 3 {
+                let command = if number % 4 == 3 {
                     let (from, limit) = (starling_clock::Stamp::ZERO, u32::MAX);
-                    Ask::Versions { key, from, limit, level: None }
+                    Command::Versions { key, from, limit, level: None }
                 } else {
-                    Ask::Get { key, at: None, level: None }
+                    Command::Get { key, at: None, level: None }
                 };
                 let node = nth_node(&session.client, number);
-                session.ask(&keyspace, ask, Some(node), FINAL_TIMEOUT).await;
+                session.ask(&keyspace, command, Some(node), FINAL_TIMEOUT).await;
             }
         }
     }
@@ -192,6 +192,6 @@ fn is_unknown(reply: &Reply) -> bool {
 }
 
 /// A write at ANY may be on the coordinator alone, so the coordinator has to be known.
-fn is_any(ask: &Ask) -> bool {
-    matches!(ask, Ask::Write { level: Some(Level::Any), .. })
+fn is_any(command: &Command) -> bool {
+    matches!(command, Command::Write { level: Some(Level::Any), .. })
 }

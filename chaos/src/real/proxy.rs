@@ -369,7 +369,7 @@ impl Links {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::processes::PATIENCE;
+    use crate::processes::HARNESS_TIMEOUT;
 
     #[test]
     fn the_other_ports_of_a_node_use_its_links() {
@@ -379,8 +379,8 @@ mod tests {
         proxy.set_pid(0, std::process::id());
         proxy.set_round_trip(Duration::from_millis(100));
         let client = bind();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
-        nodes[1].set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(HARNESS_TIMEOUT)).unwrap();
+        nodes[1].set_read_timeout(Some(HARNESS_TIMEOUT)).unwrap();
 
         let clock = Clock::start();
         let mut buffer = [0; 1];

@@ -19,7 +19,9 @@ use starling_client::{
     Append, Appended, Bytes, Client, ClientError, Condition, Cursor, ErrorCode, ErrorKind, Version,
 };
 use starling_clock::{NodeId, Stamp};
-use starling_sim::history::{Ask, History, Incident, IncidentKind, Operation, Place, Reply, Seen};
+use starling_sim::history::{
+    Command, History, Incident, IncidentKind, Operation, Place, Reply, Seen,
+};
 use starling_sim::report::FaultSpan;
 use starling_storage::{Action, RequestId};
 use starling_wire::Expectation;
@@ -128,20 +130,20 @@ impl Session {
     pub(super) async fn ask(
         &mut self,
         keyspace: &str,
-        ask: Ask,
+        command: Command,
         coordinator: Option<NodeId>,
         timeout: Duration,
     ) -> usize {
         self.sequence += 1;
         let request = RequestId { client: self.id, sequence: self.sequence };
-        self.send(request, 0, keyspace, ask, coordinator, timeout).await
+        self.send(request, 0, keyspace, command, coordinator, timeout).await
     }
 
     /// Retries a write of unknown outcome, through any node.
     pub(super) async fn repeat(&mut self, index: usize, timeout: Duration) -> usize {
         let earlier = self.recorder.history.borrow().operations[index].clone();
-        let Operation { request, attempt, keyspace, ask, .. } = earlier;
-        self.send(request, attempt + 1, &keyspace, ask, None, timeout).await
+        let Operation { request, attempt, keyspace, command, .. } = earlier;
+        self.send(request, attempt + 1, &keyspace, command, None, timeout).await
     }
 
     async fn send(
@@ -149,7 +151,7 @@ impl Session {
         request: RequestId,
         attempt: u8,
         keyspace: &str,
-        ask: Ask,
+        command: Command,
         coordinator: Option<NodeId>,
         timeout: Duration,
     ) -> usize {
@@ -163,7 +165,7 @@ impl Session {
                 observed: self.client.observed().packed(),
                 until: 0,
                 keyspace: keyspace.to_owned(),
-                ask: ask.clone(),
+                command: command.clone(),
                 from_us: self.recorder.clock.now_us(),
                 to_us: None,
                 reply: Reply::None,
@@ -171,7 +173,7 @@ impl Session {
             history.operations.len() - 1
         };
         let asking = Asking { client: &self.client, keyspace, coordinator, timeout };
-        let reply = match asking.run(request, attempt, &ask).await {
+        let reply = match asking.run(request, attempt, &command).await {
             Ok(reply) => reply,
             Err(ClientError::NotKept { .. }) => Reply::NotKept,
             Err(ClientError::Conflict { newest }) => Reply::Conflict(newest),
@@ -218,10 +220,15 @@ macro_rules! with_options {
 }
 
 impl Asking<'_> {
-    async fn run(&self, request: RequestId, attempt: u8, ask: &Ask) -> Result<Reply, ClientError> {
+    async fn run(
+        &self,
+        request: RequestId,
+        attempt: u8,
+        command: &Command,
+    ) -> Result<Reply, ClientError> {
         let keyspace = self.client.keyspace(self.keyspace);
-        match ask {
-            Ask::Write { key, action, payload, level, durability, condition } => {
+        match command {
+            Command::Write { key, action, payload, level, durability, condition } => {
                 let write = match action {
                     Action::Put => keyspace.put(key.clone(), payload.clone()),
                     Action::Delete => keyspace.delete(key.clone()),
@@ -241,18 +248,18 @@ impl Asking<'_> {
                 let starling_client::Written { stamp, superseded, acks, late, .. } = written;
                 Ok(Reply::Written { stamp, superseded, acks, late })
             }
-            Ask::Append { key, expected, events } => {
+            Command::Append { key, expected, events } => {
                 self.append(keyspace.append(key.clone()), (request, attempt), *expected, events)
                     .await
             }
-            Ask::Get { key, at, level, .. } => {
+            Command::Get { key, at, level, .. } => {
                 let mut get = with_options!(self, keyspace.get(key.clone()), level).with_deletes();
                 if let Some(at) = at {
                     get = get.at(*at);
                 }
                 Ok(Reply::Value(get.send().await?.map(seen)))
             }
-            Ask::Versions { key, from, level, .. } => {
+            Command::Versions { key, from, level, .. } => {
                 let history = with_options!(self, keyspace.history(key.clone()), level);
                 let versions = history.from(*from).collect().await?;
                 Ok(Reply::Versions {
@@ -260,7 +267,7 @@ impl Asking<'_> {
                     more: false,
                 })
             }
-            Ask::Scan { prefix, after, limit, level } => {
+            Command::Scan { prefix, after, limit, level } => {
                 let mut scan = with_options!(self, keyspace.scan(prefix.clone()), level);
                 if let Some(Place { partition, key }) = after.clone() {
                     scan = scan.resume(Cursor { partition, after: key.map(Into::into) });
@@ -275,12 +282,14 @@ impl Asking<'_> {
                 });
                 Ok(Reply::Rows { rows, end })
             }
-            Ask::Create { settings } => {
+            Command::Create { settings } => {
                 let nodes = self.client.create_keyspace(settings.clone()).await?;
                 Ok(Reply::Created { nodes })
             }
-            Ask::Commit { .. } | Ask::Offset { .. } => unreachable!("only simulated clients do"),
-            Ask::Drop => {
+            Command::Commit { .. } | Command::Offset { .. } => {
+                unreachable!("only simulated clients do")
+            }
+            Command::Drop => {
                 Ok(Reply::Dropped { nodes: self.client.drop_keyspace(self.keyspace).await? })
             }
         }

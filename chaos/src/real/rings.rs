@@ -195,7 +195,7 @@ pub(super) fn describe(status: &RingStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use starling_sim::history::{Ask, Operation, Reply};
+    use starling_sim::history::{Command, Operation, Reply};
     use starling_storage::RequestId;
     use starling_wire::RingPhase::{Copying, Joint, Stable};
 
@@ -248,7 +248,7 @@ mod tests {
             observed: 0,
             until: 0,
             keyspace: "log".to_owned(),
-            ask: Ask::Get { key: "k".into(), at: None, level: None },
+            command: Command::Get { key: "k".into(), at: None, level: None },
             from_us,
             to_us: Some(to_us),
             reply: Reply::None,

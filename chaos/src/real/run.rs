@@ -45,7 +45,7 @@ use super::watch::{Findings, Gauge, STATUS_TIMEOUT, is_well, state_of};
 use super::workers::{self, WorkerSettings, Workers};
 use super::workload::WorkloadKind;
 use super::{consumers, groups, replicas, rings, transfers};
-use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
+use crate::processes::{HARNESS_TIMEOUT, HarnessError, ProcessCluster, free_addresses, io_error};
 
 /// Nodes compare replicas often, and flush and merge within a minute.
 pub(crate) const NODE_SETTINGS: &str = "\
@@ -207,7 +207,7 @@ impl Run {
         (0..cluster.len()).try_for_each(|index| cluster.start(index))?;
 
         let mut config = cluster.client_config()?;
-        config.request_timeout = PATIENCE;
+        config.request_timeout = HARNESS_TIMEOUT;
         let client =
             Client::connect(config.clone()).await.map_err(client_error("first connection"))?;
 
@@ -278,7 +278,7 @@ impl Run {
         let addresses = workers::listen(&mut cluster)?;
         let mut run = Box::pin(Self::start(settings, cluster)).await?;
         let mut config = run.cluster.client_config()?;
-        config.request_timeout = PATIENCE;
+        config.request_timeout = HARNESS_TIMEOUT;
         let client = Client::connect(config).await.map_err(client_error("third connection"))?;
         run.workers = Some(Workers::start(of_workers, &run.cluster, addresses, client).await?);
         Ok(run)
@@ -597,9 +597,9 @@ pub(super) async fn wait_until_well(
             return;
         }
     };
-    if tokio::time::timeout(PATIENCE, waiting).await.is_err() {
+    if tokio::time::timeout(HARNESS_TIMEOUT, waiting).await.is_err() {
         let what = format!("all nodes to be up and complete; {lacking}");
-        return Err(HarnessError::Patience(what));
+        return Err(HarnessError::Timeout(what));
     }
     let topology = client.topology().await.map_err(client_error("the ring"))?;
     epoch_of(&topology).ok_or_else(|| {

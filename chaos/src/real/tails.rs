@@ -26,7 +26,7 @@ use starling_sim::history::{Equal, History, KeyspaceFacts, TailItem, Tailed};
 use super::recorder::Recorder;
 
 /// How long a consumer looks for its node before it reports it as unreachable, and continues.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before it asks again for a node that the library does not know.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -66,7 +66,7 @@ impl Mirror {
         self.events.last_key_value().map_or(Stamp::ZERO, |(stamp, _)| *stamp)
     }
 
-    /// The current round; answers to questions from earlier ones are invalid.
+    /// The current round; answers to requests from earlier ones are invalid.
     pub(super) fn round(&self) -> u64 {
         self.round
     }
@@ -206,7 +206,8 @@ pub(super) async fn follow(
     mirror: Rc<RefCell<Mirror>>,
     (index, node): (usize, NodeId),
 ) {
-    let subscribe = |from| client.node(node).changes().from(from).patience(PATIENCE).stream();
+    let subscribe =
+        |from| client.node(node).changes().from(from).patience(RECONNECT_TIMEOUT).stream();
     let mut changes = subscribe(ChangesFrom::Oldest);
     loop {
         match changes.next().await {

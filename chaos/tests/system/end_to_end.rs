@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
-use starling_chaos::processes::{PATIENCE, ProcessCluster, wait_for};
+use starling_chaos::processes::{HARNESS_TIMEOUT, ProcessCluster, wait_for};
 use starling_client::{
     Action, ChangesFrom, Client, Level, NodeChange, NodeChangesEvent, NodeId, Provenance, Stamp,
 };
@@ -101,7 +101,7 @@ async fn changes_of(client: &Client, node: u64) -> Vec<NodeChange> {
         .changes()
         .from(ChangesFrom::Oldest)
         .follow(false)
-        .patience(PATIENCE)
+        .patience(HARNESS_TIMEOUT)
         .stream();
     let mut all = Vec::new();
     while let Some(event) = stream.next().await.unwrap() {
@@ -148,8 +148,12 @@ async fn nothing_acked_is_lost_when_a_node_is_killed_in_the_middle_of_an_import(
     // Two concurrent imports; node 2 dies in the middle of both.
     let by_id = start_import(&cluster, "by-id", "id");
     let by_net = start_import(&cluster, "by-net", "net");
-    let mut watched =
-        client.node(NodeId(1)).changes().from(ChangesFrom::Oldest).patience(PATIENCE).stream();
+    let mut watched = client
+        .node(NodeId(1))
+        .changes()
+        .from(ChangesFrom::Oldest)
+        .patience(HARNESS_TIMEOUT)
+        .stream();
     while watched.position().map_or(0, |at| at.sequence) < CHANGES_BEFORE_THE_KILL {
         assert!(watched.next().await.unwrap().is_some());
     }
@@ -241,7 +245,7 @@ async fn check_reads(
 /// Waits until the three nodes hold the same events; returns node 2's changes.
 async fn until_equal(client: &Client) -> Vec<NodeChange> {
     let mut differ = String::new();
-    for _ in 0..PATIENCE.as_millis() / 500 {
+    for _ in 0..HARNESS_TIMEOUT.as_millis() / 500 {
         let returned = changes_of(client, 2).await;
         let two = exactly_once(2, &returned);
         let one = exactly_once(1, &changes_of(client, 1).await);
@@ -252,5 +256,5 @@ async fn until_equal(client: &Client) -> Vec<NodeChange> {
         differ = format!("{} {} {} events", one.len(), two.len(), three.len());
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    panic!("the nodes still differ after {PATIENCE:?}: {differ}");
+    panic!("the nodes still differ after {HARNESS_TIMEOUT:?}: {differ}");
 }

@@ -16,7 +16,7 @@ use rskafka::chrono::DateTime;
 use rskafka::client::ClientBuilder;
 use rskafka::client::partition::{Compression, UnknownTopicHandling};
 use rskafka::record::Record;
-use starling_chaos::processes::{PATIENCE, Place, ProcessCluster, free_addresses};
+use starling_chaos::processes::{HARNESS_TIMEOUT, Place, ProcessCluster, free_addresses};
 use starling_client::{Client, KeyspaceDefinition, KeyspaceSettings, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -149,7 +149,7 @@ impl Distant {
 
 /// Repeats a request, which gets the number of its try, until it succeeds within `goal` round trips.
 async fn takes_at_most(goal: u32, what: &str, request: impl AsyncFn(u32) -> bool) {
-    let deadline = now() + PATIENCE;
+    let deadline = now() + HARNESS_TIMEOUT;
     let mut least = Duration::MAX;
     let mut tries = 0;
     while ROUND_TRIP * (goal + 1) <= least {
@@ -263,7 +263,7 @@ async fn count_batches(nodes: &Distant, client: &Client) {
 async fn requests_take_few_round_trips_between_distant_nodes() {
     let nodes = Distant::start().await;
     let mut config = nodes.cluster.client_config().unwrap();
-    config.request_timeout = PATIENCE;
+    config.request_timeout = HARNESS_TIMEOUT;
     let client = Client::connect(config).await.unwrap();
     Box::pin(count_reads(&nodes, &client)).await;
     Box::pin(count_writes(&nodes, &client)).await;

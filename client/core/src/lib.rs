@@ -6,14 +6,14 @@
 //! Invariant: no I/O, no clock and no runtime. `starling-client` drives these machines over QUIC,
 //! and the simulator drives the same ones in simulated time.
 
+mod health;
 mod newest;
 pub mod plan;
 pub mod retry;
 mod session;
-mod standing;
 mod time;
 
+pub use health::Health;
 pub use newest::Newest;
 pub use session::Session;
-pub use standing::Standing;
 pub use time::Instant;

@@ -51,7 +51,7 @@ fn by_replica(
     for (partition, place) in places {
         let homes = routing.homes_at(&keyspace.name, partition).iter().copied();
         let best =
-            homes.min_by_key(|node| (routing.standing(*node, false), !asked.contains_key(node)));
+            homes.min_by_key(|node| (routing.health(*node, false), !asked.contains_key(node)));
         if let Some(node) = best {
             asked.entry(node).or_default().insert(partition, place);
         }
@@ -66,9 +66,9 @@ async fn listen(
     places: &Places,
     watermarks: &mut BTreeMap<u32, u64>,
 ) -> Option<()> {
-    let patience = client.inner.config.request_timeout / 2;
+    let time_limit = client.inner.config.request_timeout / 2;
     loop {
-        let batches = match timeout(patience, stream.next(|| ())).await.ok()?.ok()? {
+        let batches = match timeout(time_limit, stream.next(|| ())).await.ok()?.ok()? {
             LogItem::Batches(batches) => batches,
             LogItem::End | LogItem::Gap { .. } => return Some(()),
             LogItem::Refused { .. } | LogItem::Error(_) => return None,

@@ -25,7 +25,7 @@ use crate::transport::FrameKind;
 
 /// A partition is given up after this many request timeouts without an answer: a replica that has
 /// just started needs a while to know that it lacks nothing.
-const PATIENCE: u32 = 6;
+const TIMEOUT_FACTOR: u32 = 6;
 /// Pause after all home replicas have failed.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -91,7 +91,7 @@ impl PartitionReader {
     /// [`ClientError::Refused`] if the keyspace is gone or a right is missing,
     /// [`ClientError::NothingHappened`] if no replica serves the partition.
     pub async fn log(&mut self) -> Result<LogPart, ClientError> {
-        let (deadline, place) = (self.patience(), self.place);
+        let (deadline, place) = (self.new_deadline(), self.place);
         // Where each replica would go on, unless it has failed.
         let mut asked: BTreeMap<NodeId, Option<u64>> = BTreeMap::new();
         loop {
@@ -102,7 +102,7 @@ impl PartitionReader {
                 Ok(LogPart::Batch(batch)) if self.place != place => {
                     return Ok(LogPart::Batch(batch));
                 }
-                // A replica without a majority answers too, which must not renew the patience.
+                // A replica without a majority answers too, which must not extend the deadline.
                 Ok(LogPart::Batch(_)) => {
                     asked.clear();
                     if !deadline.remaining().is_zero() {
@@ -150,7 +150,7 @@ impl PartitionReader {
         let (partition, before) = (self.partition, before.into());
         let request = BackupRequest::Versions { partition, reached: first, before, after };
         let request = Request::Backup { keyspace: self.keyspace.clone(), id: self.id, request };
-        let (deadline, client) = (self.patience(), self.client.clone());
+        let (deadline, client) = (self.new_deadline(), self.client.clone());
         loop {
             let homes = self.homes(deadline).await?;
             let call = client.inner.call(&request, Target::Node(homes[self.turn % homes.len()]));
@@ -169,8 +169,8 @@ impl PartitionReader {
         }
     }
 
-    fn patience(&self) -> Deadline {
-        Deadline::after(self.client.inner.config.request_timeout.saturating_mul(PATIENCE))
+    fn new_deadline(&self) -> Deadline {
+        Deadline::after(self.client.inner.config.request_timeout.saturating_mul(TIMEOUT_FACTOR))
     }
 
     /// The home replicas, of which there is at least one: first those that are likely to answer.
@@ -188,7 +188,7 @@ impl PartitionReader {
             // Any node can tell that the keyspace was dropped.
             homes.extend(routing.members());
         }
-        homes.sort_by_key(|node| routing.standing(*node, false));
+        homes.sort_by_key(|node| routing.health(*node, false));
         let none = || ClientError::NoNode(format!("no node has keyspace {:?}", self.keyspace.0));
         if homes.is_empty() { Err(none()) } else { Ok(homes) }
     }
@@ -217,7 +217,7 @@ impl PartitionReader {
                 "no replica serves partition {partition} of keyspace {:?}: {error}",
                 keyspace.0
             );
-            let timeout = self.client.inner.config.request_timeout.saturating_mul(PATIENCE);
+            let timeout = self.client.inner.config.request_timeout.saturating_mul(TIMEOUT_FACTOR);
             return Err(ClientError::NothingHappened { timeout, problem, last: None });
         }
         self.client.inner.request_refresh();

@@ -21,7 +21,7 @@ use crate::time::Deadline;
 /// Pause before the members that have not stored the beginning are asked again.
 const BEGIN_PAUSE: Duration = Duration::from_millis(100);
 /// A page may take this many request timeouts: it waits for a node that restarts, and for full memtables.
-const PATIENCE: u32 = 6;
+const TIMEOUT_FACTOR: u32 = 6;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -100,8 +100,8 @@ impl Restore {
 
     /// Not marked as a write: it may be repeated at once, whatever became of an earlier attempt.
     fn call<'a>(&'a self, request: &'a Request) -> Call<'a> {
-        let patience = self.client.inner.config.request_timeout.saturating_mul(PATIENCE);
-        self.client.inner.call(request, Target::Any).timeout(Some(patience))
+        let timeout = self.client.inner.config.request_timeout.saturating_mul(TIMEOUT_FACTOR);
+        self.client.inner.call(request, Target::Any).timeout(Some(timeout))
     }
 
     /// Writes a page to all home replicas of its partition.

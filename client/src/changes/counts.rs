@@ -17,18 +17,18 @@ const REPLICAS_ASKED_MAX: usize = 2;
 
 impl Client {
     /// Counts the events in ranges of the logs of the keyspace with this name and id. Returns one
-    /// count for each range, within about `patience`.
+    /// count for each range, within about `timeout`.
     #[doc(hidden)] // for nodes and the command line
     pub async fn count_events(
         &self,
         (keyspace, id): (&str, u64),
         ranges: &[LogRange],
-        patience: Duration,
+        timeout: Duration,
     ) -> Vec<RangeCount> {
         let mut counts: Vec<_> = ranges.iter().copied().map(RangeCount::unexamined).collect();
         let mut open: Vec<usize> = (0..ranges.len()).filter(|at| 0 < counts[*at].events).collect();
         let mut failed = Vec::new();
-        let patience = patience / u32::try_from(REPLICAS_ASKED_MAX).expect("it is small");
+        let timeout = timeout / u32::try_from(REPLICAS_ASKED_MAX).expect("it is small");
         for _ in 0..REPLICAS_ASKED_MAX {
             let mut by_node = BTreeMap::<NodeId, Vec<usize>>::new();
             for at in open.drain(..) {
@@ -44,7 +44,7 @@ impl Client {
             for &(node, places) in &parts {
                 let ranges = places.iter().map(|at| ranges[*at]).collect();
                 let request = Request::CountEvents { keyspace: keyspace.into(), id, ranges };
-                asked.push(self.ask_for_counts(node, request, patience));
+                asked.push(self.ask_for_counts(node, request, timeout));
             }
             for ((node, places), answer) in parts.into_iter().zip(join_all(asked).await) {
                 if let Some(answer) = answer.filter(|it| it.len() == places.len()) {
@@ -70,20 +70,20 @@ impl Client {
         let homes = routing.homes_at(keyspace, partition).iter().copied();
         homes
             .filter(|node| !failed.contains(node))
-            .min_by_key(|node| routing.standing(*node, self.inner.nodes.is_cooling(*node)))
+            .min_by_key(|node| routing.health(*node, self.inner.nodes.is_cooling(*node)))
     }
 
     async fn ask_for_counts(
         &self,
         node: NodeId,
         request: Request,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<List<RangeCount>> {
         let take = |response: &mut Response| match response {
             Response::EventCounts(counts) => Some(std::mem::take(counts)),
             _ => None,
         };
         let asking = Box::pin(self.ask_if_known(node, &request, take));
-        tokio::time::timeout(patience, asking).await.ok()?.ok()?
+        tokio::time::timeout(timeout, asking).await.ok()?.ok()?
     }
 }

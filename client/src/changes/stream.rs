@@ -432,8 +432,8 @@ impl ChangeStream {
             // the keyspace.
             inner.request_refresh();
         }
-        let standing = |node| routing.standing(node, inner.nodes.is_cooling(node));
-        let nodes = Nodes { homes: &homes, standing: &standing, turn: self.turn };
+        let health = |node| routing.health(node, inner.nodes.is_cooling(node));
+        let nodes = Nodes { homes: &homes, health: &health, turn: self.turn };
         self.plan.proceed(self.client.origin.now(), &nodes);
         let source = |stream, node| Source {
             client: inner.clone(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use starling_client_core::Standing;
+use starling_client_core::Health;
 use starling_clock::NodeId;
 use starling_wire::codec::List;
 use starling_wire::{
@@ -54,8 +54,7 @@ async fn death_of(client: &Inner, target: Target<'_>) -> ClientError {
     let Target::Node(node) = target else { return std::future::pending().await };
     loop {
         tokio::time::sleep(DEATH_PAUSE).await;
-        if client.routing().standing(node, false) == Standing::Bad && client.nodes.is_cooling(node)
-        {
+        if client.routing().health(node, false) == Health::Bad && client.nodes.is_cooling(node) {
             return ClientError::Unreachable { node, problem: "it is taken for dead".to_owned() };
         }
     }
@@ -106,7 +105,7 @@ async fn successor_of(
     }
 }
 
-/// Whether a sound coordinator answers the request promptly, and a repetition gets the same answer.
+/// Whether a sound coordinator answers the request promptly, and a retry gets the same answer.
 fn is_prompt(request: &GroupRequest) -> bool {
     matches!(
         request,
@@ -148,7 +147,7 @@ pub(super) async fn ask_with(
     adjust: impl Fn(Call<'_>) -> Call<'_>,
 ) -> Result<GroupResponse, ClientError> {
     let timeout = timeout.unwrap_or(client.config.request_timeout);
-    let patience = time::Deadline::after(timeout);
+    let give_up_at = time::Deadline::after(timeout);
     let is_change = needs_limit(&request);
     let is_prompt = is_prompt(&request);
     let request = Request::Group { group: group.clone(), request };
@@ -160,7 +159,7 @@ pub(super) async fn ask_with(
         let sent_limit = AtomicU64::new(open_limit);
         let current_node = AtomicU64::new(if let Target::Node(node) = target { node.0 } else { 0 });
         let call = client.call(&request, target).reporting(&current_node);
-        let mut call = adjust(call.timeout(Some(patience.remaining())));
+        let mut call = adjust(call.timeout(Some(give_up_at.remaining())));
         if is_change {
             call = call.changes_something().named(None, open_limit != 0).following(&sent_limit);
         }
@@ -192,19 +191,19 @@ pub(super) async fn ask_with(
             Ok(Response::Group(response)) => return Ok(response),
             Ok(response) => return Err(call.unexpected_response(&response)),
             // The coordinator has only just been added to the ring.
-            Err(ClientError::UnknownNode(_)) if !patience.remaining().is_zero() => {
+            Err(ClientError::UnknownNode(_)) if !give_up_at.remaining().is_zero() => {
                 client.request_refresh();
                 None
             }
             // It may be the coordinator that has failed.
-            Err(_) if !matches!(target, Target::Any) && !patience.remaining().is_zero() => None,
+            Err(_) if !matches!(target, Target::Any) && !give_up_at.remaining().is_zero() => None,
             Err(error) => return Err(error),
         };
         target = moved.map_or(Target::Any, |node| Target::Node(node.0));
         if moved.is_some() {
             continue;
         }
-        if RETRY_PAUSE < patience.remaining() {
+        if RETRY_PAUSE < give_up_at.remaining() {
             tokio::time::sleep(RETRY_PAUSE).await;
         } else if open_limit == 0 {
             return Err(ClientError::Group {

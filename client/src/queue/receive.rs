@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use starling_client_core::Standing;
+use starling_client_core::Health;
 use starling_client_core::retry::timeout_ms;
 use starling_clock::NodeId;
 use starling_wire::{
@@ -86,7 +86,7 @@ impl Receive {
         let queue = &self.queue;
         let timeout = queue.shared.client.config.request_timeout;
         let end = Deadline::after(self.wait);
-        let mut patience = Deadline::after(timeout);
+        let mut give_up_at = Deadline::after(timeout);
         loop {
             let wait_ms = timeout_ms(end.remaining().min(POLL_MAX));
             let polled = queue.poll(QueueRequest::Receive { max: self.max, wait_ms }).await;
@@ -95,7 +95,7 @@ impl Receive {
                 Ok(QueueResponse::Jobs { jobs, lease_ms }) => {
                     queue.shared.is_seen.store(true, Ordering::Relaxed);
                     if jobs.is_empty() && !end.remaining().is_zero() {
-                        patience = Deadline::after(timeout);
+                        give_up_at = Deadline::after(timeout);
                         continue;
                     }
                     let lease = Duration::from_millis(lease_ms);
@@ -113,7 +113,7 @@ impl Receive {
                 Err(error) if error.kind() == ErrorKind::ChangeRequest => return Err(error),
                 Err(error) => error,
             };
-            if patience.remaining().is_zero() {
+            if give_up_at.remaining().is_zero() {
                 return Err(failure);
             }
             sleep(FAILURE_PAUSE).await;
@@ -170,7 +170,7 @@ impl Queue {
     }
 
     /// The best node for a poll. `failed` counts as the worst.
-    fn pick(&self, failed: Option<NodeId>) -> Option<(NodeId, Standing)> {
+    fn pick(&self, failed: Option<NodeId>) -> Option<(NodeId, Health)> {
         let client = &self.shared.client;
         let turn = self.shared.turn.load(Ordering::Relaxed);
         let has_failed = |node| Some(node) == failed || client.nodes.is_cooling(node);
@@ -188,7 +188,7 @@ impl Queue {
         let progress = || client.nodes.connected(node).map(|connection| connection.progress());
         loop {
             sleep(pause).await;
-            if !matches!(self.pick(Some(node)), Some((_, Standing::Good))) {
+            if !matches!(self.pick(Some(node)), Some((_, Health::Good))) {
                 continue;
             }
             let before = progress();

@@ -82,11 +82,11 @@ impl Erase {
 
     shared_options!(without_level);
 
-    /// Names an erasure of keys that may have happened before. A repetition then spares what was
+    /// Names an erasure of keys that may have happened before. A retry then spares what was
     /// written after the first erasure.
     #[doc(hidden)] // for HTTP
     pub fn repeating(mut self, request: RequestId) -> Self {
-        // A prefix finds other keys each time, so its requests are no repetitions.
+        // A prefix finds other keys each time, so its requests are not retries.
         self.name = matches!(self.subject, Subject::Keys(_)).then_some(request);
         self
     }

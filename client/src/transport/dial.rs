@@ -111,8 +111,8 @@ pub async fn dial(
                 }
             }
         }
-        let patience = if next.is_some() { NEXT_AFTER } else { Duration::MAX };
-        match tokio::time::timeout(patience, dials.join_next()).await {
+        let timeout = if next.is_some() { NEXT_AFTER } else { Duration::MAX };
+        match tokio::time::timeout(timeout, dials.join_next()).await {
             Err(_) => {}
             Ok(None) => return Err(problem),
             Ok(Some(Ok(Ok(connection)))) => return Ok(connection),

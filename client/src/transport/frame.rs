@@ -27,7 +27,7 @@ const READ_CHUNKS: usize = 16;
 const GROWTH: usize = 128;
 /// Slowest accepted rate of a large frame, in bytes per second. Every frame has an extra minute.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
-const PATIENCE_MIN: Duration = Duration::from_mins(1);
+const BODY_TIMEOUT_MIN: Duration = Duration::from_mins(1);
 
 /// The peer violated the framing, or the stream was lost. The stream cannot be used any more.
 #[derive(Debug, thiserror::Error)]
@@ -232,8 +232,8 @@ impl LargeFrameHead {
 
     /// Timeout for the body. It allows for slow networks, but the body holds memory that others
     /// need.
-    pub fn patience(&self) -> Duration {
-        PATIENCE_MIN + Duration::from_secs((self.size / BYTES_PER_SECOND_MIN) as u64)
+    pub fn body_timeout(&self) -> Duration {
+        BODY_TIMEOUT_MIN + Duration::from_secs((self.size / BYTES_PER_SECOND_MIN) as u64)
     }
 
     /// Reads the body, once the budget has room for it. Calls `arrived` for every piece.

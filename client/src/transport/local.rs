@@ -32,7 +32,7 @@ pub trait LocalNode: Debug + Send + Sync {
 
     /// Whether this node knows that `node`, which may be itself, is silent or has a stalled disk. It
     /// learns that long before the client's next refresh of the topology.
-    fn is_ailing(&self, _node: NodeId) -> bool {
+    fn is_degraded(&self, _node: NodeId) -> bool {
         false
     }
 

@@ -116,13 +116,13 @@ async fn a_stream_that_never_had_an_item_is_opened_again() {
 }
 
 #[tokio::test]
-async fn a_passing_error_is_waited_out_and_a_lasting_one_told() {
+async fn a_transient_error_is_waited_out_and_a_lasting_one_told() {
     let mut cluster = Cluster::start(1, 1);
     let client = cluster.connect().await;
     let mut changes = client.node(NodeId(1)).changes().stream();
     let next = tokio::spawn(async move { (changes.next().await, changes) });
-    let passing = ChangesItem::Error(WireError::new(ErrorCode::SubscriptionsMax, "full"));
-    send(&mut cluster.subscribed().await, &passing).await;
+    let transient = ChangesItem::Error(WireError::new(ErrorCode::SubscriptionsMax, "full"));
+    send(&mut cluster.subscribed().await, &transient).await;
     let lasting = ChangesItem::Error(WireError::new(ErrorCode::KeyspaceUnknown, "no"));
     send(&mut cluster.subscribed().await, &lasting).await;
     let (event, mut changes) = soon(next).await.unwrap();

@@ -9,7 +9,7 @@ use starling_wire::{Cursor, Request, Response, Row, WireError};
 use crate::support::{Cluster, LONG, PAYLOAD_SIZE_MAX, soon, stamp, value, version, written};
 
 #[tokio::test]
-async fn answers_find_their_questions_in_any_order() {
+async fn answers_find_their_requests_in_any_order() {
     let mut cluster = Cluster::start(1, 1);
     let keyspace = cluster.connect().await.keyspace("k");
     let reads: Vec<_> =
@@ -18,8 +18,8 @@ async fn answers_find_their_questions_in_any_order() {
     for _ in 0..reads.len() {
         asked.push(cluster.asked().await);
     }
-    for question in asked.iter().rev() {
-        question.answer(&value(1, question.key()));
+    for request in asked.iter().rev() {
+        request.answer(&value(1, request.key()));
     }
     for (key, read) in (0..50_u8).zip(reads) {
         let found = soon(read).await.unwrap().unwrap().unwrap();

@@ -36,9 +36,9 @@ mod past;
 mod process;
 mod queue;
 mod release;
-mod repetition;
 mod request;
 mod response;
+mod retry;
 mod ring;
 mod topology;
 mod transaction;
@@ -83,12 +83,12 @@ pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, NODE_TOO_OLD, PEER_PROTOCOLS, PROTOCOL_VERSION,
     ReleaseInfo, protocol_version,
 };
-pub use repetition::{FirstAnswer, Variation};
 pub use request::{
     Condition, Cursor, Durability, Header, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, Level,
     LogRetention, ParseNameError, Request,
 };
 pub use response::{Response, Row, Version};
+pub use retry::{FirstAnswer, Variation};
 pub use ring::{
     NodePlan, PartitionPlacement, ReplicationChange, RingEdit, RingMember, RingPhase, RingPlan,
     RingRequest, RingResponse, RingRole, RingStatus,

@@ -482,7 +482,7 @@ pub enum Request {
         keys: List<KeyEvents>,
         /// The ids that the append has if another key comes first: at most
         /// [`crate::APPEND_EVENTS_MAX`]. If one of them has written these keys, this is a
-        /// repetition.
+        /// retry.
         aliases: List<RequestId>,
     },
     /// What this node knows of its health without asking its disk. Answered with

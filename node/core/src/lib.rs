@@ -10,10 +10,11 @@
 //! - Durable before visible: see [`types`].
 //! - Everything in flight is bounded by [`crate::limits`] and has a deadline.
 //!
-//! Each kind of work has an *owner*, with a table of what it has in flight. Its folder holds small
-//! state machines that know nothing of the node (`put`, `gather`, `attempt`, `proposal`, ..), and the
-//! owner carries out their outputs through the `kernel`. The `driver` knows all owners and routes
-//! inputs to them. The modules form layers, which `docs/internals/architecture.md` lists.
+//! Each kind of work belongs to a *subsystem*, with a table of what it has in flight. Its folder
+//! holds small state machines that know nothing of the node (`put`, `gather`, `attempt`,
+//! `proposal`, ..), and the subsystem carries out their outputs through the `kernel`. The `driver`
+//! knows all subsystems and routes inputs to them. The modules form layers, which
+//! `docs/internals/architecture.md` lists.
 //!
 //! To drive the core: call [`Core::handle`] once, carry out the outputs of [`Core::poll_output`] in
 //! order until it returns `None`, then send [`Input::Timeout`] no later than
@@ -53,9 +54,9 @@ pub use logs::{cuts, log_link, tombstones};
 use peer::PeerMessage;
 pub use repair::{anti_entropy, bootstrap, handoff};
 pub use requests::{producers, reads, transactions, writes};
-use runtime::flights::FlightIds;
-pub use runtime::health::{Ailment, Health, MemberHealth};
+pub use runtime::health::{Degradation, Health, MemberHealth};
 use runtime::kernel::{Kernel, Phase};
+use runtime::operations::OperationIds;
 pub use topology::cluster::Cluster;
 use topology::disks::Disks;
 use topology::format::NodeFormats;
@@ -86,8 +87,14 @@ impl Core {
         };
         let erasures = config.erasures;
         let kernel = Kernel::new(config, metas, seed, now)?;
-        let mut core =
-            Self::with_owners(kernel, &mut FlightIds::new(seed), metas, profile, erasures, seed)?;
+        let mut core = Self::with_subsystems(
+            kernel,
+            &mut OperationIds::new(seed),
+            metas,
+            profile,
+            erasures,
+            seed,
+        )?;
         core.settle();
         Ok(core)
     }
@@ -263,10 +270,10 @@ impl Core {
         self.kernel.in_flight()
     }
 
-    /// Whether a queued message to a peer is still worth sending: an answer, or a question that is
+    /// Whether a queued message to a peer is still worth sending: an answer, or a request that is
     /// still open.
     pub fn is_wanted(&self, to: NodeId, message: &PeerMessage) -> bool {
-        message.question().is_none_or(|op| self.is_open(op, to))
+        message.request_number().is_none_or(|op| self.is_open(op, to))
     }
 
     /// Whether to accept more large writes. While replicas are behind, callers should wait rather

@@ -10,7 +10,7 @@ use starling_core::keyspaces::IndexSpec;
 use starling_storage::json::IndexedFields;
 use starling_wire::{LogRange, RangeCount};
 
-use crate::ailing;
+use crate::degraded;
 use crate::error::Error;
 use crate::host::{ClockReading, Host, Start, Subscription};
 use crate::layout::{self, Progress};
@@ -76,7 +76,7 @@ impl Index {
             while changes.next().await?.is_some() {}
             Ok(changes.offsets())
         };
-        ailing::restart_if_member_ails(&*self.host, read_to_ends).await
+        degraded::restart_if_member_degrades(&*self.host, read_to_ends).await
     }
 
     /// Counts the events that each partition of the index has yet to process, from its `progress` to

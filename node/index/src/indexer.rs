@@ -24,7 +24,7 @@ use starling_core::keyspaces::IndexSpec;
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{Cursor, ErrorCode};
 
-use crate::ailing;
+use crate::degraded;
 use crate::erased::ErasedEntries;
 use crate::error::Error;
 use crate::host::{ChangeStream, Host, Item, Start, Subscription, Work, after, before};
@@ -53,8 +53,8 @@ struct Indexer {
     index: Index,
     writer: Writer,
     changes: Box<dyn ChangeStream>,
-    /// The members that were ailing when `changes` began.
-    ailing: Vec<NodeId>,
+    /// The members that were degraded when `changes` began.
+    degraded: Vec<NodeId>,
     /// How long to wait for an event before the published progress is checked.
     idle_ms: u64,
     erased: ErasedEntries,
@@ -99,7 +99,7 @@ async fn follow(
 impl Indexer {
     async fn resume(index: Index, partition: u32) -> Result<Self, Error> {
         let mut writer = Writer::open(index.entries.clone(), partition).await?;
-        let ailing = ailing::members(&index.host.snapshot());
+        let degraded = degraded::members(&index.host.snapshot());
         let start = if writer.version.is_some() && !mutation::is(Mutation::IndexerResumesAtEnd) {
             Start::Checkpoint(writer.state.checkpoint.clone())
         } else {
@@ -107,7 +107,7 @@ impl Indexer {
         };
         let changes = follow(&index, partition, start).await?;
         let erased = ErasedEntries::new(&index, &mut writer)?;
-        Ok(Self { index, writer, changes, ailing, idle_ms: IDLE_MS_FIRST, erased })
+        Ok(Self { index, writer, changes, degraded, idle_ms: IDLE_MS_FIRST, erased })
     }
 
     fn partition(&self) -> u32 {
@@ -153,14 +153,14 @@ impl Indexer {
         loop {
             let host = &*self.index.host;
             let next = before(host, host.now().plus_ms(self.idle_ms), self.changes.next());
-            match ailing::unless_changed(host, &self.ailing, next).await {
+            match degraded::unless_changed(host, &self.degraded, next).await {
                 Some(Some(item)) => return item,
                 Some(None) => {
                     self.check_progress().await?;
                     self.idle_ms = (2 * self.idle_ms).min(IDLE_MS_MAX);
                 }
                 None => {
-                    self.ailing = ailing::members(&host.snapshot());
+                    self.degraded = degraded::members(&host.snapshot());
                     self.idle_ms = IDLE_MS_FIRST;
                     let start = Start::Checkpoint(self.changes.checkpoint());
                     self.changes = follow(&self.index, self.partition(), start).await?;

@@ -22,11 +22,11 @@
 //! entries     merges the entries of all partitions
 //! rows        reads the rows of entries
 //! moves       finds the rows whose entries have moved past a query
-//! ailing      keeps subscriptions away from members that fall silent or stall
+//! degraded    keeps subscriptions away from members that fall silent or stall
 //! ```
 
-mod ailing;
 mod cursor;
+mod degraded;
 mod entries;
 mod erased;
 mod error;

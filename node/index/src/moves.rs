@@ -20,8 +20,8 @@ use starling_clock::Stamp;
 use starling_core::replica::{predecessor, successor};
 use starling_wire::{Action, Response};
 
-use crate::ailing;
 use crate::cursor::Span;
+use crate::degraded;
 use crate::error::Error;
 use crate::host::{Change, Item, Start, Subscription};
 use crate::index::Index;
@@ -58,7 +58,8 @@ impl Moves {
     ) -> Result<Self, Error> {
         let index = reader.index;
         let (puts, mut reached) =
-            ailing::restart_if_member_ails(&*index.host, || read_puts(reader, range, span)).await?;
+            degraded::restart_if_member_degrades(&*index.host, || read_puts(reader, range, span))
+                .await?;
         // Where a row was before its first put, only its earlier version tells.
         let mut seen = BTreeSet::new();
         let firsts: Vec<(&Stamp, &Put)> =

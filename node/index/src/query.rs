@@ -97,7 +97,7 @@ pub(crate) async fn answer(
 }
 
 /// Whether an entry is a further one of a row whose `first` entry was on an earlier page.
-fn is_repetition(
+fn is_duplicate(
     range: &Range<'_>,
     first: &[u8],
     further: &[Vec<u8>],
@@ -141,7 +141,7 @@ impl Page<'_> {
             if let Response::Value { version: Some(version) } = answer
                 && version.action == Action::Put
                 && let [first, further @ ..] = &range.positions_of(key, &version.payload.0)[..]
-                && !is_repetition(range, first, further, entry)
+                && !is_duplicate(range, first, further, entry)
             {
                 let row = Row { key: key.clone().into(), version };
                 *bytes += row.size();

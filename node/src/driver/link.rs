@@ -7,7 +7,7 @@
 //!   direction, or to another process of the peer, replaces both: the peer has forgotten them.
 //!   `greeting.rs` decides who may connect.
 //! - If one connection breaks, the other is closed too, so that both nodes learn of lost messages.
-//!   The peer may have sent questions on the other connection, and would wait for the lost answers.
+//!   The peer may have sent requests on the other connection, and would wait for the lost answers.
 //! - Large messages wait in a separate queue, and are sent only if they are still wanted when their
 //!   turn comes: a slow peer costs bounded memory, and does not delay small messages.
 
@@ -55,7 +55,7 @@ impl Link {
         match self.outbox.try_push(FrameKind::Peer, 0, size, encode) {
             Ok(()) => return Ok(()),
             Err(PushError::Closed) => {}
-            Err(PushError::Full) if message.question().is_some() => {}
+            Err(PushError::Full) if message.request_number().is_some() => {}
             // The peer would wait for this answer forever, so close the connection instead.
             Err(PushError::Full) => CloseCode::SlowReader.close(&self.connection),
         }

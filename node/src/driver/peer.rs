@@ -196,7 +196,7 @@ async fn read_large(
     let head = LargeFrameHead::read(stream);
     let head = tokio::time::timeout(LARGE_HEAD_TIMEOUT, head).await.map_err(late)??;
     let body = head.read_body(stream, &driver.config().peer_budget, || ());
-    Ok(tokio::time::timeout(head.patience(), body).await.map_err(late)??)
+    Ok(tokio::time::timeout(head.body_timeout(), body).await.map_err(late)??)
 }
 
 async fn datagrams(driver: Driver, peer: NodeId, connection: quinn::Connection) {

@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Query(Query),
 }
 
-/// A question about what changes too often to be in a snapshot.
+/// A query about what changes too often to be in a snapshot.
 pub(crate) enum Query {
     Metrics(oneshot::Sender<Metrics>),
     GroupOffsets {

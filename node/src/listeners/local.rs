@@ -189,14 +189,14 @@ impl LocalNode for Local {
         can_coordinate(&self.context.handle.snapshot())
     }
 
-    fn is_ailing(&self, node: NodeId) -> bool {
+    fn is_degraded(&self, node: NodeId) -> bool {
         let snapshot = self.context.handle.snapshot();
         if node == snapshot.node {
             return snapshot.has_given_up_duties;
         }
         // To a node that is cut off, all others seem silent.
         let can_tell = snapshot.knows_all_keyspaces && !snapshot.is_cut_off;
-        can_tell && snapshot.member(node).is_some_and(|it| it.state.health.ailment.is_some())
+        can_tell && snapshot.member(node).is_some_and(|it| it.state.health.degradation.is_some())
     }
 
     fn authorize(&self, request: &Request) -> Result<(), WireError> {

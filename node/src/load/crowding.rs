@@ -3,8 +3,8 @@
 //! A request is refused if all of this holds:
 //!
 //! - Its key has the most requests in flight that a key may have.
-//! - That has kept happening for [`PATIENCE_MS`], as in `CoDel` (RFC 8289). Until then the request waits
-//!   for its turn (`turns.rs`).
+//! - That has kept happening for [`INTERVAL_MS`], as in `CoDel` (RFC 8289). Until then the request
+//!   waits for its turn (`turns.rs`).
 //! - Another key had a request within [`COMPANY_MS`], so somebody gains by it.
 
 use starling_core::Instant;
@@ -13,7 +13,7 @@ use starling_core::Instant;
 /// a hot key takes the slot as soon as it is free.
 const SLOTS: usize = 1024;
 /// How long a key may be at its limit before it is refused. It restarts after as long below it.
-const PATIENCE_MS: u64 = 100;
+const INTERVAL_MS: u64 = 100;
 /// How long the request of another key is remembered.
 const COMPANY_MS: u64 = 1000;
 
@@ -70,11 +70,11 @@ impl Crowding {
         }
         let mut must_wait = false;
         if self.in_flight_max <= slot.in_flight {
-            let lasting = slot.crowded.filter(|(_, last)| now.since_ms(*last) < PATIENCE_MS);
+            let lasting = slot.crowded.filter(|(_, last)| now.since_ms(*last) < INTERVAL_MS);
             let since = lasting.map_or(now, |(since, _)| since);
             slot.crowded = Some((since, now));
             must_wait = self.mixed_at.is_some_and(|at| now.since_ms(at) < COMPANY_MS);
-            if must_wait && PATIENCE_MS <= now.since_ms(since) {
+            if must_wait && INTERVAL_MS <= now.since_ms(since) {
                 return None;
             }
         }

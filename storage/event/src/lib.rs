@@ -420,7 +420,7 @@ impl Event {
     }
 
     /// Whether the event is certainly no further attempt of an earlier event with its request id. A cut
-    /// gives a revision only to a write that it has not recognized, such as a repetition after its id
+    /// gives a revision only to a write that it has not recognized, such as a retry after its id
     /// was forgotten. That write builds on the earlier event, and must not hide it.
     pub fn is_write_of_its_own(&self) -> bool {
         Annotation::of(&self.attributes).revision.is_some()

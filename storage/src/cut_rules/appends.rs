@@ -5,7 +5,7 @@ use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
 use super::conditions::Verdict;
-use super::writes::{Evaluation, Taken, repetition};
+use super::writes::{Evaluation, Taken, retry_of};
 use crate::{
     Annotation, Check, ConditionOutcome, Error, Event, Expected, Part, RequestId, sibling,
 };
@@ -35,7 +35,7 @@ impl CutBuilder<'_> {
             && last.repeated
             && let Some(stamp) = self.made_before(last, taken)?
         {
-            return Ok(repetition(first_of(last, stamp)));
+            return Ok(retry_of(first_of(last, stamp)));
         }
         let mut new = Vec::new();
         let mut conflicting = None;
@@ -46,7 +46,7 @@ impl CutBuilder<'_> {
             }
             match self.evaluate_event(event, expected, now_ms, taken)? {
                 Verdict::New(followed) => new.push((event.clone(), followed)),
-                Verdict::Repeated(stamp) => return Ok(repetition(first_of(event, stamp))),
+                Verdict::Repeated(stamp) => return Ok(retry_of(first_of(event, stamp))),
                 Verdict::Conflict(newest) => conflicting = conflicting.max(Some(newest)),
             }
         }

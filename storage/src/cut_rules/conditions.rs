@@ -7,7 +7,7 @@
 use starling_clock::Stamp;
 use starling_mutation::{self as mutation, Mutation};
 
-use super::writes::{Evaluation, Taken, conflict, repetition};
+use super::writes::{Evaluation, Taken, conflict, retry_of};
 use super::{CutBuilder, VERSIONS_STEP};
 use crate::{
     Action, Annotation, ConditionOutcome, Error, Event, Expected, PartitionCursor, RequestId,
@@ -37,7 +37,7 @@ impl CutBuilder<'_> {
     ) -> Result<Evaluation, Error> {
         Ok(match self.evaluate_event(event, expected, now_ms, taken)? {
             Verdict::New(followed) => (ConditionOutcome::Taken, vec![(event.clone(), followed)]),
-            Verdict::Repeated(stamp) => repetition(stamp),
+            Verdict::Repeated(stamp) => retry_of(stamp),
             Verdict::Conflict(newest) => conflict(newest),
         })
     }
@@ -62,7 +62,7 @@ impl CutBuilder<'_> {
         }
         Ok(match (conflicting, repeated) {
             (Some(newest), _) => conflict(newest),
-            (None, Some(stamp)) if new.is_empty() => repetition(stamp),
+            (None, Some(stamp)) if new.is_empty() => retry_of(stamp),
             (None, _) => (ConditionOutcome::Taken, new),
         })
     }

@@ -40,7 +40,7 @@ impl CutBuilder<'_> {
     }
 
     /// The lock that an evaluated write has to wait for. Even a conflict waits: the transaction may
-    /// already be visible in another log. A repetition does not, because it changes nothing.
+    /// already be visible in another log. A retry does not, because it changes nothing.
     pub(super) fn lock_in_the_way(
         &self,
         write: &OrderedWrite,
@@ -58,9 +58,9 @@ impl CutBuilder<'_> {
             | OrderedWrite::Expiries(..)
             | OrderedWrite::Transaction(_) => false,
         };
-        let is_repetition =
+        let is_retry =
             matches!(outcome, ConditionOutcome::Repeated { .. } | ConditionOutcome::Reused);
-        if !may_wait || is_repetition || mutation::is(Mutation::WriteIgnoresLock) {
+        if !may_wait || is_retry || mutation::is(Mutation::WriteIgnoresLock) {
             return Ok(None);
         }
         self.first_lock(write.keys(), taken)

@@ -13,7 +13,7 @@
 //! transactions the steps of transactions
 //! recall       transactions that have happened before
 //! locks        finding, finishing and releasing the locks of transactions
-//! variations   how a repetition varies from the first write under its id
+//! variations   how a retry varies from the first write under its id
 //! marks        late, repeated and hidden events
 //! offers       cuts that are made without reports
 //! ```

@@ -18,7 +18,7 @@ pub(crate) enum LockSearch {
     Unfinished,
 }
 
-/// Questions about a replica's logs, pending events, keys and requests.
+/// Queries about a replica's logs, pending events, keys and requests.
 ///
 /// No method adds or removes an event. Those that take `&mut self` may fill a cache, or sync so that
 /// recent events become readable. An error is a failed read or sync.
@@ -109,7 +109,7 @@ pub(crate) trait ReplicaView {
     fn same_batch(&mut self, batch: &Event) -> Result<Option<EarlierBatch>, Error>;
 }
 
-/// What it takes to recognize the repetition of a batch. They are ordered by their stamps.
+/// What it takes to recognize the retry of a batch. They are ordered by their stamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EarlierBatch {
     pub(crate) stamp: Stamp,

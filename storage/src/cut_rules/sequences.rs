@@ -2,7 +2,7 @@
 
 use starling_mutation::{self as mutation, Mutation};
 
-use super::writes::{Evaluation, conflict, repetition};
+use super::writes::{Evaluation, conflict, retry_of};
 use super::{CutBuilder, EarlierBatch};
 use crate::batch::{Head, SEQUENCES, first_sequence};
 use crate::{ConditionOutcome, Error, Event, sibling};
@@ -43,7 +43,7 @@ impl CutBuilder<'_> {
             if let Some(before) = before.filter(|_| !mutation::is(Mutation::BatchAgain)) {
                 let stamp = sibling(before.stamp, 1 - i64::from(batch.span()));
                 let is_same = batches.len() == 1 && before.span == batch.span();
-                return Ok(if is_same { repetition(stamp) } else { conflict(None) });
+                return Ok(if is_same { retry_of(stamp) } else { conflict(None) });
             }
             // If this replica's log has a gap after the producer's last known batch, it may have
             // missed later batches.

@@ -322,7 +322,7 @@ fn variation(earlier: &Event, write: OrderedWrite) -> Variation {
 }
 
 #[test]
-fn a_repetition_differs_only_by_what_its_client_has_sent() {
+fn a_retry_differs_only_by_what_its_client_has_sent() {
     let expiring = |deadline_ms| Annotation { deadline_ms, ..Annotation::default() }.alone();
     let first = Event { payload: "paid".into(), attributes: expiring(Some(500)), ..put("k", 10) };
     let same = Event { stamp: stamp(20), attributes: expiring(Some(510)), ..first.clone() };
@@ -450,7 +450,7 @@ fn conditions_read_no_values() {
 }
 
 #[test]
-fn small_repetitions_of_a_large_write_are_spread_over_cuts() {
+fn small_retries_of_a_large_write_are_spread_over_cuts() {
     let mut replica = Fake::new(&[large(1 << 20, 0)], &[]);
     let again = |ms| write(Event { stamp: stamp(ms), ..put("k", 10) }, Expected::Absent);
     let mut writes: Vec<_> = (20..80).map(again).collect();

@@ -113,7 +113,7 @@ impl CutBuilder<'_> {
             }
             Phase::Settle(key, at) => return self.settle(key.as_ref(), *at, now_ms, taken),
         };
-        let Some(repeated) = self.answer_repetition(write, terms, taken, made)? else {
+        let Some(repeated) = self.answer_retry(write, terms, taken, made)? else {
             return self.evaluate_steps(write, terms, now_ms, taken, evaluated);
         };
         if terms.is_some() && mutation::is(Mutation::ConditionBeforeLookup) {
@@ -126,7 +126,7 @@ impl CutBuilder<'_> {
     }
 
     /// The outcome of the write, if its keys have an event of its request.
-    fn answer_repetition(
+    fn answer_retry(
         &mut self,
         write: &TransactionWrite,
         terms: Option<LockTerms>,

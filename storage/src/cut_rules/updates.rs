@@ -4,7 +4,7 @@ use starling_event::{Rejected, RejectionReason, SNAPSHOT_HEADER, is_transaction_
 
 use super::CutBuilder;
 use super::conditions::Verdict;
-use super::writes::{Evaluation, Taken, conflict, repetition};
+use super::writes::{Evaluation, Taken, conflict, retry_of};
 use crate::json::{Parser, Patch};
 use crate::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ConditionOutcome, Error, Event, Expected,
@@ -38,7 +38,7 @@ impl CutBuilder<'_> {
         }
         let followed = match self.evaluate_event(update, expected, now_ms, taken)? {
             Verdict::New(followed) => followed,
-            Verdict::Repeated(stamp) => return Ok(repetition(stamp)),
+            Verdict::Repeated(stamp) => return Ok(retry_of(stamp)),
             Verdict::Conflict(newest) => return Ok(conflict(newest)),
         };
         let old = match followed {

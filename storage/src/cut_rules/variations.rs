@@ -1,4 +1,4 @@
-//! Compares a repetition with the write that its request id has made before.
+//! Compares a retry with the write that its request id has made before.
 //!
 //! Invariant: a difference is reported only if it is certain. Nothing is known of an event that is
 //! erased, dropped or unreadable, and conditions are not stored.
@@ -67,7 +67,7 @@ impl CutBuilder<'_> {
             | OrderedWrite::Batches { .. }
             | OrderedWrite::Erasures(..)
             | OrderedWrite::Expiries(..) => return false,
-            OrderedWrite::Transaction(_) => unreachable!("its own rule compares a repetition"),
+            OrderedWrite::Transaction(_) => unreachable!("its own rule compares a retry"),
         };
         let named = placed(write.events(), places).into_iter();
         named.filter(|(event, _)| event.request.is_named()).any(|(event, part)| {

@@ -54,7 +54,7 @@ pub(super) struct Taken {
 /// that it follows.
 pub(super) type Evaluation = (ConditionOutcome, Vec<(Event, Option<Stamp>)>);
 
-pub(super) fn repetition(stamp: Stamp) -> Evaluation {
+pub(super) fn retry_of(stamp: Stamp) -> Evaluation {
     let variation = Variation::default();
     (ConditionOutcome::Repeated { stamp, offset: None, revision: None, variation }, Vec::new())
 }

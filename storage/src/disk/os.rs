@@ -107,7 +107,7 @@ impl OsDisk {
         if dir.starts_with(NUMEROUS) {
             directories.retain(|other, _| !other.starts_with(NUMEROUS));
         }
-        let directory = Arc::new(patient(|| File::open(self.path(dir)))?);
+        let directory = Arc::new(with_retries(|| File::open(self.path(dir)))?);
         directories.insert(dir.to_owned(), Arc::clone(&directory));
         Ok(directory)
     }
@@ -134,21 +134,21 @@ impl Disk for OsDisk {
     fn create(&self, path: &str) -> io::Result<OpenFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true);
-        Ok(OsFile::boxed(patient(|| options.open(self.path(path))).map_err(no_room)?))
+        Ok(OsFile::boxed(with_retries(|| options.open(self.path(path))).map_err(no_room)?))
     }
 
     fn open(&self, path: &str) -> io::Result<OpenFile> {
         let open = || OpenOptions::new().read(true).write(true).open(self.path(path));
-        Ok(OsFile::boxed(patient(open)?))
+        Ok(OsFile::boxed(with_retries(open)?))
     }
 
     fn open_read(&self, path: &str) -> io::Result<OpenFile> {
-        Ok(OsFile::boxed(patient(|| File::open(self.path(path)))?))
+        Ok(OsFile::boxed(with_retries(|| File::open(self.path(path)))?))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in patient(|| fs::read_dir(self.path(dir)))? {
+        for entry in with_retries(|| fs::read_dir(self.path(dir)))? {
             // Names that are not UTF-8 are not ours.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
@@ -224,7 +224,7 @@ impl Disk for OsDisk {
 
 /// Opens something, waiting for a file descriptor if none is free.
 #[expect(clippy::disallowed_methods, reason = "no event signals a free file descriptor")]
-fn patient<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn with_retries<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut left = FILES_WAIT_MAX;
     loop {
         match open() {

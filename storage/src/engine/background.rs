@@ -305,7 +305,7 @@ impl Storage {
         if !state.write(&*self.disk)? {
             return Ok(false);
         }
-        self.repetitions.save(&*self.disk, self.disk_id, self.changes.next());
+        self.retries.save(&*self.disk, self.disk_id, self.changes.next());
         self.logs.remove_old()?;
         self.wal.remove_oldest(self.purges.may_recycle())?;
         Ok(true)

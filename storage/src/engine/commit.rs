@@ -19,7 +19,7 @@ use starling_mutation::{self as mutation, Mutation};
 
 use super::expiries::schedule;
 use super::floors::Tombstones;
-use super::repetitions::new_entries;
+use super::retries::new_entries;
 use super::{Logged, Storage};
 use crate::expiry::logged_at;
 use crate::packed::Arrival;
@@ -300,19 +300,19 @@ impl Storage {
             } else {
                 None
             };
-            self.repetitions.note_planned(event, mode);
+            self.retries.note_planned(event, mode);
             let is_back = role.is_logged_version()
                 && mode == Mode::Copy
                 && self.was_lost(event, provenance)?;
             let provenance = if is_back { Provenance::Forgotten } else { provenance };
             if role == Role::Record {
-                self.repetitions.batches.note_copied(event.stamp);
+                self.retries.batches.note_copied(event.stamp);
             }
             // For a batch or an expiry, a `previous` stamp tells recovery to check which of the
             // index entries are in the tree already.
             let previous = match role {
                 Role::Batch { .. } => Some(event.first_stamp())
-                    .filter(|_| self.repetitions.batches.may_have_records(event))
+                    .filter(|_| self.retries.batches.may_have_records(event))
                     .into(),
                 Role::Expiry { of } => Previous::Known(of),
                 Role::Plain | Role::Record | Role::Expired { .. } | Role::Lock => previous,
@@ -453,7 +453,7 @@ impl Storage {
         mode: Mode,
         attempts: &Attempts<'_>,
     ) -> Result<Option<Stamp>, Error> {
-        let is_first = self.repetitions.is_first(event, mode);
+        let is_first = self.retries.is_first(event, mode);
         if is_first || !event.request.is_named() || mutation::is(Mutation::CountAttempts) {
             return Ok(None);
         }
@@ -474,7 +474,7 @@ impl Storage {
                     if let Write::Apply { event, .. } = &writes[*index] {
                         let address = self.addresses.get(*address);
                         let sequence = self.changes.next();
-                        self.repetitions.note_applied(sequence, event, address.key_hash());
+                        self.retries.note_applied(sequence, event, address.key_hash());
                         let role = event.role();
                         if role == Role::Lock {
                             self.has_had_locks.insert(event.log(), true);
@@ -520,7 +520,7 @@ impl Storage {
                 }
             }
         }
-        self.repetitions.note_published(self.changes.reader().range().1);
+        self.retries.note_published(self.changes.reader().range().1);
         // Drop the index entries now, because they keep the buffers of their batches alive.
         self.logged.clear();
         for write in writes {

@@ -7,7 +7,7 @@
 //! - Jobs in progress at the same time are disjoint: one sync, one write of the change log, one
 //!   flush, merges of different runs, one job on archives, two on the traces of requests.
 
-use super::repetitions::TraceJob;
+use super::retries::TraceJob;
 use crate::log::LogWrite;
 use crate::partition_log::ArchiveJob;
 use crate::tree::TreeJob;

@@ -28,8 +28,8 @@ mod logs;
 mod offers;
 mod purge;
 mod recovery;
-mod repetitions;
 mod replica_view;
+mod retries;
 mod sharing;
 mod space;
 mod usage;
@@ -59,11 +59,11 @@ use background::MemtableDrop;
 pub use expiries::Due;
 pub use job::Job;
 use recovery::{Recovery, prepare_directories, restore_floors};
-pub use repetitions::Earlier;
-use repetitions::Repetitions;
+pub use retries::Earlier;
+use retries::RetryDetector;
 #[cfg(test)]
-pub(crate) use repetitions::TRACE_LAYOUT;
-pub(crate) use repetitions::copies;
+pub(crate) use retries::TRACE_LAYOUT;
+pub(crate) use retries::copies;
 pub use usage::{KeyspaceUsage, LogBytes, Usage};
 
 const WAL_DIR: &str = "wal";
@@ -109,7 +109,7 @@ pub struct Storage {
     retentions: Retentions,
     recovered: Stamp,
     logged: Vec<Logged>,
-    repetitions: Repetitions,
+    retries: RetryDetector,
     addresses: Addresses,
     sharer: sharing::Sharer,
     /// The log whose schedule of expiries was swept last.
@@ -211,7 +211,7 @@ impl Storage {
         let gone = tree.floors().values().max().copied().unwrap_or(Stamp::ZERO);
         let recovered = greatest.max(tree.tables_greatest()).max(gone);
         logs.end_recovery(disk_id, recovered);
-        let repetitions = Repetitions::open((&disk, disk_id), &config, &changes, recovered)?;
+        let retries = RetryDetector::open((&disk, disk_id), &config, &changes, recovered)?;
         Ok(Self {
             disk,
             disk_id,
@@ -227,7 +227,7 @@ impl Storage {
             metas: state.metas,
             retentions,
             logged: Vec::new(),
-            repetitions,
+            retries,
             addresses: Addresses::default(),
             sharer: sharing::Sharer::default(),
             swept_last: LogId::default(),
@@ -496,7 +496,7 @@ impl Storage {
             cache_bytes_max: self.config.tree.block_cache_bytes + self.config.frame_cache_bytes(),
             index_bytes: tree.pinned_bytes
                 + self.changes.filter_bytes()
-                + self.repetitions.filter_bytes(),
+                + self.retries.filter_bytes(),
             tables: tree.tables,
             table_bytes: tree.table_bytes,
             wal_segments,

@@ -18,7 +18,7 @@ use starling_clock::{DiskId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 
 use super::commit::awaits_cut;
-use super::repetitions::new_entries;
+use super::retries::new_entries;
 use super::{HINTS_DIR, WAL_DIR, floors, holdings};
 use crate::changes::ChangeLog;
 use crate::dirs::{CHANGES_DIR, TABLES_DIR};

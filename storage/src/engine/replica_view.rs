@@ -1,11 +1,11 @@
-//! Answers the questions of the rules of cuts from the logs, the tree and the change log.
+//! Answers the queries of the rules of cuts from the logs, the tree and the change log.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::{LOCK_PREFIX, is_lock_key};
 
 use super::Storage;
-use super::repetitions::key_hash;
+use super::retries::key_hash;
 use crate::cut_rules::{EarlierBatch, LastRecord, LockSearch, ReplicaView};
 use crate::tree::Limits;
 use crate::{

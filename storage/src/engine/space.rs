@@ -195,7 +195,7 @@ impl Storage {
         }
         self.space.measured_ms = None;
         let removed = self.changes.remove_oldest();
-        self.repetitions.note_dropped(self.changes.reader().range().0);
+        self.retries.note_dropped(self.changes.reader().range().0);
         removed.map(|()| true)
     }
 

@@ -139,7 +139,7 @@ impl Storage {
         fit(keyspaces.values_mut().map(|usage| &mut usage.bytes.tables), self.table_bytes());
         let files = vec![
             ("tables", self.table_bytes()),
-            ("changes", self.changes.bytes() + self.repetitions.bytes()),
+            ("changes", self.changes.bytes() + self.retries.bytes()),
             (
                 "archives",
                 if mutation::is(Mutation::ArchivesUncounted) { 0 } else { self.logs.bytes() },

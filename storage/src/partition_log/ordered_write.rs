@@ -270,7 +270,7 @@ impl Expected {
     }
 }
 
-/// How a repetition varies from the write that its request id has made before. By default it does
+/// How a retry varies from the write that its request id has made before. By default it does
 /// not, as far as is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Variation {

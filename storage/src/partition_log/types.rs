@@ -57,7 +57,7 @@ pub enum LogRequest {
         log: LogId,
         /// The ballot.
         ballot: Ballot,
-        /// The last cut that the asker has in its log.
+        /// The last cut that the requester has in its log.
         decided: (u64, Ballot),
     },
     /// Make cut `number` of these events, except for those that are in the log already, and of the
@@ -165,7 +165,7 @@ pub enum LogRequest {
         /// The keys.
         keys: Vec<Bytes>,
     },
-    /// The asker waits for cut `number`: go on up to there, even without events. Answer: `At`.
+    /// The requester waits for cut `number`: go on up to there, even without events. Answer: `At`.
     Advance {
         /// The log.
         log: LogId,
@@ -223,7 +223,7 @@ pub enum FloorRequest {
     Hinted {
         /// The stamp.
         up_to: Stamp,
-        /// The latest change of a keyspace that the asker knows: a node that knows a later one
+        /// The latest change of a keyspace that the requester knows: a node that knows a later one
         /// refuses.
         keyspaces: Stamp,
     },

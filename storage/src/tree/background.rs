@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use super::compaction_filter::DropRules;
 use super::flush::Flush;
 use super::job::{Task, TreeJob};
 use super::manifest::Edit;
@@ -16,7 +17,6 @@ use super::merge_plan::MergePlan;
 use super::merges::MERGES_MAX;
 use super::removed::{RECENT_MS, Removed};
 use super::run_writer::Written;
-use super::sieve::DropRules;
 use super::table::Table;
 use super::values::{self, Placer};
 use super::{Tree, notes, table};

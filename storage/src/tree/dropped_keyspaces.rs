@@ -1,9 +1,9 @@
 //! Rewrites tables with many bytes of dropped keyspaces, or with hidden logs, to free disk space.
 //!
-//! Any flush or merge drops such events (`sieve.rs`). But a full disk cannot wait for merges, and
-//! has no room for one of whole runs. So tables are rewritten one by one within their runs,
-//! starting with the one that shrinks to the fewest bytes. A table with nothing else is removed
-//! without writing a byte.
+//! Any flush or merge drops such events (`compaction_filter.rs`). But a full disk cannot wait for
+//! merges, and has no room for one of whole runs. So tables are rewritten one by one within their
+//! runs, starting with the one that shrinks to the fewest bytes. A table with nothing else is
+//! removed without writing a byte.
 //!
 //! Invariants:
 //!

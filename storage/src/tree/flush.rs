@@ -9,10 +9,10 @@
 
 use std::sync::Arc;
 
+use super::compaction_filter::{CompactionFilter, DropRules};
 use super::internal_key;
 use super::memtable::Memtable;
 use super::run_writer::{RunWriter, Written};
-use super::sieve::{DropRules, Sieve};
 use crate::error::Error;
 use crate::lsn::Lsn;
 
@@ -23,7 +23,7 @@ pub(crate) struct Flush {
     pub(crate) up_to: Lsn,
     /// The last event examined.
     after: Option<Vec<u8>>,
-    sieve: Sieve,
+    compaction_filter: CompactionFilter,
     writer: RunWriter,
 }
 
@@ -34,7 +34,13 @@ impl Flush {
         rules: DropRules,
         writer: RunWriter,
     ) -> Self {
-        Self { memtable, up_to, after: None, sieve: Sieve::new(rules), writer }
+        Self {
+            memtable,
+            up_to,
+            after: None,
+            compaction_filter: CompactionFilter::new(rules),
+            writer,
+        }
     }
 
     /// Reads about `bytes` more; returns the tables once everything is written.
@@ -55,14 +61,14 @@ impl Flush {
             done += internal.len() + stored.body.len();
             // A memtable alone cannot prove that a tombstone hides nothing, so assume there are
             // older versions elsewhere.
-            self.sieve.pass(internal, stored, &mut self.writer, |_| true)?;
+            self.compaction_filter.pass(internal, stored, &mut self.writer, |_| true)?;
             if bytes <= done {
                 self.after = Some(internal.to_vec());
                 return Ok(None);
             }
             cursor.advance();
         }
-        self.sieve.finish(&mut self.writer).map(Some)
+        self.compaction_filter.finish(&mut self.writer).map(Some)
     }
 
     /// Removes the written tables.

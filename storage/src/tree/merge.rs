@@ -15,12 +15,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Snapshot;
+use super::compaction_filter::{CompactionFilter, DropRules};
 use super::cursor::{MergeCursor, Source};
 use super::history::Candidate;
 use super::internal_key;
 use super::merge_plan::MergePlan;
 use super::run_writer::{RunWriter, Written};
-use super::sieve::{DropRules, Sieve};
 use super::survey::{Evaluator, is_large};
 use super::table::{self, Table, TableCursor};
 use super::values::{Placer, Values};
@@ -38,7 +38,7 @@ pub(crate) struct Merge {
     tables: Vec<Arc<Table>>,
     /// Created by the first step, as that does IO.
     cursor: Option<MergeCursor<'static>>,
-    sieve: Sieve,
+    compaction_filter: CompactionFilter,
     /// Consecutive events dropped with their keyspace.
     dropped: usize,
     /// Where to look for older versions of a key; `None` if no tombstone can be dropped.
@@ -66,9 +66,19 @@ impl Merge {
         let evaluates = plan.pick.table().is_some() && rules.retentions.has_limits();
         let evaluator =
             evaluates.then(|| Evaluator::new(Arc::clone(&snapshot.version), rules.clone()));
-        let sieve = Sieve::new(rules);
+        let compaction_filter = CompactionFilter::new(rules);
         let writer = writer.placing(Placer::of_merge(Values::of(&tables), sparse));
-        Self { plan, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, evaluator, writer }
+        Self {
+            plan,
+            inputs,
+            tables,
+            cursor: None,
+            compaction_filter,
+            dropped: 0,
+            elsewhere,
+            evaluator,
+            writer,
+        }
     }
 
     /// The runs of the input tables.
@@ -94,13 +104,13 @@ impl Merge {
                 && is_large(stored, config)
                 && evaluator.is_dead(inputs[0], internal, &[])
             {
-                self.sieve.condemn(internal, &mut self.writer)?;
+                self.compaction_filter.condemn(internal, &mut self.writer)?;
             }
             let has_older = |candidate| {
                 elsewhere.is_none_or(|snapshot| has_older(snapshot, inputs, candidate, internal))
             };
-            self.sieve.pass(internal, stored, &mut self.writer, has_older)?;
-            self.dropped = if self.sieve.is_dropped() { self.dropped + 1 } else { 0 };
+            self.compaction_filter.pass(internal, stored, &mut self.writer, has_older)?;
+            self.dropped = if self.compaction_filter.is_dropped() { self.dropped + 1 } else { 0 };
             if DROPPED_BEFORE_SEEK <= self.dropped
                 && let Some(past) = internal_key::past(&internal[..internal_key::HEAD_SIZE])
             {
@@ -110,7 +120,7 @@ impl Merge {
                 cursor.advance()?;
             }
         }
-        self.sieve.finish(&mut self.writer).map(Some)
+        self.compaction_filter.finish(&mut self.writer).map(Some)
     }
 
     /// Removes the written tables.

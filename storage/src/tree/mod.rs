@@ -20,6 +20,7 @@
 
 mod address;
 mod background;
+mod compaction_filter;
 mod cursor;
 mod dead_ranges;
 mod digests;
@@ -51,7 +52,6 @@ mod run_writer;
 mod salvage;
 mod scan;
 pub(crate) mod schedule;
-mod sieve;
 mod span;
 mod stored;
 mod survey;

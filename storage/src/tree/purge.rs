@@ -1,5 +1,5 @@
-//! Rewrites the tables that may have erased values. Any flush or merge redacts those (`sieve.rs`), but old tables may
-//! never be merged again.
+//! Rewrites the tables that may have erased values. Any flush or merge redacts those
+//! (`compaction_filter.rs`), but old tables may never be merged again.
 //!
 //! Invariants:
 //!

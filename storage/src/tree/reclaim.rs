@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Tree;
+use super::compaction_filter::DropRules;
 use super::pick::Pick;
-use super::sieve::DropRules;
 use super::survey::{Finding, Survey, is_worth};
 use super::table::Table;
 use crate::Retentions;

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use starling_clock::Stamp;
 
+use super::compaction_filter::DropRules;
 use super::cursor::{MergeCursor, Source};
 use super::history::{Candidate, History};
 use super::memtable::Memtable;
-use super::sieve::DropRules;
 use super::stored::StoredRef;
 use super::table::{Table, TableCursor, key_hash};
 use super::version::Version;

@@ -31,7 +31,7 @@ fn history(storage: &Storage, order: Order) -> Vec<Event> {
 
 /// The proposer had forgotten the first write under this id, but this replica remembers it.
 #[test]
-fn a_late_repetition_that_has_a_revision_does_not_hide_the_first_write() {
+fn a_late_retry_that_has_a_revision_does_not_hide_the_first_write() {
     let mut storage = open(&SimDisk::new(1));
     let revised = |ms, revision| {
         let attributes = Annotation { revision: Some(revision), ..Annotation::default() }.alone();
@@ -88,9 +88,9 @@ fn an_earlier_event_that_comes_late_does_not_count() {
 }
 
 #[test]
-fn a_first_attempt_that_a_copy_of_its_repetition_overtook_counts_once() {
-    let (repetition, first) = (attempt(1, 10), attempt(1, 30));
-    let writes = [copy(&repetition), write(&first, Mode::Direct)];
+fn a_first_attempt_that_a_copy_of_its_retry_overtook_counts_once() {
+    let (retry, first) = (attempt(1, 10), attempt(1, 30));
+    let writes = [copy(&retry), write(&first, Mode::Direct)];
     for at_once in [1, 2] {
         let mut storage = open(&SimDisk::new(1));
         for writes in writes.chunks(at_once) {
@@ -99,22 +99,22 @@ fn a_first_attempt_that_a_copy_of_its_repetition_overtook_counts_once() {
         assert_eq!(history(&storage, Order::Ascending), std::slice::from_ref(&first));
         let changes = storage.view().changes(1, 9, 9999).unwrap();
         let again: Vec<_> = changes.iter().map(|change| change.again).collect();
-        assert_eq!(again, [None, Some(repetition.stamp)]);
+        assert_eq!(again, [None, Some(retry.stamp)]);
     }
 }
 
 #[test]
 fn it_also_counts_once_while_a_new_disk_is_sent_everything() {
     let mut storage = open(&SimDisk::new(1));
-    let (repetition, first) = (attempt(1, 100_000), attempt(1, 100_030));
-    storage.commit(vec![copy(&repetition)], Sync::Now, 1).unwrap();
+    let (retry, first) = (attempt(1, 100_000), attempt(1, 100_030));
+    storage.commit(vec![copy(&retry)], Sync::Now, 1).unwrap();
     for number in 2..20_000_u64 {
         let old = Event { key: number.to_be_bytes().to_vec().into(), ..attempt(number, number) };
         storage.commit(vec![copy(&old)], Sync::Later, 1).unwrap();
     }
     storage.commit(vec![write(&first, Mode::Direct)], Sync::Now, 1).unwrap();
     let last = storage.view().changes(20_000, 9, 9999).unwrap();
-    assert_eq!(last[0].again, Some(repetition.stamp));
+    assert_eq!(last[0].again, Some(retry.stamp));
 }
 
 #[test]
@@ -302,13 +302,13 @@ fn copies_of_requests_with_several_events_read_each_frame_once() {
 }
 
 #[test]
-fn a_repetition_is_recognized_after_the_clocks_have_jumped_by_days() {
+fn a_retry_is_recognized_after_the_clocks_have_jumped_by_days() {
     let mut storage = open(&SimDisk::new(1));
     for ms in 1..500 {
         storage.commit(vec![write(&attempt(ms, ms), Mode::Direct)], Sync::Now, 1).unwrap();
         work_all(&mut storage, 5);
     }
-    let repetition = Event { repeated: true, ..attempt(1, 8 * 24 * 3_600_000) };
-    storage.commit(vec![write(&repetition, Mode::Again)], Sync::Now, 1).unwrap();
+    let retry = Event { repeated: true, ..attempt(1, 8 * 24 * 3_600_000) };
+    storage.commit(vec![write(&retry, Mode::Again)], Sync::Now, 1).unwrap();
     assert_eq!(storage.view().changes(500, 9, 9999).unwrap()[0].again, Some(stamp(1)));
 }

@@ -37,7 +37,7 @@ fn forgotten(disk: &SimDisk) -> Storage {
 
 /// Found by the simulator.
 #[test]
-fn a_repetition_is_marked_although_its_key_has_left_no_trace() {
+fn a_retry_is_marked_although_its_key_has_left_no_trace() {
     let mut storage = open(&SimDisk::new(1));
     let request = starling_storage::RequestId { client: 9, sequence: 1 };
     commit(&mut storage, apply(&Event { request, ..delete(b"gone", 7) }));

@@ -24,7 +24,7 @@ pub(crate) fn config() -> Config {
         change_segment_bytes_max: 4 << 10,
         change_bytes_max: 1 << 30,
         change_age_ms_max: u64::MAX / 4,
-        // These tests measure the other files. `engine/logs/tests/repetitions.rs` has the request ids.
+        // These tests measure the other files. `engine/logs/tests/retries.rs` has the request ids.
         request_age_ms: 0,
         request_filter_bytes_max: 64 << 20,
         keeps_previous_stamps: true,

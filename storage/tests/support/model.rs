@@ -229,7 +229,7 @@ impl Model {
     }
 
     fn open(&self, disk: &SimDisk, config: &Config) -> Option<Storage> {
-        let mut storage = Self::open_patiently(disk, config)?;
+        let mut storage = Self::open_with_retries(disk, config)?;
         if self.shares {
             storage.set_sharing(Sharing { live_percent: 20, ..Sharing::tiny() });
             storage.allow_sharing();
@@ -241,7 +241,7 @@ impl Model {
     }
 
     /// Opens storage; retries once, as there may have been a one-time fault.
-    fn open_patiently(disk: &SimDisk, config: &Config) -> Option<Storage> {
+    fn open_with_retries(disk: &SimDisk, config: &Config) -> Option<Storage> {
         match open_with(disk, config.clone()) {
             Ok(storage) => Some(storage),
             Err(error) => {

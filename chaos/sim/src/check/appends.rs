@@ -21,7 +21,7 @@ use starling_wire::Expectation;
 use super::local_log::RECOGNIZED_MS;
 use super::logs::{Log, served};
 use super::{Excuse, Facts, Guarantee, Violation, transfers};
-use crate::history::{Ask, Operation, Reply, Seen};
+use crate::history::{Command, Operation, Reply, Seen};
 
 /// The place of an event in its append.
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 fn parts(facts: &Facts<'_>) -> Parts {
     let mut parts = Parts::new();
     for (operation, asked) in facts.history.operations.iter().enumerate() {
-        if !matches!(asked.ask, Ask::Append { .. }) {
+        if !matches!(asked.command, Command::Append { .. }) {
             continue;
         }
         let ids: Vec<RequestId> = asked.events().into_iter().map(|(id, ..)| id).collect();
@@ -146,8 +146,8 @@ fn miscounted(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> 
             };
         let attempts = &facts.requests.get(&event.request)?.attempts;
         let asked = &facts.history.operations[attempts[0]];
-        let is_expected = match asked.ask {
-            Ask::Append { expected: Expectation::Revision(expected), .. } => {
+        let is_expected = match asked.command {
+            Command::Append { expected: Expectation::Revision(expected), .. } => {
                 asked.request != event.request || revision == expected + 1
             }
             _ => true,
@@ -188,14 +188,14 @@ fn partial(facts: &Facts<'_>, parts: &Parts, index: usize, read: &Operation) -> 
         facts.count("events in reads", None, part.into_iter().count());
         part.is_some_and(|part| part.next.is_some()) && sibling(seen.stamp, 1) <= at
     };
-    let seen = match (&read.ask, &read.reply) {
-        (Ask::Get { at, .. }, Reply::Value(seen)) => {
+    let seen = match (&read.command, &read.reply) {
+        (Command::Get { at, .. }, Reply::Value(seen)) => {
             seen.iter().find(|seen| goes_on(seen, at.unwrap_or(Stamp::MAX)))
         }
         (_, Reply::Rows { rows, .. }) => {
             rows.iter().map(|(_, seen)| seen).find(|seen| goes_on(seen, Stamp::MAX))
         }
-        (Ask::Versions { key, from, .. }, Reply::Versions { versions, .. }) => {
+        (Command::Versions { key, from, .. }, Reply::Versions { versions, .. }) => {
             let lacks = |stamp| versions.binary_search_by_key(&stamp, |it| it.stamp).is_err();
             let lacks_previous = |seen: &Seen| {
                 let (place, previous) = ((read.keyspace.as_str(), key), sibling(seen.stamp, -1));
@@ -224,9 +224,9 @@ mod tests {
     fn appended(expected: Expectation) -> (Builder, Vec<Seen>) {
         let mut builder = Builder::new();
         let events = ["a", "b", "c"].map(|it| (Action::Put, Bytes::from(it))).to_vec();
-        let ask = Ask::Append { key: "k".into(), expected, events };
+        let command = Command::Append { key: "k".into(), expected, events };
         let reply = Reply::Appended { stamp: stamp(100, 1), offset: Some(0), revision: Some(0) };
-        let index = builder.operation(1, 0..10, ask, reply);
+        let index = builder.operation(1, 0..10, command, reply);
         let seen = hold(&mut builder, index, 100, [0, 1, 2]);
         (builder, seen)
     }
@@ -282,8 +282,12 @@ mod tests {
         fails(appended(Expectation::Revision(4)).0, "has revision 0");
         let (mut builder, _) = appended(Expectation::Any);
         let mut skipped = builder.clone();
-        let index =
-            skipped.operation(1, 20..30, builder.history.operations[0].ask.clone(), Reply::None);
+        let index = skipped.operation(
+            1,
+            20..30,
+            builder.history.operations[0].command.clone(),
+            Reply::None,
+        );
         hold(&mut skipped, index, 200, [4, 5, 6]);
         fails(skipped, "has revision 4");
         builder.history.operations[0].reply =
@@ -296,8 +300,8 @@ mod tests {
         let (mut builder, seen) = appended(Expectation::Any);
         let with_history = |from, shown: &[Seen]| {
             let (mut builder, versions) = (builder.clone(), shown.to_vec());
-            let ask = Ask::Versions { key: "k".into(), from, limit: 1, level: None };
-            builder.operation(2, 20..30, ask, Reply::Versions { versions, more: false });
+            let command = Command::Versions { key: "k".into(), from, limit: 1, level: None };
+            builder.operation(2, 20..30, command, Reply::Versions { versions, more: false });
             builder
         };
         for mut whole in [with_history(Stamp::ZERO, &seen), with_history(seen[1].stamp, &seen[1..])]

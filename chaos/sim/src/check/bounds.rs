@@ -9,23 +9,23 @@ use super::evidence::seconds;
 use super::{Facts, Guarantee, Violation};
 use crate::history::Sample;
 
-/// Flights outside the limits: repairs, replays, clock bounds and subscriptions of every node.
-const OWN_FLIGHTS_MAX: usize = 4096;
-/// Storage requests that one flight has open at a time: a read and a repair, or hints for all home
-/// replicas of a key.
-const ASKS_OF_FLIGHT_MAX: usize = 17;
+/// Operations outside the limits: repairs, replays, clock bounds and subscriptions of every node.
+const OWN_OPERATIONS_MAX: usize = 4096;
+/// Storage requests that one operation has open at a time: a read and a repair, or hints for all
+/// home replicas of a key.
+const REQUESTS_OF_OPERATION_MAX: usize = 17;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let limits = Limits::default();
     let served = limits.served_per_peer_max * facts.history.nodes.len();
-    let flights_max = limits.in_flight_max + limits.lingering_max + served + OWN_FLIGHTS_MAX;
+    let operations_max = limits.in_flight_max + limits.lingering_max + served + OWN_OPERATIONS_MAX;
     let mut violations = Vec::new();
     facts.count("samples of queues", None, facts.history.samples.len());
     for sample in &facts.history.samples {
-        let waiting_max = ASKS_OF_FLIGHT_MAX * (sample.flights + limits.in_flight_max);
+        let waiting_max = REQUESTS_OF_OPERATION_MAX * (sample.operations + limits.in_flight_max);
         let bounds = [
             ("requests in flight", sample.in_flight, limits.in_flight_max),
-            ("flights", sample.flights, flights_max),
+            ("operations", sample.operations, operations_max),
             ("requests that wait for storage", sample.storage_waiting, waiting_max),
         ];
         if sample.at_us == facts.history.ended_us && 0 < sample.in_flight {
@@ -59,14 +59,14 @@ mod tests {
     use super::super::testing::Builder;
     use super::*;
 
-    fn sampled(in_flight: usize, flights: usize, storage_waiting: usize) -> Builder {
+    fn sampled(in_flight: usize, operations: usize, storage_waiting: usize) -> Builder {
         let mut builder = Builder::new();
         let node = NodeId(1);
         builder.history.samples.push(Sample {
             at_us: 1,
             node,
             in_flight,
-            flights,
+            operations,
             storage_waiting,
         });
         builder
@@ -76,7 +76,7 @@ mod tests {
     fn bounds_hold_up_to_and_with_themselves() {
         sampled(8192, 9000, 10_000).passes(check);
         sampled(8193, 9000, 10_000).fails(check, Guarantee::Memory, "8193 requests in flight");
-        sampled(0, 1_000_000, 0).fails(check, Guarantee::Memory, "1000000 flights");
+        sampled(0, 1_000_000, 0).fails(check, Guarantee::Memory, "1000000 operations");
         sampled(0, 0, 200_000).fails(check, Guarantee::Memory, "wait for storage");
     }
 

@@ -19,7 +19,7 @@ use starling_storage::RequestId;
 use starling_wire::ErrorCode;
 
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{Ask, Incident, IncidentKind, Operation, Reply, RingFacts};
+use crate::history::{Command, Incident, IncidentKind, Operation, Reply, RingFacts};
 
 /// A millisecond for rounding, and the carry from the logical part.
 const ROUNDING_MS: i64 = 5;
@@ -58,8 +58,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 fn given(facts: &Facts<'_>) -> BTreeMap<NodeId, Vec<Given>> {
     let mut given: BTreeMap<NodeId, Vec<Given>> = BTreeMap::new();
     for (index, operation) in facts.history.operations.iter().enumerate() {
-        let (Ask::Write { .. }, Reply::Written { stamp, .. }, Some(to_us)) =
-            (&operation.ask, &operation.reply, operation.to_us)
+        let (Command::Write { .. }, Reply::Written { stamp, .. }, Some(to_us)) =
+            (&operation.command, &operation.reply, operation.to_us)
         else {
             continue;
         };

@@ -96,14 +96,15 @@ fn chained(facts: &Facts<'_>, log: &Log<'_>) -> Option<Violation> {
 mod tests {
     use super::super::testing::Builder;
     use super::*;
-    use crate::history::Ask;
+    use crate::history::Command;
 
     /// A put of a key, and a conditional one.
     fn two(condition: Condition) -> Builder {
         let mut builder = Builder::new();
         builder.put("k", 1, 0..10, 100);
         builder.put("k", 1, 20..30, 200);
-        let Ask::Write { condition: asked, .. } = &mut builder.history.operations[1].ask else {
+        let Command::Write { condition: asked, .. } = &mut builder.history.operations[1].command
+        else {
             unreachable!()
         };
         *asked = Some(condition);
@@ -128,7 +129,7 @@ mod tests {
         builder.put("k", 1, 20..30, 300);
         builder.put("k", 2, 40..50, 200);
         builder.passes(check);
-        let Ask::Write { condition, .. } = &mut builder.history.operations[2].ask else {
+        let Command::Write { condition, .. } = &mut builder.history.operations[2].command else {
             unreachable!()
         };
         *condition = Some(Condition::Version(super::super::testing::stamp(100, 1).into()));

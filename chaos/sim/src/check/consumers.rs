@@ -17,7 +17,7 @@ use starling_storage::Action;
 
 use super::one_log::may_be_late;
 use super::{Facts, Guarantee, Violation};
-use crate::history::{Ask, Consumed, Consumer, Reply, Seen};
+use crate::history::{Command, Consumed, Consumer, Reply, Seen};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -182,7 +182,7 @@ fn scanned<'a>(facts: &Facts<'a>, keyspace: &str) -> Option<BTreeMap<&'a Bytes, 
     let healed_us = facts.history.healed_at_us?;
     let mut shown = BTreeMap::new();
     for operation in &facts.history.operations {
-        let Ask::Scan { prefix, .. } = &operation.ask else { continue };
+        let Command::Scan { prefix, .. } = &operation.command else { continue };
         let Reply::Rows { rows, end } = &operation.reply else { continue };
         if operation.keyspace == keyspace && prefix.is_empty() && healed_us <= operation.from_us {
             shown.extend(rows.iter().map(|(key, seen)| (key, seen)));

@@ -173,7 +173,7 @@ fn lacks_event(facts: &Facts<'_>, key: &Bytes, event: &Event, lacking: &[NodeId]
 mod tests {
     use super::super::testing::{Builder, KEYSPACE, stamp};
     use super::*;
-    use crate::history::{Ask, Floor, IncidentKind};
+    use crate::history::{Command, Floor, IncidentKind};
 
     fn two() -> Builder {
         let mut builder = Builder::new();
@@ -249,8 +249,8 @@ mod tests {
             replication: 1,
             ..KeyspaceSettings::default()
         };
-        let ask = Ask::Create { settings };
-        let index = builder.operation(1, 0..10, ask, Reply::Created { nodes: 3 });
+        let command = Command::Create { settings };
+        let index = builder.operation(1, 0..10, command, Reply::Created { nodes: 3 });
         builder.history.operations[index].keyspace.clone_from(&name);
         for node in [1, 2] {
             builder.replica(node).keyspaces.insert(name.clone());

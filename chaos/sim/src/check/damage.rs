@@ -12,7 +12,7 @@ use starling_storage::{Action, RequestId};
 
 use super::evidence::seconds;
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
-use crate::history::{Ask, IncidentKind, Reply, Seen, Tailed};
+use crate::history::{Command, IncidentKind, Reply, Seen, Tailed};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -73,14 +73,14 @@ fn seen(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             );
             violations.push(violation(to_us, what, vec![facts.line(index)]));
         };
-        match (&operation.ask, &operation.reply) {
-            (Ask::Get { key, .. }, Reply::Value(Some(seen))) => one(key, seen),
-            (Ask::Versions { key, .. }, Reply::Versions { versions, .. }) => {
+        match (&operation.command, &operation.reply) {
+            (Command::Get { key, .. }, Reply::Value(Some(seen))) => one(key, seen),
+            (Command::Versions { key, .. }, Reply::Versions { versions, .. }) => {
                 for seen in versions {
                     one(key, seen);
                 }
             }
-            (Ask::Scan { .. }, Reply::Rows { rows, .. }) => {
+            (Command::Scan { .. }, Reply::Rows { rows, .. }) => {
                 for (key, seen) in rows {
                     one(key, seen);
                 }

@@ -19,7 +19,7 @@ use starling_wire::Durability;
 use super::facts::{Acked, KeyOf};
 use super::placement::{Count, Homes};
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
-use crate::history::{Ask, History, LackingAck};
+use crate::history::{Command, History, LackingAck};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = acked_by_the_lost(facts);
@@ -54,7 +54,7 @@ fn acked_by_the_lost(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for LackingAck { operation: index, lacking } in lacking_acks {
         let operation = &operations[*index];
-        let Ask::Write { key, durability, .. } = &operation.ask else { continue };
+        let Command::Write { key, durability, .. } = &operation.command else { continue };
         let Some(keyspace) = keyspaces.get(&operation.keyspace) else { continue };
         let partition = keyspace.partitioning.ring_partition_of(key);
         let Some(quorum) = facts.placement.quorum(*index, partition) else { continue };
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn any_means_that_a_hint_brings_it_in_the_end() {
         let mut builder = lost();
-        if let Ask::Write { level, .. } = &mut builder.history.operations[0].ask {
+        if let Command::Write { level, .. } = &mut builder.history.operations[0].command {
             *level = Some(Level::Any);
         }
         builder.fails(check, Guarantee::Ack, "on none");

@@ -7,7 +7,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::{Action, KeyspaceId};
 
 use super::Facts;
-use crate::history::{Ask, Attempt, IncidentKind, Reply, Seen};
+use crate::history::{Attempt, Command, IncidentKind, Reply, Seen};
 
 /// Stands for the key of an operation without one.
 static NO_KEY: Bytes = Bytes::new();
@@ -17,20 +17,20 @@ impl Facts<'_> {
     pub fn line(&self, index: usize) -> String {
         let operation = &self.history.operations[index];
         let mut line = format!("op {index}: client {}", operation.client);
-        let (verb, key) = match &operation.ask {
-            Ask::Write { key, action: Action::Put, .. } => ("puts", key),
-            Ask::Write { key, action: Action::Delete, .. } => ("deletes", key),
-            Ask::Append { key, .. } => ("appends to", key),
-            Ask::Get { key, .. } => ("gets", key),
-            Ask::Versions { key, .. } => ("reads the versions of", key),
-            Ask::Scan { prefix, .. } => ("scans", prefix),
-            Ask::Create { .. } => ("makes", &NO_KEY),
-            Ask::Drop => ("drops", &NO_KEY),
-            Ask::Commit { .. } => ("commits an offset to", &NO_KEY),
-            Ask::Offset { .. } => ("reads the offset of", &NO_KEY),
+        let (verb, key) = match &operation.command {
+            Command::Write { key, action: Action::Put, .. } => ("puts", key),
+            Command::Write { key, action: Action::Delete, .. } => ("deletes", key),
+            Command::Append { key, .. } => ("appends to", key),
+            Command::Get { key, .. } => ("gets", key),
+            Command::Versions { key, .. } => ("reads the versions of", key),
+            Command::Scan { prefix, .. } => ("scans", prefix),
+            Command::Create { .. } => ("makes", &NO_KEY),
+            Command::Drop => ("drops", &NO_KEY),
+            Command::Commit { .. } => ("commits an offset to", &NO_KEY),
+            Command::Offset { .. } => ("reads the offset of", &NO_KEY),
         };
         let _ = write!(line, " {verb} {}/{}", operation.keyspace, key.escape_ascii());
-        if let Ask::Append { expected, events, .. } = &operation.ask {
+        if let Command::Append { expected, events, .. } = &operation.command {
             let _ = write!(line, " ({} events, {expected:?})", events.len());
         }
         if operation.attempt > 0 {

@@ -23,7 +23,7 @@ use starling_wire::Durability;
 use super::losses::{Loss, Losses};
 use super::placement::{Homes, Placement, Quorum};
 use super::tally::{Counts, Excuse};
-use crate::history::{Ask, History, IncidentKind, KeyspaceFacts, Operation, Reply, Seen};
+use crate::history::{Command, History, IncidentKind, KeyspaceFacts, Operation, Reply, Seen};
 
 /// How far the clocks that measure ages may differ from the true time, in milliseconds: the skew
 /// bound and rounding.
@@ -232,7 +232,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    fn take_request(&mut self, index: usize, operation: &'a Operation) {
+    fn take_request(&mut self, index: usize, operation: &'an Operation) {
         let Some(key) = operation.key() else { return };
         let (keyspace, from_us) = (operation.keyspace.as_str(), operation.from_us);
         for (id, action, payload) in operation.events() {
@@ -243,11 +243,11 @@ impl<'a> Facts<'a> {
         }
     }
 
-    fn take_operation(&mut self, index: usize, operation: &'a Operation) {
+    fn take_operation(&mut self, index: usize, operation: &'an Operation) {
         let Some(keyspace) = self.history.keyspaces.get(&operation.keyspace) else { return };
         let Some(key) = operation.key() else { return };
         let of_key = self.keys.entry((operation.keyspace.as_str(), key)).or_default();
-        let interval = matches!(operation.ask, Ask::Write { durability, .. }
+        let interval = matches!(operation.command, Command::Write { durability, .. }
             if durability.unwrap_or(keyspace.durability) == Durability::Interval);
         of_key.interval |= interval;
         for (request, action, _) in operation.events() {
@@ -283,14 +283,14 @@ impl<'a> Facts<'a> {
                 request,
             });
         }
-        match (&operation.ask, &operation.reply) {
-            (Ask::Get { at, .. }, Reply::Value(value)) => {
+        match (&operation.command, &operation.reply) {
+            (Command::Get { at, .. }, Reply::Value(value)) => {
                 let (from_us, at) = (operation.from_us, *at);
                 let told = value.as_ref().map_or(Told::Nothing, told);
                 of_key.reads.push(ReadOf { index, from_us, to_us, quorum, at, told });
             }
             // An empty later page says nothing about the newest version.
-            (Ask::Versions { from, .. }, Reply::Versions { versions, more: false })
+            (Command::Versions { from, .. }, Reply::Versions { versions, more: false })
                 if *from == Stamp::ZERO || !versions.is_empty() =>
             {
                 let newest = versions.iter().max_by_key(|seen| seen.stamp);
@@ -305,7 +305,7 @@ impl<'a> Facts<'a> {
     /// its own end.
     fn take_scans(&mut self) {
         for (index, operation) in self.history.operations.iter().enumerate() {
-            let Ask::Scan { prefix, after, .. } = &operation.ask else { continue };
+            let Command::Scan { prefix, after, .. } = &operation.command else { continue };
             let (Reply::Rows { rows, end }, Some(to_us)) = (&operation.reply, operation.to_us)
             else {
                 continue;

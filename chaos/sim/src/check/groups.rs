@@ -18,7 +18,7 @@ use starling_event::Marks;
 use super::losses::Loss;
 use super::placement::Homes;
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{Ask, Group, Operation, Reply};
+use crate::history::{Command, Group, Operation, Reply};
 
 /// The answer to a commit has no stamp. Replicas that are equal this much later, in microseconds,
 /// have compared its event.
@@ -36,7 +36,7 @@ struct Commit {
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut commits = BTreeMap::<u64, Vec<Commit>>::new();
     for (index, operation) in facts.history.operations.iter().enumerate() {
-        if let Ask::Commit { group, offset } = operation.ask {
+        if let Command::Commit { group, offset } = operation.command {
             let is_done = operation.reply == Reply::Committed;
             let to_us = operation.to_us.filter(|_| is_done).unwrap_or(u64::MAX);
             let commit = Commit { index, offset, from_us: operation.from_us, to_us };
@@ -44,7 +44,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         }
     }
     let reads = facts.history.operations.iter().enumerate().filter_map(|(index, operation)| {
-        let Ask::Offset { group } = operation.ask else { return None };
+        let Command::Offset { group } = operation.command else { return None };
         let Reply::Offset(read) = operation.reply else { return None };
         let stale = passed_over(facts, commits.get(&group)?, operation, read)?;
         let what = format!("group {group} reads {read:?} after {} was committed", stale.offset);
@@ -135,8 +135,8 @@ mod tests {
     use crate::history::{Consumed, Consumer, Equal, IncidentKind, Seen, Tenure};
 
     fn read(builder: &mut Builder, from_us: u64, offset: Option<u64>) {
-        let ask = Ask::Offset { group: 1 };
-        builder.operation(2, from_us..from_us + 10, ask, Reply::Offset(offset));
+        let command = Command::Offset { group: 1 };
+        builder.operation(2, from_us..from_us + 10, command, Reply::Offset(offset));
     }
 
     #[test]
@@ -194,7 +194,12 @@ mod tests {
     fn only_disks_lost_at_once_excuse_a_commit_and_only_an_earlier_one() {
         let lost_at = |first_us, second_us| {
             let mut builder = Builder::new();
-            builder.operation(1, 100..110, Ask::Commit { group: 1, offset: 5 }, Reply::Committed);
+            builder.operation(
+                1,
+                100..110,
+                Command::Commit { group: 1, offset: 5 },
+                Reply::Committed,
+            );
             builder.incident(first_us, 1, IncidentKind::Wiped);
             builder.incident(second_us, 2, IncidentKind::Wiped);
             read(&mut builder, 9_000_000, None);
@@ -210,7 +215,7 @@ mod tests {
     #[test]
     fn what_was_committed_is_read_or_something_later() {
         let mut builder = Builder::new();
-        let commit = |offset| Ask::Commit { group: 1, offset };
+        let commit = |offset| Command::Commit { group: 1, offset };
         read(&mut builder, 0, None);
         builder.operation(1, 100..110, commit(5), Reply::Committed);
         read(&mut builder, 200, Some(5));

@@ -138,7 +138,7 @@ fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
 }
 
 /// An event that consumers miss, though it is newer than all before it of its key, and no
-/// repetition.
+/// retry.
 fn withheld(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut newest = BTreeMap::new();
     log.iter().find_map(|Logged { marks, change, .. }| {

@@ -1,6 +1,6 @@
 //! G12: nodes keep three rules of `docs/internals/ring-protocol.md`.
 //!
-//! - No node serves a question of an epoch that it has left.
+//! - No node serves a request of an epoch that it has left.
 //! - A member confirms a drain only when each of its logs that move has a cut up to the fence.
 //! - No node proposes the switch when it knows of a disk that was replaced in the joint epoch.
 //!
@@ -23,12 +23,13 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 
 fn outdated_answer(facts: &Facts<'_>) -> Option<(u64, String)> {
     let protocol = &facts.history.protocol;
-    facts.count("questions", None, protocol.questions);
-    facts.count("questions of earlier epochs", None, protocol.outdated_questions);
-    let OutdatedAnswer { at_us, node, asker, epoch, question } =
+    facts.count("requests that name an epoch", None, protocol.requests);
+    facts.count("requests of earlier epochs", None, protocol.outdated_requests);
+    let OutdatedAnswer { at_us, node, requester, epoch, request } =
         protocol.outdated_answers.first()?;
-    let what =
-        format!("node {node} has left epoch {epoch}, and serves {question} of node {asker} in it");
+    let what = format!(
+        "node {node} has left epoch {epoch}, and serves {request} of node {requester} in it"
+    );
     Some((*at_us, what))
 }
 
@@ -70,12 +71,12 @@ mod tests {
     }
 
     #[test]
-    fn a_question_of_an_earlier_epoch_is_not_served() {
+    fn a_request_of_an_earlier_epoch_is_not_served() {
         let mut builder = joint();
-        builder.history.protocol.outdated_questions = 1;
+        builder.history.protocol.outdated_requests = 1;
         builder.passes(check);
-        let (node, asker) = (NodeId(1), NodeId(2));
-        let answer = OutdatedAnswer { at_us: 150, node, asker, epoch: 1, question: "a write" };
+        let (node, requester) = (NodeId(1), NodeId(2));
+        let answer = OutdatedAnswer { at_us: 150, node, requester, epoch: 1, request: "a write" };
         builder.history.protocol.outdated_answers.push(answer);
         builder.fails(check, Guarantee::Membership, "node 1 has left epoch 1, and serves a write");
     }

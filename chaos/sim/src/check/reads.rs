@@ -248,7 +248,7 @@ mod tests {
 
     use super::super::testing::{Builder, KEYSPACE, stamp};
     use super::*;
-    use crate::history::{Ask, IncidentKind, Reply};
+    use crate::history::{Command, IncidentKind, Reply};
 
     #[test]
     fn reads_that_overlap_writes_may_show_either() {
@@ -276,8 +276,8 @@ mod tests {
             builder.put("k", 1, 0..10, 100);
             builder.put("k", 1, 20..30, 200);
             let at = Some(stamp(150, 1));
-            let ask = Ask::Get { key: "k".into(), at, level: None };
-            builder.operation(2, 40..50, ask, reply);
+            let command = Command::Get { key: "k".into(), at, level: None };
+            builder.operation(2, 40..50, command, reply);
             builder
         };
         as_of(Reply::NotKept).fails(check, Guarantee::Read, "says that it is no longer kept");
@@ -349,8 +349,8 @@ mod tests {
             builder.epoch(2, 5, RingPhase::Joint, (old, new));
             builder.epoch(3, 50, RingPhase::Stable, (new, new));
             builder.put("k", 1, 10..20, 100);
-            let ask = Ask::Get { key: "k".into(), at: None, level: Some(Level::One) };
-            let read = builder.operation(2, 40..60, ask, Reply::Value(None));
+            let command = Command::Get { key: "k".into(), at: None, level: Some(Level::One) };
+            let read = builder.operation(2, 40..60, command, Reply::Value(None));
             builder.history.answered_in.insert(read, epoch);
             builder
         };
@@ -362,8 +362,8 @@ mod tests {
     fn low_levels_promise_nothing() {
         let mut builder = Builder::new();
         builder.put("k", 1, 0..10, 100);
-        let ask = Ask::Get { key: "k".into(), at: None, level: Some(Level::One) };
-        builder.operation(2, 20..30, ask, Reply::Value(None));
+        let command = Command::Get { key: "k".into(), at: None, level: Some(Level::One) };
+        builder.operation(2, 20..30, command, Reply::Value(None));
         builder.passes(check);
     }
 
@@ -397,7 +397,7 @@ mod tests {
         let mut builder = Builder::new();
         let old = builder.put("k", 1, 0..10, 100);
         builder.put("k", 1, 20..30, 200);
-        let get = |at| Ask::Get { key: "k".into(), at: Some(at), level: None };
+        let get = |at| Command::Get { key: "k".into(), at: Some(at), level: None };
         builder.operation(2, 40..50, get(stamp(150, 9)), Reply::Value(Some(old.clone())));
         builder.passes(check);
         builder.operation(2, 60..70, get(stamp(250, 9)), Reply::Value(Some(old)));

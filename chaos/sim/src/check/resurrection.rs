@@ -171,13 +171,13 @@ mod tests {
 
     use super::super::testing::{Builder, stamp};
     use super::*;
-    use crate::history::{Ask, Floor};
+    use crate::history::{Command, Floor};
 
     #[test]
     fn nothing_of_a_dropped_keyspace_comes_back() {
         let mut builder = Builder::new();
         let old = builder.put("k", 1, 0..10, 100);
-        builder.operation(1, 20..30, Ask::Drop, Reply::Dropped { nodes: 3 });
+        builder.operation(1, 20..30, Command::Drop, Reply::Dropped { nodes: 3 });
         builder.history.keyspaces.clear();
         builder.get("k", 1, 40..50, None);
         // A replica that was down may not know of it.
@@ -197,9 +197,9 @@ mod tests {
     fn the_retry_of_a_drop_removes_only_what_came_before_its_first_attempt() {
         let mut builder = Builder::new();
         let old = builder.put("old", 1, 0..10, 100);
-        let first = builder.operation(1, 20..30, Ask::Drop, Reply::None);
+        let first = builder.operation(1, 20..30, Command::Drop, Reply::None);
         let new = builder.put("new", 1, 40..50, 200);
-        let retry = builder.operation(1, 60..70, Ask::Drop, Reply::Dropped { nodes: 3 });
+        let retry = builder.operation(1, 60..70, Command::Drop, Reply::Dropped { nodes: 3 });
         builder.history.operations[retry].request = builder.history.operations[first].request;
         builder.history.keyspaces.clear();
         builder.get("new", 1, 80..90, Some(new));

@@ -112,7 +112,7 @@ impl<'a> Judge<'a> {
             } else if writes
                 && it.steps.iter().any(|step| step.seen.iter().any(|it| *it != step.seen[0]))
             {
-                "a repetition has got another answer than the first attempt"
+                "a retry has got another answer than the first attempt"
             } else if it.steps.iter().any(|step| step.appends && step.seen.iter().any(is_misplaced))
             {
                 "an update has returned a list that does not end with its own element"

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repetition_may_find_what_it_wrote_before() {
+    fn a_retry_may_find_what_it_wrote_before() {
         let mut builder = session(999);
         builder.history.operations[1].attempt = 1;
         builder.passes(check);

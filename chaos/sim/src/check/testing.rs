@@ -16,7 +16,7 @@ use starling_storage::{
 use starling_wire::{Durability, ErrorCode, Level, RingPhase};
 
 use crate::history::{
-    Ask, History, Incident, IncidentKind, KeyspaceFacts, Operation, Replica, Reply, RingFacts,
+    Command, History, Incident, IncidentKind, KeyspaceFacts, Operation, Replica, Reply, RingFacts,
     Seen, Sides, TailItem, Tailed,
 };
 
@@ -92,7 +92,7 @@ impl Builder {
         &mut self,
         client: u64,
         at: Range<u64>,
-        ask: Ask,
+        command: Command,
         reply: Reply,
     ) -> usize {
         self.sequence += 1;
@@ -105,7 +105,7 @@ impl Builder {
             observed: 0,
             until: 0,
             keyspace: KEYSPACE.to_owned(),
-            ask,
+            command,
             from_us: at.start,
             to_us,
             reply,
@@ -113,20 +113,20 @@ impl Builder {
         self.history.operations.len() - 1
     }
 
-    fn ask(&self, key: &str, action: Action) -> Ask {
+    fn ask(&self, key: &str, action: Action) -> Command {
         let payload = match action {
             Action::Put => Bytes::from(format!("v{}", self.sequence + 1)),
             Action::Delete => Bytes::new(),
         };
         let key = Bytes::copy_from_slice(key.as_bytes());
-        Ask::Write { key, action, payload, level: None, durability: None, condition: None }
+        Command::Write { key, action, payload, level: None, durability: None, condition: None }
     }
 
     fn write(&mut self, action: Action, key: &str, client: u64, at: Range<u64>, ms: u64) -> Seen {
-        let ask = self.ask(key, action);
+        let command = self.ask(key, action);
         let stamp = stamp(ms, client);
         let reply = Reply::Written { stamp, superseded: false, acks: 2, late: false };
-        let index = self.operation(client, at, ask, reply);
+        let index = self.operation(client, at, command, reply);
         let event = self.event(index, stamp);
         for node in [1, 2, 3] {
             self.hold(node, &event);
@@ -147,8 +147,8 @@ impl Builder {
 
     /// A put without an answer; no replica has it.
     pub(crate) fn lost_put(&mut self, key: &str, client: u64, at: Range<u64>) -> usize {
-        let ask = self.ask(key, Action::Put);
-        self.operation(client, at, ask, Reply::None)
+        let command = self.ask(key, Action::Put);
+        self.operation(client, at, command, Reply::None)
     }
 
     /// A refused put; no replica has it.
@@ -159,14 +159,16 @@ impl Builder {
         at: Range<u64>,
         code: ErrorCode,
     ) -> usize {
-        let ask = self.ask(key, Action::Put);
-        self.operation(client, at, ask, Reply::Error { code, kind: code.kind() })
+        let command = self.ask(key, Action::Put);
+        self.operation(client, at, command, Reply::Error { code, kind: code.kind() })
     }
 
     /// The event that an operation wrote.
     pub(crate) fn event(&self, index: usize, stamp: Stamp) -> Event {
         let operation = &self.history.operations[index];
-        let Ask::Write { key, action, payload, .. } = &operation.ask else { panic!("not a write") };
+        let Command::Write { key, action, payload, .. } = &operation.command else {
+            panic!("not a write")
+        };
         Event {
             partition: 0,
             keyspace: KeyspaceId::of(KEYSPACE, Stamp::ZERO),
@@ -237,24 +239,24 @@ impl Builder {
     /// A get of the newest version.
     pub(crate) fn get(&mut self, key: &str, client: u64, at: Range<u64>, seen: Option<Seen>) {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let ask = Ask::Get { key, at: None, level: None };
-        self.operation(client, at, ask, Reply::Value(seen));
+        let command = Command::Get { key, at: None, level: None };
+        self.operation(client, at, command, Reply::Value(seen));
     }
 
     /// A read of all versions.
     pub(crate) fn versions(&mut self, key: &str, client: u64, at: Range<u64>, versions: Vec<Seen>) {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let from = Stamp::ZERO;
-        let ask = Ask::Versions { key, from, limit: 100, level: None };
-        self.operation(client, at, ask, Reply::Versions { versions, more: false });
+        let command = Command::Versions { key, from, limit: 100, level: None };
+        self.operation(client, at, command, Reply::Versions { versions, more: false });
     }
 
     /// A scan of the whole keyspace.
     pub(crate) fn scan(&mut self, client: u64, at: Range<u64>, rows: Vec<(&str, Seen)>) {
-        let ask = Ask::Scan { prefix: Bytes::new(), after: None, limit: 100, level: None };
+        let command = Command::Scan { prefix: Bytes::new(), after: None, limit: 100, level: None };
         let row = |(key, seen): (&str, Seen)| (Bytes::copy_from_slice(key.as_bytes()), seen);
         let rows = rows.into_iter().map(row).collect();
-        self.operation(client, at, ask, Reply::Rows { rows, end: None });
+        self.operation(client, at, command, Reply::Rows { rows, end: None });
     }
 
     /// Adds an incident.

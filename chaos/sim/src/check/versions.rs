@@ -20,14 +20,14 @@ use starling_storage::RequestId;
 use super::facts::Acked;
 use super::placement::Quorum;
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
-use crate::history::{Ask, Operation, Reply, Seen};
+use crate::history::{Command, Operation, Reply, Seen};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     violations.extend(twice(facts));
     for (index, operation) in facts.history.operations.iter().enumerate() {
-        let (Ask::Versions { .. }, Reply::Versions { versions, more }) =
-            (&operation.ask, &operation.reply)
+        let (Command::Versions { .. }, Reply::Versions { versions, more }) =
+            (&operation.command, &operation.reply)
         else {
             continue;
         };
@@ -70,8 +70,8 @@ struct Pages<'a> {
 fn twice(facts: &Facts<'_>) -> Option<Violation> {
     let mut histories: BTreeMap<u64, Pages<'_>> = BTreeMap::new();
     for (index, operation) in facts.history.operations.iter().enumerate() {
-        let (Ask::Versions { key, from, .. }, Reply::Versions { versions, .. }) =
-            (&operation.ask, &operation.reply)
+        let (Command::Versions { key, from, .. }, Reply::Versions { versions, .. }) =
+            (&operation.command, &operation.reply)
         else {
             continue;
         };
@@ -144,7 +144,7 @@ fn hole(
     let (key, to_us) = (operation.key()?, operation.to_us?);
     let place = (operation.keyspace.as_str(), key);
     let of_key = facts.keys.get(&place)?;
-    let Ask::Versions { from, .. } = operation.ask else { return None };
+    let Command::Versions { from, .. } = operation.command else { return None };
     let end = if more { versions.last()?.stamp } else { Stamp::MAX };
     let mut shown: BTreeMap<RequestId, Stamp> = BTreeMap::new();
     for seen in versions {
@@ -262,7 +262,8 @@ mod tests {
         builder.versions("k", 2, 500..510, versions);
         let request = again.request;
         builder.versions("k", 2, 520..530, vec![again]);
-        if let Ask::Versions { from, .. } = &mut builder.history.operations.last_mut().unwrap().ask
+        if let Command::Versions { from, .. } =
+            &mut builder.history.operations.last_mut().unwrap().command
         {
             *from = stamp(300, 2);
         }
@@ -279,7 +280,7 @@ mod tests {
         for (at, first, asked) in [(520, 0, Some(Level::One)), (540, 2, None)] {
             builder.versions("k", 2, at..at + 10, versions[first..].to_vec());
             let operation = builder.history.operations.last_mut().unwrap();
-            let Ask::Versions { from, level, .. } = &mut operation.ask else { panic!() };
+            let Command::Versions { from, level, .. } = &mut operation.command else { panic!() };
             (*from, *level) = (if first == 0 { Stamp::ZERO } else { versions[first].stamp }, asked);
         }
         builder.passes(check);

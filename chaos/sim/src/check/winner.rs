@@ -11,7 +11,7 @@ use starling_storage::RequestId;
 
 use super::facts::{Acked, KeyOf, OfKey};
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
-use crate::history::{Ask, Reply};
+use crate::history::{Command, Reply};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -30,7 +30,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 fn unlimited(facts: &Facts<'_>) -> BTreeSet<RequestId> {
     let operations = facts.history.operations.iter();
     let unlimited = operations.filter(|operation| {
-        matches!(operation.ask, Ask::Write { .. })
+        matches!(operation.command, Command::Write { .. })
             && operation.until == 0
             && !matches!(operation.reply, Reply::Written { .. })
     });
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repetition_begins_with_its_first_attempt() {
+    fn a_retry_begins_with_its_first_attempt() {
         let mut builder = Builder::new();
         let lost = builder.lost_put("k", 2, 0..10);
         builder.put("k", 1, 20..30, 200);

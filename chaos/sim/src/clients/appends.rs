@@ -9,7 +9,7 @@ use starling_storage::Action;
 use starling_wire::Expectation;
 
 use super::Clients;
-use crate::history::{Ask, Operation, Reply};
+use crate::history::{Command, Operation, Reply};
 use crate::keyspaces::STREAMS;
 
 /// What clients need to draw appends.
@@ -31,15 +31,15 @@ impl Clients {
     }
 
     /// An append instead of some plain writes, and of all that [`STREAMS`] would refuse.
-    pub(super) fn maybe_append(&mut self, keyspace: &str, ask: Ask) -> Ask {
-        let (Some(appends), Ask::Write { key, action, payload, condition: None, .. }) =
-            (&mut self.appends, &ask)
+    pub(super) fn maybe_append(&mut self, keyspace: &str, command: Command) -> Command {
+        let (Some(appends), Command::Write { key, action, payload, condition: None, .. }) =
+            (&mut self.appends, &command)
         else {
-            return ask;
+            return command;
         };
         let random = &mut self.random;
         if keyspace != STREAMS && !random.random_ratio(1, appends.one_in) {
-            return ask;
+            return command;
         }
         let newest = self.newest.get(&(keyspace.to_owned(), key.clone()));
         // Sometimes it has been replaced.
@@ -56,7 +56,7 @@ impl Clients {
         let put = |at| (Action::Put, Bytes::from(format!("a{}.{at}", appends.count)));
         let events = (0..random.random_range(before)).map(put);
         let events = events.chain([(*action, payload.clone())]).collect();
-        Ask::Append { key: key.clone(), expected, events }
+        Command::Append { key: key.clone(), expected, events }
     }
 
     /// Remembers the revision of an append that has happened, and returns its last stamp.

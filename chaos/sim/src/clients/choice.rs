@@ -9,7 +9,7 @@ use starling_core::groups::records::GROUPS;
 use starling_wire::{Condition, Durability, ErrorKind, KeyspaceSettings, Level};
 
 use super::Clients;
-use crate::history::{Ask, Operation, Reply};
+use crate::history::{Command, Operation, Reply};
 use crate::keyspaces::SHED;
 
 /// Consumer groups of a run.
@@ -19,7 +19,7 @@ const STAMPS_MAX: usize = 64;
 
 impl Clients {
     /// Draws the next operation and its keyspace.
-    pub(super) fn draw(&mut self, now_us: u64) -> (String, Ask) {
+    pub(super) fn draw(&mut self, now_us: u64) -> (String, Command) {
         let due = self.unmade.iter().position(|(at_us, _)| *at_us <= now_us);
         if let Some(due) = due
             && self.random.random_range(0..4) == 0
@@ -30,7 +30,7 @@ impl Clients {
             && self.random.random_range(0..16) == 0
         {
             return match self.random.random_range(0..100) {
-                0 => (SHED.to_owned(), Ask::Drop),
+                0 => (SHED.to_owned(), Command::Drop),
                 1..6 => create(shed),
                 _ => (SHED.to_owned(), self.workload.draw(1).1),
             };
@@ -38,31 +38,31 @@ impl Clients {
         let whichever = self.random.random_range(0..1_000);
         if 970 <= whichever {
             let group = self.random.random_range(0..GROUPS_MAX);
-            let ask = if whichever < 985 {
-                Ask::Commit { group, offset: self.random.random() }
+            let command = if whichever < 985 {
+                Command::Commit { group, offset: self.random.random() }
             } else {
-                Ask::Offset { group }
+                Command::Offset { group }
             };
-            return (GROUPS.to_owned(), ask);
+            return (GROUPS.to_owned(), command);
         }
         if whichever == 0 {
             // Creating a keyspace again with the same settings succeeds.
             return create(&self.all[self.random.random_range(0..self.all.len())]);
         }
-        let (keyspace, mut ask) = self.workload.draw(self.keyspaces.len());
+        let (keyspace, mut command) = self.workload.draw(self.keyspaces.len());
         let mut keyspace = self.keyspaces[keyspace].clone();
         if whichever < 5 {
             // It may not exist yet.
             let which = self.random.random_range(0..self.all.len());
             keyspace.clone_from(&self.all[which].name.0);
         }
-        if let Ask::Get { at, .. } = &mut ask
+        if let Command::Get { at, .. } = &mut command
             && !self.stamps.is_empty()
             && self.random.random_range(0..10) == 0
         {
             *at = Some(self.stamps[self.random.random_range(0..self.stamps.len())]);
         }
-        if let Ask::Write { key, level, durability, condition, .. } = &mut ask
+        if let Command::Write { key, level, durability, condition, .. } = &mut command
             && self.random.random_range(0..self.conditional) == 0
         {
             let newest = self.newest.get(&(keyspace.clone(), key.clone()));
@@ -74,14 +74,14 @@ impl Clients {
             // What such writes always have.
             (*level, *durability) = (Some(Level::Quorum), Some(Durability::Sync));
         }
-        let ask = self.maybe_append(&keyspace, ask);
-        (keyspace, ask)
+        let command = self.maybe_append(&keyspace, command);
+        (keyspace, command)
     }
 
     /// Stops creating a keyspace whose number of replicas no longer suits the ring.
     pub(super) fn give_up_creating(&mut self, operation: &Operation) {
-        if let (Ask::Create { .. }, Reply::Error { kind: ErrorKind::ChangeRequest, .. }) =
-            (&operation.ask, &operation.reply)
+        if let (Command::Create { .. }, Reply::Error { kind: ErrorKind::ChangeRequest, .. }) =
+            (&operation.command, &operation.reply)
         {
             self.unmade.retain(|(_, settings)| settings.name.as_str() != operation.keyspace);
         }
@@ -118,23 +118,23 @@ impl Clients {
     }
 }
 
-fn create(settings: &KeyspaceSettings) -> (String, Ask) {
-    (settings.name.0.clone(), Ask::Create { settings: settings.clone() })
+fn create(settings: &KeyspaceSettings) -> (String, Command) {
+    (settings.name.0.clone(), Command::Create { settings: settings.clone() })
 }
 
 /// The request for the next page.
-pub(super) fn next_page(operation: &Operation) -> Option<(String, Ask)> {
-    if let (Ask::Versions { key, limit, level, .. }, Reply::Versions { versions, .. }) =
-        (&operation.ask, &operation.reply)
+pub(super) fn next_page(operation: &Operation) -> Option<(String, Command)> {
+    if let (Command::Versions { key, limit, level, .. }, Reply::Versions { versions, .. }) =
+        (&operation.command, &operation.reply)
     {
         let from = Stamp::from_bits(versions.last()?.stamp.to_bits() + 1)?;
         let (key, limit, level) = (key.clone(), *limit, *level);
-        let ask = Ask::Versions { key, from, limit, level };
-        return Some((operation.keyspace.clone(), ask));
+        let command = Command::Versions { key, from, limit, level };
+        return Some((operation.keyspace.clone(), command));
     }
-    let Ask::Scan { prefix, limit, level, .. } = &operation.ask else { return None };
+    let Command::Scan { prefix, limit, level, .. } = &operation.command else { return None };
     let Reply::Rows { end, .. } = &operation.reply else { return None };
     let after = Some(end.clone()?);
-    let ask = Ask::Scan { prefix: prefix.clone(), after, limit: *limit, level: *level };
-    Some((operation.keyspace.clone(), ask))
+    let command = Command::Scan { prefix: prefix.clone(), after, limit: *limit, level: *level };
+    Some((operation.keyspace.clone(), command))
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use starling_client_core::Standing;
+use starling_client_core::Health;
 use starling_client_core::retry::{
     Action, Context, Event as Told, Failure, Nodes, Options, Retry, Role, Scope,
 };
@@ -24,7 +24,7 @@ use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response};
 
 use super::{Client, Intent, reply_of, wire};
 use crate::event::Event;
-use crate::history::{Ask, Reply};
+use crate::history::{Command, Reply};
 use crate::world::{NOBODY, World, any_of, instant};
 
 /// The connection over which all clients ask for the members.
@@ -57,7 +57,7 @@ pub(super) struct Library {
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     is_member: bool,
-    standing: Standing,
+    health: Health,
     avoided_until_us: u64,
     /// Its answers so far.
     heard: u64,
@@ -90,7 +90,7 @@ enum Waiting {
 impl Peer {
     const NEW: Self = Self {
         is_member: true,
-        standing: Standing::Good,
+        health: Health::Good,
         avoided_until_us: 0,
         heard: 0,
         heard_at_us: 0,
@@ -166,14 +166,14 @@ impl Nodes for View<'_> {
         turn: usize,
         tried: &[NodeId],
         failed: Option<NodeId>,
-    ) -> Option<(NodeId, Standing)> {
+    ) -> Option<(NodeId, Health)> {
         let in_turn = (0..self.peers.len()).map(|step| (turn + step) % self.peers.len());
         let nodes = in_turn.filter(|&at| self.peers[at].is_member).map(|at| {
             let (node, peer) = (NodeId(at as u64 + 1), self.peers[at]);
             let is_avoided = Some(node) == failed || self.now_us < peer.avoided_until_us;
-            (node, if is_avoided { Standing::Bad } else { peer.standing })
+            (node, if is_avoided { Health::Bad } else { peer.health })
         });
-        nodes.filter(|(node, _)| !tried.contains(node)).min_by_key(|(_, standing)| *standing)
+        nodes.filter(|(node, _)| !tried.contains(node)).min_by_key(|(_, health)| *health)
     }
 
     fn is_closed(&self) -> bool {
@@ -202,8 +202,11 @@ impl World {
             self.clients.draw_timeout_ms()
         };
         let has_key = matches!(
-            intent.ask,
-            Ask::Write { .. } | Ask::Append { .. } | Ask::Get { .. } | Ask::Versions { .. }
+            intent.command,
+            Command::Write { .. }
+                | Command::Append { .. }
+                | Command::Get { .. }
+                | Command::Versions { .. }
         );
         let options = Options {
             id: intent.request,
@@ -216,7 +219,7 @@ impl World {
             caller: None,
         };
         self.clients.sessions[slot].library().call = Some(Call {
-            retry: Retry::new(&wire(&intent.keyspace, &intent.ask), options),
+            retry: Retry::new(&wire(&intent.keyspace, &intent.command), options),
             node: intent.coordinator,
             intent,
             attempts: Vec::new(),
@@ -403,7 +406,7 @@ impl World {
             library.peers.iter_mut().for_each(|peer| peer.is_member = false);
             for member in topology.members.iter() {
                 if let Some(peer) = library.peers.get_mut(index(member.node.0)) {
-                    (peer.is_member, peer.standing) = (true, Standing::of(member.liveness));
+                    (peer.is_member, peer.health) = (true, Health::of(member.liveness));
                 }
             }
         }

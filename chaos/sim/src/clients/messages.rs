@@ -9,13 +9,13 @@ use starling_wire::{
     KeyEvents, NewEvent, Request, Response, Version,
 };
 
-use crate::history::{Ask, Place, Reply, Seen};
+use crate::history::{Command, Place, Reply, Seen};
 
 /// Converts an operation to its request.
-pub(crate) fn wire(keyspace: &str, ask: &Ask) -> Request {
+pub(crate) fn wire(keyspace: &str, command: &Command) -> Request {
     let keyspace = Text(keyspace.to_owned());
-    match ask {
-        Ask::Write { key, action, payload, level, durability, condition } => Request::Write {
+    match command {
+        Command::Write { key, action, payload, level, durability, condition } => Request::Write {
             keyspace,
             key: Blob(key.clone()),
             action: *action,
@@ -25,7 +25,7 @@ pub(crate) fn wire(keyspace: &str, ask: &Ask) -> Request {
             durability: *durability,
             condition: *condition,
         },
-        Ask::Append { key, expected, events } => {
+        Command::Append { key, expected, events } => {
             let event = |(action, payload): &(_, Bytes)| NewEvent {
                 action: *action,
                 attributes: WireAttributes::default(),
@@ -37,10 +37,10 @@ pub(crate) fn wire(keyspace: &str, ask: &Ask) -> Request {
                 keys: vec![KeyEvents { key, expected: *expected, events }].into(),
             }
         }
-        Ask::Get { key, at, level, .. } => {
+        Command::Get { key, at, level, .. } => {
             Request::Get { keyspace, key: Blob(key.clone()), at: at.map(WireStamp), level: *level }
         }
-        Ask::Versions { key, from, limit, level, .. } => Request::History {
+        Command::Versions { key, from, limit, level, .. } => Request::History {
             keyspace,
             key: Blob(key.clone()),
             from: (*from).into(),
@@ -49,7 +49,7 @@ pub(crate) fn wire(keyspace: &str, ask: &Ask) -> Request {
             limit: *limit,
             level: *level,
         },
-        Ask::Scan { prefix, after, limit, level } => Request::Scan {
+        Command::Scan { prefix, after, limit, level } => Request::Scan {
             keyspace,
             prefix: Blob(prefix.clone()),
             cursor: after.as_ref().map(|place| Cursor {
@@ -60,14 +60,14 @@ pub(crate) fn wire(keyspace: &str, ask: &Ask) -> Request {
             deletes: false,
             level: *level,
         },
-        Ask::Create { settings } => Request::KeyspaceCreate { settings: settings.clone() },
-        Ask::Drop => Request::KeyspaceDrop { name: keyspace, id: None },
-        Ask::Commit { group, offset } => {
+        Command::Create { settings } => Request::KeyspaceCreate { settings: settings.clone() },
+        Command::Drop => Request::KeyspaceDrop { name: keyspace, id: None },
+        Command::Commit { group, offset } => {
             let (keyspace, note) = (DEFAULT_KEYSPACE.into(), Text::default());
             let offset = GroupOffset { keyspace, id: 0, partition: 0, offset: *offset, note };
             of_group(*group, GroupRequest::Commit { member: None, offsets: vec![offset].into() })
         }
-        Ask::Offset { group } => of_group(*group, GroupRequest::Offsets),
+        Command::Offset { group } => of_group(*group, GroupRequest::Offsets),
     }
 }
 

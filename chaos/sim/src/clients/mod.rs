@@ -28,7 +28,7 @@ use starling_wire::{GroupRefusal, GroupResponse, Header, KeyspaceSettings, Respo
 use super::event::Event;
 use super::keyspaces::is_built_in;
 use super::world::{NOBODY, World, any_of};
-use crate::history::{Ask, Operation, Reply};
+use crate::history::{Command, Operation, Reply};
 use crate::workload::Workload;
 use appends::Appends;
 use careless::Careless;
@@ -78,13 +78,16 @@ pub(super) struct Intent {
     pub(super) request: RequestId,
     pub(super) coordinator: usize,
     pub(super) keyspace: String,
-    pub(super) ask: Ask,
+    pub(super) command: Command,
 }
 
 impl Intent {
     /// Whether it may have taken effect without an answer, and is safe to repeat.
     fn is_write(&self) -> bool {
-        matches!(self.ask, Ask::Write { .. } | Ask::Append { .. } | Ask::Create { .. } | Ask::Drop)
+        matches!(
+            self.command,
+            Command::Write { .. } | Command::Append { .. } | Command::Create { .. } | Command::Drop
+        )
     }
 }
 
@@ -209,7 +212,7 @@ impl World {
             return;
         }
         let intent = self.next_intent(slot);
-        let is_of_group = matches!(intent.ask, Ask::Commit { .. } | Ask::Offset { .. });
+        let is_of_group = matches!(intent.command, Command::Commit { .. } | Command::Offset { .. });
         if self.clients.sessions[slot].library.is_some() && !is_of_group {
             self.begin_call(slot, intent);
         } else {
@@ -229,14 +232,14 @@ impl World {
             if is_home { home } else { any_of(&self.in_service, &mut clients.random) };
         let page = client.page.take();
         let page = page.and_then(|earlier| next_page(&self.history.operations[earlier]));
-        let (keyspace, ask) = page.unwrap_or_else(|| clients.draw(self.now_us));
+        let (keyspace, command) = page.unwrap_or_else(|| clients.draw(self.now_us));
         // Some have not heard yet that another node coordinates it.
-        if let Ask::Commit { group, .. } | Ask::Offset { group } = &ask
+        if let Command::Commit { group, .. } | Command::Offset { group } = &command
             && clients.random.random_range(0..8) > 0
         {
             coordinator = clients.coordinators.get(group).copied().unwrap_or(coordinator);
         }
-        Intent { request, coordinator, keyspace, ask }
+        Intent { request, coordinator, keyspace, command }
     }
 
     /// Sends a read that belongs to no client. Its answer is recorded whenever it arrives.
@@ -258,7 +261,7 @@ impl World {
             observed: header.observed,
             until: header.until,
             keyspace: intent.keyspace.clone(),
-            ask: intent.ask.clone(),
+            command: intent.command.clone(),
             from_us: self.now_us,
             to_us: None,
             reply: Reply::None,
@@ -268,7 +271,7 @@ impl World {
                 connection: ConnectionId(request.client),
                 id: operation as u64,
                 header,
-                request: wire(&intent.keyspace, &intent.ask),
+                request: wire(&intent.keyspace, &intent.command),
             };
             let way_us = self.network.way(0);
             self.at_life(way_us, coordinator, Event::Input(Box::new(input)));
@@ -337,8 +340,8 @@ impl World {
 
     /// Another node coordinates a group; `None`: nobody knows which.
     fn note_moved(&mut self, operation: usize, to: Option<WireNode>) {
-        let (Ask::Commit { group, .. } | Ask::Offset { group }) =
-            self.history.operations[operation].ask
+        let (Command::Commit { group, .. } | Command::Offset { group }) =
+            self.history.operations[operation].command
         else {
             return;
         };

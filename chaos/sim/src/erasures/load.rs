@@ -13,7 +13,7 @@ use starling_wire::{EraseRequest, Level, Request};
 use super::requests::{Awaited, TIMEOUT_MS};
 use super::{KEYS, PARTITIONS, TABLE, TOPIC, key_name};
 use crate::clients::wire;
-use crate::history::{Ask, KeyRequest};
+use crate::history::{Command, KeyRequest};
 use crate::world::{WALL_MS, World, any_of};
 
 /// Size of a value, in bytes.
@@ -55,7 +55,7 @@ impl World {
         let first = self.history.erasing.puts.len();
         let payload =
             if action == Action::Put { self.record_erasable(keyspace, key) } else { Bytes::new() };
-        let ask = Ask::Write {
+        let command = Command::Write {
             key: key_name(key).into(),
             action,
             payload,
@@ -64,7 +64,7 @@ impl World {
             condition: None,
         };
         let puts = first..self.history.erasing.puts.len();
-        self.ask_erasing(node, wire(keyspace, &ask), Awaited::Puts(puts));
+        self.ask_erasing(node, wire(keyspace, &command), Awaited::Puts(puts));
     }
 
     /// Sends a batch with this key, and perhaps with another one of its partition.
@@ -118,19 +118,19 @@ impl World {
         let key = Bytes::from(key_name(self.random.random_range(0..KEYS)));
         let is_quorum = self.random.random_ratio(2, 3);
         let level = Some(if is_quorum { Level::Quorum } else { Level::One });
-        let ask = match self.random.random_range(0..8) {
+        let command = match self.random.random_range(0..8) {
             0 => {
                 let partition = self.random.random_range(0..PARTITIONS);
                 let node = any_of(&self.homes_of(keyspace, partition), &mut self.random);
                 let look = self.begin_look(node, "logs", true);
                 return self.read_whole_log(node, keyspace, partition, look);
             }
-            1 => Ask::Scan { prefix: Bytes::new(), after: None, limit: 100, level },
-            2..4 => Ask::Get { key, at: None, level },
-            _ => Ask::Versions { key, from: Stamp::ZERO, limit: 1_000, level },
+            1 => Command::Scan { prefix: Bytes::new(), after: None, limit: 100, level },
+            2..4 => Command::Get { key, at: None, level },
+            _ => Command::Versions { key, from: Stamp::ZERO, limit: 1_000, level },
         };
         let node = self.any_node();
         let look = self.begin_look(node, "reads", !is_quorum);
-        self.ask_erasing(node, wire(keyspace, &ask), Awaited::Look(look));
+        self.ask_erasing(node, wire(keyspace, &command), Awaited::Look(look));
     }
 }

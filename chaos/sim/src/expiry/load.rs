@@ -23,7 +23,7 @@ const SESSIONS: &str = "sessions";
 /// Only a jump of the clocks could end this time to live, in milliseconds.
 const LONG_MS: u64 = 3_600_000;
 /// A write is repeated if it is not answered within this time, in microseconds.
-const PATIENCE_US: u64 = 1_000_000;
+const ANSWER_TIMEOUT_US: u64 = 1_000_000;
 const ATTEMPTS_MAX: usize = 3;
 
 /// The clients of a run.
@@ -128,7 +128,7 @@ impl Load {
             if last.outcome != Outcome::Unknown || ATTEMPTS_MAX <= attempts.len() {
                 continue;
             }
-            if last.to_us.is_some() || last.from_us + PATIENCE_US < world.now_us {
+            if last.to_us.is_some() || last.from_us + ANSWER_TIMEOUT_US < world.now_us {
                 world.write_timed(
                     any_of(&world.in_service, &mut self.random),
                     keyspace,

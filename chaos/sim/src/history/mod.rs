@@ -47,7 +47,7 @@ pub use indexes::{IndexedWrite, Indexing, RecordedQuery, WriteOutcome};
 pub use keyspace::{KeyspaceFacts, LogPromise};
 pub use ledger::{Ledger, Posting, Statement, Transfer};
 pub use lists::{ListGet, ListRefusal, ListStep, ListTransaction, ListValue, Lists};
-pub use operations::{Ask, Operation, Place, Reply, Seen};
+pub use operations::{Command, Operation, Place, Reply, Seen};
 pub use progress::Wait;
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
 pub use queues::{
@@ -204,8 +204,8 @@ pub struct Sample {
     pub node: NodeId,
     /// Clients' unanswered requests, as counted by the core.
     pub in_flight: usize,
-    /// Flights, including repair and requests of peers.
-    pub flights: usize,
+    /// Operations, including repair and requests of peers.
+    pub operations: usize,
     /// Requests that wait for storage.
     pub storage_waiting: usize,
 }

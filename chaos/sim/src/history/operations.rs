@@ -28,7 +28,7 @@ pub struct Operation {
     /// Name of the keyspace.
     pub keyspace: String,
     /// The request.
-    pub ask: Ask,
+    pub command: Command,
     /// When the client sent it.
     pub from_us: u64,
     /// When the answer arrived; `None` if it never did, because the client or the node vanished.
@@ -39,7 +39,7 @@ pub struct Operation {
 
 /// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum Command {
     /// Put or delete.
     Write {
         /// The key.
@@ -221,39 +221,39 @@ impl Operation {
 
     /// Its own level, or that of the keyspace.
     pub fn level(&self, facts: &KeyspaceFacts) -> Level {
-        match &self.ask {
-            Ask::Write { level, .. } => level.unwrap_or(facts.write_level),
-            Ask::Get { level, .. } | Ask::Versions { level, .. } | Ask::Scan { level, .. } => {
-                level.unwrap_or(facts.read_level)
-            }
-            Ask::Append { .. }
-            | Ask::Create { .. }
-            | Ask::Drop
-            | Ask::Commit { .. }
-            | Ask::Offset { .. } => Level::Quorum,
+        match &self.command {
+            Command::Write { level, .. } => level.unwrap_or(facts.write_level),
+            Command::Get { level, .. }
+            | Command::Versions { level, .. }
+            | Command::Scan { level, .. } => level.unwrap_or(facts.read_level),
+            Command::Append { .. }
+            | Command::Create { .. }
+            | Command::Drop
+            | Command::Commit { .. }
+            | Command::Offset { .. } => Level::Quorum,
         }
     }
 
     /// The key of the request; `None` for scans, and for creating and dropping keyspaces.
     pub fn key(&self) -> Option<&Bytes> {
-        match &self.ask {
-            Ask::Write { key, .. }
-            | Ask::Append { key, .. }
-            | Ask::Get { key, .. }
-            | Ask::Versions { key, .. } => Some(key),
-            Ask::Scan { .. }
-            | Ask::Create { .. }
-            | Ask::Drop
-            | Ask::Commit { .. }
-            | Ask::Offset { .. } => None,
+        match &self.command {
+            Command::Write { key, .. }
+            | Command::Append { key, .. }
+            | Command::Get { key, .. }
+            | Command::Versions { key, .. } => Some(key),
+            Command::Scan { .. }
+            | Command::Create { .. }
+            | Command::Drop
+            | Command::Commit { .. }
+            | Command::Offset { .. } => None,
         }
     }
 
     /// Request id, action and payload of each event that it is to write.
     pub fn events(&self) -> Vec<(RequestId, Action, &Bytes)> {
-        match &self.ask {
-            Ask::Write { action, payload, .. } => vec![(self.request, *action, payload)],
-            Ask::Append { events, .. } => {
+        match &self.command {
+            Command::Write { action, payload, .. } => vec![(self.request, *action, payload)],
+            Command::Append { events, .. } => {
                 let events = events.iter().zip(0..);
                 events.map(|((action, it), at)| (self.request.of_part(at), *action, it)).collect()
             }
@@ -272,17 +272,19 @@ impl Operation {
 
     /// What it expects of its key, if that is a version or none.
     pub fn condition(&self) -> Option<Condition> {
-        match self.ask {
-            Ask::Write { condition, .. } => condition,
-            Ask::Append { expected: Expectation::Absent, .. } => Some(Condition::Absent),
-            Ask::Append { expected: Expectation::Version(it), .. } => Some(Condition::Version(it)),
+        match self.command {
+            Command::Write { condition, .. } => condition,
+            Command::Append { expected: Expectation::Absent, .. } => Some(Condition::Absent),
+            Command::Append { expected: Expectation::Version(it), .. } => {
+                Some(Condition::Version(it))
+            }
             _ => None,
         }
     }
 
     /// Whether a cut decides on it.
     pub fn waits_for_cut(&self) -> bool {
-        matches!(self.ask, Ask::Write { condition: Some(_), .. } | Ask::Append { .. })
+        matches!(self.command, Command::Write { condition: Some(_), .. } | Command::Append { .. })
     }
 
     /// Whether it had an effect, or may still have one.

@@ -6,10 +6,10 @@ use starling_storage::LogId;
 /// Steps of `docs/internals/ring-protocol.md`, as messages and disks showed them. All lists are in order of time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProtocolFacts {
-    /// How many questions that name an epoch have arrived at nodes.
-    pub questions: usize,
+    /// How many requests that name an epoch have arrived at nodes.
+    pub requests: usize,
     /// How many of them were of an epoch that their receiver had left.
-    pub outdated_questions: usize,
+    pub outdated_requests: usize,
     /// The answers to those, except for refusals.
     pub outdated_answers: Vec<OutdatedAnswer>,
     /// The first confirmation of each fence by each member that has logs which move.
@@ -18,7 +18,7 @@ pub struct ProtocolFacts {
     pub switches: Vec<ProposedSwitch>,
 }
 
-/// A node serves a question of an epoch that it has left.
+/// A node serves a request of an epoch that it has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutdatedAnswer {
     /// When it answers.
@@ -26,11 +26,11 @@ pub struct OutdatedAnswer {
     /// The node that answers.
     pub node: NodeId,
     /// The node that has asked.
-    pub asker: NodeId,
-    /// The epoch of the question.
+    pub requester: NodeId,
+    /// The epoch of the request.
     pub epoch: u64,
-    /// What the question was, such as "a write".
-    pub question: &'static str,
+    /// What the request was, such as "a write".
+    pub request: &'static str,
 }
 
 /// A member tells the driver of a change that its logs are drained.

@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use starling_client_core::retry::{
     Action, Context, Event, Failure, Nodes, Options, Retry, Role, Scope,
 };
-use starling_client_core::{Instant, Standing};
+use starling_client_core::{Health, Instant};
 use starling_clock::NodeId;
 use starling_index::Error;
 use starling_wire::{Request, Response};
@@ -124,13 +124,12 @@ impl Nodes for Members<'_> {
         turn: usize,
         tried: &[NodeId],
         failed: Option<NodeId>,
-    ) -> Option<(NodeId, Standing)> {
+    ) -> Option<(NodeId, Health)> {
         let members = &self.link.snapshot().members;
         let in_turn = (0..members.len()).map(|step| members[(turn + step) % members.len()].node);
-        let standing =
-            |node| if Some(node) == failed { Standing::Bad } else { self.link.standing(node) };
+        let health = |node| if Some(node) == failed { Health::Bad } else { self.link.health(node) };
         let untried = in_turn.filter(|node| !tried.contains(node));
-        untried.map(|node| (node, standing(node))).min_by_key(|(_, standing)| *standing)
+        untried.map(|node| (node, health(node))).min_by_key(|(_, health)| *health)
     }
 
     fn is_closed(&self) -> bool {

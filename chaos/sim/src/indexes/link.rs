@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_channel::{mpsc, oneshot};
 use futures_util::future::LocalBoxFuture;
-use starling_client_core::{Session, Standing};
+use starling_client_core::{Health, Session};
 use starling_clock::{NodeId, Stamp};
 use starling_core::types::ConnectionId;
 use starling_core::{Health, Instant, Snapshot};
@@ -97,8 +97,8 @@ impl Link {
     }
 
     /// How likely a node is to answer, as this one sees it.
-    pub(super) fn standing(&self, node: NodeId) -> Standing {
-        if self.snapshot.borrow().is_available(node) { Standing::Good } else { Standing::Bad }
+    pub(super) fn health(&self, node: NodeId) -> Health {
+        if self.snapshot.borrow().is_available(node) { Health::Good } else { Health::Bad }
     }
 
     pub(super) fn next_request(&self) -> RequestId {

@@ -142,9 +142,9 @@ impl PlannedStream {
         let (now, snapshot) = (self.link.library_now(), self.link.snapshot());
         let homes_of = |partition| snapshot.homes(&self.source, partition).to_vec();
         let homes: Vec<_> = (0..self.source.partitions()).map(homes_of).collect();
-        let standing = |node| self.link.standing(node);
+        let health = |node| self.link.health(node);
         let turn = usize::try_from(snapshot.node.0).expect("nodes are few");
-        self.plan.proceed(now, &Nodes { homes: &homes, standing: &standing, turn });
+        self.plan.proceed(now, &Nodes { homes: &homes, health: &health, turn });
         while let Some(action) = self.plan.poll_action() {
             let mut request = self.request.clone();
             let (stream, node, look) = match action {

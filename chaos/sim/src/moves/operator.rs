@@ -24,7 +24,7 @@ const TICK_US: u64 = 50_000;
 /// How long it waits for an answer, in microseconds.
 const ANSWER_US: u64 = 1_100_000;
 /// How long it tries a command that may be given up, in microseconds.
-const PATIENCE_US: u64 = 6_000_000;
+const TIMEOUT_US: u64 = 6_000_000;
 /// After so many refusals, a dead node is removed instead of replaced.
 const REFUSALS_MAX: u32 = 100;
 
@@ -117,7 +117,7 @@ impl World {
     pub(super) fn give_commands(&mut self) {
         while let Some(command) = self.ring_operator.commands.front().cloned() {
             let (since_us, _) = *self.ring_operator.turn.get_or_insert((self.now_us, 0));
-            let is_late = since_us + PATIENCE_US < self.now_us;
+            let is_late = since_us + TIMEOUT_US < self.now_us;
             let is_tired = is_late || self.ring_operator.is_ending;
             let is_done = match command {
                 Command::Await(node) => {

@@ -41,7 +41,7 @@ impl World {
                 let (old, new) = (among(node).into(), self.spares(1)[0].into());
                 self.edit(RingEdit::Replace { old, new, dead: false });
             }
-            RingChange::Bury { node, is_running, is_replaced } => {
+            RingChange::DeclareDead { node, is_running, is_replaced } => {
                 let node = stand_in(node, &self.ring().members);
                 let is_needed = target.len() <= NODES_MIN;
                 let has_heir = (is_replaced || is_needed) && target.contains(&node);

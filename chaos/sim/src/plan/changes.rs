@@ -28,7 +28,7 @@ pub enum RingChange {
     /// A new node replaces this one.
     Replace(NodeId),
     /// The node is lost, and declared dead.
-    Bury {
+    DeclareDead {
         /// The node.
         node: NodeId,
         /// It is only cut off from the others, and returns after it was declared dead.
@@ -163,7 +163,7 @@ impl Changes {
                 keyspace: self.random.random_range(0..6),
                 replication: self.one_of(&[1, 1, 2, 3, 3, 5, 5]),
             },
-            19..23 => RingChange::Bury {
+            19..23 => RingChange::DeclareDead {
                 node,
                 is_running: self.random.random(),
                 is_replaced: self.random.random(),

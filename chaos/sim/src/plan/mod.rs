@@ -294,7 +294,7 @@ impl FaultKind {
     pub fn is_harmless(&self) -> bool {
         match self {
             Self::Change(change) => {
-                !matches!(change, RingChange::Bury { .. } | RingChange::Recover { .. })
+                !matches!(change, RingChange::DeclareDead { .. } | RingChange::Recover { .. })
             }
             Self::Aimed(aim) => aim.kind.is_harmless(),
             _ => false,

@@ -57,7 +57,7 @@ pub(crate) struct QueueClients {
     /// The request that is waited for step by step, and its answer.
     watched: u64,
     answer: Option<Response>,
-    repetitions: Vec<writers::Repetition>,
+    retries: Vec<writers::Retry>,
     workers: Vec<Worker>,
     verdicts: Vec<PlannedVerdict>,
     /// The queue that the operator has paused, until it is known to run again.

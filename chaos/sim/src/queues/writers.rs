@@ -9,14 +9,14 @@ use starling_wire::{Expectation, Level, Request};
 use super::ORDERS;
 use super::requests::Awaited;
 use crate::clients::wire;
-use crate::history::{Ask, QueuedWrite};
+use crate::history::{Command, QueuedWrite};
 use crate::world::World;
 
 const KEYS: u32 = 6;
 
 /// The second attempt of the write with this index.
 #[derive(Debug)]
-pub(super) struct Repetition {
+pub(super) struct Retry {
     due_us: u64,
     index: usize,
     name: RequestId,
@@ -32,9 +32,8 @@ impl World {
             self.write_order(node, events);
         }
         let now_us = self.now_us;
-        let due: Vec<_> =
-            self.queues.repetitions.extract_if(.., |it| it.due_us <= now_us).collect();
-        for Repetition { index, name, request, .. } in due {
+        let due: Vec<_> = self.queues.retries.extract_if(.., |it| it.due_us <= now_us).collect();
+        for Retry { index, name, request, .. } in due {
             let node = self.any_node();
             self.post_queuing(node, (name, 1), request, Awaited::Write(index));
         }
@@ -47,8 +46,8 @@ impl World {
         // The values are large enough to fill segments, which retention removes.
         let values: Vec<Bytes> =
             (0..events).map(|at| format!("{:<100}", format!("w{index}.{at}")).into()).collect();
-        let ask = if let [payload] = &values[..] {
-            Ask::Write {
+        let command = if let [payload] = &values[..] {
+            Command::Write {
                 key,
                 action: Action::Put,
                 payload: payload.clone(),
@@ -58,17 +57,17 @@ impl World {
             }
         } else {
             let events = values.iter().map(|value| (Action::Put, value.clone())).collect();
-            Ask::Append { key, expected: Expectation::Any, events }
+            Command::Append { key, expected: Expectation::Any, events }
         };
         let write = QueuedWrite { values, from_us: self.now_us, is_acked: false };
         self.history.queuing.writes.push(write);
         let name = self.new_request();
-        let request = wire(ORDERS, &ask);
+        let request = wire(ORDERS, &command);
         if self.random.random_ratio(1, 4) {
             let delay_us = if self.random.random() { 0 } else { 300_000 };
             let due_us = self.now_us + delay_us;
-            let repetition = Repetition { due_us, index, name, request: request.clone() };
-            self.queues.repetitions.push(repetition);
+            let retry = Retry { due_us, index, name, request: request.clone() };
+            self.queues.retries.push(retry);
         }
         self.post_queuing(node, (name, 0), request, Awaited::Write(index))
     }

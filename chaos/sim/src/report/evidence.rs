@@ -6,7 +6,7 @@
 use serde::Serialize;
 
 use super::escape;
-use crate::history::{Ask, History, Operation, Reply};
+use crate::history::{Command, History, Operation, Reply};
 use starling_storage::Action;
 
 /// The place of a line of evidence on the timeline.
@@ -32,17 +32,17 @@ pub(super) fn link(history: &History, line: &str) -> Option<Link> {
 }
 
 fn label(operation: &Operation) -> String {
-    let verb = match &operation.ask {
-        Ask::Write { action: Action::Put, .. } => "put",
-        Ask::Write { action: Action::Delete, .. } => "delete",
-        Ask::Append { .. } => "append",
-        Ask::Get { .. } => "get",
-        Ask::Versions { .. } => "history",
-        Ask::Scan { .. } => "scan",
-        Ask::Create { .. } => "create",
-        Ask::Drop => "drop",
-        Ask::Commit { .. } => "commit",
-        Ask::Offset { .. } => "offset",
+    let verb = match &operation.command {
+        Command::Write { action: Action::Put, .. } => "put",
+        Command::Write { action: Action::Delete, .. } => "delete",
+        Command::Append { .. } => "append",
+        Command::Get { .. } => "get",
+        Command::Versions { .. } => "history",
+        Command::Scan { .. } => "scan",
+        Command::Create { .. } => "create",
+        Command::Drop => "drop",
+        Command::Commit { .. } => "commit",
+        Command::Offset { .. } => "offset",
     };
     let key = operation.key().map_or(String::new(), |key| format!(" {}", key.escape_ascii()));
     let outcome = match &operation.reply {

@@ -10,7 +10,7 @@
 use serde::Serialize;
 use starling_wire::{ErrorCode, ErrorKind};
 
-use crate::history::{Ask, History, Operation, Reply};
+use crate::history::{Command, History, Operation, Reply};
 
 /// Approximate number of bins at the coarsest, the middle and the finest resolution.
 const BINS: [u64; 3] = [300, 1_500, BINS_MAX];
@@ -43,12 +43,12 @@ impl Sample {
             Reply::None => Outcome::NoAnswer,
             Reply::Error { code, kind: ErrorKind::Unknown } => Outcome::Unknown(*code),
             Reply::Error { code, .. } => Outcome::Refused(*code),
-            _ => match operation.ask {
-                Ask::Write { .. }
-                | Ask::Append { .. }
-                | Ask::Create { .. }
-                | Ask::Drop
-                | Ask::Commit { .. } => Outcome::Written,
+            _ => match operation.command {
+                Command::Write { .. }
+                | Command::Append { .. }
+                | Command::Create { .. }
+                | Command::Drop
+                | Command::Commit { .. } => Outcome::Written,
                 _ => Outcome::Read,
             },
         };

@@ -5,7 +5,7 @@ use starling_storage::RequestId;
 use super::*;
 use crate::check::testing::Builder;
 use crate::check::{Guarantee, check};
-use crate::history::{Ask, Operation, Reply};
+use crate::history::{Command, Operation, Reply};
 
 const HOSTILE: &str = "</script><script>alert('1')</script><img src=x onerror=\"a\">&";
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -24,7 +24,7 @@ pub(super) fn operation(from_us: u64, to_us: Option<u64>, reply: Reply) -> Opera
         observed: 0,
         until: 0,
         keyspace: "ks".to_owned(),
-        ask: Ask::Get { key: "k".into(), at: None, level: None },
+        command: Command::Get { key: "k".into(), at: None, level: None },
         from_us,
         to_us,
         reply,

@@ -26,7 +26,7 @@ impl Script {
         (0..CALLS_MAX).find_map(|_| self.receive_job(1)).expect("the write becomes a job")
     }
 
-    /// The home replicas of a job's partition. The first one serves it while it is fit.
+    /// The home replicas of a job's partition. The first one serves it while it is healthy.
     pub(crate) fn servers_of(&self, job: JobReceipt) -> Vec<u64> {
         self.homes_of(ORDERS, job.partition)
     }

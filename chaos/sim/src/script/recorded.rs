@@ -11,7 +11,7 @@ use starling_wire::{Action, Header, KeyspaceSetting, LogRetention, Request, Resp
 
 use super::{CLIENT, Pending, Script, TIMEOUT_MS};
 use crate::clients::{reply_of, wire};
-use crate::history::{Ask, History, KeyspaceFacts, LogPromise, Operation, Reply};
+use crate::history::{Command, History, KeyspaceFacts, LogPromise, Operation, Reply};
 use crate::keyspaces;
 use crate::moves::first_ring;
 use crate::node::Settings;
@@ -75,15 +75,20 @@ impl Script {
 
     /// Sends a request of a client that has seen `observed`. The payload of a put begins with its
     /// number.
-    pub(crate) fn send_recorded(&mut self, id: u64, mut ask: Ask, observed: HybridTime) -> Pending {
+    pub(crate) fn send_recorded(
+        &mut self,
+        id: u64,
+        mut command: Command,
+        observed: HybridTime,
+    ) -> Pending {
         let header = Header { observed: observed.packed(), ..self.header(TIMEOUT_MS) };
-        if let Ask::Write { payload, action: Action::Put, .. } = &mut ask {
+        if let Command::Write { payload, action: Action::Put, .. } = &mut command {
             *payload =
                 Bytes::from([format!("v{}", self.next_request).as_bytes(), payload].concat());
         }
-        let is_of_group = matches!(ask, Ask::Commit { .. } | Ask::Offset { .. });
+        let is_of_group = matches!(command, Command::Commit { .. } | Command::Offset { .. });
         let keyspace = if is_of_group { GROUPS } else { DEFAULT_KEYSPACE };
-        let pending = self.send(id, header, wire(keyspace, &ask));
+        let pending = self.send(id, header, wire(keyspace, &command));
         self.world.history.operations.push(Operation {
             client: CLIENT,
             request: header.request,
@@ -92,7 +97,7 @@ impl Script {
             observed: header.observed,
             until: 0,
             keyspace: keyspace.to_owned(),
-            ask,
+            command,
             from_us: self.world.now_us,
             to_us: None,
             reply: Reply::None,
@@ -109,23 +114,23 @@ impl Script {
     }
 
     /// Asks a node, as a client that has seen `observed`.
-    pub(crate) fn call_after(&mut self, id: u64, ask: Ask, observed: HybridTime) -> Reply {
-        let pending = self.send_recorded(id, ask, observed);
+    pub(crate) fn call_after(&mut self, id: u64, command: Command, observed: HybridTime) -> Reply {
+        let pending = self.send_recorded(id, command, observed);
         self.reply(pending)
     }
 
     /// Asks a node.
-    pub(crate) fn call(&mut self, id: u64, ask: Ask) -> Reply {
-        self.call_after(id, ask, HybridTime::ZERO)
+    pub(crate) fn call(&mut self, id: u64, command: Command) -> Reply {
+        self.call_after(id, command, HybridTime::ZERO)
     }
 
     /// Asks these nodes in turn for a while, until one answers without an error. Returns the last
     /// one that was asked.
-    pub(crate) fn call_until_answered(&mut self, ids: &[u64], ask: &Ask) -> u64 {
+    pub(crate) fn call_until_answered(&mut self, ids: &[u64], command: &Command) -> u64 {
         let mut last = ids[0];
         for (&id, _) in ids.iter().cycle().zip(0..CALLS_MAX) {
             last = id;
-            if !matches!(self.call(id, ask.clone()), Reply::Error { .. }) {
+            if !matches!(self.call(id, command.clone()), Reply::Error { .. }) {
                 break;
             }
             self.run_ms(PAUSE_MS);

@@ -16,7 +16,7 @@ use crate::world::World;
 /// Batches that it sends ahead.
 const AHEAD: usize = 5;
 /// It repeats a batch that is not answered within this time, in microseconds.
-const PATIENCE_US: u64 = 1_200_000;
+const ANSWER_TIMEOUT_US: u64 = 1_200_000;
 /// Its pause after an error, in microseconds.
 const PAUSE_US: u64 = 60_000;
 /// It gives up on a partition after so many attempts of one batch.
@@ -111,7 +111,7 @@ impl Producer {
         for index in batches.iter_mut().filter(|_| self.numbers.is_none()) {
             let write = &world.history.topics[topic].writes[*index];
             // The listener repeats a batch under its id once the core has answered. The producer's own
-            // repetition gets a new one.
+            // retry gets a new one.
             let is_own =
                 |last: &Attempt| last.to_us.is_none() || last.node != world.nodes[self.node].id;
             if write.attempts.last().is_some_and(is_own) {
@@ -124,7 +124,7 @@ impl Producer {
 
 fn is_due(write: &TopicWrite, now_us: u64) -> bool {
     write.attempts.last().is_none_or(|last| {
-        last.to_us.map_or(last.from_us + PATIENCE_US, |to_us| to_us + PAUSE_US) <= now_us
+        last.to_us.map_or(last.from_us + ANSWER_TIMEOUT_US, |to_us| to_us + PAUSE_US) <= now_us
     })
 }
 

@@ -11,7 +11,7 @@ use crate::history::{Outcome, Place, Seen};
 use crate::world::World;
 
 /// A transfer is repeated if it is not answered within this time, in microseconds.
-const PATIENCE_US: u64 = 1_000_000;
+const ANSWER_TIMEOUT_US: u64 = 1_000_000;
 const ATTEMPTS_MAX: usize = 4;
 
 /// A page of accounts, and the request for it.
@@ -64,7 +64,7 @@ impl Load {
                 {
                     continue;
                 }
-                Some(last) => last.to_us.is_some() || last.from_us + PATIENCE_US < now_us,
+                Some(last) => last.to_us.is_some() || last.from_us + ANSWER_TIMEOUT_US < now_us,
             };
             if is_due {
                 world.send_transfer(self.any_node(world), index);

@@ -3,7 +3,7 @@
 use rand::RngExt;
 use starling_wire::{ErrorCode, ErrorKind, Response, StepOutcome, Version};
 
-use super::{Awaited, Repetition};
+use super::{Awaited, Retry};
 use crate::history::{ListGet, ListValue};
 use crate::world::World;
 
@@ -76,7 +76,7 @@ impl World {
                     && self.random.random()
                 {
                     call.attempts += 1;
-                    self.transactions.repetitions.push(Repetition { due_us: 0, index, attempt: 1 });
+                    self.transactions.retries.push(Retry { due_us: 0, index, attempt: 1 });
                 }
                 if error.kind() != ErrorKind::Unknown {
                     self.note_void(index);

@@ -92,7 +92,7 @@ struct Call {
 
 /// A further attempt of the transaction with this index.
 #[derive(Clone, Copy, Debug)]
-struct Repetition {
+struct Retry {
     due_us: u64,
     index: usize,
     /// The number in its header. A copy that a proxy has made claims to be the first attempt.
@@ -108,7 +108,7 @@ pub(crate) struct TransactionClients {
     awaited: BTreeMap<u64, Awaited>,
     /// By the index of the transaction.
     calls: Vec<Call>,
-    repetitions: Vec<Repetition>,
+    retries: Vec<Retry>,
     may_repeat: bool,
     /// The greatest length that was seen of each list.
     lengths: [usize; LISTS],
@@ -148,8 +148,8 @@ impl World {
         }
         let now_us = self.now_us;
         let due: Vec<_> =
-            self.transactions.repetitions.extract_if(.., |it| it.due_us <= now_us).collect();
-        for Repetition { index, attempt, .. } in due {
+            self.transactions.retries.extract_if(.., |it| it.due_us <= now_us).collect();
+        for Retry { index, attempt, .. } in due {
             self.send_transaction(index, attempt);
         }
         let is_recent = |awaited: &&Awaited| match **awaited {
@@ -163,20 +163,20 @@ impl World {
         };
         if self.transactions.awaited.values().filter(is_recent).count() < WAITING_MAX {
             let index = self.draw_transaction();
-            self.plan_repetition(index);
+            self.plan_retry(index);
             self.send_transaction(index, 0);
         }
     }
 
     /// Perhaps plans another attempt, which may come before the first one is answered.
-    fn plan_repetition(&mut self, index: usize) {
+    fn plan_retry(&mut self, index: usize) {
         if self.transactions.may_repeat && self.random.random_ratio(1, 3) {
             let delay_us = [0, 0, 50_000, 300_000, 1_500_000][self.random.random_range(0..5)];
             // Only a status recognizes a first attempt that comes long after another one (G11).
             let may_be_copy = delay_us == 0 || self.transactions.calls[index].has_status;
             let attempt = u8::from(!may_be_copy || self.random.random::<bool>());
             self.transactions.calls[index].attempts += 1;
-            self.transactions.repetitions.push(Repetition {
+            self.transactions.retries.push(Retry {
                 due_us: self.now_us + delay_us,
                 index,
                 attempt,

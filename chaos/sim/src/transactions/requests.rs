@@ -92,7 +92,8 @@ impl World {
     fn step_of(&mut self, index: usize, step: &ListStep) -> TransactionStep {
         let (keyspace, key) = place_of(step.list);
         let operation = if step.appends {
-            // Such an append is refused if another one comes first, as a repetition's first attempt does.
+            // Such an append is refused if another one comes first, as a retry's first attempt
+            // does.
             let most =
                 self.random.random_ratio(1, 5).then(|| self.transactions.lengths[step.list] + 1);
             StepOperation::Update(append(index, most))

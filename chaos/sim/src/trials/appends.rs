@@ -8,7 +8,7 @@ use starling_wire::{Expectation, KeyspaceSettings, Layout, Level};
 
 use crate::Script;
 use crate::accounts::SEPARATOR;
-use crate::history::{Ask, History, Posting, Reply};
+use crate::history::{Command, History, Posting, Reply};
 use crate::topics::{get, range};
 
 /// Lets a node hear nothing of cuts and of others' writes. It still repairs itself when it reads.
@@ -28,16 +28,16 @@ pub(super) fn torn_append(seed: u64) -> History {
     keep_from_log(&mut script, behind);
     let key = || Bytes::from_static(b"k");
     let events = ["a", "b", "c"].map(|payload| (Action::Put, payload.into())).to_vec();
-    let append = Ask::Append { key: key(), expected: Expectation::Absent, events };
+    let append = Command::Append { key: key(), expected: Expectation::Absent, events };
     let at = match script.call(proposer, append) {
         Reply::Appended { stamp, .. } if seed.is_multiple_of(2) => Some(stamp),
         _ => None,
     };
-    script.call(behind, Ask::Get { key: key(), at, level: Some(Level::Quorum) });
+    script.call(behind, Command::Get { key: key(), at, level: Some(Level::Quorum) });
     let level = Some(Level::One);
-    script.call(behind, Ask::Get { key: key(), at: None, level });
-    script.call(behind, Ask::Scan { prefix: key(), after: None, limit: 9, level });
-    script.call(behind, Ask::Versions { key: key(), from: Stamp::ZERO, limit: 1, level });
+    script.call(behind, Command::Get { key: key(), at: None, level });
+    script.call(behind, Command::Scan { prefix: key(), after: None, limit: 9, level });
+    script.call(behind, Command::Versions { key: key(), from: Stamp::ZERO, limit: 1, level });
     script.finish()
 }
 

@@ -10,7 +10,7 @@ use starling_storage::Action;
 use starling_wire::{Level, RingEdit, RingPhase};
 
 use super::scripts::put;
-use crate::history::Ask;
+use crate::history::Command;
 use crate::{Script, Stall};
 
 /// The node that joins a cluster of three.
@@ -38,8 +38,8 @@ pub(super) fn weigh(id: u64, weight: u32) -> RingEdit {
 }
 
 /// A read that the node's own replica answers.
-pub(super) fn get_one(key: &str) -> Ask {
-    Ask::Get { key: Bytes::copy_from_slice(key.as_bytes()), at: None, level: Some(Level::One) }
+pub(super) fn get_one(key: &str) -> Command {
+    Command::Get { key: Bytes::copy_from_slice(key.as_bytes()), at: None, level: Some(Level::One) }
 }
 
 /// Three nodes with keys, and a spare. Only logs repair replicas.
@@ -67,8 +67,8 @@ pub(super) fn fill(script: &mut Script, id: u64, kilobytes: u64) {
 }
 
 /// A put at QUORUM whose payload is a little longer than this one.
-pub(super) fn put_value(key: &str, payload: &[u8]) -> Ask {
-    Ask::Write {
+pub(super) fn put_value(key: &str, payload: &[u8]) -> Command {
+    Command::Write {
         key: Bytes::copy_from_slice(key.as_bytes()),
         action: Action::Put,
         payload: Bytes::copy_from_slice(payload),

@@ -7,7 +7,7 @@ use starling_wire::{Condition, Durability, Level};
 
 use super::scripts::{NOTICED_MS, put, write};
 use crate::Script;
-use crate::history::{Ask, History};
+use crate::history::{Command, History};
 
 /// Three nodes whose first has just made a cut of the log of `k`, and another key of that log.
 fn led(seed: u64) -> (Script, [u64; 3], String) {
@@ -70,7 +70,7 @@ pub(super) fn unsynced_write(seed: u64) -> History {
     let (mut script, [proposer, voter, third], other) = led(seed);
     script.stall(move |_, to, it| to == proposer && matches!(it, Some(PeerMessage::Write { .. })));
     let mut unsynced = put(&other, Level::Quorum);
-    if let Ask::Write { durability, .. } = &mut unsynced {
+    if let Command::Write { durability, .. } = &mut unsynced {
         *durability = Some(Durability::Interval);
     }
     script.call(third, unsynced);

@@ -7,7 +7,7 @@ use starling_storage::Action;
 use starling_wire::{Condition, Level};
 
 use crate::Script;
-use crate::history::{Ask, History, Reply};
+use crate::history::{Command, History, Reply};
 use crate::plan::{FaultKind, Shape};
 
 /// All peers have noticed a crash or a cut after this long, in milliseconds.
@@ -19,9 +19,14 @@ pub(super) fn roles(seed: u64) -> [u64; 3] {
     [0, 1, 2].map(|role| (seed + role * step) % 3 + 1)
 }
 
-pub(super) fn write(key: &str, action: Action, level: Level, condition: Option<Condition>) -> Ask {
+pub(super) fn write(
+    key: &str,
+    action: Action,
+    level: Level,
+    condition: Option<Condition>,
+) -> Command {
     let key = Bytes::copy_from_slice(key.as_bytes());
-    Ask::Write {
+    Command::Write {
         key,
         action,
         payload: Bytes::new(),
@@ -31,17 +36,21 @@ pub(super) fn write(key: &str, action: Action, level: Level, condition: Option<C
     }
 }
 
-pub(super) fn put(key: &str, level: Level) -> Ask {
+pub(super) fn put(key: &str, level: Level) -> Command {
     write(key, Action::Put, level, None)
 }
 
-fn put_over(key: &str, version: &Reply) -> Ask {
+fn put_over(key: &str, version: &Reply) -> Command {
     let stamp = if let Reply::Written { stamp, .. } = version { *stamp } else { Stamp::ZERO };
     write(key, Action::Put, Level::Quorum, Some(Condition::Version(stamp.into())))
 }
 
-pub(super) fn get(key: &str) -> Ask {
-    Ask::Get { key: Bytes::copy_from_slice(key.as_bytes()), at: None, level: Some(Level::Quorum) }
+pub(super) fn get(key: &str) -> Command {
+    Command::Get {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        at: None,
+        level: Some(Level::Quorum),
+    }
 }
 
 /// Five nodes: the home replicas of `key`, and a node that is none.
@@ -125,7 +134,7 @@ pub(super) fn missed_delete(seed: u64) -> History {
     script.cut(writer, behind);
     script.call(writer, write("k", Action::Delete, Level::Quorum, None));
     let level = Some(Level::Quorum);
-    script.call(behind, Ask::Scan { prefix: Bytes::new(), after: None, limit: 10, level });
+    script.call(behind, Command::Scan { prefix: Bytes::new(), after: None, limit: 10, level });
     script.finish()
 }
 
@@ -239,14 +248,14 @@ pub(super) fn decided_alone(seed: u64) -> History {
 /// The coordinator of a group stands still while another node takes the group over.
 pub(super) fn two_coordinators(seed: u64) -> History {
     let mut script = Script::recorded(seed, 3);
-    let commit = |offset| Ask::Commit { group: seed, offset };
+    let commit = |offset| Command::Commit { group: seed, offset };
     let first = script.call_until_answered(&[1, 2, 3], &commit(1));
     let pause = script.begin(FaultKind::Pause(NodeId(first)));
     script.run_ms(3_000);
     script.call_until_answered(&[first % 3 + 1, (first + 1) % 3 + 1], &commit(2));
     script.end(pause);
     script.run_ms(1);
-    script.call_until_answered(&[first], &Ask::Offset { group: seed });
+    script.call_until_answered(&[first], &Command::Offset { group: seed });
     script.finish()
 }
 

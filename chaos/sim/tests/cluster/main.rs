@@ -19,8 +19,8 @@ mod producers;
 mod progress;
 mod queue_jobs;
 mod queues;
-mod repetitions;
 mod replication;
+mod retries;
 mod ring;
 #[path = "../runs/mod.rs"]
 mod runs;

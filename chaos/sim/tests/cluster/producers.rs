@@ -20,7 +20,7 @@ use starling_wire::{Level, Request, Response};
 /// Batches that a producer sends ahead, as Kafka's clients do.
 const AHEAD: usize = 5;
 /// A producer repeats a batch that is not answered within this time, in microseconds.
-const PATIENCE_US: u64 = 1_500_000;
+const ANSWER_TIMEOUT_US: u64 = 1_500_000;
 
 fn keyspace(world: &Script) -> KeyspaceId {
     let id = world.nodes().find(|&id| world.is_up(id)).unwrap();
@@ -155,7 +155,7 @@ impl Producer {
                     self.offsets.extend(placed.offset.map(|offset| (numbers.start, offset)));
                     return false;
                 }
-                None if world.now_us() < sent_us + PATIENCE_US => {}
+                None if world.now_us() < sent_us + ANSWER_TIMEOUT_US => {}
                 _ => *tried = None,
             }
             true

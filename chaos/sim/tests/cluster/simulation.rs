@@ -1,7 +1,7 @@
 //! Runs under random faults: they are deterministic, and give the checkers work.
 
 use starling_clock::NodeId;
-use starling_sim::history::{Ask, IncidentKind, Reply};
+use starling_sim::history::{Command, IncidentKind, Reply};
 use starling_sim::plan::{Fault, FaultKind, Plan, Profile};
 use starling_sim::{Settings, check};
 use starling_wire::{ErrorCode, ErrorKind};
@@ -62,8 +62,10 @@ fn a_calm_cluster_does_everything_that_it_is_asked() {
                 if run.history.altered.iter().any(|(_, it)| it.name.0 == operation.keyspace) => {}
             // Clients find the coordinator of a group by asking.
             Reply::Error { code: ErrorCode::NotHome, .. }
-                if matches!(operation.ask, Ask::Commit { .. } | Ask::Offset { .. }) => {}
-            // Impatient clients allow only milliseconds for a stamp, by their estimate of the time.
+                if matches!(operation.command, Command::Commit { .. } | Command::Offset { .. }) => {
+            }
+            // Clients with short timeouts allow only milliseconds for a stamp, by their estimate of
+            // the time.
             Reply::Error { code: ErrorCode::Overloaded, .. } if operation.until != 0 => {}
             Reply::Error { .. } => panic!("{operation:?}"),
             _ => {}

@@ -77,7 +77,7 @@ fn fewer_steps_under_a_used_id_are_refused() {
 }
 
 #[test]
-fn a_repetition_without_its_status_gets_the_first_answer_even_for_a_read_in_another_log() {
+fn a_retry_without_its_status_gets_the_first_answer_even_for_a_read_in_another_log() {
     let mut world = bank(1);
     let steps = vec![step(BOOKS[0], b"k", add_one()), step(BOOKS[1], b"k", StepOperation::Read)];
     let request = Request::Transaction { steps: steps.into() };

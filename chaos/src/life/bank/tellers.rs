@@ -78,7 +78,7 @@ impl Transfer {
         let receipt =
             json!({ "serial": serial, "from": from, "to": to, "amount": amount }).to_string();
         let id = RequestId { client: CLIENT, sequence: serial };
-        let mut is_repetition = false;
+        let mut is_retry = false;
         let what = format!("transfer {serial}");
         let outcome = insist(&what, async || {
             let transaction = client
@@ -92,7 +92,7 @@ impl Transfer {
                 .step(accounts.update(to.to_string()).add("balance", amount))
                 .step(receipts.put(format!("receipt/{serial}"), receipt.clone()).if_absent())
                 .step(receipts.put(format!("session/{teller}"), "{}").ttl(SESSION_TTL));
-            let was_sent = std::mem::replace(&mut is_repetition, true);
+            let was_sent = std::mem::replace(&mut is_retry, true);
             match if was_sent { transaction.repeating(id) } else { transaction.named(id) }.await {
                 Ok(transacted) => Ok(Ok(transacted)),
                 Err(TransactionError::Refused(refused)) => Ok(Err(refused)),

@@ -11,7 +11,7 @@ import customers
 import kafka_copy
 import verdict
 from ledger import Ledger
-from patience import PATIENCE, Broken, eventually, insist
+from polling import TIMEOUT, Broken, eventually, insist
 from premises import KEYSPACES, Hazard, Shop
 
 WAVES = 2
@@ -86,7 +86,7 @@ def age(shop: Shop) -> None:
         insist(f"a short age of {name}", partial(shop.client.alter_keyspace, name, log_age_ms=BRIEF_AGE_MS))
     for name in KEYSPACES:
         if not eventually(partial(insist, f"the log of {name}", partial(is_log_empty, shop, name))):
-            raise Broken(f"the log of {name} still has events, {PATIENCE} s after its age was set to {BRIEF_AGE_MS} ms")
+            raise Broken(f"the log of {name} still has events, {TIMEOUT} s after its age was set to {BRIEF_AGE_MS} ms")
         insist(f"the former age of {name}", partial(shop.client.alter_keyspace, name, log_age_ms="forever"))
     customers.send_all(shop, wave)
 

@@ -7,7 +7,7 @@ from threading import Timer
 import starling
 
 from ledger import Checkout
-from patience import PATIENCE, Broken, eventually, insist
+from polling import TIMEOUT, Broken, eventually, insist
 from premises import ACCOUNTS, ORDERS, PAYMENTS, STOCK, Shop
 
 WORKERS = 3
@@ -35,12 +35,12 @@ def handle(shop: Shop, job: starling.Job) -> None:
 def work(shop: Shop) -> None:
     """Runs the workers until the queue says that all its jobs are done or dead."""
     queue = shop.queue()
-    alarm = Timer(PATIENCE, queue.stop)
+    alarm = Timer(TIMEOUT, queue.stop)
     alarm.start()
     try:
         insist("jobs", lambda: queue.run(partial(handle, shop), concurrency=WORKERS, until_empty=True))
         if alarm.finished.is_set():
-            raise Broken(f"the queue is not empty after {PATIENCE} s: {insist('the queue', queue.describe)}")
+            raise Broken(f"the queue is not empty after {TIMEOUT} s: {insist('the queue', queue.describe)}")
     finally:
         alarm.cancel()
 
@@ -64,7 +64,7 @@ def pay_and_abandon(shop: Shop, checkouts: Sequence[Checkout]) -> None:
 
     def are_paid() -> bool:
         for job in insist("jobs", lambda: queue.receive(len(checkouts), wait=1)):
-            # The payment of a rarity takes the last item, so its repetition meets a bound that no longer holds.
+            # The payment of a rarity takes the last item, so its retry meets a bound that no longer holds.
             shop.deliver(job.json()["product"])
             insist(f"the payment of {job.key}", partial(pay, shop.client, job))
             unpaid.discard(job.key)

@@ -9,14 +9,14 @@ from uuid import uuid4
 import starling
 
 from ledger import Checkout, Sending
-from patience import insist
+from polling import insist
 from premises import ACCOUNTS, ORDERS, STAPLES, Hazard, Shop
 
 # So few that transactions often wait for each other.
 CUSTOMERS = ("ada", "bob", "eve")
 # The number of checkouts in a wave, which has one of each kind.
 WAVE = 4
-REPETITIONS = 2
+RETRIES = 2
 
 
 def place_wave(shop: Shop) -> list[Checkout]:
@@ -55,9 +55,9 @@ def send_all(shop: Shop, checkouts: Sequence[Checkout]) -> None:
 def send(shop: Shop, checkout: Checkout) -> None:
     orders = [checkout.order]
     if checkout.sending == "repeated":
-        orders += [checkout.order] * REPETITIONS
+        orders += [checkout.order] * RETRIES
     elif checkout.sending == "new-keys":
-        orders += [f"order/{uuid4().hex}" for _ in range(REPETITIONS)]
+        orders += [f"order/{uuid4().hex}" for _ in range(RETRIES)]
     for order in orders:
         try:
             insist(checkout.request_id, partial(transact, shop.client, checkout, order))

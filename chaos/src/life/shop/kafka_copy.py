@@ -3,7 +3,7 @@
 import subprocess
 
 from ledger import Tables
-from patience import PATIENCE, Broken, eventually
+from polling import TIMEOUT, Broken, eventually
 from premises import KEYSPACES, Shop
 
 GROUP = "shop-copy"
@@ -27,9 +27,9 @@ def consume(shop: Shop) -> None:
     command = ["kcat", "-b", shop.brokers, "-G", GROUP, "-q", "-e", "-f", r"%t\t%k\t%s\n"]
     command += ["-X", "auto.offset.reset=earliest", "-X", "fetch.wait.max.ms=20", *KEYSPACES]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     except subprocess.TimeoutExpired as error:
-        raise Broken(f"the Kafka group has not reached the end of the logs after {PATIENCE} s") from error
+        raise Broken(f"the Kafka group has not reached the end of the logs after {TIMEOUT} s") from error
     if done.returncode != 0 and COORDINATOR_MOVED not in done.stderr:
         raise Broken(f"the Kafka group has failed: {done.stderr.strip()}")
     for line in done.stdout.splitlines():

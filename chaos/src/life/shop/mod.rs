@@ -9,7 +9,7 @@
 //! | `premises.py`, `ledger.py` | the keyspaces and the queue; what the cluster has answered |
 //! | `customers.py`, `billing.py`, `kafka_copy.py` | checkouts; the workers; the Kafka group |
 //! | `verdict.py` | the judge |
-//! | `patience.py` | waits for conditions |
+//! | `polling.py` | waits for conditions |
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,13 +35,13 @@ const FILES: [(&str, &str); 9] = [
     ("customers.py", include_str!("customers.py")),
     ("kafka_copy.py", include_str!("kafka_copy.py")),
     ("ledger.py", include_str!("ledger.py")),
-    ("patience.py", include_str!("patience.py")),
+    ("polling.py", include_str!("polling.py")),
     ("premises.py", include_str!("premises.py")),
     ("verdict.py", include_str!("verdict.py")),
 ];
 /// The shop bounds each of its waits, so only a client that hangs takes this long.
 const RUN_MAX: Duration = Duration::from_mins(10);
-/// What a checkout and its payment leave at a replica, with their repetitions, locks and statuses.
+/// What a checkout and its payment leave at a replica, with their retries, locks and statuses.
 const CHECKOUT_BYTES: usize = 10 << 10;
 
 /// The installed program. Its state is in its directory, so all clones are the same shop.

@@ -8,7 +8,7 @@ from functools import partial
 import starling
 
 from ledger import Ledger, Tables
-from patience import insist
+from polling import insist
 
 # By order: its checkout, customer, product and price.
 ORDERS = "shop-orders"

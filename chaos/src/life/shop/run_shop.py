@@ -24,7 +24,7 @@ import starling
 
 import actions
 from ledger import Ledger
-from patience import Broken
+from polling import Broken
 from premises import Hazard, Shop
 
 

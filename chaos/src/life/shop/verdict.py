@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import starling
 
 from ledger import Ledger, Tables
-from patience import Broken
+from polling import Broken
 from premises import ACCOUNTS, ORDERS, PAYMENTS, STAPLE_COUNT, STAPLES, STOCK
 
 

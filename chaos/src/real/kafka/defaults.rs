@@ -22,7 +22,7 @@ pub(super) fn fault(logs: &BTreeMap<i32, Log>, report: &Report) -> Option<String
     } else if refused.len() + unknown.len() < absent {
         "acknowledged records are missing"
     } else if !refused.is_empty() {
-        "a passing state got a final error"
+        "a transient state got a final error"
     } else {
         return None;
     };

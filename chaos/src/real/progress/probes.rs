@@ -1,6 +1,6 @@
 //! [`Probes`]: clients that repeat their rounds of requests, and note how long each request takes.
 //!
-//! They are patient: a request is repeated only after an error. So the nodes and the library alone
+//! A request is repeated only after an error. So the nodes and the library alone
 //! must get it past a fault.
 
 use std::cell::Cell;
@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::clients::{Clients, Failure};
 use super::kind::{Kind, ROUNDS};
-use crate::processes::{HarnessError, PATIENCE};
+use crate::processes::{HARNESS_TIMEOUT, HarnessError};
 use crate::real::time::{Clock, micros};
 
 /// The pause after a failed attempt.
@@ -37,10 +37,10 @@ impl Probes<'_> {
         let first_round = |client: usize| async move {
             let number = self.next_number(client);
             for &kind in ROUNDS[client] {
-                let wait = self.request(kind, number, PATIENCE, PATIENCE).await;
+                let wait = self.request(kind, number, HARNESS_TIMEOUT, HARNESS_TIMEOUT).await;
                 if wait.to_us.is_none() {
                     let what = format!("{} before the fault: {:?}", wait.what, wait.notes);
-                    return Err(HarnessError::Patience(what));
+                    return Err(HarnessError::Timeout(what));
                 }
             }
             Ok(())
@@ -61,8 +61,8 @@ impl Probes<'_> {
             let number = self.next_number(client);
             for &kind in ROUNDS[client] {
                 let Some(left_us) = until_us.checked_sub(self.clock.now_us()) else { return waits };
-                let patience = Duration::from_micros(left_us) + bound(kind);
-                let wait = self.request(kind, number, bound(kind), patience).await;
+                let time_limit = Duration::from_micros(left_us) + bound(kind);
+                let wait = self.request(kind, number, bound(kind), time_limit).await;
                 let has_failed = wait.to_us.is_none();
                 waits.push((kind, wait));
                 if has_failed {
@@ -81,8 +81,14 @@ impl Probes<'_> {
         u32::try_from(client).expect("there are few clients") * 1_000_000 + round
     }
 
-    /// Makes attempts until one succeeds. A wait without an end has outlasted `patience`.
-    async fn request(&self, kind: Kind, number: u32, bound: Duration, patience: Duration) -> Wait {
+    /// Makes attempts until one succeeds. A wait without an end has outlasted `time_limit`.
+    async fn request(
+        &self,
+        kind: Kind,
+        number: u32,
+        bound: Duration,
+        time_limit: Duration,
+    ) -> Wait {
         let from_us = self.clock.now_us();
         let mut notes = Vec::new();
         let attempts = Box::pin(async {
@@ -93,10 +99,10 @@ impl Probes<'_> {
                 }
                 // After a wrong answer the request never succeeds.
                 let is_wrong = matches!(failure, Failure::MissingRow);
-                sleep(if is_wrong { 2 * patience } else { RETRY }).await;
+                sleep(if is_wrong { 2 * time_limit } else { RETRY }).await;
             }
         });
-        let has_succeeded = timeout(patience, attempts).await.is_ok();
+        let has_succeeded = timeout(time_limit, attempts).await.is_ok();
         Wait {
             what: kind.name(),
             node: self.clients.first_node(kind, number),

@@ -13,7 +13,7 @@ use super::clients::{Clients, Listeners, create_keyspaces};
 use super::kind::{Kind, ROUNDS};
 use super::probes::Probes;
 use super::{Fault, Outcome, ProgressSettings, http};
-use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses};
+use crate::processes::{HARNESS_TIMEOUT, HarnessError, ProcessCluster, free_addresses};
 use crate::real::cluster::Cluster;
 use crate::real::proxy::Proxy;
 use crate::real::recorder::Recorder;
@@ -30,7 +30,7 @@ const MARGIN: Duration = Duration::from_millis(500);
 const AFTERMATH: Duration = Duration::from_millis(1_500);
 /// G26 gives more time to a node that was slow this recently, so no fault hits such a node.
 const REST: Duration = Duration::from_secs(15);
-/// Pause between two questions whether a node is ready.
+/// Pause between two checks of whether a node is ready.
 const POLL: Duration = Duration::from_millis(50);
 
 /// See the module documentation.
@@ -83,7 +83,7 @@ impl<'a> Rig<'a> {
     async fn try_all(&mut self) -> Result<(), HarnessError> {
         let settings = self.settings;
         let mut config = self.cluster.client_config()?;
-        config.request_timeout = PATIENCE;
+        config.request_timeout = HARNESS_TIMEOUT;
         let client =
             Client::connect(config.clone()).await.map_err(client_error("first connection"))?;
         let nodes: Vec<NodeId> = self.listeners.iter().map(|it| it.node).collect();
@@ -142,7 +142,7 @@ impl<'a> Rig<'a> {
         let note = format!("{note}; after the fault has ended");
         let waits = probes.work(AFTERMATH, &|_| times * Fault::bound_of_return(round_trip)).await;
         self.outcome.judge(waits, self.clock.now_us(), &note);
-        self.expect_readiness(victim, 200, PATIENCE, &note).await;
+        self.expect_readiness(victim, 200, HARNESS_TIMEOUT, &note).await;
         Ok(())
     }
 

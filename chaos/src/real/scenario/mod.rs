@@ -28,7 +28,7 @@ use super::proxy::Proxy;
 use super::recorder::Recorder;
 use super::run::{NODE_SETTINGS, interrupted, wait_until_well};
 use super::time::Clock;
-use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
+use crate::processes::{HARNESS_TIMEOUT, HarnessError, ProcessCluster, free_addresses, io_error};
 
 /// A regression scenario: a failure that must not happen again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -169,7 +169,7 @@ impl Stage {
         let mut cluster = Cluster::new(processes, network, recorder, &kinds)?;
         (0..cluster.len()).try_for_each(|index| cluster.start(index))?;
         let mut config = cluster.client_config()?;
-        config.request_timeout = PATIENCE;
+        config.request_timeout = HARNESS_TIMEOUT;
         let client = Client::connect(config.clone()).await?;
         let nodes: Vec<NodeId> = (0..cluster.len()).map(|index| cluster.id(index)).collect();
         wait_until_well(&client, &nodes).await?;

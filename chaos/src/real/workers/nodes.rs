@@ -1,4 +1,4 @@
-//! [`Nodes`]: lets sessions freeze and kill nodes, and ask them questions past the relays.
+//! [`Nodes`]: lets sessions freeze and kill nodes, and send them requests past the relays.
 //!
 //! Invariants:
 //!

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use starling_clock::{NodeId, Stamp};
-use starling_sim::history::{Ask, History, Operation, Reply, Seen};
+use starling_sim::history::{Command, History, Operation, Reply, Seen};
 use starling_storage::{Action, KeyspaceId, RequestId, sibling};
 use starling_wire::{Condition, ErrorCode, ErrorKind, Expectation};
 
@@ -37,15 +37,15 @@ impl Session {
             Some(Condition::Version(stamp)) => arguments["if_version"] = stamp.0.to_string().into(),
             None => {}
         }
-        let ask = write(key, Action::Put, value.into(), condition);
-        self.record(WorkloadKind::Register, ask, "put", arguments).await
+        let command = write(key, Action::Put, value.into(), condition);
+        self.record(WorkloadKind::Register, command, "put", arguments).await
     }
 
     /// Deletes a key of the keyspace `register`, which nobody else may delete.
     pub(super) async fn delete(&mut self, key: &str) -> Reply {
         self.common.records.borrow_mut().deletes.insert(bytes_of(key), self.next_request());
-        let ask = write(key, Action::Delete, Bytes::new(), None);
-        self.record(WorkloadKind::Register, ask, "delete", json!({ "key": key })).await
+        let command = write(key, Action::Delete, Bytes::new(), None);
+        self.record(WorkloadKind::Register, command, "delete", json!({ "key": key })).await
     }
 
     /// Appends `count` new values in the keyspace `streams`.
@@ -56,25 +56,29 @@ impl Session {
         if let Some(revision) = revision {
             arguments["if_revision"] = revision.into();
         }
-        let ask = Ask::Append {
+        let command = Command::Append {
             key: bytes_of(key),
             expected: revision.map_or(Expectation::Any, Expectation::Revision),
             events: values.into_iter().map(|value| (Action::Put, value.into())).collect(),
         };
-        self.record(WorkloadKind::Streams, ask, "append", arguments).await
+        self.record(WorkloadKind::Streams, command, "append", arguments).await
     }
 
     /// Reads a key of the keyspace `register`. The key must never be deleted: the clients do not
     /// tell a deleted key from one that was never written.
     pub(super) async fn get(&mut self, key: &str) -> Reply {
-        let ask = Ask::Get { key: bytes_of(key), at: None, level: None };
-        self.record(WorkloadKind::Register, ask, "get", json!({ "key": key })).await
+        let command = Command::Get { key: bytes_of(key), at: None, level: None };
+        self.record(WorkloadKind::Register, command, "get", json!({ "key": key })).await
     }
 
     pub(super) async fn history(&mut self, keyspace: WorkloadKind, key: &str) -> Reply {
-        let ask =
-            Ask::Versions { key: bytes_of(key), from: Stamp::ZERO, limit: u32::MAX, level: None };
-        self.record(keyspace, ask, "history", json!({ "key": key })).await
+        let command = Command::Versions {
+            key: bytes_of(key),
+            from: Stamp::ZERO,
+            limit: u32::MAX,
+            level: None,
+        };
+        self.record(keyspace, command, "history", json!({ "key": key })).await
     }
 
     fn next_request(&self) -> RequestId {
@@ -84,15 +88,15 @@ impl Session {
     async fn record(
         &mut self,
         keyspace: WorkloadKind,
-        ask: Ask,
+        command: Command,
         call: &'static str,
         mut arguments: Value,
     ) -> Reply {
         arguments["keyspace"] = keyspace.name().into();
-        let index = self.begin(keyspace, ask.clone());
+        let index = self.begin(keyspace, command.clone());
         let reply = match self.call(call, arguments).await {
             Answer::Done(result) => {
-                let reply = reply_of(&ask, &result, &self.common.records.borrow().deletes);
+                let reply = reply_of(&command, &result, &self.common.records.borrow().deletes);
                 reply.unwrap_or_else(|| {
                     self.fail(call, &format!("the result is {result}"));
                     Reply::None
@@ -115,7 +119,7 @@ impl Session {
     }
 
     /// Records an operation that is about to be sent; returns its index.
-    fn begin(&self, keyspace: WorkloadKind, ask: Ask) -> usize {
+    fn begin(&self, keyspace: WorkloadKind, command: Command) -> usize {
         let mut history = self.common.recorder.history.borrow_mut();
         history.operations.push(Operation {
             client: self.id,
@@ -125,7 +129,7 @@ impl Session {
             observed: 0,
             until: 0,
             keyspace: keyspace.name().to_owned(),
-            ask,
+            command,
             from_us: self.now_us(),
             to_us: None,
             reply: Reply::None,
@@ -159,8 +163,8 @@ fn bytes_of(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn write(key: &str, action: Action, payload: Bytes, condition: Option<Condition>) -> Ask {
-    Ask::Write { key: bytes_of(key), action, payload, level: None, durability: None, condition }
+fn write(key: &str, action: Action, payload: Bytes, condition: Option<Condition>) -> Command {
+    Command::Write { key: bytes_of(key), action, payload, level: None, durability: None, condition }
 }
 
 /// The payload of the event of a request that has `part` events before it.
@@ -180,16 +184,16 @@ fn request_of(key: &[u8], action: Action, payload: &[u8], deletes: &Deletes) -> 
 }
 
 /// The reply that a call's result stands for; `None` if the result is malformed.
-fn reply_of(ask: &Ask, result: &Value, deletes: &Deletes) -> Option<Reply> {
-    match ask {
-        Ask::Write { .. } => Some(Reply::Written {
+fn reply_of(command: &Command, result: &Value, deletes: &Deletes) -> Option<Reply> {
+    match command {
+        Command::Write { .. } => Some(Reply::Written {
             stamp: stamp_of(&result["stamp"])?,
             superseded: result["superseded"].as_bool()?,
             acks: u8::try_from(result["acks"].as_u64()?).ok()?,
             // Unless the client says whether the event is late, it may be.
             late: result["late"].as_bool().unwrap_or(true),
         }),
-        Ask::Append { events, .. } => {
+        Command::Append { events, .. } => {
             // A result describes the last event, and a reply the first.
             let before = u16::try_from(events.len() - 1).ok()?;
             Some(Reply::Appended {
@@ -198,9 +202,9 @@ fn reply_of(ask: &Ask, result: &Value, deletes: &Deletes) -> Option<Reply> {
                 revision: Some(result["revision"].as_u64()?.checked_sub(before.into())?),
             })
         }
-        Ask::Get { .. } if result.is_null() => Some(Reply::Value(None)),
-        Ask::Get { key, .. } => Some(Reply::Value(Some(seen(key, result, deletes)?))),
-        Ask::Versions { key, .. } => {
+        Command::Get { .. } if result.is_null() => Some(Reply::Value(None)),
+        Command::Get { key, .. } => Some(Reply::Value(Some(seen(key, result, deletes)?))),
+        Command::Versions { key, .. } => {
             let versions = result.as_array()?.iter().map(|version| seen(key, version, deletes));
             Some(Reply::Versions { versions: versions.collect::<Option<_>>()?, more: false })
         }
@@ -235,11 +239,11 @@ mod tests {
     #[test]
     fn the_reply_to_an_append_describes_its_first_event() {
         let events = vec![(Action::Put, Bytes::new()); 3];
-        let ask = Ask::Append { key: bytes_of("key"), expected: Expectation::Any, events };
+        let command = Command::Append { key: bytes_of("key"), expected: Expectation::Any, events };
         let result = json!({ "stamp": "1000.5@2", "revision": 6, "offsets": [40, 41, 42] });
         let stamp = "1000.3@2".parse().unwrap();
         let first = Reply::Appended { stamp, offset: Some(40), revision: Some(4) };
-        assert_eq!(reply_of(&ask, &result, &Deletes::new()), Some(first));
-        assert_eq!(reply_of(&ask, &Value::Null, &Deletes::new()), None);
+        assert_eq!(reply_of(&command, &result, &Deletes::new()), Some(first));
+        assert_eq!(reply_of(&command, &Value::Null, &Deletes::new()), None);
     }
 }

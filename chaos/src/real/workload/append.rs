@@ -1,7 +1,7 @@
 //! Appends events to keys, and reads their whole history: accounts, orders.
 
 use bytes::Bytes;
-use starling_sim::history::Ask;
+use starling_sim::history::Command;
 
 use super::{Draw, Workload};
 
@@ -12,7 +12,7 @@ const ASKS_OF_KEY: u32 = 60;
 
 #[derive(Default)]
 pub(super) struct Append {
-    asks: u32,
+    commands: u32,
 }
 
 fn key(number: u32) -> Bytes {
@@ -20,9 +20,9 @@ fn key(number: u32) -> Bytes {
 }
 
 impl Workload for Append {
-    fn draw(&mut self, draw: &mut Draw<'_>) -> Ask {
-        self.asks += 1;
-        let key = key(self.asks / ASKS_OF_KEY + draw.below(OPEN));
+    fn draw(&mut self, draw: &mut Draw<'_>) -> Command {
+        self.commands += 1;
+        let key = key(self.commands / ASKS_OF_KEY + draw.below(OPEN));
         match draw.below(10) {
             0..6 => draw.put(key),
             6 => draw.get(key, None),
@@ -32,6 +32,6 @@ impl Workload for Append {
 
     fn keys(&self) -> Vec<Bytes> {
         // Other clients may be a little ahead.
-        (0..self.asks / ASKS_OF_KEY + 2 * OPEN).map(key).collect()
+        (0..self.commands / ASKS_OF_KEY + 2 * OPEN).map(key).collect()
     }
 }

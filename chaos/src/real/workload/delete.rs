@@ -1,7 +1,7 @@
 //! Keys that are constantly created and deleted, and scans over them.
 
 use bytes::Bytes;
-use starling_sim::history::Ask;
+use starling_sim::history::Command;
 
 use super::{Draw, Workload};
 
@@ -14,7 +14,7 @@ fn key(number: u32) -> Bytes {
 }
 
 impl Workload for Delete {
-    fn draw(&mut self, draw: &mut Draw<'_>) -> Ask {
+    fn draw(&mut self, draw: &mut Draw<'_>) -> Command {
         let number = draw.below(KEYS);
         match draw.below(20) {
             0..6 => draw.put(key(number)),
@@ -23,7 +23,7 @@ impl Workload for Delete {
             _ => {
                 let prefix = format!("d{}", number / 10).into();
                 let (limit, level) = (1 + draw.below(40), draw.read_level());
-                Ask::Scan { prefix, after: None, limit, level }
+                Command::Scan { prefix, after: None, limit, level }
             }
         }
     }

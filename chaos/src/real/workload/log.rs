@@ -1,7 +1,7 @@
 //! Writes at quorum, for the consumers of the partitions' logs (`consumers.rs`).
 
 use bytes::Bytes;
-use starling_sim::history::Ask;
+use starling_sim::history::Command;
 use starling_storage::Action;
 
 use super::{Draw, Workload};
@@ -13,7 +13,7 @@ const ASKS_OF_KEY: u32 = 20;
 
 #[derive(Default)]
 pub(super) struct Log {
-    asks: u32,
+    commands: u32,
 }
 
 fn key(number: u32) -> Bytes {
@@ -21,18 +21,18 @@ fn key(number: u32) -> Bytes {
 }
 
 impl Workload for Log {
-    fn draw(&mut self, draw: &mut Draw<'_>) -> Ask {
-        self.asks += 1;
-        let key = key(self.asks / ASKS_OF_KEY + draw.below(OPEN));
+    fn draw(&mut self, draw: &mut Draw<'_>) -> Command {
+        self.commands += 1;
+        let key = key(self.commands / ASKS_OF_KEY + draw.below(OPEN));
         let (action, payload) = match draw.below(10) {
             0 => (Action::Delete, Bytes::new()),
             _ => (Action::Put, draw.payload()),
         };
-        Ask::Write { key, action, payload, level: None, durability: None, condition: None }
+        Command::Write { key, action, payload, level: None, durability: None, condition: None }
     }
 
     fn keys(&self) -> Vec<Bytes> {
         // Other clients may be a little ahead.
-        (0..self.asks / ASKS_OF_KEY + 2 * OPEN).map(key).collect()
+        (0..self.commands / ASKS_OF_KEY + 2 * OPEN).map(key).collect()
     }
 }

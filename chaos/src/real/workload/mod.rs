@@ -21,7 +21,7 @@ use rand_chacha::ChaCha8Rng;
 use starling_client::KeyspaceDefinition;
 use starling_clock::Stamp;
 use starling_sim::accounts::SEPARATOR;
-use starling_sim::history::Ask;
+use starling_sim::history::Command;
 use starling_storage::Action;
 use starling_wire::{Durability, KeyspaceSettings, Level};
 
@@ -112,7 +112,7 @@ impl WorkloadKind {
 /// The requests of one client to one workload.
 pub(super) trait Workload {
     /// Draws the next request.
-    fn draw(&mut self, draw: &mut Draw<'_>) -> Ask;
+    fn draw(&mut self, draw: &mut Draw<'_>) -> Command;
 
     /// All keys that any client may have written by now, for the final reads.
     fn keys(&self) -> Vec<Bytes>;
@@ -132,7 +132,7 @@ impl Draw<'_> {
         self.random.random_range(0..bound)
     }
 
-    fn put(&mut self, key: Bytes) -> Ask {
+    fn put(&mut self, key: Bytes) -> Command {
         let payload = self.payload();
         self.write(key, Action::Put, payload)
     }
@@ -147,11 +147,11 @@ impl Draw<'_> {
         [self.tag.as_bytes(), b".", &filling].concat().into()
     }
 
-    fn delete(&mut self, key: Bytes) -> Ask {
+    fn delete(&mut self, key: Bytes) -> Command {
         self.write(key, Action::Delete, Bytes::new())
     }
 
-    fn write(&mut self, key: Bytes, action: Action, payload: Bytes) -> Ask {
+    fn write(&mut self, key: Bytes, action: Action, payload: Bytes) -> Command {
         let level = match self.below(20) {
             0 => Some(Level::One),
             1 => Some(Level::All),
@@ -159,17 +159,17 @@ impl Draw<'_> {
             _ => None,
         };
         let durability = (self.below(20) == 0).then_some(Durability::Interval);
-        Ask::Write { key, action, payload, level, durability, condition: None }
+        Command::Write { key, action, payload, level, durability, condition: None }
     }
 
-    fn get(&mut self, key: Bytes, at: Option<Stamp>) -> Ask {
+    fn get(&mut self, key: Bytes, at: Option<Stamp>) -> Command {
         let level = self.read_level();
-        Ask::Get { key, at, level }
+        Command::Get { key, at, level }
     }
 
-    fn versions(&mut self, key: Bytes) -> Ask {
+    fn versions(&mut self, key: Bytes) -> Command {
         let level = self.read_level();
-        Ask::Versions { key, from: Stamp::ZERO, limit: u32::MAX, level }
+        Command::Versions { key, from: Stamp::ZERO, limit: u32::MAX, level }
     }
 
     fn read_level(&mut self) -> Option<Level> {
@@ -200,16 +200,16 @@ mod tests {
                     let mut draw = Draw { random: &mut random, tag, seen };
                     workload.draw(&mut draw)
                 };
-                let asks: Vec<Ask> = (0..3_000).map(one).collect();
-                (asks, workload.keys())
+                let commands: Vec<Command> = (0..3_000).map(one).collect();
+                (commands, workload.keys())
             };
             assert_eq!(asks(1), asks(1));
-            let (asks, keys) = asks(2);
+            let (commands, keys) = asks(2);
             let mut payloads = BTreeSet::new();
-            for ask in asks {
-                let (key, events) = match ask {
-                    Ask::Write { key, action, payload, .. } => (key, vec![(action, payload)]),
-                    Ask::Append { key, events, .. } => (key, events),
+            for command in commands {
+                let (key, events) = match command {
+                    Command::Write { key, action, payload, .. } => (key, vec![(action, payload)]),
+                    Command::Append { key, events, .. } => (key, events),
                     _ => continue,
                 };
                 assert!(keys.contains(&key), "{key:?}");

@@ -1,7 +1,7 @@
 //! Keys that are overwritten and read.
 
 use bytes::Bytes;
-use starling_sim::history::Ask;
+use starling_sim::history::Command;
 
 use super::{Draw, Workload};
 
@@ -15,7 +15,7 @@ fn key(number: u32) -> Bytes {
 }
 
 impl Workload for Register {
-    fn draw(&mut self, draw: &mut Draw<'_>) -> Ask {
+    fn draw(&mut self, draw: &mut Draw<'_>) -> Command {
         // The smaller of two draws: some keys are used more than others.
         let key = key(draw.below(KEYS).min(draw.below(KEYS)));
         match draw.below(20) {

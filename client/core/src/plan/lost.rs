@@ -6,12 +6,12 @@ use super::{Plan, StreamId};
 use crate::time::Instant;
 
 impl Plan {
-    /// Partitions that nothing has served for `patience`, and why. They count as lost from `now` on
+    /// Partitions that nothing has served for `timeout`, and why. They count as lost from `now` on
     /// again.
-    pub fn take_lost(&mut self, now: Instant, patience: Duration) -> Option<(Vec<u32>, String)> {
+    pub fn take_lost(&mut self, now: Instant, timeout: Duration) -> Option<(Vec<u32>, String)> {
         let mut lost = Vec::new();
         for (partition, part) in &mut self.parts {
-            if part.lost_since.is_some_and(|since| since + patience <= now) && !part.is_done {
+            if part.lost_since.is_some_and(|since| since + timeout <= now) && !part.is_done {
                 part.lost_since = Some(now);
                 lost.push(*partition);
             }
@@ -20,13 +20,13 @@ impl Plan {
     }
 
     /// When [`Self::take_lost`] may return something.
-    pub fn lost_at(&self, patience: Duration) -> Option<Instant> {
+    pub fn lost_at(&self, timeout: Duration) -> Option<Instant> {
         let lost = self.parts.values().filter(|part| !part.is_done);
-        lost.filter_map(|part| part.lost_since).min().map(|since| since + patience)
+        lost.filter_map(|part| part.lost_since).min().map(|since| since + timeout)
     }
 
     /// A stream is busy, so its partitions that have had nothing yet only wait for their turn.
-    pub(super) fn renew_patience(&mut self, now: Instant, stream: StreamId) {
+    pub(super) fn restart_timeout(&mut self, now: Instant, stream: StreamId) {
         let has_served = self.streams.get(&stream).is_some_and(|stream| stream.has_served);
         for part in self.parts.values_mut().filter(|part| part.stream == Some(stream)) {
             if !part.is_beyond && part.unconfirmed.is_none() && (part.rounds == 0 || has_served) {

@@ -25,8 +25,8 @@ use std::time::Duration;
 use starling_clock::{NodeId, Stamp};
 use starling_wire::{ErrorCode, ErrorKind, LogBatch, LogFrom, LogItem, WireError};
 
+use crate::health::Health;
 use crate::newest::Newest;
-use crate::standing::Standing;
 use crate::time::Instant;
 
 /// The pause after all home replicas of a partition have failed. It doubles up to `PAUSE_MAX`.
@@ -94,7 +94,7 @@ pub struct Nodes<'a> {
     /// The home replicas of each partition.
     pub homes: &'a [Vec<NodeId>],
     /// How likely a node is to answer.
-    pub standing: &'a dyn Fn(NodeId) -> Standing,
+    pub health: &'a dyn Fn(NodeId) -> Health,
     /// Spreads consumers over nodes that are equally good.
     pub turn: usize,
 }
@@ -342,7 +342,7 @@ impl Plan {
         if let Some((to, node)) = part.gap {
             // `node` is up and has the events after the gap. Do not wait for replicas that may be
             // down.
-            if !left.any(|node| (nodes.standing)(*node) == Standing::Good) {
+            if !left.any(|node| (nodes.health)(*node) == Health::Good) {
                 // If the log was lost, it may now continue below the consumer's position. The size
                 // of that gap is unknown.
                 let from = part.next().min(to);
@@ -386,8 +386,8 @@ impl Plan {
         if let Some(prefer) = part.prefer.filter(|node| left.contains(node)) {
             return vec![prefer];
         }
-        let best = left.iter().map(|node| (nodes.standing)(*node)).min();
-        left.retain(|node| Some((nodes.standing)(*node)) == best);
+        let best = left.iter().map(|node| (nodes.health)(*node)).min();
+        left.retain(|node| Some((nodes.health)(*node)) == best);
         left
     }
 
@@ -520,7 +520,7 @@ impl Plan {
 
     /// Notes that data has arrived on a stream, even if only part of an item.
     pub fn handle_progress(&mut self, now: Instant, stream: StreamId) {
-        self.renew_patience(now, stream);
+        self.restart_timeout(now, stream);
         if let Some(stream) = self.streams.get_mut(&stream)
             && !matches!(stream.look, Look::Asked | Look::Soon(_))
             && !stream.has_ended
@@ -608,7 +608,7 @@ impl Plan {
     /// Asks another home replica of a stream's partitions where their logs end.
     fn look(&mut self, now: Instant, stream: StreamId, nodes: &Nodes<'_>) {
         let own = self.streams[&stream].node;
-        let is_good = |node: &NodeId| (nodes.standing)(*node) == Standing::Good;
+        let is_good = |node: &NodeId| (nodes.health)(*node) == Health::Good;
         let read = self.parts.iter().filter(|(_, part)| part.stream == Some(stream));
         let read = read.map(|(&partition, _)| {
             let mut others = self.candidates(partition, Some(own), nodes);

@@ -50,8 +50,8 @@ impl Rig {
 
     fn actions(&mut self) -> Vec<Action> {
         let Self { plan, now, down, homes } = self;
-        let standing = |node| if down.contains(&node) { Standing::Bad } else { Standing::Good };
-        plan.proceed(*now, &Nodes { homes, standing: &standing, turn: 0 });
+        let health = |node| if down.contains(&node) { Health::Bad } else { Health::Good };
+        plan.proceed(*now, &Nodes { homes, health: &health, turn: 0 });
         std::iter::from_fn(|| plan.poll_action()).collect()
     }
 
@@ -102,27 +102,27 @@ fn a_gap_after_events_that_the_filter_has_dropped_is_not_skipped() {
 
 #[test]
 fn a_partition_that_waits_for_its_turn_in_a_busy_stream_is_not_lost() {
-    let (mut rig, patience) = (Rig::new(2), Duration::from_secs(1));
+    let (mut rig, timeout) = (Rig::new(2), Duration::from_secs(1));
     rig.reads();
     for offset in 0..5 {
         rig.item(1, batches(0, offset..offset + 1, 9));
         rig.plan.handle_progress(rig.now, 1);
         rig.pass(600);
-        assert_eq!(rig.plan.take_lost(rig.now, patience), None);
+        assert_eq!(rig.plan.take_lost(rig.now, timeout), None);
     }
     rig.pass(600);
-    assert_eq!(rig.plan.take_lost(rig.now, patience).unwrap().0, [1]);
+    assert_eq!(rig.plan.take_lost(rig.now, timeout).unwrap().0, [1]);
 }
 
 #[test]
 fn an_end_that_no_node_confirms_is_reported() {
-    let (mut rig, patience) = (Rig::new(2), Duration::from_secs(3));
+    let (mut rig, timeout) = (Rig::new(2), Duration::from_secs(3));
     for number in 1..=3 {
         let [(stream, node, _)] = rig.reads()[..] else { panic!("partitions move together") };
         assert_eq!(node, number);
         (0..2).for_each(|partition| rig.item(stream, batches(partition, 3..3, 3)));
         rig.pass(2000);
-        assert_eq!(rig.plan.take_lost(rig.now, patience), None, "this node may yet confirm it");
+        assert_eq!(rig.plan.take_lost(rig.now, timeout), None, "this node may yet confirm it");
         for partition in 0..2 {
             let error = WireError::new(ErrorCode::ReadTimeout, "no majority".to_owned());
             rig.item(stream, LogItem::Refused { partition, error });
@@ -131,7 +131,7 @@ fn an_end_that_no_node_confirms_is_reported() {
         rig.item(stream, LogItem::End);
     }
     assert!(!rig.plan.is_done());
-    assert_eq!(rig.plan.take_lost(rig.now, patience).unwrap().0, [0, 1]);
+    assert_eq!(rig.plan.take_lost(rig.now, timeout).unwrap().0, [0, 1]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn few_nodes_are_read_and_failed_ones_replaced() {
 
 #[test]
 fn a_cursor_beyond_the_end_of_all_logs_is_reported() {
-    let patience = Duration::from_secs(1);
+    let timeout = Duration::from_secs(1);
     let at_hundred = |follow: bool| {
         let mut rig = Rig::new(1);
         rig.plan = Plan::new(rig.now, &[(0, LogFrom::Offset(100))]);
@@ -176,14 +176,14 @@ fn a_cursor_beyond_the_end_of_all_logs_is_reported() {
         let mut rig = at_hundred(follow);
         rig.plan.handle_ends(rig.now, 1, NODES[1], &[(0, 8)]);
         rig.pass(1000);
-        let (lost, problem) = rig.plan.take_lost(rig.now, patience).unwrap();
+        let (lost, problem) = rig.plan.take_lost(rig.now, timeout).unwrap();
         assert!(lost == [0] && problem.contains("before 100"), "{problem}");
         assert!(!rig.plan.is_done());
 
         let mut rig = at_hundred(follow);
         rig.plan.handle_ends(rig.now, 1, NODES[1], &[(0, 100)]);
         rig.pass(1000);
-        assert_eq!(rig.plan.take_lost(rig.now, patience), None, "the first one only lags");
+        assert_eq!(rig.plan.take_lost(rig.now, timeout), None, "the first one only lags");
         assert_eq!(rig.plan.is_done(), !follow);
     }
 }
@@ -308,23 +308,23 @@ fn the_end_is_the_end_of_the_longest_log() {
 
 #[test]
 fn when_all_nodes_fail_it_pauses_and_the_consumer_is_told_in_time() {
-    let patience = Duration::from_secs(1);
+    let timeout = Duration::from_secs(1);
     let mut rig = Rig::new(1);
     let start = rig.now;
     let mut tries = 0;
-    while rig.now < start + patience {
-        assert_eq!(rig.plan.take_lost(rig.now, patience), None);
+    while rig.now < start + timeout {
+        assert_eq!(rig.plan.take_lost(rig.now, timeout), None);
         for (stream, node, _) in rig.reads() {
             tries += 1;
             rig.plan.handle_lost(rig.now, stream, format!("node {node} is down"));
         }
-        let wake = rig.plan.poll_timeout().unwrap().min(rig.plan.lost_at(patience).unwrap());
+        let wake = rig.plan.poll_timeout().unwrap().min(rig.plan.lost_at(timeout).unwrap());
         rig.now = rig.now.max(wake);
     }
     assert!((9..30).contains(&tries), "{tries}");
-    let (lost, problem) = rig.plan.take_lost(rig.now, patience).unwrap();
+    let (lost, problem) = rig.plan.take_lost(rig.now, timeout).unwrap();
     assert_eq!((&lost[..], &problem[..]), (&[0][..], "node 3 is down"));
-    assert_eq!(rig.plan.take_lost(rig.now, patience), None, "once");
+    assert_eq!(rig.plan.take_lost(rig.now, timeout), None, "once");
 }
 
 #[test]

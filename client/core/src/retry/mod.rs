@@ -33,7 +33,7 @@ use starling_clock::{Backoff, NodeId, Pauses};
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, WireError};
 
-use crate::standing::Standing;
+use crate::health::Health;
 use policy::{RetryPolicy, WRITE_HEDGE_DELAY_MIN, wait_for_limit};
 pub use policy::{connect_timeout, timeout_ms};
 use round::{Next, Outcome, Round};
@@ -198,12 +198,11 @@ impl Retry {
         }
         let turn = nodes.next_turn();
         let mut picked = nodes.pick(turn, &self.tried, None);
-        if picked.is_none_or(|(_, standing)| standing != Standing::Good) {
+        if picked.is_none_or(|(_, health)| health != Health::Good) {
             // Asking a healthy node again is better than trying one that is probably dead.
             let again = nodes.pick(turn, &[], None);
-            let standing =
-                |picked: Option<(NodeId, Standing)>| picked.map(|(_, standing)| standing);
-            if picked.is_none() || standing(again) < standing(picked) {
+            let health = |picked: Option<(NodeId, Health)>| picked.map(|(_, health)| health);
+            if picked.is_none() || health(again) < health(picked) {
                 self.tried.clear();
                 picked = again;
             }

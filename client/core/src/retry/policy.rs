@@ -18,7 +18,7 @@ use starling_clock::NodeId;
 use starling_wire::{DurationClass, EraseRequest, Request, Response};
 
 use super::types::{Context, Nodes, Options, Scope};
-use crate::standing::Standing;
+use crate::health::Health;
 use crate::time::Instant;
 
 /// Hedge after this multiple of the node's usual latency.
@@ -241,7 +241,7 @@ impl RetryPolicy {
         let turn = nodes.next_turn();
         let pick = |tried| {
             let picked = nodes.pick(turn, tried, Some(node));
-            picked.filter(|(_, standing)| *standing == Standing::Good).map(|(node, _)| node)
+            picked.filter(|(_, health)| *health == Health::Good).map(|(node, _)| node)
         };
         pick(tried).or_else(|| pick(&[]))
     }

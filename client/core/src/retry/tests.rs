@@ -33,15 +33,10 @@ impl Nodes for Cluster {
         0
     }
 
-    fn pick(
-        &self,
-        _: usize,
-        tried: &[NodeId],
-        failed: Option<NodeId>,
-    ) -> Option<(NodeId, Standing)> {
-        let standing = |node| if Some(node) == failed { Standing::Bad } else { Standing::Good };
+    fn pick(&self, _: usize, tried: &[NodeId], failed: Option<NodeId>) -> Option<(NodeId, Health)> {
+        let health = |node| if Some(node) == failed { Health::Bad } else { Health::Good };
         let left = (1..=self.nodes).map(NodeId).filter(|node| !tried.contains(node));
-        left.map(|node| (node, standing(node))).min_by_key(|(_, standing)| *standing)
+        left.map(|node| (node, health(node))).min_by_key(|(_, health)| *health)
     }
 
     fn is_closed(&self) -> bool {
@@ -429,7 +424,7 @@ fn the_open_hedge_of_a_conditional_write_does_not_push_later_writes_ahead() {
 }
 
 /// After all clocks were set back, the cluster time runs slow. Limits that ran ahead of it would
-/// make nodes refuse the next repetition for its clock.
+/// make nodes refuse the next retry for its clock.
 #[test]
 fn limits_follow_a_cluster_time_that_runs_slow() {
     let limit_after = |stamp_ms| {

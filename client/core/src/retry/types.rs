@@ -5,8 +5,8 @@ use std::time::Duration;
 use starling_clock::NodeId;
 use starling_wire::{Header, RequestId, Response, WireError};
 
+use crate::health::Health;
 use crate::session::Session;
-use crate::standing::Standing;
 use crate::time::Instant;
 
 /// What the caller has chosen for one request.
@@ -60,13 +60,13 @@ pub trait Nodes {
     /// A number that spreads requests over nodes that are equally good.
     fn next_turn(&self) -> usize;
 
-    /// The best node for the request that is not in `tried`. `failed` counts as [`Standing::Bad`].
+    /// The best node for the request that is not in `tried`. `failed` counts as [`Health::Bad`].
     fn pick(
         &self,
         turn: usize,
         tried: &[NodeId],
         failed: Option<NodeId>,
-    ) -> Option<(NodeId, Standing)>;
+    ) -> Option<(NodeId, Health)>;
 
     /// Whether the client was closed, so that no node can be asked any more.
     fn is_closed(&self) -> bool;

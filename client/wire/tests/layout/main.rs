@@ -15,7 +15,7 @@ mod fields;
 mod frozen;
 mod options;
 mod queues;
-mod repetitions;
+mod retries;
 mod ring;
 mod samples;
 mod transactions;

@@ -173,7 +173,7 @@ fn requests() -> Vec<Request> {
     requests.push(Request::Append { keyspace: "orders".into(), keys: keys.to_vec().into() });
     requests.extend(crate::erasing::requests(self::version().stamp));
     requests.extend(crate::fields::requests(&self::version()));
-    requests.extend([crate::repetitions::request(), crate::counts::request()]);
+    requests.extend([crate::retries::request(), crate::counts::request()]);
     requests
 }
 
@@ -424,7 +424,7 @@ fn responses() -> Vec<Response> {
     responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(responses_of_protocol_4());
     responses.extend(crate::fields::responses(version()));
-    [responses, crate::repetitions::responses(version().stamp), crate::counts::responses()].concat()
+    [responses, crate::retries::responses(version().stamp), crate::counts::responses()].concat()
 }
 
 fn load() -> NodeLoad {

@@ -22,7 +22,7 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::Failure;
-use retry::{explain, is_passing, repeat};
+use retry::{explain, is_transient, repeat};
 
 /// A bucket may be silent for this long, however short the timeout is.
 const SILENCE_MIN: Duration = Duration::from_secs(30);
@@ -105,7 +105,7 @@ impl Target {
                 let path = Path::from(object);
                 let upload = uploads.put_opts(&path, bytes.into(), PutMode::Create.into());
                 match tokio::time::timeout(limit, upload).await {
-                    Ok(Err(error @ Error::AlreadyExists { .. })) if !is_passing(&error) => {
+                    Ok(Err(error @ Error::AlreadyExists { .. })) if !is_transient(&error) => {
                         Ok(false)
                     }
                     Ok(uploaded) => uploaded.map(|_| true),

@@ -24,7 +24,7 @@ use crate::Failure;
 /// Blocks that wait while a pack is written.
 const PIECES_MAX: usize = 2;
 /// Keyspaces that the cluster is asked about at a time.
-const QUESTIONS: usize = 8;
+const CONCURRENT_REQUESTS: usize = 8;
 
 /// See the module documentation.
 pub(super) struct Writer<'a> {
@@ -129,7 +129,7 @@ impl<'a> Writer<'a> {
         }
         let keyspaces: Vec<Keyspace> = stream::iter(&round.keyspaces)
             .map(|state| self.describe(round, state))
-            .buffered(QUESTIONS)
+            .buffered(CONCURRENT_REQUESTS)
             .try_collect()
             .await?;
         if let Some(last) = &self.last

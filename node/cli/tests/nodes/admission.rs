@@ -172,10 +172,10 @@ async fn no_more_clients_than_may_be() {
         assert!(clock.mono().since_ms(starling_core::types::Instant(0)) < 20_000);
         let connection = node.client().await;
         let Ok((mut send, receive)) = connection.open_bi().await else { continue };
-        let question =
+        let request =
             frame(FrameKind::Request, 1, &(header(1), Request::Topology { tables: false }));
         let mut reader = FrameReader::shared(receive);
-        if send.write_all(&question).await.is_ok() && matches!(reader.read().await, Ok(true)) {
+        if send.write_all(&request).await.is_ok() && matches!(reader.read().await, Ok(true)) {
             return;
         }
     }

@@ -106,8 +106,8 @@ async fn a_client_that_does_not_read_holds_up_nobody() {
     let before = node.resident_bytes();
     let connection = node.client().await;
     let (mut send, _unread) = connection.open_bi().await.unwrap();
-    let question = frame(FrameKind::Request, 1, &(header(1), Request::Topology { tables: false }));
-    let many = question.repeat(1000);
+    let request = frame(FrameKind::Request, 1, &(header(1), Request::Topology { tables: false }));
+    let many = request.repeat(1000);
     // At some point the node accepts no more.
     let mut taken = 0;
     while let Ok(written) =

@@ -269,7 +269,8 @@ async fn a_row_comes_once_for_all_its_elements() {
     assert_eq!(keys(index.query().to(40).page_size(50)).await, all);
     assert_eq!(cluster.succeeds("query -k t i --keys 120"), "21\n", "only the first 100 count");
 
-    // The row gains an element behind the cursor, and so would be taken for a repetition at its other one.
+    // The row gains an element behind the cursor, and so would be taken for a duplicate at its
+    // other one.
     set(&table, "a", "[1001]").await;
     set(&table, "b", "[1005]").await;
     let mut pages = index.query().from(1000).page_size(1).pages();

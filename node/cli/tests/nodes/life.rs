@@ -145,8 +145,8 @@ async fn after_kill_and_restart_old_connections_hear_of_it_at_once() {
     // Dropping the node kills it, without a goodbye.
     drop(node);
     let node = Node::start(dir.path(), &["--listen", &address]);
-    let question = frame(FrameKind::Request, 2, &(header(2), Request::Topology { tables: false }));
-    stream.send(&question).await;
+    let request = frame(FrameKind::Request, 2, &(header(2), Request::Topology { tables: false }));
+    stream.send(&request).await;
     // The idle timeout of this connection is 10 s.
     let closed = tokio::time::timeout(Duration::from_secs(4), connection.closed()).await;
     assert!(matches!(closed, Ok(ConnectionError::Reset)), "{closed:?}");

@@ -115,7 +115,7 @@ async fn the_audit_trail_says_who_did_what_and_keeps_secrets() {
 }
 
 #[test]
-fn the_audit_trail_tells_changes_from_repetitions_and_has_backups_and_resets() {
+fn the_audit_trail_tells_changes_from_retries_and_has_backups_and_resets() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     fs::write(dir.join("node.toml"), "").unwrap();

@@ -70,7 +70,7 @@ pub(crate) async fn errors(queue: &Queue) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn jobs_are_leased_retried_and_buried() {
+async fn jobs_are_leased_retried_and_dead_lettered() {
     let cluster = Cluster::start(&[]);
     let client = cluster.client().await;
     Box::pin(the_jobs_of_a_key_come_in_order(&client)).await;

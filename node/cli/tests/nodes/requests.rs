@@ -57,7 +57,7 @@ async fn large_values_and_changes_go_through() {
 }
 
 #[tokio::test]
-async fn a_question_on_a_stream_of_its_own_is_checked() {
+async fn a_request_on_a_stream_of_its_own_is_checked() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), &[]);
     let connection = node.client().await;

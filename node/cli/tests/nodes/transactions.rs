@@ -16,7 +16,7 @@ use crate::harness::founders::Founders;
 use crate::harness::{DEADLINE, exit_code, free_ports, signal};
 use crate::http_data::{ask, refused};
 use crate::http_semantics::{client, start};
-use crate::repetitions::client_of_founders;
+use crate::retries::client_of_founders;
 
 const ROUTE: &str = "POST /v1/transaction";
 

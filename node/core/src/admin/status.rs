@@ -18,9 +18,9 @@ use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
 use crate::local::storage::{StorageAnswer, StorageReport, StorageRequest};
 use crate::repair::bootstrap::Progress;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::disks::DiskState;
 use crate::topology::format;
@@ -43,7 +43,7 @@ pub(crate) fn topology(kernel: &Kernel, with_tables: bool) -> Topology {
         partitions: cluster.epoch().partitions().count(),
         members: members(kernel).into(),
         payload_size_max: kernel.limits.payload_size_max as u64,
-        // Not that of the clock, which repetitions push ahead: clients would push on from there.
+        // Not that of the clock, which retries push ahead: clients would push on from there.
         time_ms: kernel.time.cluster.now_ms(kernel.now.mono.0).unwrap_or(0),
         tables,
     }
@@ -66,7 +66,7 @@ pub(crate) fn release(kernel: &Kernel, profile: &Profile) -> ReleaseInfo {
 /// Answers requests for the status, each once storage has reported its part.
 #[derive(Debug)]
 pub(crate) struct Status {
-    pub(crate) flights: Flights<StorageCall<Inquiry>>,
+    pub(crate) operations: Operations<StorageCall<Inquiry>>,
     pub(crate) profile: Profile,
     pub(crate) links: CutLinks,
     reported: Reported,
@@ -100,9 +100,9 @@ struct Reported {
 }
 
 impl Status {
-    pub(crate) fn new(profile: Profile, ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(profile: Profile, ids: &mut OperationIds) -> Self {
         let links = CutLinks::default();
-        Self { flights: Flights::new(ids), profile, links, reported: Reported::default() }
+        Self { operations: Operations::new(ids), profile, links, reported: Reported::default() }
     }
 
     pub(crate) fn handle(
@@ -112,7 +112,7 @@ impl Status {
         subject: Subject,
     ) -> Result<(), Refusal> {
         let client = Some(kernel.admit(client)?);
-        self.flights.launch(StorageCall::new(Inquiry { client, subject, asked: None }));
+        self.operations.launch(StorageCall::new(Inquiry { client, subject, asked: None }));
         Ok(())
     }
 
@@ -127,17 +127,17 @@ impl Status {
         self.handle(kernel, client, Subject::Keyspace(id))
     }
 
-    /// Drives the flights that are ready.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, owners: &Owners) {
-        let Self { flights, profile, reported, .. } = self;
-        drive_ready!(flights, kernel, |asker, call| {
+    /// Drives the operations that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, subsystems: &Subsystems) {
+        let Self { operations, profile, reported, .. } = self;
+        drive_ready!(operations, kernel, |context, call| {
             if let Some(answer) = call.answer.take() {
-                finish(asker.kernel, profile, owners, reported, &call.state, answer);
+                finish(context.kernel, profile, subsystems, reported, &call.state, answer);
                 Next::Done
             } else if call.state.subject == Subject::Status {
-                await_report(asker, profile, owners, reported, &mut call.state)
+                await_report(context, profile, subsystems, reported, &mut call.state)
             } else {
-                asker.ask_storage(Purpose::Local, StorageRequest::Usage);
+                context.ask_storage(Purpose::Local, StorageRequest::Usage);
                 Next::Wait(None)
             }
         });
@@ -168,31 +168,31 @@ impl Status {
 }
 
 /// Asks storage for its report. If the disk is stalled and the report does not come, the client gets
-/// the last one, and the flight only waits to learn when storage answers again.
+/// the last one, and the operation only waits to learn when storage answers again.
 fn await_report(
-    asker: &mut Asker<'_>,
+    context: &mut OperationContext<'_>,
     profile: &Profile,
-    owners: &Owners,
+    subsystems: &Subsystems,
     reported: &mut Reported,
     inquiry: &mut Inquiry,
 ) -> Next {
-    let now = asker.kernel.now.mono;
+    let now = context.kernel.now.mono;
     let Some(client) = inquiry.client else { return Next::Wait(None) };
     let Some(since) = inquiry.asked else {
         if reported.overdue_since.is_some() {
-            answer_status(asker.kernel, profile, owners, client, &reported.last);
+            answer_status(context.kernel, profile, subsystems, client, &reported.last);
             return Next::Done;
         }
         inquiry.asked = Some(now);
-        asker.ask_storage(Purpose::Local, StorageRequest::Status);
+        context.ask_storage(Purpose::Local, StorageRequest::Status);
         return Next::Wait(Some(now.plus_ms(REPORT_WAIT_MS)));
     };
-    if now.since_ms(since) < REPORT_WAIT_MS || !asker.kernel.storage_health.is_stalled() {
+    if now.since_ms(since) < REPORT_WAIT_MS || !context.kernel.storage_health.is_stalled() {
         return Next::Wait(Some(now.plus_ms(STALL_LOOK_MS)));
     }
     inquiry.client = None;
     reported.overdue_since.get_or_insert(since);
-    answer_status(asker.kernel, profile, owners, client, &reported.last);
+    answer_status(context.kernel, profile, subsystems, client, &reported.last);
     Next::Wait(None)
 }
 
@@ -207,9 +207,9 @@ pub(crate) struct Profile {
     pub(crate) has_lost_data: bool,
 }
 
-/// What other owners of work contribute.
+/// What other subsystems contribute.
 #[derive(Debug)]
-pub(crate) struct Owners {
+pub(crate) struct Subsystems {
     /// Open ones.
     pub(crate) subscriptions: usize,
     pub(crate) bootstrap: Progress,
@@ -221,7 +221,7 @@ pub(crate) struct Owners {
 fn finish(
     kernel: &mut Kernel,
     profile: &Profile,
-    owners: &Owners,
+    subsystems: &Subsystems,
     reported: &mut Reported,
     inquiry: &Inquiry,
     answer: StorageAnswer,
@@ -233,7 +233,7 @@ fn finish(
     let Some(client) = inquiry.client else { return };
     match (answer, inquiry.subject) {
         (StorageAnswer::Status(report), _) => {
-            answer_status(kernel, profile, owners, client, &report);
+            answer_status(kernel, profile, subsystems, client, &report);
         }
         (StorageAnswer::Usage(usage), Subject::Keyspace(id)) => {
             let own = usage.keyspaces.get(&id);
@@ -252,7 +252,7 @@ fn finish(
 fn answer_status(
     kernel: &mut Kernel,
     profile: &Profile,
-    owners: &Owners,
+    subsystems: &Subsystems,
     client: Client,
     report: &StorageReport,
 ) {
@@ -280,10 +280,10 @@ fn answer_status(
         overloaded: kernel.counters.overloaded,
         // Without this request.
         in_flight: kernel.in_flight() as u64 - 1,
-        subscriptions: owners.subscriptions as u64,
-        log_delay_ms: owners.log_delay_ms,
+        subscriptions: subsystems.subscriptions as u64,
+        log_delay_ms: subsystems.log_delay_ms,
         certificate: profile.certificate,
-        disk: disk_status(kernel, profile, owners, 0 < served(kernel, &report.lacking)),
+        disk: disk_status(kernel, profile, subsystems, 0 < served(kernel, &report.lacking)),
         damage: report.damage.clone(),
     };
     kernel.answer(client, Response::Status(Box::new(status)));
@@ -322,10 +322,10 @@ fn usage_on_the_wire(kernel: &Kernel, usage: &Usage) -> NodeUsage {
 fn disk_status(
     kernel: &Kernel,
     profile: &Profile,
-    owners: &Owners,
+    subsystems: &Subsystems,
     is_lacking: bool,
 ) -> DiskStatus {
-    let Progress { percent, waits_for, has_votes } = &owners.bootstrap;
+    let Progress { percent, waits_for, has_votes } = &subsystems.bootstrap;
     let (stage, percent, waits_for) = match kernel.disks.state(kernel.cluster.admitters()) {
         DiskState::Asking(waits_for) => (DiskStage::Asking, 0, waits_for),
         DiskState::New(waits_for) => (DiskStage::New, 0, waits_for),

@@ -16,9 +16,9 @@ use crate::clock::instant::Instant;
 use crate::keyspaces::{KEYSPACES, Keyspaces, stamped};
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::PeerMessage;
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, Purpose};
 use crate::topology::membership::gossip_now;
 
 /// Who waits for the keyspaces to be on this node's disk.
@@ -29,7 +29,7 @@ pub(super) enum Waiter {
         from: NodeId,
         op: u64,
     },
-    /// A flight of this node.
+    /// An operation of this node.
     Proposal(u64),
 }
 
@@ -221,7 +221,7 @@ impl Agreement {
     }
 
     /// Installs the later epochs that are on disk. Returns whether the kernel is in another one now,
-    /// which all owners must follow before any of them is driven.
+    /// which all subsystems must follow before any of them is driven.
     pub(crate) fn begin_epoch(&mut self, kernel: &mut Kernel) -> bool {
         let before = kernel.epoch();
         for (stored, waiter) in std::mem::take(&mut self.stored) {
@@ -250,7 +250,7 @@ impl Agreement {
     /// Stores the keyspaces, and tells storage which ones to keep events of.
     pub(super) fn keep_keyspaces(&mut self, kernel: &Kernel, waiter: Waiter) {
         let kept = Kept::Not { from: kernel.now.mono };
-        self.flights.launch(Task::Keep(Keep { waiter, kept, next: None }));
+        self.operations.launch(Task::Keep(Keep { waiter, kept, next: None }));
     }
 
     /// Tells the waiter that the keyspaces are on disk; if they are not, it times out.
@@ -264,7 +264,7 @@ impl Agreement {
             }
             Waiter::Proposal(id) if is_kept => {
                 let own = kernel.node();
-                if let Some(Task::Proposal(work)) = self.flights.tell(id) {
+                if let Some(Task::Proposal(work)) = self.operations.tell(id) {
                     work.proposal.handle_told(own);
                 }
             }
@@ -272,8 +272,12 @@ impl Agreement {
         }
     }
 
-    pub(super) fn drive_keep(&mut self, asker: &mut Asker<'_>, keep: &mut Keep) -> Next {
-        let Asker { kernel, id, .. } = asker;
+    pub(super) fn drive_keep(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        keep: &mut Keep,
+    ) -> Next {
+        let OperationContext { kernel, id, .. } = context;
         match keep.kept {
             Kept::Not { from } if from <= kernel.now.mono => {
                 keep.kept = Kept::Asked { open: 2, failed: false };
@@ -287,8 +291,8 @@ impl Agreement {
                     None => (kernel.keyspaces_stamp, &kernel.keyspaces),
                 };
                 let value = stamped(stamp, &self.last_value.encode(keyspaces));
-                asker.ask_storage(Purpose::Local, retentions);
-                asker.ask_storage(
+                context.ask_storage(Purpose::Local, retentions);
+                context.ask_storage(
                     Purpose::Local,
                     StorageRequest::Meta { name: KEYSPACES.to_owned(), value },
                 );

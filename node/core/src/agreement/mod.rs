@@ -43,9 +43,9 @@ use crate::clock::stamps::Stamps;
 use crate::keyspaces::{Change, Fingerprint, Keyspace, RingChange};
 use crate::local::storage::StorageRequest;
 use crate::peer::{PeerMessage, RingMessage, Vote};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::topology::format::Features;
 use crate::topology::ring::FOUNDING_EPOCH;
 pub(crate) use changes::{first_ring, nodes_for_keyspaces};
@@ -64,7 +64,7 @@ const STEP_TIMEOUT_MS: u64 = 5000;
 #[derive(Debug)]
 pub(crate) struct Agreement {
     pub(crate) voter: Voter,
-    pub(crate) flights: Flights<Task>,
+    pub(crate) operations: Operations<Task>,
     /// Client changes that wait for their turn.
     pending: VecDeque<PendingChange>,
     /// No deadline of those is earlier.
@@ -72,7 +72,7 @@ pub(crate) struct Agreement {
     is_proposing: bool,
     dropped: VecDeque<Arc<Keyspace>>,
     purged: VecDeque<KeyspaceId>,
-    /// The flight that retries to store the keyspaces.
+    /// The operation that tries again to store the keyspaces.
     keeping: Option<u64>,
     /// The latest decided value of a later epoch, which is being stored.
     next: Option<Decided>,
@@ -91,7 +91,7 @@ impl Agreement {
     pub(crate) fn restore(
         kernel: &mut Kernel,
         metas: &[(String, Bytes)],
-        ids: &mut FlightIds,
+        ids: &mut OperationIds,
     ) -> Result<Self, StartError> {
         let mut agreement = Self {
             voter: Voter::restore(kernel.epoch(), metas)?,
@@ -100,7 +100,7 @@ impl Agreement {
             has_step: false,
             look_at: kernel.now.mono,
             last_value: LastValue::default(),
-            flights: Flights::new(ids),
+            operations: Operations::new(ids),
             pending: VecDeque::new(),
             expire_at: None,
             is_proposing: false,
@@ -246,14 +246,14 @@ impl Agreement {
         self.purged.pop_front()
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
         self.propose(kernel);
-        drive_ready!(self.flights, kernel, |asker, task| match task {
-            Task::Proposal(work) => self.drive_proposal(asker, work, stamps),
-            Task::Vote(served) => drive_served_vote(asker, served),
-            Task::Keep(keep) => self.drive_keep(asker, keep),
-            Task::Room(answer) => self.drive_room(asker, answer.as_ref()),
+        drive_ready!(self.operations, kernel, |context, task| match task {
+            Task::Proposal(work) => self.drive_proposal(context, work, stamps),
+            Task::Vote(served) => drive_served_vote(context, served),
+            Task::Keep(keep) => self.drive_keep(context, keep),
+            Task::Room(answer) => self.drive_room(context, answer.as_ref()),
         });
     }
 
@@ -276,33 +276,33 @@ impl Agreement {
         let quorum = kernel.cluster.voters().clone();
         let mut proposal =
             Proposal::new(now, own, kernel.reachable_members().collect(), quorum, deadline);
-        for &node in kernel.ailing.keys().filter(|&&it| it != own) {
-            proposal.handle_ailing(now, node);
+        for &node in kernel.degraded.keys().filter(|&&it| it != own) {
+            proposal.handle_degraded(now, node);
         }
         let mut work =
             ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
         if kernel.has_given_up_duties || work.is_better_off_elsewhere(kernel) {
-            work.proposal.handle_ailing(now, own);
+            work.proposal.handle_degraded(now, own);
         }
-        self.flights.launch(Task::Proposal(Box::new(work)));
+        self.operations.launch(Task::Proposal(Box::new(work)));
         self.is_proposing = true;
     }
 
     fn drive_proposal(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         work: &mut ProposalWork,
         stamps: &mut Stamps,
     ) -> Next {
         while let Some(output) = work.proposal.poll_output() {
             match output {
                 ProposalOutput::Ballot { above } => {
-                    if asker.kernel.take_stamp(above).is_err() {
+                    if context.kernel.take_stamp(above).is_err() {
                         work.proposal.handle_no_ballot(Refusal::KeyspacesBusy);
                         continue;
                     }
-                    let now = asker.kernel.now.mono;
-                    match stamps.give(asker.kernel, asker.id, HybridTime::ZERO) {
+                    let now = context.kernel.now.mono;
+                    match stamps.give(context.kernel, context.id, HybridTime::ZERO) {
                         Ok(Some(ballot)) => work.proposal.handle_ballot(now, ballot),
                         Ok(None) => {}
                         Err(refusal) => work.proposal.handle_no_ballot(refusal),
@@ -311,19 +311,21 @@ impl Agreement {
                 ProposalOutput::Make { last } => {
                     // Each member has checked that the value which it accepted decodes.
                     let last = last.and_then(|it| Some((self.last_value.decode(&it)?, it)));
-                    let value = changes::make(asker.kernel, work, last);
-                    work.proposal.handle_value(asker.kernel.now.mono, value);
+                    let value = changes::make(context.kernel, work, last);
+                    work.proposal.handle_value(context.kernel.now.mono, value);
                 }
-                ProposalOutput::Ask { to, ask, ballot, value } if to == asker.kernel.node() => {
-                    let known = asker.kernel.keyspaces_stamp;
-                    let (vote, request) = self.voter.vote(asker.kernel, ballot, known, value);
-                    work.own_votes.insert(ask, vote);
-                    asker.ask_storage(Purpose::Vote(ask), request);
+                ProposalOutput::Ask { to, number, ballot, value }
+                    if to == context.kernel.node() =>
+                {
+                    let known = context.kernel.keyspaces_stamp;
+                    let (vote, request) = self.voter.vote(context.kernel, ballot, known, value);
+                    work.own_votes.insert(number, vote);
+                    context.ask_storage(Purpose::Vote(number), request);
                 }
-                ProposalOutput::Ask { to, ask, ballot, value } => {
-                    let (ballot, known) = (ballot.into(), asker.kernel.keyspaces_stamp.into());
-                    let (disks, value) = (asker.kernel.named_disks(), value.map(Blob));
-                    let epoch = asker.kernel.epoch();
+                ProposalOutput::Ask { to, number, ballot, value } => {
+                    let (ballot, known) = (ballot.into(), context.kernel.keyspaces_stamp.into());
+                    let (disks, value) = (context.kernel.named_disks(), value.map(Blob));
+                    let epoch = context.kernel.epoch();
                     let message = |op| {
                         if epoch == 1 {
                             PeerMessage::Propose { op, ballot, known, disks, value }
@@ -338,24 +340,24 @@ impl Agreement {
                             })
                         }
                     };
-                    asker.ask_peer(to, Purpose::Vote(ask), message);
+                    context.ask_peer(to, Purpose::Vote(number), message);
                 }
-                ProposalOutput::Tell { to, ballot, value } if to == asker.kernel.node() => {
-                    self.take_over(asker.kernel, ballot, &value);
-                    self.keep_keyspaces(asker.kernel, Waiter::Proposal(asker.id));
+                ProposalOutput::Tell { to, ballot, value } if to == context.kernel.node() => {
+                    self.take_over(context.kernel, ballot, &value);
+                    self.keep_keyspaces(context.kernel, Waiter::Proposal(context.id));
                 }
                 ProposalOutput::Tell { to, ballot, value } => {
                     let (stamp, value) = (ballot.into(), Blob(value));
-                    let disks = asker.kernel.named_disks();
+                    let disks = context.kernel.named_disks();
                     let message = |op| PeerMessage::Keyspaces { op, stamp, disks, value };
-                    asker.ask_peer(to, Purpose::Keyspaces, message);
+                    context.ask_peer(to, Purpose::Keyspaces, message);
                 }
-                ProposalOutput::Answer(result) => self.answer_all(asker.kernel, work, &result),
+                ProposalOutput::Answer(result) => self.answer_all(context.kernel, work, &result),
             }
         }
         let done = work.proposal.is_done();
         if done {
-            stamps.forget(asker.id);
+            stamps.forget(context.id);
             self.is_proposing = false;
         }
         Next::new(done, work.proposal.poll_timeout())
@@ -406,7 +408,7 @@ impl Agreement {
 
     fn serve_vote(&mut self, from: NodeId, op: u64, (vote, request): (Vote, StorageRequest)) {
         let served = ServedVote { from, op, vote, request: Some(request), durable: None };
-        self.flights.launch(Task::Vote(Box::new(served)));
+        self.operations.launch(Task::Vote(Box::new(served)));
     }
 }
 
@@ -418,19 +420,19 @@ pub(crate) fn check_ready(kernel: &Kernel) -> Result<(), Refusal> {
     if kernel.disks.is_complete() { Ok(()) } else { Err(Refusal::Starting) }
 }
 
-fn drive_served_vote(asker: &mut Asker<'_>, served: &mut ServedVote) -> Next {
+fn drive_served_vote(context: &mut OperationContext<'_>, served: &mut ServedVote) -> Next {
     if let Some(request) = served.request.take() {
-        asker.ask_storage(Purpose::Local, request);
+        context.ask_storage(Purpose::Local, request);
     }
     if served.durable == Some(true) {
         let Vote { promised, accepted, value } = std::mem::take(&mut served.vote);
         let (promised, accepted) = (promised.into(), accepted.into());
         let value = value.map(Blob);
         let message = PeerMessage::Voted { op: served.op, promised, accepted, value };
-        asker.kernel.send(served.from, message);
+        context.kernel.send(served.from, message);
     }
     if served.durable.is_some() {
-        asker.kernel.served(served.from);
+        context.kernel.served(served.from);
     }
     Next::new(served.durable.is_some(), None)
 }

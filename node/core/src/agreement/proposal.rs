@@ -30,7 +30,7 @@ use crate::peer::Vote;
 
 /// How long to wait for a member's vote, in milliseconds: then a message was lost, or the member is
 /// slow.
-const PATIENCE_MS: u64 = 1000;
+const VOTE_TIMEOUT_MS: u64 = 1000;
 /// Bounds the random pause before the next ballot.
 const RETRY: Backoff = Backoff::new(8, 500);
 
@@ -48,8 +48,8 @@ impl Acceptor {
         Self { promised: promised.max(accepted), accepted, value }
     }
 
-    /// Takes part in `ballot` unless it promised not to; the asker knows the accepted values up to
-    /// `known`.
+    /// Takes part in `ballot` unless it promised not to; the requester knows the accepted values up
+    /// to `known`.
     pub fn prepare(&mut self, ballot: Stamp, known: Stamp) -> Vote {
         self.promised = self.promised.max(ballot);
         let value = (known < self.accepted).then(|| self.value.clone());
@@ -97,12 +97,12 @@ pub enum ProposalOutput {
         /// The last value that a member accepted; `None`: the one that this node knows.
         last: Option<Bytes>,
     },
-    /// Ask a member for its vote: [`Proposal::handle_vote`] with the same `ask`.
+    /// Ask a member for its vote: [`Proposal::handle_vote`] with the same `number`.
     Ask {
         /// The member; may be this node.
         to: NodeId,
-        /// Distinguishes the vote from those on earlier questions.
-        ask: u32,
+        /// Distinguishes the vote from those on earlier requests.
+        number: u32,
         /// The ballot.
         ballot: Stamp,
         /// The value to accept; `None`: take part in the ballot.
@@ -158,7 +158,7 @@ pub struct Proposal {
     own: NodeId,
     reachable: BTreeSet<NodeId>,
     /// The members that are sent the decided value like the others, but are not waited for.
-    ailing: BTreeSet<NodeId>,
+    degraded: BTreeSet<NodeId>,
     /// A majority of the voters.
     quorum: Quorum,
     state: State,
@@ -167,14 +167,14 @@ pub struct Proposal {
     highest: Stamp,
     /// The members that take part in a later ballot.
     refused: BTreeSet<NodeId>,
-    ask: u32,
+    number: u32,
     /// The number of failed ballots.
     failures: u32,
     /// A value was sent, and may be decided.
     is_sent: bool,
     deadline: Instant,
     /// When the current step times out.
-    patient_until: Instant,
+    votes_due_at: Instant,
     outputs: VecDeque<ProposalOutput>,
 }
 
@@ -192,17 +192,17 @@ impl Proposal {
         let mut proposal = Self {
             own,
             reachable,
-            ailing: BTreeSet::new(),
+            degraded: BTreeSet::new(),
             quorum,
             state: State::Pausing { until: now },
             ballot: Stamp::ZERO,
             highest: Stamp::ZERO,
             refused: BTreeSet::new(),
-            ask: 0,
+            number: 0,
             failures: 0,
             is_sent: false,
             deadline,
-            patient_until: deadline,
+            votes_due_at: deadline,
             outputs: VecDeque::new(),
         };
         proposal.begin(now);
@@ -264,9 +264,9 @@ impl Proposal {
         }
     }
 
-    /// The vote of a member on the question `ask`.
-    pub fn handle_vote(&mut self, now: Instant, from: NodeId, ask: u32, vote: Vote) {
-        if ask != self.ask {
+    /// The vote of a member on the request `number`.
+    pub fn handle_vote(&mut self, now: Instant, from: NodeId, number: u32, vote: Vote) {
+        if number != self.number {
             return;
         }
         let (quorum, ballot) = (&self.quorum, self.ballot);
@@ -313,9 +313,9 @@ impl Proposal {
 
     /// A member may never answer. If it is this node, the proposal fails, because a success says
     /// that this node has the value on disk.
-    pub fn handle_ailing(&mut self, now: Instant, node: NodeId) {
+    pub fn handle_degraded(&mut self, now: Instant, node: NodeId) {
         if node != self.own {
-            self.ailing.insert(node);
+            self.degraded.insert(node);
             if matches!(self.state, State::Preparing { .. } | State::Accepting { .. }) {
                 self.pause_if_outvoted(now);
             }
@@ -325,12 +325,12 @@ impl Proposal {
         }
     }
 
-    /// Gives up a ballot that a member has refused, unless the fit members can still decide it.
+    /// Gives up a ballot that a member has refused, unless the healthy members can still decide it.
     fn pause_if_outvoted(&mut self, now: Instant) {
         let is_lost = |node| {
             !self.reachable.contains(&node)
                 || self.refused.contains(&node)
-                || self.ailing.contains(&node)
+                || self.degraded.contains(&node)
         };
         if !self.refused.is_empty() && !self.quorum.can_be_met(is_lost) {
             self.pause(now);
@@ -340,7 +340,7 @@ impl Proposal {
     /// Answers once every member that is worth waiting for has the decided value.
     fn answer_unless_waiting(&mut self) {
         if let State::Telling { waiting, .. } = &self.state
-            && (waiting.is_empty() || waiting.is_subset(&self.ailing) && self.is_told())
+            && (waiting.is_empty() || waiting.is_subset(&self.degraded) && self.is_told())
         {
             self.answer_told();
         }
@@ -385,7 +385,7 @@ impl Proposal {
         (self.quorum, self.reachable) = (quorum, reachable);
         let is_open = !matches!(self.state, State::Telling { .. } | State::Done);
         if is_open {
-            self.ask += 1;
+            self.number += 1;
             self.begin(now);
         }
         is_open
@@ -416,7 +416,7 @@ impl Proposal {
             // A ballot waits for the disk.
             State::Balloting | State::Making => Some(self.deadline),
             State::Preparing { .. } | State::Accepting { .. } | State::Telling { .. } => {
-                Some(self.patient_until.min(self.deadline))
+                Some(self.votes_due_at.min(self.deadline))
             }
         }
     }
@@ -440,22 +440,22 @@ impl Proposal {
         let longest = RETRY.pause_ms(self.failures);
         let chance = xxhash_rust::xxh3::xxh3_64(&self.ballot.to_bytes());
         self.failures += 1;
-        self.ask += 1;
+        self.number += 1;
         self.state = State::Pausing { until: now.plus_ms(1 + chance % longest) };
     }
 
     fn ask_all(&mut self, now: Instant, value: Option<&Bytes>) {
-        self.ask += 1;
+        self.number += 1;
         self.refused.clear();
-        self.patient_until = now.plus_ms(PATIENCE_MS);
-        let (ask, ballot) = (self.ask, self.ballot);
-        let ask = |&to| ProposalOutput::Ask { to, ask, ballot, value: value.cloned() };
+        self.votes_due_at = now.plus_ms(VOTE_TIMEOUT_MS);
+        let (number, ballot) = (self.number, self.ballot);
+        let ask = |&to| ProposalOutput::Ask { to, number, ballot, value: value.cloned() };
         let voters = self.reachable.iter().filter(|node| self.quorum.homes().contains(**node));
-        self.outputs.extend(voters.map(ask));
+        self.outputs.extend(voters.map(number));
     }
 
     fn tell(&mut self, now: Instant, waiting: &BTreeSet<NodeId>, value: &Bytes) {
-        self.patient_until = now.plus_ms(PATIENCE_MS);
+        self.votes_due_at = now.plus_ms(VOTE_TIMEOUT_MS);
         let (own, ballot) = (self.own, self.ballot);
         let tell = |&to| ProposalOutput::Tell { to, ballot, value: value.clone() };
         let (first, others) = waiting.iter().partition::<Vec<_>, _>(|&&node| node == own);
@@ -507,8 +507,8 @@ mod tests {
     use crate::base::quorum::Homes;
 
     enum Message {
-        Ask { by: usize, to: NodeId, ask: u32, ballot: Stamp, value: Option<Bytes> },
-        Vote { by: usize, from: NodeId, ask: u32, vote: Vote },
+        Ask { by: usize, to: NodeId, number: u32, ballot: Stamp, value: Option<Bytes> },
+        Vote { by: usize, from: NodeId, number: u32, vote: Vote },
         Told { by: usize, from: NodeId },
     }
 
@@ -572,8 +572,8 @@ mod tests {
                         }
                         self.proposals[by].handle_value(self.now, next.into());
                     }
-                    ProposalOutput::Ask { to, ask, ballot, value } => {
-                        self.messages.push(Message::Ask { by, to, ask, ballot, value });
+                    ProposalOutput::Ask { to, number, ballot, value } => {
+                        self.messages.push(Message::Ask { by, to, number, ballot, value });
                     }
                     ProposalOutput::Tell { to, ballot, value } => {
                         self.decided.push((ballot, value));
@@ -588,17 +588,17 @@ mod tests {
 
         fn deliver(&mut self, message: Message) {
             let by = match message {
-                Message::Ask { by, to, ask, ballot, value } => {
+                Message::Ask { by, to, number, ballot, value } => {
                     let acceptor = &mut self.acceptors[usize::try_from(to.0).unwrap()];
                     let vote = match value {
                         None => acceptor.prepare(ballot, Stamp::ZERO),
                         Some(value) => acceptor.accept(ballot, value),
                     };
-                    self.messages.push(Message::Vote { by, from: to, ask, vote });
+                    self.messages.push(Message::Vote { by, from: to, number, vote });
                     return;
                 }
-                Message::Vote { by, from, ask, vote } => {
-                    self.proposals[by].handle_vote(self.now, from, ask, vote);
+                Message::Vote { by, from, number, vote } => {
+                    self.proposals[by].handle_vote(self.now, from, number, vote);
                     by
                 }
                 Message::Told { by, from } => {
@@ -662,11 +662,11 @@ mod tests {
         Stamp::new(HybridTime::new(ms, 0), NodeId(1))
     }
 
-    /// The question that a proposal has just sent: its id and its value.
+    /// The request that a proposal has just sent: its id and its value.
     fn asked(proposal: &mut Proposal) -> (u32, Option<Bytes>) {
         let outputs: Vec<_> = std::iter::from_fn(|| proposal.poll_output()).collect();
         let asked = outputs.into_iter().find_map(|output| match output {
-            ProposalOutput::Ask { ask, value, .. } => Some((ask, value)),
+            ProposalOutput::Ask { number, value, .. } => Some((number, value)),
             _ => None,
         });
         asked.expect("it asks")
@@ -678,17 +678,17 @@ mod tests {
         let mut proposal =
             Proposal::new(Instant(0), NodeId(1), reachable, majority(3), Instant(u64::MAX));
         proposal.handle_ballot(Instant(0), stamp(1));
-        let (ask, _) = asked(&mut proposal);
+        let (number, _) = asked(&mut proposal);
         let promised = Vote { promised: stamp(1), ..Vote::default() };
-        proposal.handle_vote(Instant(0), NodeId(1), ask, promised.clone());
-        proposal.handle_vote(Instant(0), NodeId(2), ask, promised);
+        proposal.handle_vote(Instant(0), NodeId(1), number, promised.clone());
+        proposal.handle_vote(Instant(0), NodeId(2), number, promised);
         proposal.handle_value(Instant(0), Bytes::from_static(b"value"));
-        let (ask, value) = asked(&mut proposal);
+        let (number, value) = asked(&mut proposal);
         assert!(value.is_some());
         let accepted = Vote { promised: stamp(1), accepted: stamp(1), value: None };
-        proposal.handle_vote(Instant(0), NodeId(2), ask, accepted.clone());
+        proposal.handle_vote(Instant(0), NodeId(2), number, accepted.clone());
         proposal.handle_replaced(Instant(0));
-        proposal.handle_vote(Instant(0), NodeId(1), ask, accepted);
+        proposal.handle_vote(Instant(0), NodeId(1), number, accepted);
         assert_eq!(
             proposal.poll_output(),
             None,

@@ -13,9 +13,9 @@ use super::{Agreement, check_ready};
 use crate::base::limits::DROPPED_KEPT_MS;
 use crate::keyspaces::{Change, LifecycleStep};
 use crate::local::storage::{StorageAnswer, StorageRequest};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::operations::{Next, Purpose};
 
 /// How often the disk is looked at while a keyspace is dropped, in milliseconds.
 const LOOK_MS: u64 = 5000;
@@ -30,20 +30,20 @@ impl Agreement {
         }
         self.look_at = kernel.now.mono.plus_ms(LOOK_MS);
         if kernel.phase == Phase::Serving && kernel.keyspaces.first_dropped().is_some() {
-            self.flights.launch(Task::Room(None));
+            self.operations.launch(Task::Room(None));
         }
     }
 
     pub(super) fn drive_room(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         answer: Option<&StorageAnswer>,
     ) -> Next {
         let Some(answer) = answer else {
-            asker.ask_storage(Purpose::Local, StorageRequest::Status);
+            context.ask_storage(Purpose::Local, StorageRequest::Status);
             return Next::Wait(None);
         };
-        let kernel = &*asker.kernel;
+        let kernel = &*context.kernel;
         if check_ready(kernel).is_err() {
             return Next::Done;
         }

@@ -13,11 +13,11 @@ use crate::clock::limit::Limit;
 use crate::keyspaces::{Change, Fingerprint};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::Vote;
-use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::Purpose;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
-/// A flight of the agreement on keyspaces.
+/// An operation of the agreement on keyspaces.
 #[derive(Debug)]
 pub(crate) enum Task {
     Proposal(Box<ProposalWork>),
@@ -63,7 +63,7 @@ pub(crate) struct ProposalWork {
     pub(super) changes: Vec<(PendingChange, Result<(), Refusal>)>,
     /// That value has none of the changes: they are for the next proposal.
     pub(super) is_postponed: bool,
-    /// This node's votes that are not on its disk yet, by question number.
+    /// This node's votes that are not on its disk yet, by request number.
     pub(super) own_votes: BTreeMap<u32, Vote>,
 }
 
@@ -75,10 +75,10 @@ impl ProposalWork {
     }
 
     /// Storage has stored this node's vote, or failed to.
-    fn handle_own_vote(&mut self, now: Instant, own: NodeId, ask: u32, kept: bool) {
-        let vote = self.own_votes.remove(&ask);
+    fn handle_own_vote(&mut self, now: Instant, own: NodeId, number: u32, kept: bool) {
+        let vote = self.own_votes.remove(&number);
         if let Some(vote) = vote.filter(|_| kept) {
-            self.proposal.handle_vote(now, own, ask, vote);
+            self.proposal.handle_vote(now, own, number, vote);
         }
     }
 }
@@ -101,11 +101,11 @@ impl Work for Task {
         let now = kernel.now.mono;
         match self {
             Self::Proposal(work) => match (purpose, reply) {
-                (Purpose::Vote(ask), Reply::Vote(vote)) => {
-                    work.proposal.handle_vote(now, from, ask, vote);
+                (Purpose::Vote(number), Reply::Vote(vote)) => {
+                    work.proposal.handle_vote(now, from, number, vote);
                 }
-                (Purpose::Vote(ask), Reply::Storage(answer)) => {
-                    work.handle_own_vote(now, from, ask, answer.is_done());
+                (Purpose::Vote(number), Reply::Storage(answer)) => {
+                    work.handle_own_vote(now, from, number, answer.is_done());
                 }
                 (Purpose::Keyspaces, Reply::KeyspacesKept) => work.proposal.handle_told(from),
                 (_, Reply::Unsent) => work.proposal.handle_unreachable(now, from),
@@ -137,10 +137,10 @@ impl Work for Task {
         true
     }
 
-    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
+    fn handle_degraded(&mut self, kernel: &Kernel, node: NodeId) -> bool {
         let Self::Proposal(work) = self else { return false };
         let node = if work.is_better_off_elsewhere(kernel) { kernel.node() } else { node };
-        work.proposal.handle_ailing(kernel.now.mono, node);
+        work.proposal.handle_degraded(kernel.now.mono, node);
         true
     }
 

@@ -64,8 +64,8 @@ impl Voter {
         }
     }
 
-    /// This node's vote, and what must be on its disk before the vote is sent. The asker knows the
-    /// decided values up to `known`.
+    /// This node's vote, and what must be on its disk before the vote is sent. The requester knows
+    /// the decided values up to `known`.
     pub(super) fn vote(
         &mut self,
         kernel: &Kernel,

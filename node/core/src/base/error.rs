@@ -159,14 +159,14 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("too few replicas can tell which partition of the topic has this key: try again")]
     KeyNotPlaced,
-    /// Nothing happened for this repetition.
+    /// Nothing happened for this retry.
     #[error(
         "too few replicas can tell whether an earlier attempt of this request took effect: try again, or use another node"
     )]
     EarlierAttemptUnknown,
-    /// Nothing happened for this repetition; the first attempt is in flight.
+    /// Nothing happened for this retry; the first attempt is in flight.
     #[error("{JOINED_MAX} retries of this request are already waiting")]
-    TooManyRepetitions,
+    TooManyRetries,
     /// Nothing happened: no stamp could be given in time.
     #[error(
         "the node could not stamp the write in time: its disk is slow, or it has just started; try again"
@@ -363,7 +363,7 @@ impl Refusal {
             | Self::PastUnsettled
             | Self::Undecided(_)
             | Self::KeyNotPlaced
-            | Self::TooManyRepetitions
+            | Self::TooManyRetries
             | Self::KeyspacesBusy
             | Self::TooLate
             | Self::NoStamp => ErrorCode::Overloaded,

@@ -1,7 +1,7 @@
 //! The times that decide how long one faulty node can hold up a request. G26 of `GUARANTEES.md`
 //! promises the bounds, and the assertions at the end check that the times add up to less.
 //!
-//! `docs/internals/ailing-nodes.md` explains how a node is judged silent or slow.
+//! `docs/internals/degraded-nodes.md` explains how a node is judged silent or slow.
 //! The client library's own times are in `client/core/src/retry/policy.rs`.
 
 /// The longest delay by a node that is killed, frozen or cut off, in milliseconds.

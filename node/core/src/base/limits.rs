@@ -25,7 +25,7 @@ pub const OFFSET_MAX: u64 = 1 << 62;
 pub const STARTS_MAX: usize = 3072;
 /// Partitions, or groups of them with the same replicas, that one read asks at a time.
 pub const READ_PARTITIONS_MAX: usize = 16;
-/// Most partitions in one question to a replica.
+/// Most partitions in one request to a replica.
 pub const QUERY_PARTITIONS_MAX: usize = 256;
 /// Most changes to keyspaces that are agreed on together.
 pub const CHANGES_PER_PROPOSAL_MAX: usize = 1024;
@@ -35,7 +35,7 @@ pub const RESTAMPS_MAX: u32 = 4;
 pub const RESENDS_MAX: u32 = 8;
 /// Most client requests that wait for one write in flight with the same request id.
 pub const JOINED_MAX: usize = 16;
-/// Writes whose outcome is kept for repetitions.
+/// Writes whose outcome is kept for retries.
 pub const REMEMBERED_REQUESTS_MAX: usize = 16_384;
 /// Members that are sent the time at once; in a larger cluster, others are next. A median needs no
 /// more.
@@ -162,7 +162,7 @@ pub struct Limits {
     /// How often each pair of replicas is compared, roughly, in milliseconds. Shorter costs more
     /// reading of digests.
     pub anti_entropy_interval_ms: u64,
-    /// Timeout of one question of anti-entropy, in milliseconds.
+    /// Timeout of one request of anti-entropy, in milliseconds.
     pub anti_entropy_timeout_ms: u64,
     /// Delay of the first comparisons after the start or a peer's return, in milliseconds: hints go
     /// first.

@@ -4,7 +4,7 @@
 //!
 //! - Keys are strictly ascending, so that it iterates in the same order as a `BTreeMap`.
 //!
-//! A machine has a handful of replicas and questions, and a read mostly has one event per replica:
+//! A machine has a handful of replicas and requests, and a read mostly has one event per replica:
 //! a `BTreeMap` would allocate a node with eleven slots for each. An insert in the middle moves all
 //! entries after it, so this is for few entries, or for ascending keys.
 

@@ -30,9 +30,9 @@ use crate::clock::time::{KeptClock, Timekeeper};
 use crate::local::storage::{META_CLOCK, META_JUMPED};
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::PeerMessage;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 
 /// The name by which the setting `log.level` selects this module.
@@ -50,12 +50,13 @@ const CATCHING_UP_MS_MAX: u64 = 5_000;
 #[derive(Debug)]
 pub(crate) struct Stamps {
     /// The write of a new bound to disk. At most one is in flight.
-    pub(crate) flights: Flights<StorageCall<HybridTime>>,
-    /// Flights of other owners that wait for a stamp.
+    pub(crate) operations: Operations<StorageCall<HybridTime>>,
+    /// Operations of other subsystems that wait for a stamp.
     waiting: BTreeSet<u64>,
-    /// Flights whose wait is over. Each may ask again, unless it comes with a refusal.
+    /// Operations whose wait is over. Each may ask again, unless it comes with a refusal.
     woken: VecDeque<(u64, Option<Refusal>)>,
-    /// When the cluster time will have caught up with the clock, if a flight is waiting for that.
+    /// When the cluster time will have caught up with the clock, if an operation is waiting for
+    /// that.
     caught_up_at: Option<Instant>,
     /// When to store the bound even if nothing is stamped.
     keep_at: Instant,
@@ -73,10 +74,10 @@ pub(crate) struct Stamps {
 }
 
 impl Stamps {
-    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(kernel: &Kernel, ids: &mut OperationIds) -> Self {
         let now = kernel.now.mono;
         Self {
-            flights: Flights::new(ids),
+            operations: Operations::new(ids),
             waiting: BTreeSet::new(),
             woken: VecDeque::new(),
             caught_up_at: None,
@@ -94,18 +95,19 @@ impl Stamps {
         self.caught_up_at.map_or(self.tell_at, |at| at.min(self.tell_at))
     }
 
-    /// The number of flights that wait for a stamp.
+    /// The number of operations that wait for a stamp.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// The flight `id` no longer waits for a stamp.
+    /// The operation `id` no longer waits for a stamp.
     pub(crate) fn forget(&mut self, id: u64) {
         self.waiting.remove(&id);
     }
 
-    /// Gives the flight `id` a stamp above `seen`, the greatest time that its client has observed.
-    /// Returns `None` if the flight must wait; [`Self::poll_woken`] then says when to ask again.
+    /// Gives the operation `id` a stamp above `seen`, the greatest time that its client has
+    /// observed. Returns `None` if the operation must wait; [`Self::poll_woken`] then says when to
+    /// ask again.
     pub(crate) fn give(
         &mut self,
         kernel: &mut Kernel,
@@ -170,11 +172,11 @@ impl Stamps {
     /// Stores a new bound for the clock, unless one is already being stored.
     pub(crate) fn renew_bound(&mut self, kernel: &mut Kernel) {
         let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else { return };
-        if 0 < self.flights.len() || kernel.storage_health.is_poisoned() {
+        if 0 < self.operations.len() || kernel.storage_health.is_poisoned() {
             return;
         }
         self.keep_at = kernel.now.mono.plus_ms(KEEP_INTERVAL_MS);
-        self.flights.launch(StorageCall::new(kernel.time.clock.wanted_bound(now_ms)));
+        self.operations.launch(StorageCall::new(kernel.time.clock.wanted_bound(now_ms)));
     }
 
     /// Stores a new bound if the time is near the one on disk, because a replica cannot close
@@ -187,7 +189,7 @@ impl Stamps {
         }
     }
 
-    /// Lets the flights that wait for a stamp ask again.
+    /// Lets the operations that wait for a stamp ask again.
     pub(crate) fn wake_waiting(&mut self) {
         self.serve_waiting(None);
     }
@@ -196,7 +198,7 @@ impl Stamps {
         !self.woken.is_empty()
     }
 
-    /// The next flight whose wait for a stamp is over, with a refusal if it will get no stamp.
+    /// The next operation whose wait for a stamp is over, with a refusal if it will get no stamp.
     pub(crate) fn poll_woken(&mut self) -> Option<(u64, Option<Refusal>)> {
         self.woken.pop_front()
     }
@@ -210,20 +212,25 @@ impl Stamps {
         self.renew_bound(kernel);
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.flights, kernel, |asker, work| self.drive_bound(asker, work));
+        drive_ready!(self.operations, kernel, |context, work| self.drive_bound(context, work));
     }
 
     /// Stores the bound together with the age clock.
-    fn drive_bound(&mut self, asker: &mut Asker<'_>, bound: &StorageCall<HybridTime>) -> Next {
+    fn drive_bound(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        bound: &StorageCall<HybridTime>,
+    ) -> Next {
         if let Some(answer) = &bound.answer {
-            self.handle_bound(asker.kernel, bound.state, answer);
+            self.handle_bound(context.kernel, bound.state, answer);
             return Next::Done;
         }
-        let kept = KeptClock { bound: bound.state, ages: asker.kernel.time.cluster.ages().clone() };
+        let kept =
+            KeptClock { bound: bound.state, ages: context.kernel.time.cluster.ages().clone() };
         let request = StorageRequest::Meta { name: META_CLOCK.to_owned(), value: kept.to_bytes() };
-        asker.ask_storage(Purpose::Local, request);
+        context.ask_storage(Purpose::Local, request);
         Next::Wait(None)
     }
 
@@ -245,7 +252,7 @@ impl Stamps {
         self.serve_waiting(refusal.as_ref());
     }
 
-    /// Lets the flights that wait for a stamp ask again, or passes them the refusal.
+    /// Lets the operations that wait for a stamp ask again, or passes them the refusal.
     fn serve_waiting(&mut self, refusal: Option<&Refusal>) {
         let waiting = std::mem::take(&mut self.waiting);
         self.woken.extend(waiting.into_iter().map(|id| (id, refusal.cloned())));

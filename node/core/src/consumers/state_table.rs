@@ -1,7 +1,7 @@
 //! [`StateTable`]: how consumer groups, queues and transactions read and write their stored state.
 //!
-//! The state is in the keyspace [`GROUPS`], and its owners use the database as any client does. The
-//! driver carries out their requests, and brings back the answers.
+//! The state is in the keyspace [`GROUPS`], and the subsystems use the database as any client does.
+//! The driver carries out their requests, and brings back the answers.
 //!
 //! Invariant: every request is answered once, and the answer comes with the request's purpose.
 
@@ -21,10 +21,10 @@ const PAGE_ROWS: u32 = 1000;
 /// Timeout of the requests, in milliseconds.
 const TIMEOUT_MS: u32 = 5000;
 
-/// One owner's requests for stored state. `P` says what a request is for.
+/// One subsystem's requests for stored state. `P` says what a request is for.
 #[derive(Debug)]
 pub(crate) struct StateTable<P> {
-    /// The connection that tells this owner's answers from those of others.
+    /// The connection that tells this subsystem's answers from those of others.
     connection: ConnectionId,
     /// The client part of the request ids.
     client: u64,
@@ -34,7 +34,7 @@ pub(crate) struct StateTable<P> {
 }
 
 impl<P> StateTable<P> {
-    /// `seed` must differ between owners, nodes and runs.
+    /// `seed` must differ between subsystems, nodes and runs.
     pub(crate) fn new(connection: ConnectionId, seed: u64) -> Self {
         let client = seed.max(1);
         Self { connection, client, last: 0, asked: BTreeMap::new(), unsent: VecDeque::new() }

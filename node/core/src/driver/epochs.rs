@@ -2,9 +2,9 @@
 //!
 //! Invariants:
 //!
-//! - An epoch begins only while no owner has anything to do, so nothing that was planned in one epoch
-//!   is sent in the next.
-//! - Every owner restarts its work: no answer of the earlier epoch counts.
+//! - An epoch begins only while no subsystem has anything to do, so nothing that was planned in one
+//!   epoch is sent in the next.
+//! - Every subsystem restarts its work: no answer of the earlier epoch counts.
 
 use starling_clock::NodeId;
 
@@ -104,7 +104,7 @@ impl Core {
                     Others { comparisons, handoff, writes },
                 );
             }
-            RingMessage::Polled { duty, standing, .. } => moves.handle_polled(from, duty, standing),
+            RingMessage::Polled { duty, progress, .. } => moves.handle_polled(from, duty, progress),
             RingMessage::Inquire { op } => self.operator.handle_inquire(kernel, from, op),
             RingMessage::Inquired { op, report } => self.deliver(op, from, Reply::Report(report)),
             RingMessage::Freeze { op } => agreement.handle_freeze(kernel, from, op),

@@ -1,19 +1,19 @@
-//! The driver: passes each input to its owner, then lets all owners work until none has anything
-//! left to do.
+//! The driver: passes each input to its subsystem, then lets all subsystems work until none has
+//! anything left to do.
 //!
 //! Invariants:
 //!
-//! - An answer finds its flight by the number of its question, which names its table.
-//! - An owner calls only those in lower layers. What others must learn is an output, which is
+//! - An answer finds its operation by the number of its request, which names its table.
+//! - A subsystem calls only those in lower layers. What others must learn is an output, which is
 //!   carried to them here before the input ends.
 
-mod ailments;
+mod degradation;
 mod epochs;
-mod owners;
 mod peers;
 mod registry;
 mod requests;
 mod snapshot;
+mod subsystems;
 mod turns;
 
 use starling_clock::NodeId;
@@ -26,13 +26,13 @@ use crate::logs::cuts::Cuts;
 use crate::logs::tombstones::FutureHints;
 use crate::repair::handoff::Handoff;
 use crate::requests::writes::Writes;
-use crate::runtime::flights::flight_of;
 use crate::runtime::kernel::{HINT, Kernel, Phase};
+use crate::runtime::operations::operation_of;
 use crate::runtime::work::Reply;
 use crate::topology::disks::Disks;
 use crate::topology::membership::gossip_now;
-pub use owners::Core;
 pub use snapshot::{Member, MemberState, Snapshot};
+pub use subsystems::Core;
 
 impl Core {
     /// Handles one input that came at `now`, whose monotonic part never goes back.
@@ -88,7 +88,7 @@ impl Core {
             Input::Stop => self.handle_stop(),
         }
         self.settle();
-        self.check_owners();
+        self.check_subsystems();
     }
 
     /// When [`Input::Timeout`] is next due.
@@ -111,14 +111,14 @@ impl Core {
         self.kernel.storage_health.note_answer(ticket.0);
         let has_failed = matches!(answer, StorageAnswer::Failed(_));
         if let StorageAnswer::Failed(failure) = answer {
-            let is_of_log = self.link.flights.owns(flight_of(ticket.0));
+            let is_of_log = self.link.operations.owns(operation_of(ticket.0));
             self.kernel.storage_health.note_failure(self.kernel.now.mono, failure, is_of_log);
         }
         if let StorageAnswer::Applied(outcomes) = &answer {
             self.cuts.pace.note_outcomes(&self.kernel, outcomes);
         }
         if matches!(answer, StorageAnswer::Erasures(..))
-            || self.erasing.calls.owns(flight_of(ticket.0))
+            || self.erasing.calls.owns(operation_of(ticket.0))
         {
             self.queues.handle_erased();
         }
@@ -132,14 +132,14 @@ impl Core {
         self.deliver(ticket.0, self.kernel.node(), Reply::Storage(answer));
     }
 
-    /// Passes a reply to the flight that asked `from` the question `op`, if that is still open.
+    /// Passes a reply to the operation that sent the request `op` to `from`, if that is still open.
     fn deliver(&mut self, op: u64, from: NodeId, reply: Reply) {
-        let Some((table, kernel)) = self.table_of(flight_of(op)) else { return };
+        let Some((table, kernel)) = self.table_of(operation_of(op)) else { return };
         let is_from_peer = !matches!(reply, Reply::Storage(_) | Reply::Unsent);
         if table.deliver(kernel, op, from, reply).is_err() {
             debug_assert!(
                 is_from_peer,
-                "the flight of {op:#x} does not handle a reply that it may get"
+                "the operation of {op:#x} does not handle a reply that it may get"
             );
             self.kernel.counters.malformed += 1;
         }
@@ -152,8 +152,8 @@ impl Core {
         }
         let now = kernel.now.mono;
         kernel.membership.gossip.handle_timeout(gossip_now(now));
-        self.check_ailments();
-        self.time_out_owners();
+        self.check_health();
+        self.time_out_subsystems();
         let kernel = &mut self.kernel;
         kernel.formats.handle_timeout(now);
         if kernel.disks.poll_timeout().is_some_and(|at| at <= now) {
@@ -217,7 +217,8 @@ impl Core {
         }
     }
 
-    /// One pass over the owners. Returns whether any had work, and may have left some to another.
+    /// One pass over the subsystems. Returns whether any had work, and may have left some to
+    /// another.
     fn work(&mut self) -> bool {
         self.moves.review(&mut self.kernel);
         let has_worked = self.give_turns();

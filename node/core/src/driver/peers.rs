@@ -1,4 +1,4 @@
-//! Routes what other nodes send, and what becomes of them, to the owners that it concerns.
+//! Routes what other nodes send, and what becomes of them, to the subsystems that it concerns.
 
 use starling_clock::{NodeId, TimeReport};
 use starling_mutation::{self as mutation, Mutation};
@@ -60,8 +60,8 @@ impl Core {
             {
                 return;
             }
-            PeerMessage::Queue { op, queue, ask } => {
-                return self.queues.serve(kernel, from, op, queue, ask);
+            PeerMessage::Queue { op, queue, request } => {
+                return self.queues.serve(kernel, from, op, queue, request);
             }
             PeerMessage::QueueDone { op, answer } => {
                 return self.queues.handle_answer(kernel, from, op, answer);
@@ -170,7 +170,7 @@ impl Core {
         }
     }
 
-    /// A message was not sent. A question fails at once, as if the peer were overloaded: the peer
+    /// A message was not sent. A request fails at once, as if the peer were overloaded: the peer
     /// has not seen it. An answer that is too large for the peer's queue is replaced by a refusal,
     /// so that the peer asks elsewhere.
     pub(crate) fn handle_unsent(&mut self, to: NodeId, message: &PeerMessage) {
@@ -196,7 +196,7 @@ impl Core {
             let promised = crate::local::replica::successor(promised.0).into();
             self.kernel.send(to, PeerMessage::Voted { op, promised, accepted, value: None });
         }
-        if let Some(op) = message.question() {
+        if let Some(op) = message.request_number() {
             self.deliver(op, to, Reply::Unsent);
         }
     }
@@ -225,7 +225,7 @@ impl Core {
             self.erasing.spread.handle_connected(kernel, peer);
             self.comparisons.handle_peer(kernel, peer);
             if kernel.membership.is_reachable(peer) {
-                self.tell_flights(peer, PeerEvent::Reachable);
+                self.tell_operations(peer, PeerEvent::Reachable);
                 self.cuts.handle_reachable();
             }
         }
@@ -241,7 +241,7 @@ impl Core {
 
     /// `node` does not answer.
     pub(super) fn lose(&mut self, node: NodeId) {
-        self.tell_flights(node, PeerEvent::Unreachable);
+        self.tell_operations(node, PeerEvent::Unreachable);
         self.cuts.handle_unreachable(&self.kernel, node);
     }
 
@@ -249,14 +249,14 @@ impl Core {
     pub(super) fn forget_disk(&mut self, node: NodeId) {
         // What was written to this node's own disk is still there.
         if node != self.kernel.node() && !mutation::is(Mutation::NoGeneration) {
-            self.tell_flights(node, PeerEvent::Replaced);
+            self.tell_operations(node, PeerEvent::Replaced);
             self.comparisons.handle_replaced(node);
             self.tombstones.abandon();
             self.erasing.spread.handle_connected(&self.kernel, node);
         }
     }
 
-    fn tell_flights(&mut self, node: NodeId, event: PeerEvent) {
+    fn tell_operations(&mut self, node: NodeId, event: PeerEvent) {
         self.for_each_table(|table, kernel| table.handle_peer(kernel.now.mono, node, event));
     }
 

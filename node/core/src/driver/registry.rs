@@ -1,18 +1,19 @@
-//! The macro [`owners`], which derives `Core` and everything that visits all owners from one list.
+//! The macro [`subsystems`], which derives `Core` and everything that visits all subsystems from
+//! one list.
 //!
 //! What runs after every input makes no indirect calls.
 
-/// An entry has the owner's field, type and constructor, and then any of these, in this order:
+/// An entry has the subsystem's field, type and constructor, and then any of these, in this order:
 ///
 /// | key | meaning |
 /// |---|---|
-/// | `tables` | its fields of the type `Flights`. They get answers, timeouts, epochs and news of peers |
-/// | `pending` | whether it has work besides ready flights. Its turn must make this false |
+/// | `tables` | its fields of the type `Operations`. They get answers, timeouts, epochs and news of peers |
+/// | `pending` | whether it has work besides ready operations. Its turn must make this false |
 /// | `turn` | does its work; called only if it has any |
 /// | `timer` | when it needs `timeout` or a turn next |
 /// | `timeout` | called when any timer of the node has expired |
 /// | `check` | asserts its invariants, after every input |
-macro_rules! owners {
+macro_rules! subsystems {
     (
         fn new($($parameter:ident: $parameter_type:ty),*);
         for $core:ident;
@@ -32,11 +33,11 @@ macro_rules! owners {
         }
 
         impl Core {
-            pub(crate) fn with_owners($(#[allow(unused_mut, reason = "some are")] mut $parameter: $parameter_type),*) -> Result<Self, StartError> {
+            pub(crate) fn with_subsystems($(#[allow(unused_mut, reason = "some are")] mut $parameter: $parameter_type),*) -> Result<Self, StartError> {
                 Ok(Self { $($name: $new,)* })
             }
 
-            /// Gives each owner that has work a turn. Returns whether there was one.
+            /// Gives each subsystem that has work a turn. Returns whether there was one.
             pub(super) fn give_turns(&mut self) -> bool {
                 let ($core, mut has_worked) = (self, false);
                 $(if false $($(|| $core.$name.$($table).+.has_ready())+)? $(|| $pending)? {
@@ -46,7 +47,7 @@ macro_rules! owners {
                 has_worked
             }
 
-            /// When the next timer of any owner or flight expires.
+            /// When the next timer of any subsystem or operation expires.
             pub(super) fn next_timer(&self) -> Option<Instant> {
                 let ($core, mut first) = (self, None);
                 $($($(first = earlier(first, $core.$name.$($table).+.poll_timeout());)+)?)*
@@ -54,17 +55,17 @@ macro_rules! owners {
                 first
             }
 
-            pub(super) fn time_out_owners(&mut self) {
+            pub(super) fn time_out_subsystems(&mut self) {
                 let $core = self;
                 $($($timeout;)?)*
             }
 
-            pub(super) fn check_owners(&self) {
+            pub(super) fn check_subsystems(&self) {
                 let $core = self;
                 $($($check;)?)*
             }
 
-            /// The table whose range has this id of a flight.
+            /// The table whose range has this id of an operation.
             pub(super) fn table_of(&mut self, id: u64) -> Option<(&mut dyn Table, &Kernel)> {
                 $($($(if self.$name.$($table).+.owns(id) {
                     return Some((&mut self.$name.$($table).+, &self.kernel));
@@ -76,20 +77,20 @@ macro_rules! owners {
                 $($($(visit(&mut self.$name.$($table).+, &self.kernel);)+)?)*
             }
 
-            /// Whether the question `op` to `to` is still open.
+            /// Whether the request `op` to `to` is still open.
             pub(crate) fn is_open(&self, op: u64, to: NodeId) -> bool {
-                $($($(if self.$name.$($table).+.owns(flight_of(op)) {
+                $($($(if self.$name.$($table).+.owns(operation_of(op)) {
                     return self.$name.$($table).+.is_open(op, to);
                 })+)?)*
                 false
             }
 
             /// Everything in flight, including work for peers and repair.
-            pub fn flights(&self) -> usize {
+            pub fn operations(&self) -> usize {
                 [$($($(self.$name.$($table).+.len(),)+)?)*].iter().sum()
             }
         }
     };
 }
 
-pub(super) use owners;
+pub(super) use subsystems;

@@ -1,8 +1,8 @@
-//! Routes each client request to its owner, after the checks that all requests share.
+//! Routes each client request to its subsystem, after the checks that all requests share.
 //!
 //! Invariants:
 //!
-//! - Every request is answered exactly once: here, or by the flight that was started for it.
+//! - Every request is answered exactly once: here, or by the operation that was started for it.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl Core {
         }
     }
 
-    /// Passes a request to its owner. `Err` is a refusal that the caller must still send.
+    /// Passes a request to its subsystem. `Err` is a refusal that the caller must still send.
     fn route_request(
         &mut self,
         client: Client,
@@ -67,8 +67,8 @@ impl Core {
                 agreement.handle_request(kernel, client, &header, request)
             }
             Request::Backup { .. } | Request::BackupTaken { .. } => {
-                let owners = (agreement, &self.comparisons);
-                self.backups.handle(kernel, owners, client, &header, request)
+                let subsystems = (agreement, &self.comparisons);
+                self.backups.handle(kernel, subsystems, client, &header, request)
             }
             Request::Group { .. } | Request::Queue { .. } | Request::CountEvents { .. } => {
                 self.route_to_consumers(client, header, request)
@@ -186,7 +186,7 @@ impl Core {
     }
 }
 
-/// Answers a request that needs no flight.
+/// Answers a request that needs no operation.
 #[expect(clippy::unnecessary_wraps, reason = "the other routes of a request may refuse it")]
 fn answer(kernel: &mut Kernel, client: Client, response: Response) -> Result<(), Refusal> {
     kernel.answer(client, response);

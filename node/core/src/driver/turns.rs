@@ -1,4 +1,4 @@
-//! The turns that carry the outputs of one owner to others.
+//! The turns that carry the outputs of one subsystem to others.
 
 use starling_clock::{NodeId, Stamp};
 
@@ -17,9 +17,9 @@ use crate::topology::format::FormatOutput;
 impl Core {
     pub(super) fn drive_stamps(&mut self) {
         self.stamps.drive(&mut self.kernel);
-        while let Some((flight, refusal)) = self.stamps.poll_woken() {
-            let (table, _) = self.table_of(flight).expect("only flights wait for stamps");
-            table.handle_stamps(flight, refusal);
+        while let Some((operation, refusal)) = self.stamps.poll_woken() {
+            let (table, _) = self.table_of(operation).expect("only operations wait for stamps");
+            table.handle_stamps(operation, refusal);
         }
     }
 
@@ -79,12 +79,12 @@ impl Core {
     /// Carries out the outputs of cuts and tombstones.
     pub(super) fn drain_logs(&mut self) {
         let kernel = &mut self.kernel;
-        while let Some((requester, ask)) = self.tombstones.poll_ask() {
-            self.link.ask(requester, ask);
+        while let Some((requester, request)) = self.tombstones.poll_request() {
+            self.link.ask(requester, request);
         }
         while let Some(output) = self.cuts.poll_output() {
             match output {
-                CutsOutput::Ask(requester, ask) => self.link.ask(requester, ask),
+                CutsOutput::Ask(requester, request) => self.link.ask(requester, request),
                 CutsOutput::Grew(log, position) => {
                     self.subscriptions.handle_log_grew(kernel, log, position);
                     self.queues.handle_log_grew(kernel, log, position.next);
@@ -115,12 +115,12 @@ impl Core {
     }
 
     pub(super) fn drive_status(&mut self) {
-        let owners = status::Owners {
+        let subsystems = status::Subsystems {
             subscriptions: self.subscriptions.len(),
             bootstrap: bootstrap::progress(&self.bootstrap, &self.kernel, &self.comparisons),
             log_delay_ms: self.cuts.delay_ms(&self.kernel),
         };
-        self.status.drive(&mut self.kernel, &owners);
+        self.status.drive(&mut self.kernel, &subsystems);
     }
 
     /// Drives the queues, and carries out their requests for stored state.
@@ -156,8 +156,8 @@ impl Core {
         while let Some((client, header, request)) = self.groups.table.poll_request() {
             self.handle_request(client, header, request);
         }
-        while let Some(ask) = self.groups.poll_ask() {
-            self.link.ask(Requester::GroupStart, ask);
+        while let Some(request) = self.groups.poll_request() {
+            self.link.ask(Requester::GroupStart, request);
         }
     }
 

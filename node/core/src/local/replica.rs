@@ -1,4 +1,4 @@
-//! One question to one replica: converts it to a storage request, and the answer from and to the
+//! One query to one replica: converts it to a storage request, and the answer from and to the
 //! wire.
 //!
 //! Invariants:
@@ -6,7 +6,7 @@
 //! - Answers of peers are checked once, here: every event must decode to its last byte and lie in
 //!   the partition of its key. Any other answer is [`Declined::Malformed`], as if the peer had not
 //!   answered.
-//! - The replica, not the asker, limits the size of an answer.
+//! - The replica, not the requester, limits the size of an answer.
 //!
 //! It does not decide which replicas are asked, nor what their answers mean.
 
@@ -73,11 +73,11 @@ pub enum ReplicaAnswer {
     KeyspaceDigests(Vec<KeyspaceDigest>),
     /// To `Reached`.
     Reached(u64),
-    /// The replica did not answer the question.
+    /// The replica did not answer the query.
     Declined(Declined),
 }
 
-/// Why a replica did not answer a question.
+/// Why a replica did not answer a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Declined {
     /// Not a home replica, or another epoch.
@@ -86,9 +86,9 @@ pub enum Declined {
     Overloaded,
     /// The requested data is damaged there, or its storage failed.
     Damaged,
-    /// The question or the answer violates the protocol.
+    /// The query or the answer violates the protocol.
     Malformed,
-    /// A member has another disk than the asker knew.
+    /// A member has another disk than the requester knew.
     OtherDisks,
     /// It does not have all its data yet.
     Incomplete,
@@ -96,7 +96,7 @@ pub enum Declined {
 
 /// The storage request for `query`; `None` if the query is out of bounds. `place` gives the ring
 /// partition of a key, if its keyspace is known; `inherited` is called for reads of the past.
-#[expect(clippy::too_many_lines, reason = "one arm for each question")]
+#[expect(clippy::too_many_lines, reason = "one arm for each query")]
 pub fn storage_request(
     query: &ReadQuery,
     place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
@@ -224,7 +224,7 @@ fn is_in_bounds(query: &ReadQuery) -> bool {
 }
 
 impl From<StorageAnswer> for ReplicaAnswer {
-    /// Converts the answer of this node's storage. Write-lane answers do not answer a question:
+    /// Converts the answer of this node's storage. Write-lane answers do not answer a query:
     /// they count as malformed.
     fn from(answer: StorageAnswer) -> Self {
         match answer {

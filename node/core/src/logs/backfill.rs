@@ -5,7 +5,7 @@
 //! Invariants:
 //!
 //! - Offsets count as lost only once every other home replica has said that it lacks them too.
-//! - At most [`LOGS_MAX`] logs at a time, with one question each.
+//! - At most [`LOGS_MAX`] logs at a time, with one request each.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,7 +17,7 @@ use starling_storage::{Lack, LogAnswer, LogId, LogRequest};
 use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
 use crate::logs::follower::{Fit, Follower};
-use crate::logs::log_link::{Answered, Ask, LogLink, Requester};
+use crate::logs::log_link::{Answered, LogLink, ReplicaRequest, Requester};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::{Kernel, Phase};
 
@@ -78,8 +78,8 @@ impl Backfill {
             }
             let mut fetch =
                 Fetch { follower: Follower::new(log, 0), offsets: offsets.into(), sources };
-            if let Some(ask) = fetch.go_on(kernel, 0) {
-                link.ask(Requester::Backfill, ask);
+            if let Some(request) = fetch.go_on(kernel, 0) {
+                link.ask(Requester::Backfill, request);
                 self.fetches.insert(log, fetch);
             }
         }
@@ -93,8 +93,8 @@ impl Backfill {
     ) {
         let log = answered.request.log().expect("it asks about logs");
         let fetch = self.fetches.get_mut(&log).expect("a fetch ends with an answer");
-        if let Some(ask) = fetch.handle_answer(kernel, answered) {
-            return link.ask(Requester::Backfill, ask);
+        if let Some(request) = fetch.handle_answer(kernel, answered) {
+            return link.ask(Requester::Backfill, request);
         }
         self.fetches.remove(&log);
         self.begin(kernel, link);
@@ -102,14 +102,14 @@ impl Backfill {
 }
 
 impl Fetch {
-    /// The question for the first lacking offset from `next` on; `None` if it is over.
-    fn go_on(&mut self, kernel: &Kernel, next: u64) -> Option<Ask> {
+    /// The request for the first lacking offset from `next` on; `None` if it is over.
+    fn go_on(&mut self, kernel: &Kernel, next: u64) -> Option<ReplicaRequest> {
         self.offsets.retain(|offsets| next < offsets.end);
         let (log, offsets) = (self.follower.log, self.offsets.front()?);
         self.follower.go_on_at(next.max(offsets.start));
         if other_homes(kernel, log)?.is_empty() {
             let page = starling_storage::LogPage { first: offsets.end, ..Default::default() };
-            return Some(Ask::new(
+            return Some(ReplicaRequest::new(
                 kernel.node(),
                 LogRequest::Fill { log, from: offsets.start, page },
             ));
@@ -117,7 +117,7 @@ impl Fetch {
         (!self.sources.is_empty()).then(|| self.follower.read(&self.sources, LOG_BYTES_MAX))
     }
 
-    fn handle_answer(&mut self, kernel: &Kernel, answered: Answered) -> Option<Ask> {
+    fn handle_answer(&mut self, kernel: &Kernel, answered: Answered) -> Option<ReplicaRequest> {
         let Answered { from: source, request, answer, .. } = answered;
         let (log, next) = (self.follower.log, self.follower.next());
         match (request, answer) {
@@ -133,7 +133,7 @@ impl Fetch {
                 let has_all = other_homes(kernel, log)?.iter().all(|it| self.sources.contains(it));
                 let from =
                     if has_all || mutation::is(Mutation::LostTooEarly) { next } else { page.first };
-                Some(Ask::new(kernel.node(), LogRequest::Fill { log, from, page }))
+                Some(ReplicaRequest::new(kernel.node(), LogRequest::Fill { log, from, page }))
             }
             _ => {
                 self.sources.retain(|node| *node != source);

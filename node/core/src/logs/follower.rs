@@ -14,7 +14,7 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{LogId, LogPage, LogRequest};
 
-use crate::logs::log_link::Ask;
+use crate::logs::log_link::ReplicaRequest;
 
 /// What a page is good for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,9 +61,12 @@ impl Follower {
     }
 
     /// Asks for the next page.
-    pub(crate) fn read(&self, sources: &[NodeId], bytes_max: usize) -> Ask {
+    pub(crate) fn read(&self, sources: &[NodeId], bytes_max: usize) -> ReplicaRequest {
         let from = self.next.max(mutation::is(Mutation::SkipArchive).into());
-        Ask::new(self.source(sources), LogRequest::Read { log: self.log, from, bytes_max })
+        ReplicaRequest::new(
+            self.source(sources),
+            LogRequest::Read { log: self.log, from, bytes_max },
+        )
     }
 
     /// The source has failed.
@@ -89,9 +92,9 @@ impl Follower {
     }
 
     /// Asks the node `own` to apply the events of a page, and to continue its log with them.
-    pub(crate) fn append(&self, own: NodeId, page: LogPage, votes_from: u64) -> Ask {
+    pub(crate) fn append(&self, own: NodeId, page: LogPage, votes_from: u64) -> ReplicaRequest {
         let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
-        Ask::with(own, copies, LogRequest::CatchUp { log: self.log, page, votes_from })
+        ReplicaRequest::with(own, copies, LogRequest::CatchUp { log: self.log, page, votes_from })
     }
 }
 

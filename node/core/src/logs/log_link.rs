@@ -23,14 +23,14 @@ use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::logs::LogQuery;
 use crate::peer::{PeerMessage, encode_events};
 use crate::repair::handoff::Handoff;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// A request about logs to a replica, which may be this node.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ask {
+pub struct ReplicaRequest {
     /// The replica.
     pub to: NodeId,
     /// Copies of events that the replica lacks. It applies them before the request.
@@ -38,11 +38,11 @@ pub struct Ask {
     /// The replica can take `copies` from the cut that it has accepted, or from the log, so they
     /// are not sent.
     pub has_copies: bool,
-    /// The request.
-    pub request: LogRequest,
+    /// What the replica is asked to do.
+    pub body: LogRequest,
 }
 
-impl Ask {
+impl ReplicaRequest {
     /// A request that needs no events.
     pub fn new(to: NodeId, request: LogRequest) -> Self {
         Self::with(to, Vec::new(), request)
@@ -51,12 +51,12 @@ impl Ask {
     /// A request that needs these events.
     #[must_use]
     pub fn with(to: NodeId, copies: Vec<Event>, request: LogRequest) -> Self {
-        Self { to, copies, has_copies: false, request }
+        Self { to, copies, has_copies: false, body: request }
     }
 
     /// The size of the events in the request, in bytes.
     pub fn size(&self) -> usize {
-        let in_cut = match &self.request {
+        let in_cut = match &self.body {
             LogRequest::Accept { cut, .. } | LogRequest::Offer { cut, .. } => &cut.conditional[..],
             _ => &[],
         };
@@ -114,8 +114,8 @@ pub(crate) struct Local {
 /// The requests about logs that are queued or in flight, and their answers.
 #[derive(Debug)]
 pub(crate) struct LogLink {
-    pub(crate) flights: Flights<Message>,
-    outbox: BTreeMap<NodeId, Vec<(Requester, Ask)>>,
+    pub(crate) operations: Operations<Message>,
+    outbox: BTreeMap<NodeId, Vec<(Requester, ReplicaRequest)>>,
     answers: VecDeque<Answered>,
 }
 
@@ -138,22 +138,22 @@ pub(crate) struct Message {
 }
 
 impl LogLink {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        let flights = Flights::new(ids);
-        Self { flights, outbox: BTreeMap::new(), answers: VecDeque::new() }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        let operations = Operations::new(ids);
+        Self { operations, outbox: BTreeMap::new(), answers: VecDeque::new() }
     }
 
     /// Queues a request until [`Self::flush`].
-    pub(crate) fn ask(&mut self, requester: Requester, ask: Ask) {
-        self.outbox.entry(ask.to).or_default().push((requester, ask));
+    pub(crate) fn ask(&mut self, requester: Requester, request: ReplicaRequest) {
+        self.outbox.entry(request.to).or_default().push((requester, request));
     }
 
     /// Packs the queued requests into messages, ready to be driven. Returns whether there were any.
     pub(crate) fn flush(&mut self) -> bool {
         let has_any = !self.outbox.is_empty();
-        while let Some((_, asks)) = self.outbox.pop_first() {
-            for message in messages(asks) {
-                self.flights.launch(message);
+        while let Some((_, requests)) = self.outbox.pop_first() {
+            for message in messages(requests) {
+                self.operations.launch(message);
             }
         }
         has_any
@@ -164,27 +164,27 @@ impl LogLink {
         self.answers.pop_front()
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, handoff: &mut Handoff, local: Local) {
-        drive_ready!(self.flights, kernel, |asker, message| {
-            self.drive_message(asker, message, handoff, local)
+        drive_ready!(self.operations, kernel, |context, message| {
+            self.drive_message(context, message, handoff, local)
         });
     }
 
     fn drive_message(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         message: &mut Message,
         handoff: &mut Handoff,
         local: Local,
     ) -> Next {
-        let now = asker.kernel.now.mono;
+        let now = context.kernel.now.mono;
         let from = message.to;
         if let Some(answers) = message.answers.take() {
             if answers.contains(&None) {
-                message.hint(asker.kernel, handoff);
-            } else if from != asker.kernel.node() {
-                asker.kernel.round_trip.note(message.sent_at, now);
+                message.hint(context.kernel, handoff);
+            } else if from != context.kernel.node() {
+                context.kernel.round_trip.note(message.sent_at, now);
             }
             for ((requester, request), answer) in message.requests.drain(..).zip(answers) {
                 self.answers.push_back(Answered { requester, from, request, answer });
@@ -192,10 +192,10 @@ impl LogLink {
             return Next::Done;
         }
         if message.deadline.is_none() {
-            message.send(asker, local);
+            message.send(context, local);
         }
         if message.hint_at <= now {
-            message.hint(asker.kernel, handoff);
+            message.hint(context.kernel, handoff);
         }
         Next::Wait(if message.decided.is_empty() {
             message.deadline
@@ -206,12 +206,12 @@ impl LogLink {
 }
 
 impl Message {
-    fn send(&mut self, asker: &mut Asker<'_>, local: Local) {
-        let now = asker.kernel.now.mono;
+    fn send(&mut self, context: &mut OperationContext<'_>, local: Local) {
+        let now = context.kernel.now.mono;
         let copies = std::mem::take(&mut self.copies);
         self.sent_at = now;
         self.deadline = Some(now.plus_ms(LOG_MESSAGE_TIMEOUT_MS));
-        let is_own = self.to == asker.kernel.node();
+        let is_own = self.to == context.kernel.node();
         if is_own {
             // A decision waits for its vote to be synced. With the decisions last, all votes share
             // one sync.
@@ -219,13 +219,19 @@ impl Message {
         }
         let requests = self.requests.iter().map(|(_, request)| request);
         if is_own {
-            return ask_storage(asker, local.close, copies, requests.cloned().collect());
+            return ask_storage(context, local.close, copies, requests.cloned().collect());
         }
         if requests.clone().any(|request| matches!(request, LogRequest::Decide { .. })) {
             self.decided.extend_from_slice(&copies);
             self.hint_at = now.plus_ms(LOG_STEP_TIMEOUT_MS);
         }
-        ask_peer(asker, self.to, local.is_awaited, &copies, requests.map(LogQuery::new).collect());
+        ask_peer(
+            context,
+            self.to,
+            local.is_awaited,
+            &copies,
+            requests.map(LogQuery::new).collect(),
+        );
     }
 
     fn hint(&mut self, kernel: &mut Kernel, handoff: &mut Handoff) {
@@ -276,7 +282,7 @@ impl Work for Message {
 
     /// An attempt may be waiting for events that only this peer has reported. Once the request has
     /// failed, the attempt makes its cut from the other reports.
-    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
+    fn handle_degraded(&mut self, kernel: &Kernel, node: NodeId) -> bool {
         node != kernel.node() && self.handle_peer(kernel.now.mono, node, PeerEvent::Unreachable)
     }
 
@@ -293,30 +299,30 @@ impl Work for Message {
 /// Sends requests to a peer, which applies `copies` first. For `awaited`, see
 /// [`Local::is_awaited`].
 pub(crate) fn ask_peer(
-    asker: &mut Asker<'_>,
+    context: &mut OperationContext<'_>,
     to: NodeId,
     awaited: bool,
     copies: &[Event],
     requests: Vec<LogQuery>,
 ) {
-    let epoch = asker.kernel.epoch();
-    let disks = asker.kernel.named_disks();
+    let epoch = context.kernel.epoch();
+    let disks = context.kernel.named_disks();
     let copies = encode_events(copies);
     let requests = requests.into();
     let message = |op| PeerMessage::Logs { op, epoch, disks, awaited, copies, requests };
-    asker.ask_peer(to, Purpose::Logs, message);
+    context.ask_peer(to, Purpose::Logs, message);
 }
 
 /// Sends requests to this node's storage, which first applies `copies` and closes the stamp
 /// `close`.
 pub(crate) fn ask_storage(
-    asker: &mut Asker<'_>,
+    context: &mut OperationContext<'_>,
     close: Stamp,
     copies: Vec<Event>,
     requests: Vec<LogRequest>,
 ) {
-    ask_copies(asker, copies, true);
-    asker.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
+    ask_copies(context, copies, true);
+    context.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
 }
 
 /// Whether a replica that has accepted this cut applies its events by itself once the cut is
@@ -326,13 +332,13 @@ pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
 }
 
 /// Makes storage apply the events that the next request about a log needs.
-pub(crate) fn ask_copies(asker: &mut Asker<'_>, mut copies: Vec<Event>, sync: bool) {
-    copies.retain(|event| asker.kernel.take_stamp(event.stamp).is_ok());
+pub(crate) fn ask_copies(context: &mut OperationContext<'_>, mut copies: Vec<Event>, sync: bool) {
+    copies.retain(|event| context.kernel.take_stamp(event.stamp).is_ok());
     if !copies.is_empty() {
         let provenance = Provenance::Log;
         let mode = Mode::Copy;
         let request = StorageRequest::Apply { events: copies, provenance, mode, sync };
-        asker.ask_storage(Purpose::Write(0), request);
+        context.ask_storage(Purpose::Write(0), request);
     }
 }
 
@@ -346,26 +352,27 @@ pub(crate) fn log_answers(answer: StorageAnswer, requests: usize) -> Vec<Option<
 
 /// Splits the requests for one node into messages within the size limits. Each message carries the
 /// events that its requests need.
-fn messages(asks: Vec<(Requester, Ask)>) -> Vec<Message> {
+fn messages(outgoing: Vec<(Requester, ReplicaRequest)>) -> Vec<Message> {
     let mut messages: Vec<Message> = Vec::new();
     let mut bytes = 0;
-    for (requester, mut ask) in asks {
-        let decided = if ask.has_copies { std::mem::take(&mut ask.copies) } else { Vec::new() };
-        bytes += ask.size();
+    for (requester, mut request) in outgoing {
+        let decided =
+            if request.has_copies { std::mem::take(&mut request.copies) } else { Vec::new() };
+        bytes += request.size();
         let fits = |message: &&mut Message| {
             bytes <= LOG_MESSAGE_BYTES_MAX
                 && message.requests.len() < LOG_REQUESTS_MAX
-                && message.copies.len() + ask.copies.len() <= PEER_EVENTS_MAX
+                && message.copies.len() + request.copies.len() <= PEER_EVENTS_MAX
         };
         if let Some(message) = messages.last_mut().filter(fits) {
-            message.copies.extend(ask.copies);
+            message.copies.extend(request.copies);
             message.decided.extend(decided);
-            message.requests.push((requester, ask.request));
+            message.requests.push((requester, request.body));
         } else {
-            bytes = ask.size();
-            let to = ask.to;
-            let copies = ask.copies;
-            let requests = vec![(requester, ask.request)];
+            bytes = request.size();
+            let to = request.to;
+            let copies = request.copies;
+            let requests = vec![(requester, request.body)];
             messages.push(Message { to, copies, requests, decided, ..Message::default() });
         }
     }
@@ -381,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_message_has_the_events_of_its_requests_and_is_not_too_large() {
-        let ask = |size: usize| Ask {
+        let ask = |size: usize| ReplicaRequest {
             has_copies: false,
             to: NodeId(2),
             copies: vec![Event {
@@ -395,7 +402,7 @@ mod tests {
                 attributes: Bytes::new(),
                 payload: vec![0; size].into(),
             }],
-            request: LogRequest::Report { log: LogId::default() },
+            body: LogRequest::Report { log: LogId::default() },
         };
         let sizes = [1 << 20, 2 << 20, 2 << 20, 16 << 20, 1];
         let messages =

@@ -33,7 +33,7 @@ pub enum LogQuery {
         log: WireLog,
         /// The ballot.
         ballot: WireBallot,
-        /// The number of the last cut that the asker has, and the ballot that decided it.
+        /// The number of the last cut that the requester has, and the ballot that decided it.
         decided: (u64, WireBallot),
     },
     /// See `LogRequest::Accept`.

@@ -1,5 +1,5 @@
 //! The messages between nodes on the peer stream, besides gossip. All are one-way; `op` pairs an
-//! answer with its question.
+//! answer with its request.
 //!
 //! Invariants:
 //!
@@ -32,10 +32,10 @@ pub use hello::{Hello, HelloError};
 pub use locks::{LockNotice, WireLock};
 use logs::{LogQuery, LogReply};
 pub use ordered::OrderedKind;
-pub use queues::{EventName, QueueAnswer, QueueAsk, QueueName};
+pub use queues::{EventName, QueueAnswer, QueueName, ServerRequest};
 pub use range::{GetAcross, KeyRange, RangeAcross, RangeQuery};
 pub use read::{ReadAnswer, ReadQuery};
-pub use ring::{Duty, MemberReport, RingMessage, Standing};
+pub use ring::{Duty, DutyProgress, MemberReport, RingMessage};
 pub use transactions::{TransactionAnswer, WireEffect, WirePhase, WireStep};
 
 /// Longest digest in an answer, in bytes.
@@ -50,7 +50,7 @@ pub struct Vote {
     pub promised: Stamp,
     /// The last ballot whose value it accepted.
     pub accepted: Stamp,
-    /// That value, if it is newer than the asker knows.
+    /// That value, if it is newer than the requester knows.
     pub value: Option<Bytes>,
 }
 
@@ -153,7 +153,7 @@ pub enum PeerMessage {
         /// Whether to answer with `DisksKept`.
         answer: bool,
     },
-    /// The sender has stored these disks, and from now on refuses questions that name others.
+    /// The sender has stored these disks, and from now on refuses requests that name others.
     DisksKept {
         /// Whether the sender's own disk is admitted: then it has not forgotten what an earlier one
         /// knew.
@@ -288,7 +288,7 @@ pub enum PeerMessage {
     },
     /// The answer to `Erase`.
     Erased {
-        /// As in the question.
+        /// As in the request.
         op: u64,
         /// How far the sender is.
         report: starling_storage::ErasureReport,
@@ -301,12 +301,12 @@ pub enum PeerMessage {
         op: u64,
         /// The queue.
         queue: QueueName,
-        /// The question.
-        ask: QueueAsk,
+        /// The request.
+        request: ServerRequest,
     },
     /// The answer to `Queue`.
     QueueDone {
-        /// As in the question.
+        /// As in the request.
         op: u64,
         /// The answer.
         answer: QueueAnswer,
@@ -363,7 +363,7 @@ impl PeerMessage {
             Self::Judge { event, .. } => event.len(),
             Self::Erase { erasures, .. } => erasures.len(),
             Self::Ring(message) => message.size(),
-            Self::Queue { ask, .. } => ask.size(),
+            Self::Queue { request, .. } => request.size(),
             Self::QueueDone { answer, .. } => answer.size(),
             Self::Locks(notice) => notice.size(),
             Self::LogsDone { answers, .. } => answers.iter().map(LogReply::size).sum(),
@@ -400,8 +400,8 @@ impl PeerMessage {
         }
     }
 
-    /// The number that pairs the answer, if this is a question.
-    pub fn question(&self) -> Option<u64> {
+    /// The number that pairs the answer, if this message expects one.
+    pub fn request_number(&self) -> Option<u64> {
         match self {
             Self::Write { op, .. }
             | Self::Read { op, .. }
@@ -412,8 +412,10 @@ impl PeerMessage {
             | Self::Ordered { op, .. }
             | Self::Erase { op, .. }
             | Self::Keyspaces { op, .. } => Some(*op),
-            Self::Ring(message) => message.question(),
-            Self::Queue { op, ask, .. } => Some(*op).filter(|op| *op != 0 && ask.is_question()),
+            Self::Ring(message) => message.request_number(),
+            Self::Queue { op, request, .. } => {
+                Some(*op).filter(|op| *op != 0 && request.expects_answer())
+            }
             Self::Written { .. }
             | Self::QueueDone { .. }
             | Self::Locks(_)

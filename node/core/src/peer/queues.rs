@@ -15,10 +15,10 @@ pub struct QueueName {
     pub name: Text,
 }
 
-/// A question to a node that serves partitions of a queue.
+/// A request to a node that serves partitions of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
-pub enum QueueAsk {
+pub enum ServerRequest {
     /// Lease the jobs that are ready. Answer: `Jobs`.
     Take {
         /// From these partitions.
@@ -30,7 +30,7 @@ pub enum QueueAsk {
     Watch {
         /// In these partitions.
         partitions: List<u32>,
-        /// How many the asker would take.
+        /// How many the requester would take.
         max: u32,
         /// How long to wait.
         wait_ms: u32,
@@ -66,7 +66,7 @@ pub enum QueueAsk {
         partition: u32,
         /// The time, in milliseconds since the Unix epoch.
         to_ms: u64,
-        /// Tells a repetition from another rewind.
+        /// Tells a retry from another rewind.
         id: u64,
     },
 }
@@ -81,7 +81,7 @@ pub struct EventName {
     pub stamp: WireStamp,
 }
 
-/// The answer to a [`QueueAsk`].
+/// The answer to a [`ServerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum QueueAnswer {
@@ -91,7 +91,7 @@ pub enum QueueAnswer {
     Refused(WireError),
     /// The leased jobs; perhaps none.
     Jobs {
-        /// The queue, so that the asker can release jobs that it no longer needs.
+        /// The queue, so that the requester can release jobs that it no longer needs.
         queue: QueueName,
         /// The jobs.
         jobs: List<LeasedJob>,
@@ -119,9 +119,9 @@ pub enum QueueAnswer {
     ProgressWithGaps(QueueProgress, QueueGaps),
 }
 
-impl QueueAsk {
+impl ServerRequest {
     /// Whether it gets an answer.
-    pub(crate) fn is_question(&self) -> bool {
+    pub(crate) fn expects_answer(&self) -> bool {
         !matches!(self, Self::Cancel | Self::Reload)
     }
 

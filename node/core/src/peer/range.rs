@@ -1,4 +1,4 @@
-//! Questions about keys that name their partitions: for ranges, and for topics.
+//! Queries about keys that name their partitions: for ranges, and for topics.
 
 use bytes::Bytes;
 use starling_storage::KEY_SIZE_MAX;
@@ -127,7 +127,7 @@ pub struct GetAcross {
 }
 
 impl ReadQuery {
-    /// The partition of the ring, if a question about a key names it.
+    /// The partition of the ring, if a query about a key names it.
     #[must_use]
     pub fn partition(&self) -> Option<u32> {
         match *self {
@@ -138,7 +138,7 @@ impl ReadQuery {
         }
     }
 
-    /// The same question about a key, in these partitions of the ring instead of the key's own. Only a
+    /// The same query about a key, in these partitions of the ring instead of the key's own. Only a
     /// `Get` can be about more than one.
     #[must_use]
     pub fn within(self, partitions: &[u32]) -> Self {

@@ -6,7 +6,7 @@ use starling_wire::codec::{Blob, List, WireStamp};
 
 use super::{GetAcross, RangeAcross, RangeQuery};
 
-/// A question to a replica.
+/// A query to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum ReadQuery {

@@ -66,7 +66,7 @@ pub enum RingMessage {
         /// Of the `Poll`.
         duty: Duty,
         /// How far the sender is.
-        standing: Standing,
+        progress: DutyProgress,
     },
     /// An operator wants to know about the receiver. Answer: `Inquired`.
     Inquire {
@@ -109,7 +109,7 @@ pub enum Duty {
 /// How far a member is with a [`Duty`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
-pub struct Standing {
+pub struct DutyProgress {
     /// How many things are left to do; 0 confirms the duty.
     pub left: u64,
     /// The digest of the keyspaces for which that holds.
@@ -154,8 +154,8 @@ impl RingMessage {
         }
     }
 
-    /// The number that pairs the answer, if this is a question.
-    pub fn question(&self) -> Option<u64> {
+    /// The number that pairs the answer, if this message expects one.
+    pub fn request_number(&self) -> Option<u64> {
         match self {
             Self::Propose { op, .. } | Self::Inquire { op } | Self::Freeze { op } => Some(*op),
             _ => None,

@@ -9,7 +9,7 @@
 //! - A log has at most one such write in flight here. One that fails is forgotten: storage finds its
 //!   values again.
 //!
-//! The same sweep finds overdue locks. Those go to the owner of transactions instead.
+//! The same sweep finds overdue locks. Those go to the subsystem for transactions instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +20,10 @@ use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::requests::writes::Writes;
 use crate::requests::writes::ordered::{self, Origin};
-use crate::runtime::asker::{Asker, drive_until_done};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_until_done};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 
 /// How often storage is asked while any value is going to expire, and otherwise, in milliseconds.
@@ -35,7 +35,7 @@ const IDLE_MS: u64 = 1_000;
 const LOCKS_PAUSE_MS: u64 = 300;
 
 /// How long a replica leaves the expiries of a log to another one, in milliseconds.
-const PATIENCE_MS: u64 = 1_000;
+const TAKEOVER_MS: u64 = 1_000;
 
 /// How long a write of expiries may take, in milliseconds.
 const TIMEOUT_MS: u64 = 5_000;
@@ -43,11 +43,11 @@ const TIMEOUT_MS: u64 = 5_000;
 /// Storage is not asked while this many are in flight.
 const WRITES_MAX: usize = 64;
 
-/// The owner that finds expired values and proposes their expiries.
+/// The subsystem that finds expired values and proposes their expiries.
 #[derive(Debug)]
 pub(crate) struct Expiries {
     /// At most one.
-    pub(crate) flights: Flights<StorageCall>,
+    pub(crate) operations: Operations<StorageCall>,
     /// When storage is asked next.
     sweep_at: Instant,
     /// The logs whose expiries are in flight.
@@ -57,9 +57,9 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    pub(crate) fn new(now: Instant, ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(now: Instant, ids: &mut OperationIds) -> Self {
         Self {
-            flights: Flights::new(ids),
+            operations: Operations::new(ids),
             sweep_at: now.plus_ms(IDLE_MS),
             writing: BTreeSet::new(),
             left: BTreeMap::new(),
@@ -83,8 +83,8 @@ impl Expiries {
 
     fn sweep(&mut self, kernel: &Kernel) {
         let is_ready = kernel.is_sound() && kernel.features().has_expiry();
-        if is_ready && self.flights.len() == 0 && self.writing.len() < WRITES_MAX {
-            self.flights.launch(StorageCall::default());
+        if is_ready && self.operations.len() == 0 && self.writing.len() < WRITES_MAX {
+            self.operations.launch(StorageCall::default());
         }
     }
 
@@ -96,8 +96,8 @@ impl Expiries {
             let wait_ms = if is_written { SWEEP_MS / 10 } else { SWEEP_MS };
             self.sweep_at = self.sweep_at.min(kernel.now.mono.plus_ms(wait_ms));
         }
-        while let Some(sweep) =
-            drive_until_done!(self.flights, kernel, |asker, sweep| self.ask_due(asker, sweep))
+        while let Some(sweep) = drive_until_done!(self.operations, kernel, |context, sweep| self
+            .ask_due(context, sweep))
         {
             if let Some(StorageAnswer::Due(due)) = sweep.work.answer {
                 self.handle_due(kernel, writes, due);
@@ -105,15 +105,15 @@ impl Expiries {
         }
     }
 
-    fn ask_due(&self, asker: &mut Asker<'_>, sweep: &StorageCall) -> Next {
+    fn ask_due(&self, context: &mut OperationContext<'_>, sweep: &StorageCall) -> Next {
         if sweep.answer.is_some() {
             return Next::Done;
         }
-        let now = asker.kernel.now;
+        let now = context.kernel.now;
         let left = self.left.iter().filter(|(_, (until, _))| now.mono < *until);
         let skipped = left.map(|(log, _)| log).chain(&self.writing).copied().collect();
-        let now_ms = asker.kernel.time.ttl_ms(now);
-        asker.ask_storage(Purpose::Local, StorageRequest::Due { now_ms, skipped });
+        let now_ms = context.kernel.time.ttl_ms(now);
+        context.ask_storage(Purpose::Local, StorageRequest::Due { now_ms, skipped });
         Next::Wait(None)
     }
 
@@ -148,14 +148,14 @@ impl Expiries {
         let is_open = kernel.keyspaces.get_live(log.keyspace).is_some_and(|it| !it.is_importing());
         let Some(homes) = kernel.own_homes_of(log).filter(|_| is_open) else {
             // A learner may be the only home replica in a moment.
-            let wait_ms = if is_open { PATIENCE_MS } else { 5 * PATIENCE_MS };
+            let wait_ms = if is_open { TAKEOVER_MS } else { 5 * TAKEOVER_MS };
             self.left.insert(log, (now.plus_ms(wait_ms), first));
             return false;
         };
         if kernel.serves(homes.iter()) {
             return true;
         }
-        let before = self.left.insert(log, (now.plus_ms(PATIENCE_MS), first));
+        let before = self.left.insert(log, (now.plus_ms(TAKEOVER_MS), first));
         before.is_some_and(|(_, before)| before == first)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Proposers, ordered writes, groups, queues, expiries, indexers and Kafka's leaders all choose their
 //! node by [`MemberHealth::rank`]. Views can differ for a moment, so a service must stay correct with two
-//! servers. `docs/internals/ailing-nodes.md` says how the verdicts are reached.
+//! servers. `docs/internals/degraded-nodes.md` says how the verdicts are reached.
 
 use starling_clock::NodeId;
 
@@ -10,10 +10,10 @@ use crate::base::quorum::{Homes, Quorum};
 
 /// What is wrong with a member that may still be reachable, from the mildest to the worst.
 ///
-/// An ailing member comes last for every duty, and requests wait for it only if they need it for a
+/// A degraded member comes last for every duty, and requests wait for it only if they need it for a
 /// quorum. It is never left out, because the verdict is quick and may be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ailment {
+pub enum Degradation {
     /// Its disk is slow or stalled.
     Slow,
     /// It serves no clients, because it lacks the logins that the cluster requires.
@@ -30,7 +30,7 @@ pub struct MemberHealth {
     /// Its disk has all the data that it should have.
     pub is_complete: bool,
     /// What is wrong with it, if anything.
-    pub ailment: Option<Ailment>,
+    pub degradation: Option<Degradation>,
     /// It reports that it reaches some member only through a third node.
     pub has_cut_link: bool,
 }
@@ -44,7 +44,7 @@ impl MemberHealth {
     /// Orders members for a duty, best first. Two members that cannot reach each other would both take
     /// the duty, so both come after a member that reaches everybody.
     pub fn rank(self) -> impl Ord + use<> {
-        (!self.is_reachable, !self.is_complete, self.ailment, self.has_cut_link)
+        (!self.is_reachable, !self.is_complete, self.degradation, self.has_cut_link)
     }
 }
 
@@ -66,24 +66,24 @@ pub trait Health {
     }
 
     /// What is wrong with a member, if anything.
-    fn ailment(&self, node: NodeId) -> Option<Ailment> {
-        self.health_of(node).ailment
+    fn degradation(&self, node: NodeId) -> Option<Degradation> {
+        self.health_of(node).degradation
     }
 
-    /// Whether a member has an [`Ailment`].
-    fn is_ailing(&self, node: NodeId) -> bool {
-        self.ailment(node).is_some()
+    /// Whether a member has a [`Degradation`].
+    fn is_degraded(&self, node: NodeId) -> bool {
+        self.degradation(node).is_some()
     }
 
-    /// Whether a member is available, and not ailing.
+    /// Whether a member is available, and not degraded.
     fn is_healthy(&self, node: NodeId) -> bool {
-        self.is_available(node) && !self.is_ailing(node)
+        self.is_available(node) && !self.is_degraded(node)
     }
 
     /// Whether a member is reachable, and has not fallen silent. Only such a member is worth waiting for.
     fn hears(&self, node: NodeId) -> bool {
         let health = self.health_of(node);
-        health.is_reachable && health.ailment != Some(Ailment::Silent)
+        health.is_reachable && health.degradation != Some(Degradation::Silent)
     }
 
     /// The reachable ones of these replicas, best first. Equally healthy ones keep their order.
@@ -110,9 +110,9 @@ pub trait Health {
         quorum.is_met(|node| node != self.own() && self.is_healthy(node))
     }
 
-    /// Whether this node is ailing, and a log with these home replicas can do without it.
+    /// Whether this node is degraded, and a log with these home replicas can do without it.
     fn leaves_to_others(&self, homes: Homes) -> bool {
-        self.is_ailing(self.own()) && self.can_be_spared(&Quorum::majority(homes))
+        self.is_degraded(self.own()) && self.can_be_spared(&Quorum::majority(homes))
     }
 
     /// Whether this node is cut off from the cluster, and from a majority of these home replicas.
@@ -126,8 +126,12 @@ mod tests {
     use super::*;
 
     const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
-    const HEALTHY: MemberHealth =
-        MemberHealth { is_reachable: true, is_complete: true, ailment: None, has_cut_link: false };
+    const HEALTHY: MemberHealth = MemberHealth {
+        is_reachable: true,
+        is_complete: true,
+        degradation: None,
+        has_cut_link: false,
+    };
 
     struct View {
         own: NodeId,
@@ -154,10 +158,19 @@ mod tests {
         for (is_reachable, is_complete) in
             [(true, true), (true, false), (false, true), (false, false)]
         {
-            for ailment in [None, Some(Ailment::Slow), Some(Ailment::Closed), Some(Ailment::Silent)]
-            {
+            for degradation in [
+                None,
+                Some(Degradation::Slow),
+                Some(Degradation::Closed),
+                Some(Degradation::Silent),
+            ] {
                 for has_cut_link in [false, true] {
-                    states.push(MemberHealth { is_reachable, is_complete, ailment, has_cut_link });
+                    states.push(MemberHealth {
+                        is_reachable,
+                        is_complete,
+                        degradation,
+                        has_cut_link,
+                    });
                 }
             }
         }
@@ -197,7 +210,8 @@ mod tests {
                         let is_other_end = own != third && node != third && node != own;
                         MemberHealth {
                             is_reachable: is_connected || !is_other_end,
-                            ailment: (is_other_end && is_connected).then_some(Ailment::Silent),
+                            degradation: (is_other_end && is_connected)
+                                .then_some(Degradation::Silent),
                             has_cut_link: node != third,
                             ..HEALTHY
                         }

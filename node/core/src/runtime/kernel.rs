@@ -8,7 +8,7 @@
 //! - A peer is served only after [`Kernel::admit_peer`], and at most as many of its requests at a
 //!   time as [`Limits`] allows.
 //!
-//! It knows no owner of work. What only one kind of work needs belongs to that owner (`writes`,
+//! It knows no subsystem. What only one kind of work needs belongs to that subsystem (`writes`,
 //! `stamps`, `agreement`, ..), which is passed the kernel.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -35,7 +35,7 @@ use crate::local::storage::{Inherited, META_DISKS, StorageRequest};
 use crate::logs::round_trip::RoundTrip;
 use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::requests::batch::Produced;
-use crate::runtime::health::{Ailment, Health, MemberHealth};
+use crate::runtime::health::{Degradation, Health, MemberHealth};
 use crate::runtime::storage_health::{OUT_OF_FILES, StorageHealth};
 use crate::runtime::transition::Transition;
 use crate::topology::cluster::Cluster;
@@ -76,7 +76,7 @@ pub(crate) enum Disagreement {
     Disks,
 }
 
-/// The state that all owners share, and the queue of their outputs.
+/// The state that all subsystems share, and the queue of their outputs.
 #[derive(Debug)]
 pub(crate) struct Kernel {
     pub(crate) now: Now,
@@ -108,16 +108,16 @@ pub(crate) struct Kernel {
     pub(crate) round_trip: RoundTrip,
     /// This node serves no clients.
     pub(crate) is_closed: bool,
-    /// The members that have an ailment.
-    pub(crate) ailing: BTreeMap<NodeId, Ailment>,
+    /// The members that are degraded, and how.
+    pub(crate) degraded: BTreeMap<NodeId, Degradation>,
     /// The members that report a cut link.
     pub(crate) cut_link_ends: Vec<NodeId>,
     /// This node's disk has stalled, and a majority of the members is healthy.
     pub(crate) has_given_up_duties: bool,
     /// See [`Health::is_cut_off`].
     pub(crate) is_cut_off: bool,
-    /// When `ailing`, `cut_link_ends`, `has_given_up_duties` and `is_cut_off` are next updated.
-    pub(crate) check_ailments_at: Instant,
+    /// When `degraded`, `cut_link_ends`, `has_given_up_duties` and `is_cut_off` are next updated.
+    pub(crate) check_health_at: Instant,
     pub(crate) counters: Counters,
     pub(crate) outputs: VecDeque<Output>,
     /// Answers to requests that this node has made itself.
@@ -179,11 +179,11 @@ impl Kernel {
             storage_health: StorageHealth::default(),
             round_trip: RoundTrip::default(),
             is_closed: false,
-            ailing: BTreeMap::new(),
+            degraded: BTreeMap::new(),
             cut_link_ends: Vec::new(),
             has_given_up_duties: false,
             is_cut_off: false,
-            check_ailments_at: now.mono,
+            check_health_at: now.mono,
             counters: Counters::default(),
             outputs: VecDeque::new(),
             own_answers: VecDeque::new(),
@@ -497,7 +497,7 @@ impl Kernel {
         self.take_stamp(event.stamp)
     }
 
-    /// The disks that questions name if their answers count.
+    /// The disks that requests name if their answers count.
     pub(crate) fn named_disks(&self) -> u64 {
         self.disks.table().digest()
     }
@@ -612,14 +612,14 @@ impl Health for Kernel {
         MemberHealth {
             is_reachable: self.membership.is_reachable(node),
             is_complete: self.disks.table().is_complete(node),
-            ailment: self.ailment(node),
+            degradation: self.degradation(node),
             has_cut_link: self.cut_link_ends.contains(&node),
         }
     }
 
     // Every read asks this, and needs none of the other lookups.
-    fn ailment(&self, node: NodeId) -> Option<Ailment> {
-        self.ailing.get(&node).copied()
+    fn degradation(&self, node: NodeId) -> Option<Degradation> {
+        self.degraded.get(&node).copied()
     }
 
     fn is_cut_off(&self) -> bool {

@@ -1,9 +1,9 @@
-//! What every owner is built on: the kernel, and flights with their questions.
+//! What every subsystem is built on: the kernel, and operations with their requests.
 
-pub(crate) mod asker;
-pub(crate) mod flights;
+pub(crate) mod context;
 pub(crate) mod health;
 pub(crate) mod kernel;
+pub(crate) mod operations;
 pub(crate) mod stall;
 pub(crate) mod storage_health;
 pub(crate) mod task;

@@ -1,10 +1,12 @@
 //! [`Task`]: runs an `async fn` inside the core, so that a sequence of requests reads from top to bottom.
 //!
 //! A task has no thread, clock or waker. It reads the [`Kernel`], and acts only by *calls*, which its
-//! owner carries out. It works in *rounds*: it makes some calls, and its owner runs it again once all of
-//! them have their replies. So the same inputs always run the same tasks in the same order.
+//! subsystem carries out. It works in *rounds*: it makes some calls, and its subsystem runs it
+//! again once all of them have their replies. So the same inputs always run the same tasks in the
+//! same order.
 //!
-//! `C` is the type of an owner's calls, `R` that of their replies, and `T` the result of the function.
+//! `C` is the type of a subsystem's calls, `R` that of their replies, and `T` the result of the
+//! function.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -25,7 +27,7 @@ pub(crate) struct PendingCall<C> {
     pub(crate) place: Option<usize>,
 }
 
-/// What passes between a task and its owner.
+/// What passes between a task and its subsystem.
 struct Mailbox<C, R> {
     calls: Vec<PendingCall<C>>,
     /// The replies to the calls that the task is waiting for, in order. `None` until one arrives.
@@ -123,8 +125,8 @@ impl<C, R, T> Task<C, R, T> {
         })
     }
 
-    /// Lets the owner read or change the replies of the current round. It must repeat the call of any reply
-    /// that it clears.
+    /// Lets the subsystem read or change the replies of the current round. It must repeat the call
+    /// of any reply that it clears.
     pub(crate) fn with_replies<U>(&mut self, look: impl FnOnce(&mut [Option<R>]) -> U) -> U {
         look(&mut lock(&self.mailbox).replies)
     }

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - Nothing here changes the node: a machine takes note, and its owner carries out what follows
-//!   when it drives the flight.
+//! - Nothing here changes the node: a machine takes note, and its subsystem carries out what
+//!   follows when it drives the operation.
 
 use starling_clock::NodeId;
 use starling_storage::{ErasureReport, Outcome};
@@ -15,10 +15,10 @@ use crate::local::replica::{Declined, ReplicaAnswer};
 use crate::local::storage::{StorageAnswer, StorageFailure};
 use crate::peer::logs::LogReply;
 use crate::peer::{ConditionAnswer, MemberReport, QueueAnswer, Vote, WriteOutcome};
-use crate::runtime::flights::{Flights, Purpose};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Operations, Purpose};
 
-/// The reply to a question.
+/// The reply to a request.
 #[derive(Debug)]
 pub(crate) enum Reply {
     Outcomes(Vec<WriteOutcome>),
@@ -32,13 +32,13 @@ pub(crate) enum Reply {
     /// With the greatest hybrid time that the peer has seen.
     Erased(ErasureReport, u64),
     Queue(QueueAnswer),
-    /// The question could not be sent.
+    /// The request could not be sent.
     Unsent,
 }
 
 impl Reply {
-    /// The reply as a peer would give it, if the question is one that peers are asked too. A
-    /// question that was not sent fails as if the peer were overloaded: it has not seen it.
+    /// The reply as a peer would give it, if the request is one that peers get too. A
+    /// request that was not sent fails as if the peer were overloaded: it has not seen it.
     fn like_a_peer(self, purpose: Purpose) -> Self {
         match (purpose, self) {
             (Purpose::Write(_), Self::Storage(answer)) => Self::Outcomes(match answer {
@@ -55,13 +55,13 @@ impl Reply {
         }
     }
 
-    /// The answer of this node's storage, to a question that no peer is asked.
+    /// The answer of this node's storage, to a request that no peer gets.
     pub(crate) fn into_storage(self) -> Result<StorageAnswer, Mismatch> {
         if let Self::Storage(answer) = self { Ok(answer) } else { Err(Mismatch) }
     }
 }
 
-/// A reply, with who sent it and what the question was for.
+/// A reply, with who sent it and what the request was for.
 #[derive(Debug)]
 pub(crate) struct Replied {
     pub(crate) from: NodeId,
@@ -69,7 +69,7 @@ pub(crate) struct Replied {
     pub(crate) reply: Reply,
 }
 
-/// A reply is of the wrong kind for its question, as the outcome of a write is for a read.
+/// A reply is of the wrong kind for its request, as the outcome of a write is for a read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mismatch;
 
@@ -84,9 +84,9 @@ pub(crate) enum PeerEvent {
     Replaced,
 }
 
-/// A machine in flight. After each of these calls, its owner drives it.
+/// A machine in flight. After each of these calls, its subsystem drives it.
 pub(crate) trait Work {
-    /// An open question has its reply.
+    /// An open request has its reply.
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch>;
 
     /// Its timer has expired.
@@ -97,14 +97,14 @@ pub(crate) trait Work {
         false
     }
 
-    /// A peer has begun to [ail](crate::Ailment), or `node` is this node and has given up its
-    /// duties. Returns whether that affects the machine. Only then is it driven.
-    fn handle_ailing(&mut self, _kernel: &Kernel, _node: NodeId) -> bool {
+    /// A peer has become [degraded](crate::Degradation), or `node` is this node and has given up
+    /// its duties. Returns whether that affects the machine. Only then is it driven.
+    fn handle_degraded(&mut self, _kernel: &Kernel, _node: NodeId) -> bool {
         false
     }
 
     /// Another epoch has been installed. Returns whether the machine restarts: then its open
-    /// questions are forgotten, and it is driven.
+    /// requests are forgotten, and it is driven.
     fn handle_epoch(&mut self, _kernel: &Kernel) -> bool {
         false
     }
@@ -113,10 +113,10 @@ pub(crate) trait Work {
     fn handle_stamps(&mut self, _refusal: Option<Refusal>) {}
 }
 
-/// A flight that only waits for this node's storage.
+/// An operation that only waits for this node's storage.
 #[derive(Debug, Default)]
 pub(crate) struct StorageCall<T = ()> {
-    /// What its owner must remember meanwhile.
+    /// What its subsystem must remember meanwhile.
     pub(crate) state: T,
     pub(crate) answer: Option<StorageAnswer>,
 }
@@ -134,9 +134,9 @@ impl<T> Work for StorageCall<T> {
     }
 }
 
-/// The flights of any owner.
+/// The operations of any subsystem.
 pub(crate) trait Table {
-    /// Passes a reply to the flight that asked `from` the question `op`, if that is still open.
+    /// Passes a reply to the operation that sent the request `op` to `from`, if that is still open.
     fn deliver(
         &mut self,
         kernel: &Kernel,
@@ -144,19 +144,19 @@ pub(crate) trait Table {
         from: NodeId,
         reply: Reply,
     ) -> Result<(), Mismatch>;
-    /// Wakes the flights whose timers have expired.
+    /// Wakes the operations whose timers have expired.
     fn wake(&mut self, kernel: &Kernel);
     /// See [`Work::handle_peer`].
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent);
-    /// See [`Work::handle_ailing`].
-    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId);
+    /// See [`Work::handle_degraded`].
+    fn handle_degraded(&mut self, kernel: &Kernel, node: NodeId);
     /// See [`Work::handle_epoch`].
     fn handle_epoch(&mut self, kernel: &Kernel);
     /// See [`Work::handle_stamps`].
     fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>);
 }
 
-impl<W: Work> Table for Flights<W> {
+impl<W: Work> Table for Operations<W> {
     fn deliver(
         &mut self,
         kernel: &Kernel,
@@ -175,24 +175,24 @@ impl<W: Work> Table for Flights<W> {
     }
 
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) {
-        self.tell_all(|flight| {
-            let is_affected = flight.work.handle_peer(now, node, event);
+        self.tell_all(|operation| {
+            let is_affected = operation.work.handle_peer(now, node, event);
             if is_affected && event == PeerEvent::Replaced {
-                flight.questions.forget(node);
+                operation.requests.forget(node);
             }
             is_affected
         });
     }
 
-    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) {
-        self.tell_all(|flight| flight.work.handle_ailing(kernel, node));
+    fn handle_degraded(&mut self, kernel: &Kernel, node: NodeId) {
+        self.tell_all(|operation| operation.work.handle_degraded(kernel, node));
     }
 
     fn handle_epoch(&mut self, kernel: &Kernel) {
-        self.tell_all(|flight| {
-            let restarts = flight.work.handle_epoch(kernel);
+        self.tell_all(|operation| {
+            let restarts = operation.work.handle_epoch(kernel);
             if restarts {
-                flight.questions.forget_all();
+                operation.requests.forget_all();
             }
             restarts
         });

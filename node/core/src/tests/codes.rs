@@ -105,7 +105,7 @@ fn headers_are_checked() {
     assert_eq!(rig.core.clock_last(), before);
     header.observed = u64::MAX;
     assert_eq!(rig.code(header, put("k", "v")), ErrorCode::Malformed);
-    // A repetition must have the same key.
+    // A retry must have the same key.
     let header = rig.header();
     let id = rig.send(header, put("k", "v"));
     assert!(rig.answer(id).is_some());
@@ -325,10 +325,10 @@ fn subscriptions_are_checked_and_bounded() {
     }
     let long = ChangesRequest { prefix: vec![0; 4097].into(), ..request.clone() };
     assert_eq!(subscribe(&mut rig, long), Some(ErrorCode::KeyTooLarge));
-    let flights = rig.core.flights();
+    let operations = rig.core.operations();
     assert_eq!(subscribe(&mut rig, request.clone()), None);
     assert_eq!(subscribe(&mut rig, request.clone()), Some(ErrorCode::SubscriptionsMax));
     rig.input(Input::Unsubscribe { subscription: SubscriptionId(6) });
-    assert_eq!(rig.core.flights(), flights);
+    assert_eq!(rig.core.operations(), operations);
     assert_eq!(subscribe(&mut rig, request), None);
 }

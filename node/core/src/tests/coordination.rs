@@ -1,4 +1,4 @@
-//! What a coordinator does with its replicas: quorums, restamps, repetitions, hints and keyspaces,
+//! What a coordinator does with its replicas: quorums, restamps, retries, hints and keyspaces,
 //! also across a restart.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
@@ -351,7 +351,7 @@ fn a_stamp_too_far_ahead_is_not_followed() {
 }
 
 #[test]
-fn a_repetition_joins_or_gets_the_outcome() {
+fn a_retry_joins_or_gets_the_outcome() {
     let mut rig = three();
     let header = rig.header();
     let first = rig.send(header, put("k", "v"));
@@ -368,7 +368,7 @@ fn a_repetition_joins_or_gets_the_outcome() {
 }
 
 #[test]
-fn a_repetition_elsewhere_finds_the_event() {
+fn a_retry_elsewhere_finds_the_event() {
     let mut rig = three();
     // Another coordinator's attempt reached node 2 only.
     let header = Header { attempt: 1, ..rig.header() };
@@ -533,7 +533,7 @@ fn a_keyspace_that_is_made_again_has_nothing_of_the_old_one() {
     }
     assert_eq!(rig.ask(create), created);
     assert_eq!(value(rig.ask(get.clone())), None);
-    // A late repetition of a drop concerns the old keyspace.
+    // A late retry of a drop concerns the old keyspace.
     assert_eq!(rig.ask(drop_it(Some(old.0))), Response::KeyspaceDropped { nodes: 1 });
     written(Some(rig.ask(write("new"))));
     let mut rig = rig.restart();
@@ -647,7 +647,7 @@ fn an_answer_that_finds_no_room_becomes_a_refusal() {
 }
 
 #[test]
-fn a_question_is_wanted_until_its_flight_is_over() {
+fn a_request_is_wanted_until_its_operation_is_over() {
     let mut rig = three();
     let header = rig.header();
     rig.send(header, put("k", "v"));
@@ -666,7 +666,7 @@ fn a_question_is_wanted_until_its_flight_is_over() {
 }
 
 #[test]
-fn a_repetition_whose_event_is_dropped_is_answered_and_writes_nothing() {
+fn a_retry_whose_event_is_dropped_is_answered_and_writes_nothing() {
     let mut rig = three();
     let header = Header { attempt: 1, ..rig.header() };
     let id = rig.send(header, put("k", "v"));

@@ -4,7 +4,7 @@ use starling_clock::NodeId;
 use starling_wire::{ErrorCode, Header, NodeHealth, Request, Response};
 
 use super::rig::{Rig, put, settings};
-use crate::Ailment;
+use crate::Degradation;
 use crate::base::limits::Limits;
 use crate::runtime::health::Health;
 
@@ -43,15 +43,15 @@ fn the_status_is_answered_while_the_disk_is_stalled() {
 fn a_node_with_a_stalled_disk_takes_a_duty_before_a_silent_one() {
     let mut rig = Rig::new(3, Limits::default());
     rig.connect(2);
-    let on_duty = |rig: &Rig| rig.core.kernel.server_among([NodeId(2), NodeId(1)]);
+    let responsible = |rig: &Rig| rig.core.kernel.server_among([NodeId(2), NodeId(1)]);
     rig.hold = true;
     rig.send(rig.header(), put("key", "value"));
     rig.pass_with_pings(1500);
-    assert_eq!(rig.core.health().ailment(NodeId(1)), Some(Ailment::Slow));
-    assert_eq!(on_duty(&rig), Some(NodeId(2)));
+    assert_eq!(rig.core.health().degradation(NodeId(1)), Some(Degradation::Slow));
+    assert_eq!(responsible(&rig), Some(NodeId(2)));
     rig.pass(700);
     assert!(rig.core.is_reachable(NodeId(2)), "gossip has not noticed anything yet");
-    assert_eq!(on_duty(&rig), Some(NodeId(1)));
+    assert_eq!(responsible(&rig), Some(NodeId(1)));
 }
 
 #[test]

@@ -329,7 +329,7 @@ fn a_node_with_a_backlog_takes_over_from_silent_proposers() {
     assert_eq!(joined.len(), 16);
 }
 
-/// With many logs, each has a single round of questions at a time.
+/// With many logs, each has a single round of requests at a time.
 #[test]
 fn every_replica_in_a_newer_ballot_is_asked_again_for_the_watermark() {
     let mut rig = Rig::new(3, Limits::default());
@@ -338,11 +338,11 @@ fn every_replica_in_a_newer_ballot_is_asked_again_for_the_watermark() {
     let request = LogRequest { watermarks: true, ..request(&rig, &[(0, LogFrom::Latest)], true) };
     rig.input(Input::SubscribeLogs { subscription: SubscriptionId(1), request });
     let asked = |rig: &mut Rig| -> Vec<(NodeId, u64)> {
-        let question = |output| match output {
+        let addressee = |output| match output {
             Output::Peer { to, message: PeerMessage::Logs { op, .. } } => Some((to, op)),
             _ => None,
         };
-        rig.outputs.drain(..).filter_map(question).collect()
+        rig.outputs.drain(..).filter_map(addressee).collect()
     };
     for (node, op) in asked(&mut rig) {
         let newer = LogAnswer::Newer(Ballot { round: 1, node: NodeId(2) });

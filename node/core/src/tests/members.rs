@@ -1,4 +1,4 @@
-//! Every owner follows the epoch that the core installs.
+//! Every subsystem follows the epoch that the core installs.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::codec::List;
@@ -104,7 +104,7 @@ fn the_members_of_an_installed_epoch_are_dialled_and_served() {
 }
 
 #[test]
-fn a_question_of_an_earlier_epoch_gets_the_ring_and_one_of_a_later_epoch_waits() {
+fn a_request_of_an_earlier_epoch_gets_the_ring_and_one_of_a_later_epoch_waits() {
     let mut rig = Rig::new(3, Limits::default());
     ask_digests(&mut rig, 3, 2);
     assert_eq!(rig.messages(3), [PeerMessage::Ring(RingMessage::Epoch(1))]);

@@ -15,8 +15,8 @@ use crate::peer::WireExpected;
 use crate::peer::encode_event;
 use crate::peer::logs::{LogQuery, LogReply};
 use crate::peer::{
-    ConditionAnswer, Duty, GetAcross, Hello, KeyRange, MemberDisk, MemberReport, PeerMessage,
-    RangeAcross, ReadAnswer, ReadQuery, RingMessage, Standing, WriteOutcome,
+    ConditionAnswer, Duty, DutyProgress, GetAcross, Hello, KeyRange, MemberDisk, MemberReport,
+    PeerMessage, RangeAcross, ReadAnswer, ReadQuery, RingMessage, WriteOutcome,
 };
 use crate::topology::format::NodeFormats;
 
@@ -193,7 +193,8 @@ fn reads() -> Samples {
 fn ring() -> Samples {
     let (op, epoch, node) = (300, 9, NodeId(2).into());
     let duty = Duty::Drain(stamp(2));
-    let standing = Standing { left: 3, keyspaces: 4, disks: 5, fence: stamp(6), is_strained: true };
+    let progress =
+        DutyProgress { left: 3, keyspaces: 4, disks: 5, fence: stamp(6), is_strained: true };
     let report = Box::new(MemberReport {
         epoch,
         reachable: list(node),
@@ -212,7 +213,7 @@ fn ring() -> Samples {
             epoch, admitted: true, time: 5, keyspaces: stamp(6), disks, vote: (stamp(8), stamp(7), key())
         },
         Poll { epoch, duty, is_strained: true },
-        Polled { epoch, duty, standing },
+        Polled { epoch, duty, progress },
         Inquire { op },
         Inquired { op, report },
         Freeze { op },

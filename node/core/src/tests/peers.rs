@@ -93,7 +93,7 @@ fn messages_out_of_bounds_are_refused() {
         rig.say(2, PeerMessage::Read { op: 5, epoch, disks: None, query });
         assert_eq!(rig.messages(2), [PeerMessage::ReadDone { op: 5, answer: expected }]);
     }
-    assert_eq!(rig.core.flights(), 1, "anti-entropy alone stays");
+    assert_eq!(rig.core.operations(), 1, "anti-entropy alone stays");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn events_of_a_keyspace_that_is_not_known_are_refused_until_it_is() {
     let write = write(1, false, vec![encode_event(&unknown)]);
     assert_eq!(outcomes(&mut rig, write), [WriteOutcome::NoKeyspace]);
     let asks = |output: &Output| matches!(output, Output::PushPull { to: NodeId(2), .. });
-    assert!(rig.outputs.iter().any(asks), "it compares what both know");
+    assert!(rig.outputs.iter().any(requests), "it compares what both know");
 }
 
 proptest! {

@@ -238,7 +238,8 @@ impl Rig {
         self.now = Now { mono: end, wall_ms: self.now.wall_ms + passed };
     }
 
-    /// Like [`Self::pass`], while the connected peers answer pings, so that none of them is ailing.
+    /// Like [`Self::pass`], while the connected peers answer pings, so that none of them is
+    /// degraded.
     pub(super) fn pass_with_pings(&mut self, ms: u64) {
         for passed in (0..ms).step_by(100) {
             let kernel = &mut self.core.kernel;

@@ -53,7 +53,7 @@ struct Network {
     homes: Vec<NodeId>,
     log: LogId,
     without_writes: BTreeSet<NodeId>,
-    /// By sender and question: which of its requests are shown.
+    /// By sender and message number: which of its requests are shown.
     shown: BTreeMap<(NodeId, u64), Vec<bool>>,
     /// Numbers requests, runs and disks.
     last: u64,

@@ -3,9 +3,9 @@
 //!
 //! Invariants:
 //!
-//! - A question that counts (a write, a read or its repair) names the disks that the asker knows. A
-//!   node that knows others refuses it and sends them: so the acks of a lost disk are never added
-//!   to acks that others give after its successor has copied from them.
+//! - A request that counts (a write, a read or its repair) names the disks that the requester
+//!   knows. A node that knows others refuses it and sends them: so the acks of a lost disk are
+//!   never added to acks that others give after its successor has copied from them.
 //! - A peer is told that this node knows a disk only after the table is on disk.
 //! - Answers of a member's earlier disk are forgotten when this node learns of the next one.
 
@@ -13,18 +13,18 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 
 use crate::local::storage::{META_DISKS, StorageAnswer, StorageRequest};
 use crate::peer::{MemberDisk, PeerMessage, RingMessage};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::disks::Installed;
 use crate::topology::disks::table::{from_wire, to_wire};
 use bytes::Bytes;
 
-/// The owner that stores the table of disks, and confirms that to peers.
+/// The subsystem that stores the table of disks, and confirms that to peers.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    pub(crate) flights: Flights<StorageCall<KeepDisks>>,
+    pub(crate) operations: Operations<StorageCall<KeepDisks>>,
     /// The revision of the table on disk.
     kept: u64,
 }
@@ -40,8 +40,8 @@ pub(crate) struct KeepDisks {
 }
 
 impl Admission {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids), kept: 0 }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids), kept: 0 }
     }
 
     /// A peer reports the disks that it knows.
@@ -69,25 +69,25 @@ impl Admission {
         let revision = kernel.disks.table().revision();
         let answer = (revision == self.kept).then_some(StorageAnswer::Done);
         if answer.is_none() || to.is_some() {
-            self.flights.launch(StorageCall { state: KeepDisks { revision, to }, answer });
+            self.operations.launch(StorageCall { state: KeepDisks { revision, to }, answer });
         }
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, vote: Ballots<'_>) {
-        drive_ready!(self.flights, kernel, |asker, keep| self.drive_one(asker, keep, vote));
+        drive_ready!(self.operations, kernel, |context, keep| self.drive_one(context, keep, vote));
     }
 
     fn drive_one(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         call: &StorageCall<KeepDisks>,
         vote: Ballots<'_>,
     ) -> Next {
         let StorageCall { state: keep, answer: Some(answer) } = call else {
-            let value = asker.kernel.disks.table().encode();
+            let value = context.kernel.disks.table().encode();
             let request = StorageRequest::Meta { name: META_DISKS.to_owned(), value };
-            asker.ask_storage(Purpose::Local, request);
+            context.ask_storage(Purpose::Local, request);
             return Next::Wait(None);
         };
         let durable = answer.is_done();
@@ -95,7 +95,7 @@ impl Admission {
             self.kept = self.kept.max(keep.revision);
         }
         if let Some(to) = keep.to {
-            let kernel = &mut *asker.kernel;
+            let kernel = &mut *context.kernel;
             if durable {
                 kernel.send(to, disks_kept(kernel, vote));
             }

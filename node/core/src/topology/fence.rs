@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //!
-//! - A question of an earlier epoch is not served. Its sender gets the ring, and asks again once it
+//! - A request of an earlier epoch is not served. Its sender gets the ring, and asks again once it
 //!   has installed that.
 //! - A message of a later epoch waits for it, briefly and in bounded memory.
 
@@ -30,8 +30,8 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    /// Takes a message of the epoch `theirs`, which is not this node's. Returns it if its owner is to
-    /// refuse it now.
+    /// Takes a message of the epoch `theirs`, which is not this node's. Returns it if its subsystem
+    /// is to refuse it now.
     pub(crate) fn pass(
         &mut self,
         kernel: &mut Kernel,

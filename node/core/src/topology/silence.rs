@@ -2,16 +2,16 @@
 //!
 //! Gossip takes seconds to declare a death, because a wrong verdict makes requests fail. Silence is
 //! noticed within half a second, and only moves a peer to the end of the line: see
-//! `Ailment`.
+//! `Degradation`.
 //!
 //! Invariants:
 //!
 //! - Only answers count. Other messages of a peer do not show that it hears this node.
 //! - Time is counted in ticks of this node, so a pause of this node makes no peer silent.
-//! - If no peer answers, the fault is probably this node's own. Such an *isolation* makes the node more
-//!   patient with its peers only if it recurs. Otherwise the node would be late to notice their faults.
-//! - An isolation that has not recurred makes all peers silent, even one with which the node is patient.
-//!   Otherwise the node would be late to send its clients elsewhere.
+//! - If no peer answers, the fault is probably this node's own. Such an *isolation* makes the node
+//!   raise its timeouts only if it recurs. Otherwise the node would be late to notice their faults.
+//! - An isolation that has not recurred makes all peers silent, even one for which the node has
+//!   raised its timeout. Otherwise the node would be late to send its clients elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_peers_are_all_slow_again_becomes_patient() {
+    fn a_node_whose_peers_are_all_slow_again_raises_its_timeouts() {
         assert!(10 < ticks_until_silent(2));
     }
 

@@ -169,35 +169,35 @@ impl Observed {
 
 /// Asks for the state of the node.
 #[derive(Clone, Debug)]
-pub(super) struct Observer(mpsc::Sender<Ask>);
+pub(super) struct Observer(mpsc::Sender<Inquiry>);
 
 /// Whether the caller wants the usage, and where the answer goes.
-type Ask = (bool, oneshot::Sender<Arc<Observed>>);
+type Inquiry = (bool, oneshot::Sender<Arc<Observed>>);
 
 impl Observer {
     /// Starts the task that answers observers. At most `most` of them wait at a time.
     pub(super) fn start(handle: Handle, most: usize) -> Self {
-        let (asks, mut asked) = mpsc::channel::<Ask>(most);
+        let (inquiries, mut asked) = mpsc::channel::<Inquiry>(most);
         tokio::spawn(async move {
-            let mut waiting: Vec<Ask> = Vec::new();
+            let mut waiting: Vec<Inquiry> = Vec::new();
             while 0 < asked.recv_many(&mut waiting, most).await {
                 let wants_usage = waiting.iter().any(|(wants, _)| *wants);
                 let Some(observed) = Observed::now(&handle, wants_usage).await.map(Arc::new) else {
                     return;
                 };
-                for (_, ask) in waiting.drain(..) {
+                for (_, reply) in waiting.drain(..) {
                     // The client may have left.
-                    let _ = ask.send(Arc::clone(&observed));
+                    let _ = reply.send(Arc::clone(&observed));
                 }
             }
         });
-        Self(asks)
+        Self(inquiries)
     }
 
     /// `None` if the node has stopped.
     pub(super) async fn observe(&self, wants_usage: bool) -> Option<Arc<Observed>> {
-        let (ask, answer) = oneshot::channel();
-        self.0.send((wants_usage, ask)).await.ok()?;
+        let (reply, answer) = oneshot::channel();
+        self.0.send((wants_usage, reply)).await.ok()?;
         answer.await.ok()
     }
 }

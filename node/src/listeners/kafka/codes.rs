@@ -43,7 +43,7 @@ pub(super) fn code_of(error: &WireError) -> Code {
 
 /// What a tool is told about an error in changing a topic.
 pub(super) fn admin_code_of(error: &WireError) -> Code {
-    // A repetition would be refused if the change has happened.
+    // A retry would be refused if the change has happened.
     if error.kind() == ErrorKind::Unknown {
         Code::RequestTimedOut
     } else {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_passing_states_are_retried() {
+    fn only_transient_states_are_retried() {
         let told = |code| {
             let error = WireError::new(code, "");
             let code = code_of(&error);

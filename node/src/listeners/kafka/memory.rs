@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - No client holds memory that another waits for, while it takes over [`PATIENCE`] to send or receive.
+//! - No client holds memory that another waits for, while it takes over [`GRACE_PERIOD`] to send or
+//!   receive.
 //! - Nor does such a client hold a large request or answer while the node is short of memory.
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::error::ConnectionError;
 use crate::memory::{MemoryGauge, MemoryPlan};
 
 /// A client is slow if a request or an answer is on its way for longer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// A request or an answer of up to this many bytes counts as a part of its connection.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
@@ -86,7 +87,7 @@ impl Memory {
             return Ok(transfer.await);
         }
         loop {
-            if let Ok(done) = tokio::time::timeout(PATIENCE, &mut transfer).await {
+            if let Ok(done) = tokio::time::timeout(GRACE_PERIOD, &mut transfer).await {
                 return Ok(done);
             }
             if self.gauge.is_short() {

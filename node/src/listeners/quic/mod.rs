@@ -232,7 +232,8 @@ impl Client<'_> {
         let _share = budgets.requests.take(head.size).await;
         handle.memory().admit(head.size).await;
         let granted = LargeFrameBudget::new(head.size);
-        let body = tokio::time::timeout(head.patience(), head.read_body(stream, &granted, || ()));
+        let body =
+            tokio::time::timeout(head.body_timeout(), head.read_body(stream, &granted, || ()));
         let large = tokio::select! {
             biased;
             large = body => large.map_err(|_| ClientError::FrameTimeout)??,

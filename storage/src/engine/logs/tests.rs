@@ -9,8 +9,8 @@ mod learning;
 mod marks;
 mod model;
 mod offers;
-mod repetitions;
 mod retention;
+mod retries;
 
 use std::sync::Arc;
 
@@ -421,7 +421,7 @@ fn many_attempts_are_marked_in_whichever_order_they_arrive() {
     }
 }
 
-/// A replica restarts between a repetition and the first attempt, which a frozen coordinator sends.
+/// A replica restarts between a retry and the first attempt, which a frozen coordinator sends.
 #[test]
 fn a_first_attempt_that_comes_after_a_restart_is_marked() {
     let disk = SimDisk::new(1);

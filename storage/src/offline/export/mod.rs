@@ -29,7 +29,7 @@ use crate::erasures::Erasures;
 use crate::tree::inspect::is_mark_key;
 use crate::{DamageLog, Error, Event, KeyspaceId, LogId};
 use entries::{Entries, Merged};
-use versions::{Standing, Versions};
+use versions::{Fate, Versions};
 
 /// Receives the events of a merge, and answers what only the cluster knows.
 pub trait Sink {
@@ -82,15 +82,15 @@ pub fn merge<S: Sink>(
         if !versions.is_of_key(&merged.event) {
             std::mem::replace(&mut versions, Versions::new(scratch)).finish(sink)?;
         }
-        let standing = standing(&merged, replicas, sink);
-        versions.take(&merged.key, &merged.event, standing)?;
+        let fate = fate(&merged, replicas, sink);
+        versions.take(&merged.key, &merged.event, fate)?;
     }
     versions.finish(sink)
 }
 
 /// All homes had the same events up to a tombstone floor. So if one of them lacks an event below
 /// its floor, and not through damage, it has removed the event or would refuse it.
-fn standing(merged: &Merged, replicas: &[Replica], sink: &impl Sink) -> Standing {
+fn fate(merged: &Merged, replicas: &[Replica], sink: &impl Sink) -> Fate {
     let Merged { key, event, holders } = merged;
     let floor_least = event.stamp.max(sink.floor_start(event.keyspace));
     let is_witness = |(index, replica): (usize, &Replica)| {
@@ -100,10 +100,10 @@ fn standing(merged: &Merged, replicas: &[Replica], sink: &impl Sink) -> Standing
             && !replica.gaps().covers(key)
     };
     if !replicas.iter().enumerate().any(is_witness) {
-        Standing::Kept
+        Fate::Kept
     } else if holders.is_empty() {
-        Standing::Refused
+        Fate::Refused
     } else {
-        Standing::Removed
+        Fate::Removed
     }
 }

@@ -22,7 +22,7 @@ const REQUEST_SIZE: usize = 16;
 
 /// What the tombstone floors say about an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum Fate {
     /// Nothing.
     Kept,
     /// One replica still has it, and another one has removed it.
@@ -55,21 +55,16 @@ impl<'a> Versions<'a> {
     }
 
     /// Adds the next older event, or a mark, with its internal key.
-    pub(super) fn take(
-        &mut self,
-        internal: &[u8],
-        event: &Event,
-        standing: Standing,
-    ) -> Result<(), Error> {
+    pub(super) fn take(&mut self, internal: &[u8], event: &Event, fate: Fate) -> Result<(), Error> {
         self.key.get_or_insert_with(|| (event.log(), event.key.clone()));
         if is_mark_key(internal) {
             self.horizon = self.horizon.max(horizon_of(event).unwrap_or(Stamp::ZERO));
             return Ok(());
         }
-        let counts = match standing {
-            Standing::Kept => true,
-            Standing::Removed => *self.removed.get_or_insert(event.action) == Action::Delete,
-            Standing::Refused => false,
+        let counts = match fate {
+            Fate::Kept => true,
+            Fate::Removed => *self.removed.get_or_insert(event.action) == Action::Delete,
+            Fate::Refused => false,
         };
         if !counts {
             return Ok(());

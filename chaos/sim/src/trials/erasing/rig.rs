@@ -16,7 +16,7 @@ use starling_wire::{
 use crate::Script;
 use crate::clients::wire;
 use crate::erasures::{Values, contents};
-use crate::history::{Ask, Erasing, History, IncidentKind, KeyRequest, Look};
+use crate::history::{Command, Erasing, History, IncidentKind, KeyRequest, Look};
 
 pub(super) const PEOPLE: &str = "people";
 pub(super) const VISITS: &str = "visits";
@@ -103,7 +103,7 @@ impl Rig {
         condition: Option<Condition>,
     ) {
         let (from_us, payload) = (self.script.now_us(), self.draw_value());
-        let ask = Ask::Write {
+        let command = Command::Write {
             key: key.into(),
             action: Action::Put,
             payload,
@@ -111,7 +111,7 @@ impl Rig {
             durability: None,
             condition,
         };
-        let answer = self.script.ask(id, wire(PEOPLE, &ask));
+        let answer = self.script.ask(id, wire(PEOPLE, &command));
         if let Response::Written { stamp, .. } = answer {
             self.stamps.push((key, stamp.0));
         }
@@ -198,24 +198,27 @@ impl Rig {
     /// Reads values, histories and the past.
     pub(super) fn read_keys(&mut self, id: u64, level: Level) {
         let (from_us, level, mut bytes) = (self.script.now_us(), Some(level), Vec::new());
-        let mut asks: Vec<_> = self
+        let mut commands: Vec<_> = self
             .stamps
             .iter()
-            .map(|&(key, at)| (PEOPLE, Ask::Get { key: key.into(), at: Some(at), level }))
+            .map(|&(key, at)| (PEOPLE, Command::Get { key: key.into(), at: Some(at), level }))
             .collect();
         for keyspace in [PEOPLE, VISITS] {
-            asks.push((
+            commands.push((
                 keyspace,
-                Ask::Scan { prefix: Bytes::new(), after: None, limit: 100, level },
+                Command::Scan { prefix: Bytes::new(), after: None, limit: 100, level },
             ));
-            asks.extend(KEYS.map(|key| {
-                (keyspace, Ask::Versions { key: key.into(), from: Stamp::ZERO, limit: 1000, level })
+            commands.extend(KEYS.map(|key| {
+                (
+                    keyspace,
+                    Command::Versions { key: key.into(), from: Stamp::ZERO, limit: 1000, level },
+                )
             }));
         }
-        let pending: Vec<_> = asks
+        let pending: Vec<_> = commands
             .iter()
-            .map(|(keyspace, ask)| {
-                self.script.send(id, self.script.header(1_000), wire(keyspace, ask))
+            .map(|(keyspace, command)| {
+                self.script.send(id, self.script.header(1_000), wire(keyspace, command))
             })
             .collect();
         for request in pending {

@@ -11,7 +11,7 @@ use starling_wire::{
 use super::history_of;
 use crate::Script;
 use crate::clients::wire;
-use crate::history::{Ask, History, Wait};
+use crate::history::{Command, History, Wait};
 use crate::trials::changing::replace;
 
 /// How long moving these few kilobytes may take, in seconds. By then a node reports a standstill.
@@ -65,7 +65,7 @@ fn create_index(script: &mut Script) -> String {
 
 fn write_entries(script: &mut Script, index: &str, action: Action) {
     for number in 0..20 {
-        let ask = Ask::Write {
+        let command = Command::Write {
             key: format!("Oslo-{number}").into(),
             action,
             payload: bytes::Bytes::new(),
@@ -73,7 +73,7 @@ fn write_entries(script: &mut Script, index: &str, action: Action) {
             durability: None,
             condition: None,
         };
-        let answer = script.ask(1, wire(index, &ask));
+        let answer = script.ask(1, wire(index, &command));
         assert!(matches!(answer, Response::Written { .. }), "{answer:?}");
     }
     script.run_ms(500);

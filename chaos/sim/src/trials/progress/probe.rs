@@ -1,6 +1,6 @@
 //! [`Probe`]: a client that makes one kind of request again and again, and notes how long each takes.
 //!
-//! The client is patient: it waits for a node's answer for longer than any bound, and turns to the
+//! The client waits for a node's answer for longer than any bound, and turns to the
 //! next node only after an error. So the nodes alone must get a request past a fault.
 
 use rand::RngExt;

@@ -16,7 +16,7 @@ use starling_wire::{
 
 use crate::Script;
 use crate::clients::wire;
-use crate::history::Ask;
+use crate::history::Command;
 
 const KEYSPACE: &str = "orders";
 const TOPIC: &str = "clicks";
@@ -135,7 +135,7 @@ pub(super) fn prepare(script: &mut Script) {
         let answer = script.ask(1, Request::KeyspaceCreateWith { settings, layout });
         assert!(matches!(answer, Response::KeyspaceCreated { .. }), "{answer:?}");
     }
-    script.ask(1, wire(KEYSPACE, &Ask::Commit { group: 0, offset: 0 }));
+    script.ask(1, wire(KEYSPACE, &Command::Commit { group: 0, offset: 0 }));
     // In an ordered queue, a hand-out that is lost would hold up its key until the lease runs out.
     let created =
         script.ask(1, of_queue(QueueRequest::Create(vec![QueueSetting::Unordered(true)].into())));
@@ -167,7 +167,7 @@ fn transaction(accounts: impl Iterator<Item = u32>, operation: &StepOperation) -
 pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
     let key = |prefix: &str| Bytes::from(format!("{prefix}-{}", number % KEYS));
     let level = Some(Level::Quorum);
-    let put = |key, size, level, condition| Ask::Write {
+    let put = |key, size, level, condition| Command::Write {
         key,
         action: Action::Put,
         payload: vec![b'v'; size].into(),
@@ -175,22 +175,24 @@ pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
         durability: None,
         condition,
     };
-    let ask = match kind {
+    let command = match kind {
         Kind::Put => put(key("small"), 10, level, None),
         Kind::PutAtOne => put(key("single"), 10, Some(Level::One), None),
         Kind::LargePut => put(key("large"), LARGE_BYTES, level, None),
         Kind::Conditional => {
             put(format!("new-{number}").into(), 10, level, Some(Condition::Absent))
         }
-        Kind::Get => Ask::Get { key: key("small"), at: None, level },
-        Kind::LargeGet => Ask::Get { key: key("large"), at: None, level },
-        Kind::History => Ask::Versions { key: key("stream"), from: Stamp::ZERO, limit: 50, level },
-        Kind::Scan => Ask::Scan { prefix: "small".into(), after: None, limit: 20, level },
+        Kind::Get => Command::Get { key: key("small"), at: None, level },
+        Kind::LargeGet => Command::Get { key: key("large"), at: None, level },
+        Kind::History => {
+            Command::Versions { key: key("stream"), from: Stamp::ZERO, limit: 50, level }
+        }
+        Kind::Scan => Command::Scan { prefix: "small".into(), after: None, limit: 20, level },
         Kind::Append => {
             let events = vec![(Action::Put, Bytes::from_static(b"event")); 2];
-            Ask::Append { key: key("stream"), expected: Expectation::Any, events }
+            Command::Append { key: key("stream"), expected: Expectation::Any, events }
         }
-        Kind::Commit => Ask::Commit { group: (number % GROUPS).into(), offset: number.into() },
+        Kind::Commit => Command::Commit { group: (number % GROUPS).into(), offset: number.into() },
         Kind::Update => {
             let key = Blob(key("counter"));
             return Message::Request(Request::Update {
@@ -221,7 +223,7 @@ pub(super) fn message(script: &Script, kind: Kind, number: u32) -> Message {
             return Message::Request(Request::KeyspaceAlter { name: "default".into(), settings });
         }
     };
-    Message::Request(wire(KEYSPACE, &ask))
+    Message::Request(wire(KEYSPACE, &command))
 }
 
 fn count() -> UpdateRequest {

@@ -13,7 +13,7 @@ use crate::real::run::client_error;
 const SETTINGS: [QueueSetting; 3] =
     [QueueSetting::LeaseMs(1_500), QueueSetting::Attempts(100), QueueSetting::BackoffMs(0)];
 /// The time within which a job must come, in microseconds.
-const PATIENCE_US: u64 = 60_000_000;
+const TIMEOUT_US: u64 = 60_000_000;
 
 fn queue_of(session: &Session) -> Queue {
     session.common.client.keyspace(session.name.as_str()).queue(session.name.as_str())
@@ -68,7 +68,7 @@ enum Target {
 
 /// Works until the jobs below the offset `end` are done.
 async fn finish_up_to(session: &mut Session, end: u64) {
-    let deadline_us = session.now_us() + PATIENCE_US;
+    let deadline_us = session.now_us() + TIMEOUT_US;
     while session.now_us() < deadline_us {
         if let Some(offset) = take(session).await {
             acknowledge(session, offset).await;

@@ -1,7 +1,7 @@
 //! Repeats requests to a bucket.
 //!
 //! `object_store` would not repeat a conditional upload after a broken connection, nor any request that
-//! took longer than the time for repetitions. So it repeats nothing, and this does.
+//! took longer than the time for retries. So it repeats nothing, and this does.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use starling_clock::Backoff;
 use starling_node::io::time::Clock;
 use tokio::time::error::Elapsed;
 
-const REPETITIONS_MAX: u32 = 10;
+const RETRIES_MAX: u32 = 10;
 /// The pauses between the attempts of a request.
 const RETRY: Backoff = Backoff::new(100, 15_000);
-/// Answers after which S3 asks for a repetition. `object_store` tells them only in its texts.
-const PASSING: [&str; 9] = [
+/// Answers after which S3 asks for a retry. `object_store` tells them only in its texts.
+const TRANSIENT: [&str; 9] = [
     "status code: 5",
     "status code: 408",
     "status code: 409",
@@ -27,16 +27,17 @@ const PASSING: [&str; 9] = [
     "SlowDown",
 ];
 
-/// Repeats a request that fails for a passing reason, for up to `timeout` after its first failure.
+/// Repeats a request that fails for a transient reason, for up to `timeout` after its first
+/// failure.
 pub(super) async fn repeat<T>(
     timeout: Duration,
     request: impl AsyncFn() -> Result<T, Error>,
 ) -> Result<T, Error> {
     let (mut result, mut pauses) = (request().await, RETRY.pauses());
     let clock = Clock::start();
-    for _ in 0..REPETITIONS_MAX {
+    for _ in 0..RETRIES_MAX {
         let left = timeout.saturating_sub(Duration::from_micros(clock.mono().0));
-        if left.is_zero() || !result.as_ref().is_err_and(is_passing) {
+        if left.is_zero() || !result.as_ref().is_err_and(is_transient) {
             break;
         }
         tokio::time::sleep(pauses.next_pause().min(left)).await;
@@ -45,9 +46,9 @@ pub(super) async fn repeat<T>(
     result
 }
 
-pub(super) fn is_passing(error: &Error) -> bool {
+pub(super) fn is_transient(error: &Error) -> bool {
     let text = error.to_string();
-    PASSING.iter().any(|answer| text.contains(answer))
+    TRANSIENT.iter().any(|answer| text.contains(answer))
         || causes(error).any(|cause| cause.is::<HttpError>() || cause.is::<Elapsed>())
 }
 

@@ -151,7 +151,7 @@ async fn another_keyspace_places_records_by_their_keys_and_refuses_a_batch_whole
 }
 
 #[tokio::test]
-async fn numbered_batches_are_written_once_even_if_repetitions_and_new_ones_wait_together() {
+async fn numbered_batches_are_written_once_even_if_retries_and_new_ones_wait_together() {
     let (_rig, mut broker) = Rig::start(&[]).await;
     create(&mut broker, "one", 1, &[]).await;
     let numbered = |at: i32| batch(Some(2 * at), &[(None, &*at.to_string()); 2]);
@@ -169,7 +169,7 @@ async fn numbered_batches_are_written_once_even_if_repetitions_and_new_ones_wait
 }
 
 #[tokio::test]
-async fn a_batch_does_not_overtake_one_that_has_failed_for_a_passing_reason() {
+async fn a_batch_does_not_overtake_one_that_has_failed_for_a_transient_reason() {
     let (rig, mut broker) = Rig::start(&[]).await;
     let numbered = |at: i32| batch(Some(at), &[(None, &*at.to_string())]);
     for (name, is_topic) in [("one", true), ("table", false)] {

@@ -29,9 +29,9 @@ use crate::logs::log_link::{ask_peer, ask_storage, log_answers};
 use crate::peer::WriteOutcome;
 use crate::peer::logs::{LogQuery, restored_page};
 use crate::requests::writes::import::{check_reachable, old_event};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Purpose;
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::Purpose;
 use crate::runtime::work::{Replied, Reply};
 use crate::topology::format::Features;
 
@@ -163,15 +163,15 @@ impl Load {
     }
 
     /// Sends the page, or returns the answer once all replicas have it.
-    pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> Option<BackupResponse> {
+    pub(super) fn drive(&mut self, context: &mut OperationContext<'_>) -> Option<BackupResponse> {
         self.invariants();
         if let Some(content) = self.unsent.take() {
             for &to in &self.waiting {
                 match &content {
                     Content::Versions(events) => {
-                        asker.ask_copy(to, 0, events.clone(), Provenance::Transfer);
+                        context.ask_copy(to, 0, events.clone(), Provenance::Transfer);
                     }
-                    Content::Log(page) => ask_log(asker, to, self.log, page),
+                    Content::Log(page) => ask_log(context, to, self.log, page),
                 }
             }
         }
@@ -231,11 +231,11 @@ fn event(
     }
 }
 
-fn ask_log(asker: &mut Asker<'_>, to: NodeId, log: LogId, page: &LogPage) {
-    if to == asker.kernel.node() {
+fn ask_log(context: &mut OperationContext<'_>, to: NodeId, log: LogId, page: &LogPage) {
+    if to == context.kernel.node() {
         let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
         let request = LogRequest::CatchUp { log, page: page.clone(), votes_from: 0 };
-        return ask_storage(asker, Stamp::ZERO, copies, vec![request]);
+        return ask_storage(context, Stamp::ZERO, copies, vec![request]);
     }
-    ask_peer(asker, to, false, &[], vec![LogQuery::restore(log, page)]);
+    ask_peer(context, to, false, &[], vec![LogQuery::restore(log, page)]);
 }

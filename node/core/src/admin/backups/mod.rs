@@ -23,9 +23,9 @@ use crate::clock::instant::Instant;
 use crate::keyspaces::{Change, Enforced, Keyspace, KeyspaceSpec, LifecycleStep, Stage};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::requests::writes::import::check_reachable;
-use crate::runtime::asker::drive_ready;
-use crate::runtime::flights::{FlightIds, Flights, Next};
+use crate::runtime::context::drive_ready;
 use crate::runtime::kernel::{Kernel, known_part};
+use crate::runtime::operations::{Next, OperationIds, Operations};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Work};
 use crate::topology::format::Features;
 use load::Load;
@@ -34,7 +34,7 @@ use versions::Versions;
 /// The pages that this node reads or restores for clients.
 #[derive(Debug)]
 pub(crate) struct Backups {
-    pub(crate) flights: Flights<Page>,
+    pub(crate) operations: Operations<Page>,
 }
 
 /// A page that is being read or restored.
@@ -53,8 +53,8 @@ enum Job {
 }
 
 impl Backups {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids) }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids) }
     }
 
     /// A client's request about a backup or a restore.
@@ -83,17 +83,17 @@ impl Backups {
                 }
                 BackupRequest::Describe => return describe(kernel, client, &keyspace, id),
                 request => {
-                    if BACKUP_PAGES_MAX <= self.flights.len() {
+                    if BACKUP_PAGES_MAX <= self.operations.len() {
                         return Err(kernel.overloaded());
                     }
                     let job = plan(kernel, comparisons, named(kernel, &keyspace, id)?, request)?;
                     let deadline = kernel.deadline(header);
                     let client = kernel.admit(client)?;
-                    self.flights.launch(Page { client, job, failure: None, deadline });
+                    self.operations.launch(Page { client, job, failure: None, deadline });
                     return Ok(());
                 }
             },
-            _ => unreachable!("it is for another owner"),
+            _ => unreachable!("it is for another subsystem"),
         };
         kernel.require(Features::has_keyspace_lifecycle)?;
         let change = Change::Lifecycle { name, id: KeyspaceId(id), step };
@@ -101,22 +101,24 @@ impl Backups {
     }
 
     pub(crate) fn invariants(&self, kernel: &Kernel) {
-        assert!(self.flights.len() <= BACKUP_PAGES_MAX);
-        assert!(self.flights.len() <= kernel.in_flight(), "each page has a client");
+        assert!(self.operations.len() <= BACKUP_PAGES_MAX);
+        assert!(self.operations.len() <= kernel.in_flight(), "each page has a client");
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.flights, kernel, |asker, page| {
+        drive_ready!(self.operations, kernel, |context, page| {
             let outcome = match (page.failure.take(), &mut page.job) {
                 (Some(failure), _) => Some(Err(failure)),
-                (None, Job::Versions(versions)) => versions.drive(asker).map(Ok),
-                (None, Job::Load(load)) => load.drive(asker).map(Ok),
+                (None, Job::Versions(versions)) => versions.drive(context).map(Ok),
+                (None, Job::Load(load)) => load.drive(context).map(Ok),
             };
             let next = Next::new(outcome.is_some(), Some(page.deadline));
             match outcome {
-                Some(Ok(response)) => asker.kernel.answer(page.client, Response::Backup(response)),
-                Some(Err(refusal)) => asker.kernel.refuse(page.client, refusal),
+                Some(Ok(response)) => {
+                    context.kernel.answer(page.client, Response::Backup(response))
+                }
+                Some(Err(refusal)) => context.kernel.refuse(page.client, refusal),
                 None => {}
             }
             next

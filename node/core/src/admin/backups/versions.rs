@@ -19,9 +19,9 @@ use crate::keyspaces::Keyspace;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::requests::reads::answer::row_of;
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Purpose;
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::{Kernel, check_prefix};
+use crate::runtime::operations::Purpose;
 
 /// The read of one page of a partition's versions, for a backup.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Versions {
     }
 
     /// Asks storage, or returns the answer.
-    pub(super) fn drive(&self, asker: &mut Asker<'_>) -> Option<BackupResponse> {
+    pub(super) fn drive(&self, context: &mut OperationContext<'_>) -> Option<BackupResponse> {
         let Self { log, reached, before, after: (key, stamp), step } = self;
         let request = match step {
             Step::Locate => {
@@ -110,11 +110,11 @@ impl Versions {
                 return Some(BackupResponse::Versions {
                     rows: events.iter().filter(|it| it.stamp < *before).map(row_of).collect(),
                     after: last.map(|last| (Blob(last.key.clone()), last.stamp.into())),
-                    time_ms: latest_time_ms(asker.kernel),
+                    time_ms: latest_time_ms(context.kernel),
                 });
             }
         };
-        asker.ask_storage(Purpose::Local, request);
+        context.ask_storage(Purpose::Local, request);
         None
     }
 }

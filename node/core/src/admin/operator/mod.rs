@@ -23,9 +23,9 @@ use crate::clock::limit::Limit;
 use crate::keyspaces::{Fingerprint, RingChange};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::{MemberReport, PeerMessage, RingMessage};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
 use crate::topology::moves::{Moves, Others};
@@ -45,14 +45,14 @@ type Reports = BTreeMap<NodeId, MemberReport>;
 /// The requests about the ring that are in progress here.
 #[derive(Debug)]
 pub(crate) struct Operator {
-    pub(crate) flights: Flights<Task>,
+    pub(crate) operations: Operations<Task>,
 }
 
 /// What is in flight for operators.
 #[derive(Debug)]
 pub(crate) enum Task {
     Inquiry(Box<Inquiry>),
-    /// This node's report for a peer's question, once storage has answered.
+    /// This node's report for a peer's request, once storage has answered.
     Report {
         to: NodeId,
         op: u64,
@@ -113,8 +113,8 @@ impl Work for Task {
 }
 
 impl Operator {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids) }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids) }
     }
 
     /// A client's request.
@@ -137,7 +137,7 @@ impl Operator {
         let limit = Limit::admit(kernel, header)?;
         let now = kernel.now.mono;
         let timeout_ms = kernel.timeout_ms(header);
-        self.flights.launch(Task::Inquiry(Box::new(Inquiry {
+        self.operations.launch(Task::Inquiry(Box::new(Inquiry {
             client: kernel.admit(client)?,
             fingerprint: Fingerprint::of(header.request, &Request::Ring(request.clone())),
             request,
@@ -155,11 +155,11 @@ impl Operator {
     /// A peer wants this node's report.
     pub(crate) fn handle_inquire(&mut self, kernel: &mut Kernel, from: NodeId, op: u64) {
         if kernel.serve(from) {
-            self.flights.launch(Task::Report { to: from, op, sizes: None });
+            self.operations.launch(Task::Report { to: from, op, sizes: None });
         }
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(
         &mut self,
         kernel: &mut Kernel,
@@ -167,29 +167,29 @@ impl Operator {
         moves: &Moves,
         others: Others<'_>,
     ) {
-        drive_ready!(self.flights, kernel, |asker, task| {
+        drive_ready!(self.operations, kernel, |context, task| {
             let report = |kernel: &Kernel, sizes| status::report(kernel, moves, others, sizes);
             match task {
-                Task::Inquiry(inquiry) => match inquiry.gather(asker, report) {
+                Task::Inquiry(inquiry) => match inquiry.gather(context, report) {
                     Some(until) => Next::Wait(Some(until)),
-                    None => self.finish(asker.kernel, agreement, inquiry),
+                    None => self.finish(context.kernel, agreement, inquiry),
                 },
                 Task::Report { sizes: None, .. } => {
-                    asker.ask_storage(Purpose::Local, StorageRequest::LogSizes);
+                    context.ask_storage(Purpose::Local, StorageRequest::LogSizes);
                     Next::Wait(None)
                 }
                 Task::Report { to, op, sizes: Some(sizes) } => {
                     let report = Box::new(report(
-                        asker.kernel,
+                        context.kernel,
                         std::mem::replace(sizes, StorageAnswer::Done),
                     ));
-                    asker
+                    context
                         .kernel
                         .send(*to, PeerMessage::Ring(RingMessage::Inquired { op: *op, report }));
-                    asker.kernel.served(*to);
+                    context.kernel.served(*to);
                     Next::Done
                 }
-                Task::Recovery(recovery) => recovery.drive(asker, agreement),
+                Task::Recovery(recovery) => recovery.drive(context, agreement),
             }
         });
     }
@@ -230,7 +230,7 @@ impl Operator {
                 kernel.refuse(client, Refusal::TooLate);
             }
             Ok(Outcome::Recover(keep, plan)) => {
-                self.flights
+                self.operations
                     .launch(Task::Recovery(Box::new(Recovery::new(client, keep, plan, deadline))));
             }
             Err(refusal) => kernel.refuse(client, refusal),
@@ -243,31 +243,31 @@ impl Inquiry {
     /// Asks for the reports. Returns until when to wait for more, if any are outstanding.
     fn gather(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         report: impl Fn(&Kernel, StorageAnswer) -> MemberReport,
     ) -> Option<Instant> {
-        let own = asker.kernel.node();
+        let own = context.kernel.node();
         let needs_reports =
             !matches!(self.request, RingRequest::Join { .. } | RingRequest::History);
         if self.waiting.is_none() && needs_reports {
-            let Kernel { formats, membership, .. } = &*asker.kernel;
+            let Kernel { formats, membership, .. } = &*context.kernel;
             let peers = formats
                 .peers_with(Features::has_ring_changes)
                 .filter(|&peer| membership.is_reachable(peer));
             let peers: Vec<NodeId> = peers.collect();
             for &peer in &peers {
-                asker.ask_peer(peer, Purpose::Logs, |op| {
+                context.ask_peer(peer, Purpose::Logs, |op| {
                     PeerMessage::Ring(RingMessage::Inquire { op })
                 });
             }
-            asker.ask_storage(Purpose::Local, StorageRequest::LogSizes);
+            context.ask_storage(Purpose::Local, StorageRequest::LogSizes);
             self.waiting = Some(peers.into_iter().chain([own]).collect());
         }
         if let Some(sizes) = self.sizes.take() {
-            self.reports.insert(own, report(asker.kernel, sizes));
+            self.reports.insert(own, report(context.kernel, sizes));
         }
         let is_waiting = self.waiting.as_ref().is_some_and(|it| !it.is_empty());
-        (is_waiting && asker.kernel.now.mono < self.until).then_some(self.until)
+        (is_waiting && context.kernel.now.mono < self.until).then_some(self.until)
     }
 }
 

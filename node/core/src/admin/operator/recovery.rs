@@ -21,8 +21,8 @@ use crate::base::types::Client;
 use crate::clock::instant::Instant;
 use crate::keyspaces::Keyspaces;
 use crate::peer::{PeerMessage, RingMessage, Vote};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::context::OperationContext;
+use crate::runtime::operations::{Next, Purpose};
 use crate::runtime::work::{Mismatch, Reply};
 
 /// How often the nodes that have not answered are asked, in milliseconds.
@@ -76,24 +76,28 @@ impl Recovery {
         Ok(())
     }
 
-    pub(super) fn drive(&mut self, asker: &mut Asker<'_>, agreement: &mut Agreement) -> Next {
-        let (now, own) = (asker.kernel.now.mono, asker.kernel.node());
+    pub(super) fn drive(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        agreement: &mut Agreement,
+    ) -> Next {
+        let (now, own) = (context.kernel.now.mono, context.kernel.node());
         if self.waiting.is_empty() && self.made.is_none() {
-            if let Err(refusal) = self.make(asker) {
-                asker.kernel.refuse(self.client, refusal);
+            if let Err(refusal) = self.make(context) {
+                context.kernel.refuse(self.client, refusal);
                 return Next::Done;
             }
-        } else if self.made.is_some() && self.plan.epoch <= asker.kernel.epoch() {
+        } else if self.made.is_some() && self.plan.epoch <= context.kernel.epoch() {
             self.waiting.remove(&own);
         }
         if self.waiting.is_empty() {
             let plan = RingResponse::Plan(std::mem::take(&mut self.plan));
-            asker.kernel.answer(self.client, Response::Ring(Box::new(plan)));
+            context.kernel.answer(self.client, Response::Ring(Box::new(plan)));
             return Next::Done;
         }
         if self.deadline <= now {
             let needed = self.keep.len();
-            asker.kernel.refuse(
+            context.kernel.refuse(
                 self.client,
                 Refusal::KeyspaceTimeout { nodes: needed - self.waiting.len(), needed },
             );
@@ -101,29 +105,29 @@ impl Recovery {
         }
         if self.ask_at <= now {
             self.ask_at = now.plus_ms(ASK_MS);
-            self.ask(asker, agreement);
+            self.ask(context, agreement);
         }
         Next::Wait(Some(self.ask_at.min(self.deadline)))
     }
 
-    fn ask(&mut self, asker: &mut Asker<'_>, agreement: &mut Agreement) {
-        let (own, disks) = (asker.kernel.node(), asker.kernel.named_disks());
+    fn ask(&mut self, context: &mut OperationContext<'_>, agreement: &mut Agreement) {
+        let (own, disks) = (context.kernel.node(), context.kernel.named_disks());
         for &to in &self.waiting {
             match self.made.clone() {
                 None if to == own => {
-                    let (vote, request) = agreement.voter.freeze(asker.kernel);
+                    let (vote, request) = agreement.voter.freeze(context.kernel);
                     self.votes.push(vote);
-                    asker.ask_storage(Purpose::Local, request);
+                    context.ask_storage(Purpose::Local, request);
                 }
-                None => asker.ask_peer(to, Purpose::Vote(0), |op| {
+                None => context.ask_peer(to, Purpose::Vote(0), |op| {
                     PeerMessage::Ring(RingMessage::Freeze { op })
                 }),
                 Some((stamp, value)) if to == own => {
-                    agreement.handle_value(asker.kernel, own, stamp, &value);
+                    agreement.handle_value(context.kernel, own, stamp, &value);
                 }
                 Some((stamp, value)) => {
                     let (stamp, value) = (stamp.into(), value.into());
-                    asker.ask_peer(to, Purpose::Keyspaces, |op| PeerMessage::Keyspaces {
+                    context.ask_peer(to, Purpose::Keyspaces, |op| PeerMessage::Keyspaces {
                         op,
                         stamp,
                         disks,
@@ -134,18 +138,19 @@ impl Recovery {
         }
     }
 
-    fn make(&mut self, asker: &mut Asker<'_>) -> Result<(), Refusal> {
-        let (mut newest, mut last) = (asker.kernel.keyspaces.clone(), asker.kernel.keyspaces_stamp);
+    fn make(&mut self, context: &mut OperationContext<'_>) -> Result<(), Refusal> {
+        let (mut newest, mut last) =
+            (context.kernel.keyspaces.clone(), context.kernel.keyspaces_stamp);
         for Vote { accepted, value, .. } in &self.votes {
             newest.merge(
                 &value.as_deref().and_then(Keyspaces::decode).ok_or(Refusal::KeyspacesBusy)?,
             );
             last = last.max(*accepted);
         }
-        let stamp = Stamp::new(last.time.successor(), asker.kernel.node());
-        let mut newest = plan::founded(asker.kernel, newest);
+        let stamp = Stamp::new(last.time.successor(), context.kernel.node());
+        let mut newest = plan::founded(context.kernel, newest);
         newest.recover(&self.keep, stamp)?;
-        asker.questions.forget_all();
+        context.requests.forget_all();
         (self.plan.epoch, self.made) = (newest.epoch(), Some((stamp, newest.encode().into())));
         (self.waiting, self.ask_at) = (self.keep.iter().copied().collect(), Instant::default());
         Ok(())

@@ -11,15 +11,15 @@ use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::keyspaces::Keyspace;
 use crate::local::storage::{StorageAnswer, StorageRequest};
-use crate::runtime::asker::drive_ready;
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::drive_ready;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 
 /// The requests that wait for storage.
 #[derive(Debug)]
 pub(crate) struct Counts {
-    pub(crate) flights: Flights<StorageCall<Asked>>,
+    pub(crate) operations: Operations<StorageCall<Asked>>,
 }
 
 /// A client's request. `request` is taken when it goes to storage.
@@ -30,8 +30,8 @@ pub(crate) struct Asked {
 }
 
 impl Counts {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids) }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids) }
     }
 
     /// Takes a client's request. `Err` is a refusal that the caller must still send.
@@ -67,18 +67,18 @@ impl Counts {
         let request =
             StorageRequest::Count { ranges: in_logs, audience: Audience::Values, is_plain };
         let client = kernel.admit(client)?;
-        self.flights.launch(StorageCall::new(Asked { client, request: Some(request) }));
+        self.operations.launch(StorageCall::new(Asked { client, request: Some(request) }));
         Ok(())
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.flights, kernel, |asker, call| {
+        drive_ready!(self.operations, kernel, |context, call| {
             if let Some(request) = call.state.request.take() {
-                asker.ask_storage(Purpose::Local, request);
+                context.ask_storage(Purpose::Local, request);
             }
             if let Some(answer) = call.answer.take() {
-                asker.kernel.answer(call.state.client, response_of(answer));
+                context.kernel.answer(call.state.client, response_of(answer));
                 Next::Done
             } else {
                 Next::Wait(None)

@@ -21,13 +21,13 @@ use super::log_subscription::LogSubscription;
 use super::logs::LogSubscriptionWork;
 use super::prefixes::Prefixes;
 use crate::clock::instant::Instant;
-use crate::runtime::flights::Flights;
+use crate::runtime::operations::Operations;
 
 /// The filter of one keyspace.
 #[derive(Debug, Default)]
 struct PrefixFilter {
-    /// Its flight.
-    flight: u64,
+    /// Its operation.
+    operation: u64,
     subscriptions: Prefixes,
     /// The partitions that are being filtered.
     partitions: BTreeSet<u32>,
@@ -45,8 +45,8 @@ impl PrefixFilter {
     fn wanted(&self, batch: &LogBatch) -> BTreeMap<u64, u64> {
         let mut wanted = BTreeMap::new();
         for event in batch.events.iter() {
-            for flight in self.subscriptions.matching(&event.key) {
-                wanted.entry(flight).or_insert(event.offset);
+            for operation in self.subscriptions.matching(&event.key) {
+                wanted.entry(operation).or_insert(event.offset);
             }
         }
         wanted
@@ -55,26 +55,26 @@ impl PrefixFilter {
 
 impl PrefixFilters {
     /// Adds a subscription. Returns whether the keyspace needs a filter: see [`Self::start`].
-    pub(super) fn add(&mut self, flight: u64, machine: &LogSubscription) -> bool {
+    pub(super) fn add(&mut self, operation: u64, machine: &LogSubscription) -> bool {
         let (keyspace, prefix) = machine.filter();
         let is_new = !self.0.contains_key(&keyspace);
-        self.0.entry(keyspace).or_default().subscriptions.add(prefix, flight);
+        self.0.entry(keyspace).or_default().subscriptions.add(prefix, operation);
         is_new
     }
 
-    /// `flight` is the filter of the keyspace.
-    pub(super) fn start(&mut self, keyspace: KeyspaceId, flight: u64) {
-        self.0.get_mut(&keyspace).expect("a subscription was added").flight = flight;
+    /// `operation` is the filter of the keyspace.
+    pub(super) fn start(&mut self, keyspace: KeyspaceId, operation: u64) {
+        self.0.get_mut(&keyspace).expect("a subscription was added").operation = operation;
     }
 
-    /// Removes a subscription, if it is here. Returns the flight of a filter that nobody needs any
-    /// more.
-    pub(super) fn remove(&mut self, flight: u64, machine: &LogSubscription) -> Option<u64> {
+    /// Removes a subscription, if it is here. Returns the operation of a filter that nobody needs
+    /// any more.
+    pub(super) fn remove(&mut self, operation: u64, machine: &LogSubscription) -> Option<u64> {
         let (keyspace, prefix) = machine.filter();
         let filter = self.0.get_mut(&keyspace)?;
-        filter.subscriptions.remove(prefix, flight);
+        filter.subscriptions.remove(prefix, operation);
         let is_unused = filter.subscriptions.is_empty();
-        is_unused.then(|| self.0.remove(&keyspace).expect("it is here").flight)
+        is_unused.then(|| self.0.remove(&keyspace).expect("it is here").operation)
     }
 
     /// Ends the filter of a keyspace. Returns the subscriptions, which have to read by themselves.
@@ -86,7 +86,7 @@ impl PrefixFilters {
     pub(super) fn handle_batches(
         &mut self,
         now: Instant,
-        flights: &mut Flights<LogSubscriptionWork>,
+        operations: &mut Operations<LogSubscriptionWork>,
         keyspace: KeyspaceId,
         batches: &[LogBatch],
     ) {
@@ -96,12 +96,12 @@ impl PrefixFilters {
             let position = LogPosition { next, up_to, ..LogPosition::default() };
             // Nobody knows what came before the first batch.
             let wanted = if filter.partitions.insert(batch.partition) {
-                filter.subscriptions.all().map(|flight| (flight, 0)).collect()
+                filter.subscriptions.all().map(|operation| (operation, 0)).collect()
             } else {
                 filter.wanted(batch)
             };
-            for (flight, from) in wanted {
-                if let Some(work) = flights.tell(flight) {
+            for (operation, from) in wanted {
+                if let Some(work) = operations.tell(operation) {
                     work.machine.handle_filtered(now, batch.partition, from, &position);
                 }
             }
@@ -116,7 +116,7 @@ impl PrefixFilters {
     pub(super) fn tell_moved(
         &mut self,
         now: Instant,
-        flights: &mut Flights<LogSubscriptionWork>,
+        operations: &mut Operations<LogSubscriptionWork>,
         keyspace: KeyspaceId,
     ) -> Option<Instant> {
         let filter = self.0.get_mut(&keyspace).filter(|filter| !filter.moved.is_empty())?;
@@ -124,8 +124,8 @@ impl PrefixFilters {
             return Some(filter.tell_at);
         }
         let moved = std::mem::take(&mut filter.moved);
-        for flight in filter.subscriptions.all() {
-            let Some(work) = flights.tell(flight) else { continue };
+        for operation in filter.subscriptions.all() {
+            let Some(work) = operations.tell(operation) else { continue };
             for (&partition, position) in &moved {
                 work.machine.handle_filtered(now, partition, position.next, position);
             }

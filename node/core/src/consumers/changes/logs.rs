@@ -5,7 +5,7 @@
 //!
 //! - A node serves only partitions of which it is a home replica, and only while its disk is
 //!   complete. For any other partition, the consumer is told which nodes have it.
-//! - A node whose disk has stalled sends its consumers to the other replicas, if those are fit.
+//! - A node whose disk has stalled sends its consumers to the other replicas, if those are healthy.
 //! - A node that is cut off serves the events that it has, but lets no consumer wait for more.
 //! - The cost of a log's growth depends only on the subscribers of that log, and hardly at all on
 //!   those that filter by another key prefix: see `filters.rs`.
@@ -24,10 +24,10 @@ use super::{Subscriptions, backup_pace};
 use crate::base::error::Refusal;
 use crate::base::limits::FETCHES_MAX;
 use crate::base::types::{Instant, Output, SubscriptionId};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::{Flights, Next, Purpose};
+use crate::runtime::context::OperationContext;
 use crate::runtime::health::Health;
 use crate::runtime::kernel::{Kernel, check_prefix};
+use crate::runtime::operations::{Next, Operations, Purpose};
 use crate::runtime::work::{Mismatch, Replied, Work};
 
 /// How often to ask for the watermarks of logs that do not grow, in milliseconds.
@@ -72,50 +72,51 @@ impl Work for LogSubscriptionWork {
     }
 }
 
-/// Limits how many flights read logs at the same time, because each read may return a large event.
+/// Limits how many operations read logs at the same time, because each read may return a large
+/// event.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// The flights that are reading, or have been told that it is their turn.
+    /// The operations that are reading, or have been told that it is their turn.
     open: BTreeSet<u64>,
-    /// The flights that wait for a turn. There are some only while `open` is full.
+    /// The operations that wait for a turn. There are some only while `open` is full.
     waiting: BTreeSet<u64>,
-    /// The flight that last got a turn. Turns go round in the order of the ids.
+    /// The operation that last got a turn. Turns go round in the order of the ids.
     last: u64,
-    /// The limit when a flight last wanted to read.
+    /// The limit when an operation last wanted to read.
     open_max: usize,
 }
 
 impl Reads {
-    /// Registers a flight that wants to read. Returns `false` if it has to wait.
-    fn begin(&mut self, flight: u64, open_max: usize) -> bool {
+    /// Registers an operation that wants to read. Returns `false` if it has to wait.
+    fn begin(&mut self, operation: u64, open_max: usize) -> bool {
         self.open_max = open_max;
         let has_room = self.open.len() < open_max;
-        if has_room { &mut self.open } else { &mut self.waiting }.insert(flight);
+        if has_room { &mut self.open } else { &mut self.waiting }.insert(operation);
         has_room
     }
 
-    /// Ends a flight's read, and gives the free slot to the next waiting flight.
-    fn end(&mut self, flights: &mut Flights<LogSubscriptionWork>, flight: u64) {
-        self.open.remove(&flight);
-        self.waiting.remove(&flight);
+    /// Ends an operation's read, and gives the free slot to the next waiting operation.
+    fn end(&mut self, operations: &mut Operations<LogSubscriptionWork>, operation: u64) {
+        self.open.remove(&operation);
+        self.waiting.remove(&operation);
         while self.open.len() < self.open_max
             && let after = self.waiting.range(self.last + 1..).next()
             && let Some(&next) = after.or_else(|| self.waiting.first())
         {
             self.waiting.remove(&next);
             self.last = next;
-            if flights.tell(next).is_some() {
+            if operations.tell(next).is_some() {
                 self.open.insert(next);
             }
         }
     }
 }
 
-/// The flights that wait for each log.
+/// The operations that wait for each log.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     all: BTreeSet<(LogId, u64)>,
-    /// The flights that need watermarks even if the log does not grow.
+    /// The operations that need watermarks even if the log does not grow.
     watching: BTreeSet<(LogId, u64)>,
     /// When to ask for watermarks next.
     watch_at: Instant,
@@ -130,12 +131,12 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    fn add(&mut self, now: Instant, flight: u64, machine: &LogSubscription) {
+    fn add(&mut self, now: Instant, operation: u64, machine: &LogSubscription) {
         if machine.waits() {
-            self.all.extend(machine.logs().map(|log| (log, flight)));
+            self.all.extend(machine.logs().map(|log| (log, operation)));
         }
         if machine.wants_watermarks() {
-            self.watching.extend(machine.logs().map(|log| (log, flight)));
+            self.watching.extend(machine.logs().map(|log| (log, operation)));
             self.watch_at = now;
             if !machine.follows() {
                 self.hurry_ms = Some(0);
@@ -143,15 +144,15 @@ impl Followers {
         }
     }
 
-    pub(super) fn remove(&mut self, flight: u64, machine: &LogSubscription) {
+    pub(super) fn remove(&mut self, operation: u64, machine: &LogSubscription) {
         for log in machine.logs() {
-            self.all.remove(&(log, flight));
-            self.watching.remove(&(log, flight));
+            self.all.remove(&(log, operation));
+            self.watching.remove(&(log, operation));
         }
     }
 
     fn of(&self, log: LogId) -> impl Iterator<Item = u64> {
-        self.all.range((log, 0)..=(log, u64::MAX)).map(|&(_, flight)| flight)
+        self.all.range((log, 0)..=(log, u64::MAX)).map(|&(_, operation)| operation)
     }
 
     /// The logs whose watermarks to ask for now. If there are too many, they take turns.
@@ -192,11 +193,11 @@ impl Subscriptions {
                 if is_fetch {
                     machine.stop_reading_ahead();
                 }
-                let flight = self.launch(kernel, LogReader::Client(id), machine);
-                self.open.insert(id, flight);
+                let operation = self.launch(kernel, LogReader::Client(id), machine);
+                self.open.insert(id, operation);
                 if is_fetch {
                     self.fetches.insert(id);
-                } else if is_stored && let Some(work) = self.logs.tell(flight) {
+                } else if is_stored && let Some(work) = self.logs.tell(operation) {
                     work.backup_bytes = Some(0);
                 }
             }
@@ -211,15 +212,15 @@ impl Subscriptions {
     fn launch(&mut self, kernel: &mut Kernel, reader: LogReader, machine: LogSubscription) -> u64 {
         let now = kernel.now.mono;
         let work = LogSubscriptionWork { reader, machine, backup_bytes: None, paused_until: None };
-        let flight = self.logs.launch(work);
-        let Some(work) = self.logs.get(flight) else { return flight };
+        let operation = self.logs.launch(work);
+        let Some(work) = self.logs.get(operation) else { return operation };
         if !work.machine.can_be_filtered() {
-            self.followers.add(now, flight, &work.machine);
-        } else if self.filters.add(flight, &work.machine) {
+            self.followers.add(now, operation, &work.machine);
+        } else if self.filters.add(operation, &work.machine) {
             let (keyspace, _) = work.machine.filter();
             self.start_filter(kernel, keyspace);
         }
-        flight
+        operation
     }
 
     fn start_filter(&mut self, kernel: &mut Kernel, id: KeyspaceId) {
@@ -244,16 +245,16 @@ impl Subscriptions {
             complete_to: Stamp::ZERO,
         };
         let machine = LogSubscription::new(kernel.now.mono, plan);
-        let flight = self.launch(kernel, LogReader::Filter(id), machine);
-        self.filters.start(id, flight);
+        let operation = self.launch(kernel, LogReader::Filter(id), machine);
+        self.filters.start(id, operation);
     }
 
     /// Ends the keyspace's shared filter. Its subscriptions go back to reading for themselves.
     fn end_filter(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
         let now = kernel.now.mono;
-        for flight in self.filters.end(keyspace) {
-            if let Some(work) = self.logs.tell(flight) {
-                self.followers.add(now, flight, &work.machine);
+        for operation in self.filters.end(keyspace) {
+            if let Some(work) = self.logs.tell(operation) {
+                self.followers.add(now, operation, &work.machine);
                 work.machine.handle_unfiltered(now);
             }
         }
@@ -261,11 +262,11 @@ impl Subscriptions {
 
     /// Unregisters a subscription that has ended, and ends the shared filter if no other
     /// subscription uses it.
-    pub(super) fn forget(&mut self, flight: u64, machine: &LogSubscription) {
-        self.followers.remove(flight, machine);
-        self.reads.end(&mut self.logs, flight);
+    pub(super) fn forget(&mut self, operation: u64, machine: &LogSubscription) {
+        self.followers.remove(operation, machine);
+        self.reads.end(&mut self.logs, operation);
         if machine.can_be_filtered()
-            && let Some(filter) = self.filters.remove(flight, machine)
+            && let Some(filter) = self.filters.remove(operation, machine)
             && let Some(unused) = self.logs.remove(filter)
         {
             self.forget(filter, &unused.machine);
@@ -348,8 +349,8 @@ impl Subscriptions {
     /// Handles a change of placement. Ends the subscriptions to logs that this node has lost, and
     /// also the shared filters, which do not cover the logs that it has gained.
     pub(crate) fn handle_layout(&mut self, kernel: &Kernel) {
-        self.logs.tell_all(|flight| {
-            let LogSubscriptionWork { reader, machine, .. } = &mut flight.work;
+        self.logs.tell_all(|operation| {
+            let LogSubscriptionWork { reader, machine, .. } = &mut operation.work;
             let (id, _) = machine.filter();
             let Some(keyspace) = kernel.keyspaces.get_id(id) else { return false };
             let partitioning = kernel.cluster.partitioning(keyspace);
@@ -372,8 +373,8 @@ impl Subscriptions {
 
     /// Ends the subscriptions to logs that no longer grow here, because this node's disk has stalled.
     pub(crate) fn handle_stall(&mut self, kernel: &Kernel) {
-        self.logs.tell_all(|flight| {
-            let LogSubscriptionWork { reader, machine, .. } = &mut flight.work;
+        self.logs.tell_all(|operation| {
+            let LogSubscriptionWork { reader, machine, .. } = &mut operation.work;
             let ends =
                 matches!(reader, LogReader::Client(_)) && is_left_to_others(kernel, machine.logs());
             if ends {
@@ -393,8 +394,8 @@ impl Subscriptions {
         self.followers.dismiss_at = now.plus_ms(DISMISSALS_MS);
         let is_stuck =
             |log| kernel.homes_of(log).is_some_and(|homes| kernel.is_cut_off_from(homes));
-        self.logs.tell_all(|flight| {
-            let LogSubscriptionWork { reader, machine, .. } = &mut flight.work;
+        self.logs.tell_all(|operation| {
+            let LogSubscriptionWork { reader, machine, .. } = &mut operation.work;
             let ends = matches!(reader, LogReader::Client(_))
                 && machine.is_idle()
                 && machine.logs().any(is_stuck);
@@ -409,8 +410,8 @@ impl Subscriptions {
     /// Wakes the subscriptions of a log that has grown here, or whose watermark has advanced.
     pub(crate) fn handle_log_grew(&mut self, kernel: &Kernel, log: LogId, position: LogPosition) {
         let now = kernel.now.mono;
-        for flight in self.followers.of(log) {
-            if let Some(work) = self.logs.tell(flight) {
+        for operation in self.followers.of(log) {
+            if let Some(work) = self.logs.tell(operation) {
                 work.machine.handle_grew(now, log, position);
             }
         }
@@ -439,12 +440,12 @@ impl Subscriptions {
 
     pub(super) fn drive_logs(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         work: &mut LogSubscriptionWork,
     ) -> Next {
         let LogSubscriptionWork { reader, machine, backup_bytes, paused_until } = work;
         let mut done = false;
-        let mut is_its_turn = machine.is_postponed() && self.reads.open.contains(&asker.id);
+        let mut is_its_turn = machine.is_postponed() && self.reads.open.contains(&context.id);
         if is_its_turn {
             machine.resume();
         }
@@ -452,38 +453,38 @@ impl Subscriptions {
             match (output, *reader) {
                 (LogOutput::Storage(request), _) => {
                     if !std::mem::take(&mut is_its_turn) {
-                        // Flights that are waiting get their turn before this one reads its next
+                        // Operations that are waiting get their turn before this one reads its next
                         // page.
-                        self.reads.end(&mut self.logs, asker.id);
-                        if !self.reads.begin(asker.id, asker.kernel.limits.log_reads_max) {
+                        self.reads.end(&mut self.logs, context.id);
+                        if !self.reads.begin(context.id, context.kernel.limits.log_reads_max) {
                             machine.postpone(request);
                             continue;
                         }
                     }
-                    asker.ask_storage(Purpose::Local, request);
+                    context.ask_storage(Purpose::Local, request);
                 }
                 (LogOutput::Item(item), LogReader::Client(subscription)) => {
                     *backup_bytes = backup_bytes.map(|_| backup_pace::size_of(&item));
-                    asker.kernel.outputs.push_back(Output::LogItem { subscription, item });
+                    context.kernel.outputs.push_back(Output::LogItem { subscription, item });
                 }
                 (LogOutput::Item(item), LogReader::Filter(keyspace)) => {
                     if let LogItem::Batches(batches) = &*item {
                         self.filters.handle_batches(
-                            asker.kernel.now.mono,
+                            context.kernel.now.mono,
                             &mut self.logs,
                             keyspace,
                             batches,
                         );
-                        machine.handle_ready(asker.kernel.now.mono);
+                        machine.handle_ready(context.kernel.now.mono);
                     } else {
                         done = true;
-                        self.end_filter(asker.kernel, keyspace);
+                        self.end_filter(context.kernel, keyspace);
                     }
                 }
             }
         }
         if !machine.is_reading() {
-            self.reads.end(&mut self.logs, asker.id);
+            self.reads.end(&mut self.logs, context.id);
         }
         done |= machine.is_finished();
         let tell_at = match *reader {
@@ -494,11 +495,11 @@ impl Subscriptions {
             }
             LogReader::Client(_) => *paused_until,
             LogReader::Filter(keyspace) => {
-                self.filters.tell_moved(asker.kernel.now.mono, &mut self.logs, keyspace)
+                self.filters.tell_moved(context.kernel.now.mono, &mut self.logs, keyspace)
             }
         };
         if done {
-            self.forget(asker.id, machine);
+            self.forget(context.id, machine);
         }
         Next::new(done, machine.poll_timeout().into_iter().chain(tell_at).min())
     }

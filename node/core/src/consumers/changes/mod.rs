@@ -4,8 +4,8 @@
 //! Invariants:
 //!
 //! - At most as many as [`crate::limits::Limits`] allows; one more gets an error item and no
-//!   flight. Fetches are counted apart.
-//! - A subscription is in the table exactly as long as its flight.
+//!   operation. Fetches are counted apart.
+//! - A subscription is in the table exactly as long as its operation.
 
 mod backup_pace;
 pub(crate) mod counts;
@@ -27,9 +27,9 @@ use crate::base::error::Refusal;
 use crate::base::types::{Output, SubscriptionId};
 use crate::consumers::changes::subscription::{ChangesOutput, ChangesPlan, Subscription};
 use crate::keyspaces::{Keyspace, Keyspaces};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, check_prefix};
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, Replied, Work};
 use crate::topology::cluster::Cluster;
 use backup_pace::BackupPace;
@@ -40,12 +40,12 @@ use tail::Tail;
 /// How often subscriptions are told about logs that had nothing for them, in milliseconds.
 const PROGRESS_MS: u64 = 1000;
 
-/// Open subscriptions and their flights.
+/// Open subscriptions and their operations.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
-    pub(crate) flights: Flights<SubscriptionWork>,
-    pub(crate) logs: Flights<LogSubscriptionWork>,
-    /// Their flights, in either table.
+    pub(crate) operations: Operations<SubscriptionWork>,
+    pub(crate) logs: Operations<LogSubscriptionWork>,
+    /// Their operations, in either table.
     open: BTreeMap<SubscriptionId, u64>,
     /// Those of them that were opened by [`crate::Input::FetchLogs`].
     fetches: BTreeSet<SubscriptionId>,
@@ -72,10 +72,10 @@ impl Work for SubscriptionWork {
 }
 
 impl Subscriptions {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
         Self {
-            flights: Flights::new(ids),
-            logs: Flights::new(ids),
+            operations: Operations::new(ids),
+            logs: Operations::new(ids),
             open: BTreeMap::new(),
             fetches: BTreeSet::new(),
             followers: Followers::default(),
@@ -100,10 +100,10 @@ impl Subscriptions {
         match self.plan(kernel, request) {
             Ok(plan) => {
                 let work = SubscriptionWork { id, machine: Subscription::new(plan) };
-                let flight = self.flights.launch(work);
-                self.open.insert(id, flight);
-                if let Some(work) = self.flights.get(flight) {
-                    self.tail.add(flight, &work.machine);
+                let operation = self.operations.launch(work);
+                self.open.insert(id, operation);
+                if let Some(work) = self.operations.get(operation) {
+                    self.tail.add(operation, &work.machine);
                 }
             }
             Err(refusal) => {
@@ -141,26 +141,26 @@ impl Subscriptions {
 
     /// `is_strained`: writes take much longer than usual.
     pub(crate) fn handle_ready(&mut self, kernel: &Kernel, id: SubscriptionId, is_strained: bool) {
-        let Some(&flight) = self.open.get(&id) else { return };
-        if let Some(work) = self.logs.tell(flight) {
+        let Some(&operation) = self.open.get(&id) else { return };
+        if let Some(work) = self.logs.tell(operation) {
             let now = kernel.now.mono;
             work.paused_until =
                 work.backup_bytes.and_then(|it| self.backup_pace.pause(now, it, is_strained));
             if work.paused_until.is_none() {
                 work.machine.handle_ready(now);
             }
-        } else if let Some(work) = self.flights.tell(flight) {
+        } else if let Some(work) = self.operations.tell(operation) {
             work.machine.handle_ready();
         }
     }
 
     pub(crate) fn handle_unsubscribe(&mut self, id: SubscriptionId) {
         self.fetches.remove(&id);
-        let Some(flight) = self.open.remove(&id) else { return };
-        if let Some(work) = self.logs.remove(flight) {
-            self.forget(flight, &work.machine);
-        } else if let Some(work) = self.flights.remove(flight) {
-            self.tail.remove(flight, &work.machine);
+        let Some(operation) = self.open.remove(&id) else { return };
+        if let Some(work) = self.logs.remove(operation) {
+            self.forget(operation, &work.machine);
+        } else if let Some(work) = self.operations.remove(operation) {
+            self.tail.remove(operation, &work.machine);
         }
     }
 
@@ -170,38 +170,42 @@ impl Subscriptions {
             let text = format!("keyspace {:?} was dropped", keyspace.settings.name.0);
             WireError::new(ErrorCode::KeyspaceDropped, text)
         };
-        self.flights.tell_all(|flight| {
-            flight.work.machine.handle_dropped(keyspace.id, error());
+        self.operations.tell_all(|operation| {
+            operation.work.machine.handle_dropped(keyspace.id, error());
             true
         });
-        self.logs.tell_all(|flight| {
-            flight.work.machine.handle_dropped(kernel.now.mono, keyspace.id, error());
+        self.logs.tell_all(|operation| {
+            operation.work.machine.handle_dropped(kernel.now.mono, keyspace.id, error());
             true
         });
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        self.tail.drive(kernel, &mut self.flights);
-        drive_ready!(self.flights, kernel, |asker, work| self.drive_local(asker, work));
-        drive_ready!(self.logs, kernel, |asker, work| self.drive_logs(asker, work));
+        self.tail.drive(kernel, &mut self.operations);
+        drive_ready!(self.operations, kernel, |context, work| self.drive_local(context, work));
+        drive_ready!(self.logs, kernel, |context, work| self.drive_logs(context, work));
     }
 
-    fn drive_local(&mut self, asker: &mut Asker<'_>, work: &mut SubscriptionWork) -> Next {
+    fn drive_local(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        work: &mut SubscriptionWork,
+    ) -> Next {
         let subscription = work.id;
         while let Some(output) = work.machine.poll_output() {
             match output {
-                ChangesOutput::Storage(request) => asker.ask_storage(Purpose::Local, request),
+                ChangesOutput::Storage(request) => context.ask_storage(Purpose::Local, request),
                 ChangesOutput::Item(item) => {
                     let item = Output::SubscriptionItem { subscription, item };
-                    asker.kernel.outputs.push_back(item);
+                    context.kernel.outputs.push_back(item);
                 }
             }
         }
         let done = work.machine.is_finished();
         if done {
             self.open.remove(&subscription);
-            self.tail.remove(asker.id, &work.machine);
+            self.tail.remove(context.id, &work.machine);
         }
         Next::new(done, None)
     }

@@ -5,21 +5,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-/// The flights of subscriptions, by the length of their prefix and by prefix.
+/// The operations of subscriptions, by the length of their prefix and by prefix.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes(BTreeMap<usize, BTreeMap<Bytes, BTreeSet<u64>>>);
 
 impl Prefixes {
-    pub(super) fn add(&mut self, prefix: &Bytes, flight: u64) {
-        self.0.entry(prefix.len()).or_default().entry(prefix.clone()).or_default().insert(flight);
+    pub(super) fn add(&mut self, prefix: &Bytes, operation: u64) {
+        self.0
+            .entry(prefix.len())
+            .or_default()
+            .entry(prefix.clone())
+            .or_default()
+            .insert(operation);
     }
 
     /// Removes a subscription, if it is here.
-    pub(super) fn remove(&mut self, prefix: &Bytes, flight: u64) {
+    pub(super) fn remove(&mut self, prefix: &Bytes, operation: u64) {
         let Some(by_prefix) = self.0.get_mut(&prefix.len()) else { return };
-        let Some(flights) = by_prefix.get_mut(prefix) else { return };
-        flights.remove(&flight);
-        if flights.is_empty() {
+        let Some(operations) = by_prefix.get_mut(prefix) else { return };
+        operations.remove(&operation);
+        if operations.is_empty() {
             by_prefix.remove(prefix);
         }
         if by_prefix.is_empty() {

@@ -19,20 +19,20 @@ use super::subscription::{Subscription, page_from};
 use super::{PROGRESS_MS, SubscriptionWork, describe};
 use crate::clock::instant::Instant;
 use crate::local::storage::StorageAnswer;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 
 /// The shared reader of this node's newest changes.
 #[derive(Debug)]
 pub(crate) struct Tail {
     /// At most one.
-    pub(crate) flights: Flights<StorageCall>,
+    pub(crate) operations: Operations<StorageCall>,
     /// By the keyspace that they want; `None`: all.
     subscriptions: BTreeMap<Option<KeyspaceId>, Prefixes>,
-    /// Its flight, while it reads or has progress to report.
-    flight: Option<u64>,
+    /// Its operation, while it reads or has progress to report.
+    operation: Option<u64>,
     is_reading: bool,
     /// The next sequence to read, and the end of the log.
     next: u64,
@@ -42,11 +42,11 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub(super) fn new(ids: &mut FlightIds) -> Self {
+    pub(super) fn new(ids: &mut OperationIds) -> Self {
         Self {
-            flights: Flights::new(ids),
+            operations: Operations::new(ids),
             subscriptions: BTreeMap::new(),
-            flight: None,
+            operation: None,
             is_reading: false,
             next: 0,
             end: 0,
@@ -54,17 +54,17 @@ impl Tail {
         }
     }
 
-    pub(super) fn add(&mut self, flight: u64, machine: &Subscription) {
+    pub(super) fn add(&mut self, operation: u64, machine: &Subscription) {
         if let Some((keyspace, prefix)) = machine.follows() {
-            self.subscriptions.entry(keyspace).or_default().add(prefix, flight);
+            self.subscriptions.entry(keyspace).or_default().add(prefix, operation);
         }
     }
 
-    pub(super) fn remove(&mut self, flight: u64, machine: &Subscription) {
+    pub(super) fn remove(&mut self, operation: u64, machine: &Subscription) {
         if let Some((keyspace, prefix)) = machine.follows()
             && let Some(prefixes) = self.subscriptions.get_mut(&keyspace)
         {
-            prefixes.remove(prefix, flight);
+            prefixes.remove(prefix, operation);
             if prefixes.is_empty() {
                 self.subscriptions.remove(&keyspace);
             }
@@ -74,22 +74,27 @@ impl Tail {
     /// The log is readable up to `end`, exclusive.
     pub(crate) fn handle_grew(&mut self, end: u64) {
         self.end = self.end.max(end);
-        match self.flight {
+        match self.operation {
             _ if self.subscriptions.is_empty() => self.next = self.next.max(end),
-            Some(flight) => _ = self.flights.tell(flight),
-            None => self.flight = Some(self.flights.launch(StorageCall::default())),
+            Some(operation) => _ = self.operations.tell(operation),
+            None => self.operation = Some(self.operations.launch(StorageCall::default())),
         }
     }
 
-    /// Drives the flights that are ready.
-    pub(super) fn drive(&mut self, kernel: &mut Kernel, followers: &mut Flights<SubscriptionWork>) {
-        drive_ready!(self.flights, kernel, |asker, page| self.drive_page(asker, page, followers));
+    /// Drives the operations that are ready.
+    pub(super) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        followers: &mut Operations<SubscriptionWork>,
+    ) {
+        drive_ready!(self.operations, kernel, |context, page| self
+            .drive_page(context, page, followers));
     }
 
     fn handle_storage(
         &mut self,
         kernel: &Kernel,
-        followers: &mut Flights<SubscriptionWork>,
+        followers: &mut Operations<SubscriptionWork>,
         answer: &StorageAnswer,
     ) {
         self.is_reading = false;
@@ -99,8 +104,8 @@ impl Tail {
             self.next = self.next.max(last.sequence + 1);
             self.progress_at.get_or_insert(kernel.now.mono.plus_ms(PROGRESS_MS));
             let Kernel { keyspaces, cluster, .. } = kernel;
-            for (flight, first) in self.wanted(changes) {
-                if let Some(work) = followers.tell(flight) {
+            for (operation, first) in self.wanted(changes) {
+                if let Some(work) = followers.tell(operation) {
                     let keyspace_of = |id| describe(keyspaces, cluster, id);
                     work.machine.handle_tail(&changes[first..], keyspace_of);
                 }
@@ -116,24 +121,24 @@ impl Tail {
 
     fn drive_page(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         page: &mut StorageCall,
-        followers: &mut Flights<SubscriptionWork>,
+        followers: &mut Operations<SubscriptionWork>,
     ) -> Next {
         if let Some(answer) = page.answer.take() {
-            self.handle_storage(asker.kernel, followers, &answer);
+            self.handle_storage(context.kernel, followers, &answer);
         }
-        if self.progress_at.take_if(|at| *at <= asker.kernel.now.mono).is_some() {
+        if self.progress_at.take_if(|at| *at <= context.kernel.now.mono).is_some() {
             self.tell_all(followers, |machine| machine.handle_passed(self.next));
         }
         if !self.is_reading && self.next < self.end {
             self.is_reading = true;
-            asker.ask_storage(Purpose::Local, page_from(self.next));
+            context.ask_storage(Purpose::Local, page_from(self.next));
         }
         if !self.is_reading && self.progress_at.is_none() {
-            self.flight = None;
+            self.operation = None;
         }
-        Next::new(self.flight.is_none(), self.progress_at)
+        Next::new(self.operation.is_none(), self.progress_at)
     }
 
     /// The subscriptions that may want any of these changes, each with the index of the first one.
@@ -141,8 +146,8 @@ impl Tail {
         let mut wanted = BTreeMap::new();
         for (index, Change { event, .. }) in changes.iter().enumerate() {
             let filters = [None, Some(event.keyspace)].map(|it| self.subscriptions.get(&it));
-            for flight in filters.iter().flatten().flat_map(|it| it.matching(&event.key)) {
-                wanted.entry(flight).or_insert(index);
+            for operation in filters.iter().flatten().flat_map(|it| it.matching(&event.key)) {
+                wanted.entry(operation).or_insert(index);
             }
         }
         wanted
@@ -150,11 +155,11 @@ impl Tail {
 
     fn tell_all(
         &self,
-        followers: &mut Flights<SubscriptionWork>,
+        followers: &mut Operations<SubscriptionWork>,
         tell: impl Fn(&mut Subscription),
     ) {
-        for flight in self.subscriptions.values().flat_map(Prefixes::all) {
-            if let Some(work) = followers.tell(flight) {
+        for operation in self.subscriptions.values().flat_map(Prefixes::all) {
+            if let Some(work) = followers.tell(operation) {
                 tell(&mut work.machine);
             }
         }

@@ -1,6 +1,6 @@
 //! Consumer groups: `Members` share partitions, and the group remembers how far it is.
 //!
-//! The coordinator of a group is the first fit home replica of its key. A node that becomes
+//! The coordinator of a group is the first healthy home replica of its key. A node that becomes
 //! it raises the group's term by a conditional write, then reads the offsets, and the members of
 //! the last generation, which go on as if nothing had happened.
 //!

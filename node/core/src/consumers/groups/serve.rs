@@ -121,7 +121,7 @@ impl Group {
     }
 }
 
-/// Whether a request shows that its group is in use, unlike the questions of operators.
+/// Whether a request shows that its group is in use, unlike the queries of operators.
 fn is_use(request: &GroupRequest) -> bool {
     !matches!(request, GroupRequest::Offsets | GroupRequest::Describe | GroupRequest::Delete)
 }

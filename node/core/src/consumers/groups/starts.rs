@@ -9,7 +9,7 @@ use starling_storage::{KeyspaceId, LogAnswer, LogId, LogRequest};
 use starling_wire::{ErrorCode, GroupResponse, Response};
 
 use super::{Groups, Purpose, records};
-use crate::logs::log_link::{Answered, Ask};
+use crate::logs::log_link::{Answered, ReplicaRequest};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
@@ -17,7 +17,7 @@ use crate::runtime::kernel::Kernel;
 #[derive(Debug, Default)]
 pub(super) struct Starts {
     surveys: BTreeMap<KeyspaceId, Survey>,
-    asks: VecDeque<Ask>,
+    requests: VecDeque<ReplicaRequest>,
 }
 
 #[derive(Debug, Default)]
@@ -47,17 +47,17 @@ impl Groups {
             let homes = kernel.cluster.homes_of(keyspace, partition).iter().copied();
             let to = kernel.server_among(homes).unwrap_or(kernel.node());
             let log = LogId { keyspace: id, partition: partitioning.ring_partition(partition) };
-            self.starts.asks.push_back(Ask::new(to, LogRequest::Oldest { log }));
+            self.starts.requests.push_back(ReplicaRequest::new(to, LogRequest::Oldest { log }));
             survey.open += 1;
         }
     }
 
-    /// The next question about the start of a log.
-    pub(crate) fn poll_ask(&mut self) -> Option<Ask> {
-        self.starts.asks.pop_front()
+    /// The next request about the start of a log.
+    pub(crate) fn poll_request(&mut self) -> Option<ReplicaRequest> {
+        self.starts.requests.pop_front()
     }
 
-    /// Handles the answer to a question of [`Self::poll_ask`].
+    /// Handles the answer to a request of [`Self::poll_request`].
     pub(crate) fn handle_start(&mut self, kernel: &Kernel, answered: Answered) {
         let Some(log) = answered.request.log() else { return };
         let Some(survey) = self.starts.surveys.get_mut(&log.keyspace) else { return };

@@ -16,7 +16,7 @@ use super::records::{self, QueueRecord};
 use crate::base::error::Refusal;
 use crate::consumers::state_table;
 use crate::keyspaces::Keyspace;
-use crate::peer::{QueueAnswer, QueueAsk, QueueName};
+use crate::peer::{QueueAnswer, QueueName, ServerRequest};
 
 /// A page of the state table, and the key after which the next page begins.
 pub(super) type Page = (Vec<Row>, Option<Blob>);
@@ -127,9 +127,9 @@ impl Context {
     /// `None` means that a server has found the queue missing.
     pub(super) async fn ask_servers(
         &mut self,
-        asks: Vec<(u32, QueueAsk)>,
+        requests: Vec<(u32, ServerRequest)>,
     ) -> Result<Option<Vec<QueueAnswer>>, WireError> {
-        let Reply::Servers(answers) = self.call(Call::Servers(asks)).await else {
+        let Reply::Servers(answers) = self.call(Call::Servers(requests)).await else {
             return Err(unexpected());
         };
         let check = |answer| match answer {
@@ -146,13 +146,13 @@ impl Context {
     /// As [`Self::ask_servers`], for requests that change jobs. Says for each job whether it was changed.
     pub(super) async fn change_jobs(
         &mut self,
-        asks: Vec<(u32, QueueAsk)>,
+        requests: Vec<(u32, ServerRequest)>,
     ) -> Result<Option<Vec<bool>>, WireError> {
         let outcomes = |answer| match answer {
             QueueAnswer::Settled(outcomes) => outcomes.0,
             _ => Vec::new(),
         };
-        let answers = self.ask_servers(asks).await?;
+        let answers = self.ask_servers(requests).await?;
         Ok(answers.map(|answers| answers.into_iter().flat_map(outcomes).collect()))
     }
 }

@@ -9,8 +9,8 @@ use starling_wire::{ErrorKind, WireError};
 use super::{Link, PAUSE_MS, server_of};
 use crate::base::types::Instant;
 use crate::keyspaces::Keyspace;
-use crate::peer::{QueueAnswer, QueueAsk, QueueName};
-use crate::runtime::asker::Asker;
+use crate::peer::{QueueAnswer, QueueName, ServerRequest};
+use crate::runtime::context::OperationContext;
 
 /// An unanswered request is sent again after this many milliseconds.
 const REPEAT_MS: u64 = 2000;
@@ -18,7 +18,7 @@ const REPEAT_MS: u64 = 2000;
 #[derive(Debug)]
 struct Call {
     partition: u32,
-    ask: QueueAsk,
+    request: ServerRequest,
     /// The node that the request was last sent to. `None` before the first attempt and after a
     /// failure.
     asked: Option<NodeId>,
@@ -35,10 +35,11 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    pub(super) fn new(asks: impl IntoIterator<Item = (u32, QueueAsk)>) -> Self {
+    pub(super) fn new(requests: impl IntoIterator<Item = (u32, ServerRequest)>) -> Self {
         let due = Instant::default();
-        let call = |(partition, ask)| Call { partition, ask, asked: None, due, answer: None };
-        Self { calls: asks.into_iter().map(call).collect(), failure: None }
+        let call =
+            |(partition, request)| Call { partition, request, asked: None, due, answer: None };
+        Self { calls: requests.into_iter().map(call).collect(), failure: None }
     }
 
     /// Records the response to the request with this index. A transient error schedules a retry
@@ -64,21 +65,21 @@ impl Calls {
     /// Returns when to call this method again, or `None` once all requests are answered.
     pub(super) fn send(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         link: &mut Link,
         keyspace: &Keyspace,
         queue: &QueueName,
     ) -> Option<Instant> {
-        let now = asker.kernel.now.mono;
+        let now = context.kernel.now.mono;
         for (index, call) in (0..).zip(&mut self.calls).filter(|(_, call)| call.answer.is_none()) {
-            let node = server_of(asker.kernel, keyspace, call.partition);
+            let node = server_of(context.kernel, keyspace, call.partition);
             if now < call.due && (call.asked.is_none() || call.asked == node) {
                 continue;
             }
             call.asked = node;
             call.due = now.plus_ms(if node.is_some() { REPEAT_MS } else { PAUSE_MS });
             if let Some(node) = node {
-                link.ask(asker, node, index, queue, call.ask.clone());
+                link.ask(context, node, index, queue, call.request.clone());
             }
         }
         self.calls.iter().filter(|call| call.answer.is_none()).map(|call| call.due).min()

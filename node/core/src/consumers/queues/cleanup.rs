@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use starling_wire::Response;
 
-use super::Asker;
+use super::TableRequester;
 use crate::consumers::state_table::{self, StateTable};
 
 /// The number of keys in a page, which is also the most keys with one prefix that are deleted
@@ -29,27 +29,34 @@ pub(crate) enum Purpose {
 }
 
 /// Starts deleting all keys with this prefix.
-pub(super) fn begin(table: &mut StateTable<Asker>, prefix: String) {
+pub(super) fn begin(table: &mut StateTable<TableRequester>, prefix: String) {
     list(table, prefix, None);
 }
 
 /// Deletes one key.
-pub(super) fn delete(table: &mut StateTable<Asker>, key: Bytes) {
-    table.ask(Asker::Cleanup(Purpose::Delete), state_table::write(key, None, Bytes::new(), None));
+pub(super) fn delete(table: &mut StateTable<TableRequester>, key: Bytes) {
+    table.ask(
+        TableRequester::Cleanup(Purpose::Delete),
+        state_table::write(key, None, Bytes::new(), None),
+    );
 }
 
-fn list(table: &mut StateTable<Asker>, prefix: String, after: Option<&[u8]>) {
+fn list(table: &mut StateTable<TableRequester>, prefix: String, after: Option<&[u8]>) {
     let request = state_table::range(&prefix, after, PAGE_ROWS);
-    table.ask(Asker::Cleanup(Purpose::List(prefix)), request);
+    table.ask(TableRequester::Cleanup(Purpose::List(prefix)), request);
 }
 
 /// Handles the database's response to a request of the cleanup.
-pub(super) fn handle_answer(table: &mut StateTable<Asker>, purpose: Purpose, answer: Response) {
+pub(super) fn handle_answer(
+    table: &mut StateTable<TableRequester>,
+    purpose: Purpose,
+    answer: Response,
+) {
     match (purpose, answer) {
         (Purpose::List(prefix), Response::Page { mut rows, cursor }) => {
             let mut delete = |purpose, key| {
                 let request = state_table::write(key, None, Bytes::new(), None);
-                table.ask(Asker::Cleanup(purpose), request);
+                table.ask(TableRequester::Cleanup(purpose), request);
             };
             let last = rows.0.pop();
             for row in rows.0 {

@@ -14,7 +14,7 @@ use super::handlers::Handled;
 use super::operation::{Call, Context};
 use super::records;
 use crate::consumers::state_table;
-use crate::peer::{EventName, QueueAsk, QueueName};
+use crate::peer::{EventName, QueueName, ServerRequest};
 
 /// What becomes of a letter that is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,11 +83,11 @@ pub(super) async fn remove(
             by_partition.entry(letter.partition).or_default().push((letter, stored.stamp));
         }
     }
-    let mut asks = Vec::new();
+    let mut requests = Vec::new();
     for (&partition, letters) in &by_partition {
-        asks.push((partition, request_to_remove(partition, letters, removal)));
+        requests.push((partition, request_to_remove(partition, letters, removal)));
     }
-    let Some(outcomes) = cx.change_jobs(asks).await? else { return Ok(None) };
+    let Some(outcomes) = cx.change_jobs(requests).await? else { return Ok(None) };
 
     if cx.kernel(|kernel| kernel.features().has_extended_queues()) {
         for ((letter, _), is_removed) in by_partition.values().flatten().zip(&outcomes) {
@@ -104,14 +104,14 @@ fn request_to_remove(
     partition: u32,
     letters: &[(DeadJob, WireStamp)],
     removal: Removal,
-) -> QueueAsk {
+) -> ServerRequest {
     if removal == Removal::Revive {
         let with_event = |(letter, stamp): &(DeadJob, WireStamp)| {
             (letter.offset, *stamp, EventName { key: letter.key.clone(), stamp: letter.stamp })
         };
-        QueueAsk::Revive { partition, letters: letters.iter().map(with_event).collect() }
+        ServerRequest::Revive { partition, letters: letters.iter().map(with_event).collect() }
     } else {
         let letters = letters.iter().map(|(letter, stamp)| (letter.offset, *stamp)).collect();
-        QueueAsk::Remove { partition, letters, retry: removal == Removal::Retry }
+        ServerRequest::Remove { partition, letters, retry: removal == Removal::Retry }
     }
 }

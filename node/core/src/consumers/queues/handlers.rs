@@ -20,7 +20,7 @@ use super::operation::{Call, Context};
 use super::records::{self, QueueRecord};
 use crate::base::error::Refusal;
 use crate::consumers::state_table;
-use crate::peer::{QueueAnswer, QueueAsk, QueueName};
+use crate::peer::{QueueAnswer, QueueName, ServerRequest};
 
 /// The number of queues that are read in one page when queues are listed.
 const LIST_ROWS: u32 = 1000;
@@ -89,7 +89,7 @@ async fn create(cx: &mut Context, queue: &QueueName, wanted: &[QueueSetting], id
         }
     };
     // A server stores the starting offset of a partition before it describes that partition.
-    let started = cx.ask_servers(for_all_partitions(cx, queue, QueueAsk::Describe)?).await?;
+    let started = cx.ask_servers(for_all_partitions(cx, queue, ServerRequest::Describe)?).await?;
     Ok(started.map(|_| QueueResponse::Settings(record.settings.to_list().into())))
 }
 
@@ -121,8 +121,8 @@ async fn describe(cx: &mut Context, queue: &QueueName) -> Handled {
     let Some((record, _)) = cx.read_record(queue, state_table::find).await? else {
         return Ok(None);
     };
-    let asks = for_all_partitions(cx, queue, QueueAsk::Describe)?;
-    let Some(answers) = cx.ask_servers(asks).await? else { return Ok(None) };
+    let requests = for_all_partitions(cx, queue, ServerRequest::Describe)?;
+    let Some(answers) = cx.ask_servers(requests).await? else { return Ok(None) };
     let progress = answers.into_iter().filter_map(|answer| match answer {
         QueueAnswer::Progress(progress) => Some((progress, QueueGaps::default())),
         QueueAnswer::ProgressWithGaps(progress, gaps) => Some((progress, gaps)),
@@ -142,9 +142,9 @@ async fn rewind(cx: &mut Context, queue: &QueueName, to_ms: u64, request: Reques
         return Ok(None);
     }
     let id = request.hash().max(1);
-    let asks =
-        for_all_partitions(cx, queue, |partition| QueueAsk::Rewind { partition, to_ms, id })?;
-    let outcomes = cx.change_jobs(asks).await?;
+    let requests =
+        for_all_partitions(cx, queue, |partition| ServerRequest::Rewind { partition, to_ms, id })?;
+    let outcomes = cx.change_jobs(requests).await?;
     Ok(outcomes.map(|outcomes| QueueResponse::Changed(outcomes.into_iter().map(u32::from).sum())))
 }
 
@@ -157,9 +157,10 @@ async fn settle(cx: &mut Context, verdicts: Vec<(JobReceipt, Verdict)>) -> Handl
     for (receipt, verdict) in verdicts {
         by_partition.entry(receipt.partition).or_default().push((receipt, verdict));
     }
-    let ask = |(partition, verdicts): (u32, Vec<_>)| (partition, QueueAsk::Settle(verdicts.into()));
-    let asks = by_partition.into_iter().map(ask).collect();
-    let Some(outcomes) = cx.change_jobs(asks).await? else { return Ok(None) };
+    let ask =
+        |(partition, verdicts): (u32, Vec<_>)| (partition, ServerRequest::Settle(verdicts.into()));
+    let requests = by_partition.into_iter().map(request).collect();
+    let Some(outcomes) = cx.change_jobs(requests).await? else { return Ok(None) };
     let mut in_order = vec![false; places.len()];
     for (place, outcome) in places.into_iter().zip(outcomes) {
         in_order[place] = outcome;
@@ -193,8 +194,8 @@ fn names_of(cx: &Context, row: &Row) -> Option<(Text, Text)> {
 fn for_all_partitions(
     cx: &Context,
     queue: &QueueName,
-    ask: impl Fn(u32) -> QueueAsk,
-) -> Result<Vec<(u32, QueueAsk)>, Refusal> {
+    request: impl Fn(u32) -> ServerRequest,
+) -> Result<Vec<(u32, ServerRequest)>, Refusal> {
     let partitions = 0..cx.keyspace_of(queue)?.partitions();
     Ok(partitions.map(|partition| (partition, ask(partition))).collect())
 }

@@ -1,7 +1,7 @@
 //! Work queues, which hand out the events of a log as individual jobs to any number of workers.
 //!
 //! Any node accepts a client's request (`requests`), and runs it as a `Receive` if it asks for
-//! jobs, or else as an `Operation`. Both forward the work to the nodes that serve the queue's
+//! jobs, or else as a `QueueOperation`. Both forward the work to the nodes that serve the queue's
 //! partitions. Such a node has one `Server` for the queue. The server keeps a `Partition` for each
 //! partition, with a copy of the stored state and the newest leases, which exist only in memory.
 //! `docs/internals/queues.md` explains why this stays correct while several nodes serve the same
@@ -10,7 +10,7 @@
 //! Terms:
 //!
 //! - A *lease* reserves a job for one worker for a limited time.
-//! - A *flight* is an operation in progress at this node, such as a `Receive` or an `Operation`.
+//! - An *operation* is work in progress at this node, such as a `Receive` or a `QueueOperation`.
 //! - A *watch* is a request that waits at a server until jobs are ready.
 //! - The *state table* is the internal keyspace in which queues store their settings and progress.
 //!   This node reads and writes it with ordinary database requests.
@@ -39,13 +39,13 @@ use crate::base::types::{ConnectionId, Instant, OWN_QUEUES};
 use crate::clock::instant::earlier;
 use crate::consumers::state_table::StateTable;
 use crate::keyspaces::{GROUPS, Keyspace};
-use crate::peer::{PeerMessage, QueueAnswer, QueueAsk, QueueName};
-use crate::runtime::asker::{self, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose, flight_of};
+use crate::peer::{PeerMessage, QueueAnswer, QueueName, ServerRequest};
+use crate::runtime::context::{self, drive_ready};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose, operation_of};
 use crate::runtime::work::{Reply, StorageCall, Table};
-use operation::Operation;
+use operation::QueueOperation;
 use receive::Receive;
 use server::{Io, LogRead, Server, ServerId, Waiter};
 
@@ -63,8 +63,8 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 
 /// The sender of a request to the state table. The response is routed back to it.
 #[derive(Debug)]
-pub(crate) enum Asker {
-    /// The `Operation` with this flight id, and the place of the response in its round.
+pub(crate) enum TableRequester {
+    /// The `QueueOperation` with this id, and the place of the response in its round.
     Operation(u64, usize),
     Server(ServerId, server::Purpose),
     Cleanup(cleanup::Purpose),
@@ -74,31 +74,38 @@ pub(crate) enum Asker {
 /// local queue instead of the network.
 #[derive(Debug, Default)]
 struct Link {
-    own: VecDeque<(u64, QueueName, QueueAsk)>,
+    own: VecDeque<(u64, QueueName, ServerRequest)>,
 }
 
 impl Link {
-    /// Sends a request on behalf of a flight, and returns the request's id (`op`). The flight gets
-    /// `index` back with the response, so that it can tell its requests apart.
+    /// Sends a request on behalf of an operation, and returns the request's id (`op`). The
+    /// operation gets `index` back with the response, so that it can tell its requests apart.
     fn ask(
         &mut self,
-        asker: &mut asker::Asker<'_>,
+        context: &mut context::OperationContext<'_>,
         to: NodeId,
         index: u32,
         queue: &QueueName,
-        ask: QueueAsk,
+        request: ServerRequest,
     ) -> u64 {
-        let op = asker.questions.open(asker.id, to, Purpose::Queue(index));
-        self.send(asker.kernel, to, op, queue, ask);
+        let op = context.requests.open(context.id, to, Purpose::Queue(index));
+        self.send(context.kernel, to, op, queue, request);
         op
     }
 
-    fn send(&mut self, kernel: &mut Kernel, to: NodeId, op: u64, queue: &QueueName, ask: QueueAsk) {
+    fn send(
+        &mut self,
+        kernel: &mut Kernel,
+        to: NodeId,
+        op: u64,
+        queue: &QueueName,
+        request: ServerRequest,
+    ) {
         let queue = queue.clone();
         if to == kernel.node() {
-            self.own.push_back((op, queue, ask));
+            self.own.push_back((op, queue, request));
         } else {
-            kernel.send(to, PeerMessage::Queue { op, queue, ask });
+            kernel.send(to, PeerMessage::Queue { op, queue, request });
         }
     }
 }
@@ -106,9 +113,9 @@ impl Link {
 /// The queue subsystem of a node: the client requests in progress, and the servers of queues.
 #[derive(Debug)]
 pub(crate) struct Queues {
-    pub(crate) receives: Flights<Receive>,
-    pub(crate) operations: Flights<Operation>,
-    pub(crate) reads: Flights<StorageCall<LogRead>>,
+    pub(crate) receives: Operations<Receive>,
+    pub(crate) operations: Operations<QueueOperation>,
+    pub(crate) reads: Operations<StorageCall<LogRead>>,
     pub(crate) io: Io,
     link: Link,
     /// Counts the requests for jobs, so that they take turns in which node they ask first.
@@ -127,13 +134,13 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    pub(crate) fn new(seed: u64, ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(seed: u64, ids: &mut OperationIds) -> Self {
         // Consumer groups derive their request ids from `seed`. Invert it to get different ids.
         let table = StateTable::new(OWN_QUEUES, !seed);
         Self {
-            receives: Flights::new(ids),
-            operations: Flights::new(ids),
-            reads: Flights::new(ids),
+            receives: Operations::new(ids),
+            operations: Operations::new(ids),
+            reads: Operations::new(ids),
             io: Io {
                 table,
                 reads: VecDeque::new(),
@@ -161,11 +168,11 @@ impl Queues {
         from: NodeId,
         op: u64,
         queue: QueueName,
-        ask: QueueAsk,
+        request: ServerRequest,
     ) {
         let waiter = Waiter::new(from, op);
         if !self.servers.contains_key(&queue) {
-            if !ask.is_question() {
+            if !request.expects_answer() {
                 return;
             }
             if SERVERS_MAX <= self.servers.len() {
@@ -179,7 +186,7 @@ impl Queues {
             self.servers.insert(queue.clone(), server);
         }
         let server = self.servers.get_mut(&queue).expect("it is there");
-        if let Err(refusal) = server.handle(kernel, waiter, ask) {
+        if let Err(refusal) = server.handle(kernel, waiter, request) {
             self.io.refuse(waiter, refusal);
         }
         self.due.insert(queue);
@@ -200,10 +207,10 @@ impl Queues {
             // workers get them without waiting for the leases to expire.
             for same in jobs.chunk_by(|one, next| one.receipt.partition == next.receipt.partition) {
                 let verdicts = same.iter().map(|job| (job.receipt, Verdict::Release)).collect();
-                self.link.send(kernel, from, 0, queue, QueueAsk::Settle(verdicts));
+                self.link.send(kernel, from, 0, queue, ServerRequest::Settle(verdicts));
             }
             Ok(())
-        } else if self.operations.owns(flight_of(op)) {
+        } else if self.operations.owns(operation_of(op)) {
             self.operations.deliver(kernel, op, from, Reply::Queue(answer))
         } else {
             Ok(())
@@ -214,27 +221,28 @@ impl Queues {
     /// Routes the response to a request of [`Io::table`] to the request's sender. A deleted record
     /// is reported as absent.
     pub(crate) fn handle_stored(&mut self, kernel: &Kernel, number: u64, response: Response) {
-        let asker = self.io.table.answered(number);
-        let is_job = matches!(asker, Asker::Server(_, server::Purpose::ReadRevived { .. }));
+        let requester = self.io.table.answered(number);
+        let is_job =
+            matches!(requester, TableRequester::Server(_, server::Purpose::ReadRevived { .. }));
         let response = match response {
             Response::Value { version } if !is_job => {
                 Response::Value { version: version.filter(|it| it.action == Action::Put) }
             }
             other => other,
         };
-        match asker {
-            Asker::Operation(flight, place) => {
-                if let Some(operation) = self.operations.tell(flight) {
+        match requester {
+            TableRequester::Operation(id, place) => {
+                if let Some(operation) = self.operations.tell(id) {
                     operation.handle_stored(place, response);
                 }
             }
-            Asker::Server(id, purpose) => {
+            TableRequester::Server(id, purpose) => {
                 if let Some(server) = self.servers.get_mut(&id.name).filter(|it| it.id == id) {
                     server.handle_answer(kernel, &mut self.io, purpose, response);
                     self.due.insert(id.name);
                 }
             }
-            Asker::Cleanup(purpose) => {
+            TableRequester::Cleanup(purpose) => {
                 cleanup::handle_answer(&mut self.io.table, purpose, response);
             }
         }
@@ -283,10 +291,10 @@ impl Queues {
     /// Ends the requests for jobs that came over `connection`, so that no more jobs are leased to
     /// its clients. `None` means that the node is stopping, and ends all such requests.
     pub(crate) fn end_waits(&mut self, connection: Option<ConnectionId>) {
-        self.receives.tell_all(|flight| {
-            let ends = connection.is_none_or(|it| it == flight.work.client.connection);
+        self.receives.tell_all(|operation| {
+            let ends = connection.is_none_or(|it| it == operation.work.client.connection);
             if ends {
-                flight.work.end(Refusal::Stopping);
+                operation.work.end(Refusal::Stopping);
             }
             ends
         });
@@ -316,16 +324,17 @@ impl Queues {
         has_messages || !self.due.is_empty() || self.io.table.has_requests()
     }
 
-    /// Advances the flights that are ready and the servers that have new input, and passes on their
-    /// output.
+    /// Advances the operations that are ready and the servers that have new input, and passes on
+    /// their output.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.receives, kernel, |asker, receive| receive.drive(asker, &mut self.link));
-        drive_ready!(self.operations, kernel, |asker, operation| {
-            operation.drive(asker, &mut self.link, &mut self.io.table)
+        drive_ready!(self.receives, kernel, |context, receive| receive
+            .drive(context, &mut self.link));
+        drive_ready!(self.operations, kernel, |context, operation| {
+            operation.drive(context, &mut self.link, &mut self.io.table)
         });
-        drive_ready!(self.reads, kernel, |asker, call| self.drive_read(asker, call));
-        while let Some((op, queue, ask)) = self.link.own.pop_front() {
-            self.serve(kernel, kernel.node(), op, queue, ask);
+        drive_ready!(self.reads, kernel, |context, call| self.drive_read(context, call));
+        while let Some((op, queue, request)) = self.link.own.pop_front() {
+            self.serve(kernel, kernel.node(), op, queue, request);
         }
         while let Some(name) = self.due.pop_first() {
             self.advance(kernel, name);
@@ -358,11 +367,11 @@ impl Queues {
 
     fn drive_read(
         &mut self,
-        asker: &mut asker::Asker<'_>,
+        context: &mut context::OperationContext<'_>,
         call: &mut StorageCall<LogRead>,
     ) -> Next {
         if let Some(request) = call.state.request.take() {
-            asker.ask_storage(Purpose::Local, request);
+            context.ask_storage(Purpose::Local, request);
         }
         let Some(answer) = call.answer.take() else { return Next::Wait(None) };
         if EVENT_BYTES_MAX < self.event_bytes {
@@ -375,7 +384,7 @@ impl Queues {
         let id = &call.state.server;
         if let Some(server) = self.servers.get_mut(&id.name).filter(|it| it.id == *id) {
             let before = server.event_bytes();
-            server.handle_read(asker.kernel, &mut self.io, &call.state, answer);
+            server.handle_read(context.kernel, &mut self.io, &call.state, answer);
             self.event_bytes += server.event_bytes().saturating_sub(before);
             self.due.insert(id.name.clone());
         }

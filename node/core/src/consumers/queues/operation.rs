@@ -1,4 +1,5 @@
-//! [`Operation`]: runs the handler of one client request about a queue, and carries out its calls.
+//! [`QueueOperation`]: runs the handler of one client request about a queue, and carries out its
+//! calls.
 //!
 //! Invariant: the client gets exactly one response, by its deadline at the latest.
 
@@ -10,14 +11,14 @@ use starling_storage::KeyspaceId;
 use starling_wire::{ErrorCode, Header, QueueRequest, QueueResponse, Request, Response, WireError};
 
 use super::calls::Calls;
-use super::{Asker as TableAsker, Link, cleanup, handlers, server_of};
+use super::{Link, TableRequester, cleanup, handlers, server_of};
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
 use crate::consumers::state_table::StateTable;
-use crate::peer::{QueueAnswer, QueueAsk, QueueName};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::{Next, Purpose};
+use crate::peer::{QueueAnswer, QueueName, ServerRequest};
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, Purpose};
 use crate::runtime::task::{self, PendingCall, Task};
 use crate::runtime::work::{self, Mismatch, PeerEvent, Replied, Work};
 
@@ -29,7 +30,7 @@ pub(super) enum Call {
     /// Writes to the state table, within the time limit that the client has set for its attempt.
     WriteWithinClientLimit(Request),
     /// Sends requests to the nodes that serve these partitions, until all are answered.
-    Servers(Vec<(u32, QueueAsk)>),
+    Servers(Vec<(u32, ServerRequest)>),
     /// Tells the queue's servers that its settings have changed. Has no reply.
     Reload,
     /// Deletes a key of the state table. Has no reply.
@@ -50,7 +51,7 @@ pub(super) type Context = task::Context<Call, Reply>;
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(crate) struct Operation {
+pub(crate) struct QueueOperation {
     client: Client,
     header: Header,
     deadline: Instant,
@@ -62,7 +63,7 @@ pub(crate) struct Operation {
     server_requests: Option<Calls>,
 }
 
-impl Operation {
+impl QueueOperation {
     /// Starts a validated request. `new_id` becomes the queue's id if the request creates the queue.
     pub(super) fn new(
         kernel: &Kernel,
@@ -100,25 +101,25 @@ impl Operation {
 
     pub(super) fn drive(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         link: &mut Link,
-        table: &mut StateTable<TableAsker>,
+        table: &mut StateTable<TableRequester>,
     ) -> Next {
         let result = loop {
-            let (calls, result) = self.task.run(asker.kernel);
+            let (calls, result) = self.task.run(context.kernel);
             for call in calls {
-                self.carry_out(call, asker, link, table);
+                self.carry_out(call, context, link, table);
             }
             if let Some(result) = result {
                 break result;
             }
             let mut wake_at = self.deadline;
             if let Some(calls) = &mut self.server_requests {
-                let keyspace = match asker.kernel.keyspace_with(KeyspaceId(self.queue.keyspace)) {
+                let keyspace = match context.kernel.keyspace_with(KeyspaceId(self.queue.keyspace)) {
                     Ok(keyspace) => keyspace,
                     Err(refusal) => break Err(refusal.into()),
                 };
-                let Some(resend_at) = calls.send(asker, link, &keyspace, &self.queue) else {
+                let Some(resend_at) = calls.send(context, link, &keyspace, &self.queue) else {
                     // `Call::Servers` is always alone in its round.
                     self.task.deliver(0, Reply::Servers(calls.take_answers().collect()));
                     self.server_requests = None;
@@ -126,31 +127,32 @@ impl Operation {
                 };
                 wake_at = wake_at.min(resend_at);
             }
-            if asker.kernel.now.mono < self.deadline {
+            if context.kernel.now.mono < self.deadline {
                 return Next::Wait(Some(wake_at));
             }
             break Err(self.timeout());
         };
-        asker.kernel.answer(self.client, result.map_or_else(Response::Error, Response::Queue));
+        context.kernel.answer(self.client, result.map_or_else(Response::Error, Response::Queue));
         Next::Done
     }
 
     fn carry_out(
         &mut self,
         PendingCall { call, place }: PendingCall<Call>,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         link: &mut Link,
-        table: &mut StateTable<TableAsker>,
+        table: &mut StateTable<TableRequester>,
     ) {
-        let sender =
-            || TableAsker::Operation(asker.id, place.expect("table calls are always awaited"));
+        let sender = || {
+            TableRequester::Operation(context.id, place.expect("table calls are always awaited"))
+        };
         match call {
             Call::Table(request) => table.ask(sender(), request),
             Call::WriteWithinClientLimit(request) => {
                 table.ask_within(&self.header, sender(), request);
             }
-            Call::Servers(asks) => self.server_requests = Some(Calls::new(asks)),
-            Call::Reload => self.tell_servers_to_reload(asker.kernel, link),
+            Call::Servers(requests) => self.server_requests = Some(Calls::new(requests)),
+            Call::Reload => self.tell_servers_to_reload(context.kernel, link),
             Call::Delete(key) => cleanup::delete(table, key),
             Call::DeleteAll(prefix) => cleanup::begin(table, prefix),
         }
@@ -163,7 +165,7 @@ impl Operation {
         let server = |partition| server_of(kernel, &keyspace, partition);
         let nodes: BTreeSet<NodeId> = (0..keyspace.partitions()).filter_map(server).collect();
         for node in nodes {
-            link.send(kernel, node, 0, &self.queue, QueueAsk::Reload);
+            link.send(kernel, node, 0, &self.queue, ServerRequest::Reload);
         }
     }
 
@@ -175,7 +177,7 @@ impl Operation {
     }
 }
 
-impl Work for Operation {
+impl Work for QueueOperation {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let Purpose::Queue(index) = replied.purpose else { return Err(Mismatch) };
         let answer = match replied.reply {
@@ -193,7 +195,7 @@ impl Work for Operation {
         self.server_requests.is_some()
     }
 
-    fn handle_ailing(&mut self, _: &Kernel, _: NodeId) -> bool {
+    fn handle_degraded(&mut self, _: &Kernel, _: NodeId) -> bool {
         self.server_requests.is_some()
     }
 

@@ -19,10 +19,10 @@ use starling_wire::{ErrorKind, QueueResponse, QueueSettings, Response, WireError
 use super::{Link, PAUSE_MS, WATCH_MS, server_of};
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
-use crate::peer::{QueueAnswer, QueueAsk, QueueName};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Next;
+use crate::peer::{QueueAnswer, QueueName, ServerRequest};
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::Next;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// A node counts as failed if its response is this many milliseconds late.
@@ -102,11 +102,11 @@ impl Receive {
         self.response.get_or_insert(Response::Error(refusal.into()));
     }
 
-    pub(super) fn drive(&mut self, asker: &mut Asker<'_>, link: &mut Link) -> Next {
-        let now = asker.kernel.now.mono;
+    pub(super) fn drive(&mut self, context: &mut OperationContext<'_>, link: &mut Link) -> Next {
+        let now = context.kernel.now.mono;
         if std::mem::take(&mut self.is_outdated)
             && self.response.is_none()
-            && let Err(refusal) = self.place(asker, link)
+            && let Err(refusal) = self.place(context, link)
         {
             self.end(refusal);
         }
@@ -115,27 +115,31 @@ impl Receive {
                 self.sources[&node].stage
                 && overdue <= now
             {
-                asker.questions.forget(node);
+                context.requests.forget(node);
                 self.fail(now, node, Refusal::NotAsked.into());
             }
         }
         let is_over = self.sources.values().all(|source| source.stage == Stage::Over);
         if self.response.is_none() && !is_over && now < self.deadline {
-            return Next::Wait(Some(self.ask(asker, link).min(self.deadline)));
+            return Next::Wait(Some(self.ask(context, link).min(self.deadline)));
         }
-        self.cancel(asker, link);
+        self.cancel(context, link);
         let failure = self.failure.take().filter(|_| !self.has_answers);
         let response = self.response.take().or(failure.map(Response::Error)).unwrap_or_else(|| {
             let lease_ms = QueueSettings::default().lease_ms;
             Response::Queue(QueueResponse::Jobs { jobs: List::default(), lease_ms })
         });
-        asker.kernel.answer(self.client, response);
+        context.kernel.answer(self.client, response);
         Next::Done
     }
 
     /// Looks up which node serves each partition, and starts over if that assignment has changed.
-    fn place(&mut self, asker: &mut Asker<'_>, link: &mut Link) -> Result<(), Refusal> {
-        let kernel = &*asker.kernel;
+    fn place(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        link: &mut Link,
+    ) -> Result<(), Refusal> {
+        let kernel = &*context.kernel;
         super::check_entry(kernel)?;
         let keyspace = kernel.keyspace_with(KeyspaceId(self.queue.keyspace))?;
         let mut placed: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
@@ -151,13 +155,13 @@ impl Receive {
         if placed.iter().eq(self.sources.iter().map(|(node, it)| (node, &it.partitions))) {
             return Ok(());
         }
-        self.cancel(asker, link);
-        asker.questions.forget_all();
+        self.cancel(context, link);
+        context.requests.forget_all();
         // Rotate over partitions rather than nodes, so that a node with more partitions is asked
         // first more often.
         let first =
-            server_of(asker.kernel, &keyspace, turn_partition(self.turn, keyspace.partitions()));
-        let now = asker.kernel.now.mono;
+            server_of(context.kernel, &keyspace, turn_partition(self.turn, keyspace.partitions()));
+        let now = context.kernel.now.mono;
         let source = |(node, partitions)| {
             let stage = if Some(node) == first { Stage::Ready } else { Stage::Due(now) };
             (node, Source { partitions, stage })
@@ -168,8 +172,8 @@ impl Receive {
 
     /// Sends the requests that are due: one for jobs to a node that is ready, or else watches.
     /// Returns when to call this method again.
-    fn ask(&mut self, asker: &mut Asker<'_>, link: &mut Link) -> Instant {
-        let now = asker.kernel.now.mono;
+    fn ask(&mut self, context: &mut OperationContext<'_>, link: &mut Link) -> Instant {
+        let now = context.kernel.now.mono;
         let max = self.max;
         let is_taking = |source: &Source| matches!(source.stage, Stage::Taking { .. });
         if !self.sources.values().any(is_taking)
@@ -177,7 +181,7 @@ impl Receive {
                 self.sources.iter_mut().find(|it| it.1.stage == Stage::Ready)
         {
             let partitions = source.partitions.clone().into();
-            link.ask(asker, node, 0, &self.queue, QueueAsk::Take { partitions, max });
+            link.ask(context, node, 0, &self.queue, ServerRequest::Take { partitions, max });
             source.stage = Stage::Taking { overdue: now.plus_ms(OVERDUE_MS) };
         }
         let is_taking = self.sources.values().any(is_taking);
@@ -188,9 +192,9 @@ impl Receive {
                 let partitions = source.partitions.clone().into();
                 let overdue = now.plus_ms(wait_ms + OVERDUE_MS);
                 let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
-                let watch = QueueAsk::Watch { partitions, max, wait_ms };
+                let watch = ServerRequest::Watch { partitions, max, wait_ms };
                 source.stage =
-                    Stage::Watching { op: link.ask(asker, node, 0, &self.queue, watch), overdue };
+                    Stage::Watching { op: link.ask(context, node, 0, &self.queue, watch), overdue };
             }
             match source.stage {
                 Stage::Due(at) if !is_taking => wake_at = wake_at.min(at),
@@ -203,10 +207,10 @@ impl Receive {
         wake_at
     }
 
-    fn cancel(&self, asker: &mut Asker<'_>, link: &mut Link) {
+    fn cancel(&self, context: &mut OperationContext<'_>, link: &mut Link) {
         for (&node, source) in &self.sources {
             if let Stage::Watching { op, .. } = source.stage {
-                link.send(asker.kernel, node, op, &self.queue, QueueAsk::Cancel);
+                link.send(context.kernel, node, op, &self.queue, ServerRequest::Cancel);
             }
         }
     }
@@ -276,7 +280,7 @@ impl Work for Receive {
         true
     }
 
-    fn handle_ailing(&mut self, _: &Kernel, _: NodeId) -> bool {
+    fn handle_degraded(&mut self, _: &Kernel, _: NodeId) -> bool {
         self.is_outdated = true;
         true
     }

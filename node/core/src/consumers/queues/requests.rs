@@ -8,7 +8,7 @@ use starling_wire::{
     QueueSetting, QueueSettings, Response, Verdict,
 };
 
-use super::operation::Operation;
+use super::operation::QueueOperation;
 use super::partition::shortened;
 use super::receive::Receive;
 use super::{Queues, check_entry, records};
@@ -66,7 +66,7 @@ impl Queues {
         let QueueRequest::Receive { max, wait_ms } = request else {
             let client = kernel.admit(client)?;
             let new_id = self.io.table.draw_id().hash();
-            self.operations.launch(Operation::new(
+            self.operations.launch(QueueOperation::new(
                 kernel,
                 (client, header),
                 queue,

@@ -275,7 +275,7 @@ fn is_gone(
 
 /// Executes a request of anti-entropy.
 fn compare(view: &View, request: StorageRequest) -> Result<StorageAnswer, Error> {
-    // Storage has got further if it is not done, so the asker tries again.
+    // Storage has got further if it is not done, so the requester tries again.
     let or_busy = |digests: Option<_>| {
         digests.map_or(StorageAnswer::Failed(StorageFailure::Busy), StorageAnswer::KeyspaceDigests)
     };

@@ -19,9 +19,9 @@ use crate::logs::tombstones;
 use crate::peer::PeerMessage;
 use crate::peer::logs::{LogQuery, LogReply, Receiver};
 use crate::repair::anti_entropy::comparing::Comparisons;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, Replied, Work};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -29,7 +29,7 @@ use std::collections::btree_map::Entry;
 /// The requests of peers about logs that are in progress here.
 #[derive(Debug)]
 pub(crate) struct ServingLogs {
-    pub(crate) flights: Flights<ServedLogs>,
+    pub(crate) operations: Operations<ServedLogs>,
     /// For each log: the number, ballot and events of the last cut with batches or expiries that
     /// this node was asked to accept. Storage holds the same bytes until the cut is decided.
     voted: BTreeMap<LogId, (u64, Ballot, Vec<Event>)>,
@@ -70,11 +70,11 @@ impl Work for ServedLogs {
 }
 
 impl ServingLogs {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids), voted: BTreeMap::new() }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids), voted: BTreeMap::new() }
     }
 
-    /// Validates a peer's requests about logs, and starts a flight for them.
+    /// Validates a peer's requests about logs, and starts an operation for them.
     pub(crate) fn serve(
         &mut self,
         kernel: &mut Kernel,
@@ -119,7 +119,7 @@ impl ServingLogs {
             is_asked.push(request.is_some());
             requests.extend(request);
         }
-        self.flights.launch(ServedLogs {
+        self.operations.launch(ServedLogs {
             from,
             op,
             copies,
@@ -159,9 +159,9 @@ impl ServingLogs {
         }
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
-        drive_ready!(self.flights, kernel, |asker, served| drive(asker, served, cuts));
+        drive_ready!(self.operations, kernel, |context, served| drive(context, served, cuts));
     }
 }
 
@@ -186,21 +186,21 @@ fn may_serve(
     }
 }
 
-fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Next {
+fn drive(context: &mut OperationContext<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Next {
     if served.is_outdated {
-        return super::end_outdated(asker.kernel, served.from);
+        return super::end_outdated(context.kernel, served.from);
     }
-    let local = cuts.pace.local(asker.kernel);
+    let local = cuts.pace.local(context.kernel);
     if !std::mem::replace(&mut served.is_sent, true) {
         ask_storage(
-            asker,
+            context,
             local.close,
             std::mem::take(&mut served.copies),
             served.requests.clone(),
         );
     }
     let Some(answers) = served.answers.take() else { return Next::Wait(None) };
-    let kernel = &mut *asker.kernel;
+    let kernel = &mut *context.kernel;
     let mut replies = Vec::with_capacity(served.is_asked.len());
     let mut bytes = 0;
     let mut answers = served.requests.iter().zip(answers);

@@ -22,16 +22,16 @@ use crate::local::replica;
 use crate::local::storage::StorageRequest;
 use crate::logs::cuts::Cuts;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Disagreement, Kernel, Phase};
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
 /// The writes and reads of peers that are in progress here.
 #[derive(Debug)]
 pub(crate) struct Serving {
-    pub(crate) flights: Flights<Served>,
+    pub(crate) operations: Operations<Served>,
 }
 
 /// The peer that sent a request, with its view of the cluster.
@@ -133,8 +133,8 @@ pub(crate) struct WriteOptions {
 }
 
 impl Serving {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids) }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids) }
     }
 
     pub(crate) fn serve_write(
@@ -188,7 +188,7 @@ impl Serving {
             sync: options.sync,
         });
         let done = request.is_none();
-        self.flights.launch(Served::Write(ServedWrite { from, op, request, outcomes, done }));
+        self.operations.launch(Served::Write(ServedWrite { from, op, request, outcomes, done }));
     }
 
     pub(crate) fn serve_read(&mut self, kernel: &mut Kernel, sender: Sender, query: &ReadQuery) {
@@ -238,15 +238,15 @@ impl Serving {
         );
         let answer = request.is_none().then(|| ReadAnswer::Invalid);
         let is_attempt = matches!(query, ReadQuery::Attempt { .. } | ReadQuery::AttemptIn { .. });
-        self.flights.launch(Served::Read(ServedRead { from, op, request, answer, is_attempt }));
+        self.operations.launch(Served::Read(ServedRead { from, op, request, answer, is_attempt }));
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
-        drive_ready!(self.flights, kernel, |asker, served| match served {
-            Served::Write(served) => drive_write(asker, served, cuts),
-            Served::Read(served) => drive_read(asker, served),
-            Served::Outdated(from) => end_outdated(asker.kernel, *from),
+        drive_ready!(self.operations, kernel, |context, served| match served {
+            Served::Write(served) => drive_write(context, served, cuts),
+            Served::Read(served) => drive_read(context, served),
+            Served::Outdated(from) => end_outdated(context.kernel, *from),
         });
     }
 }
@@ -258,17 +258,21 @@ fn is_too_early(kernel: &Kernel, mode: Mode, provenance: Option<Provenance>) -> 
     mode == Mode::Copy && provenance != Some(Provenance::AntiEntropy) && !kernel.disks.is_complete()
 }
 
-fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite, cuts: &mut Cuts) -> Next {
+fn drive_write(
+    context: &mut OperationContext<'_>,
+    served: &mut ServedWrite,
+    cuts: &mut Cuts,
+) -> Next {
     if let Some(request) = served.request.take() {
         cuts.note_apply(&request);
-        asker.ask_storage(Purpose::Write(0), request);
+        context.ask_storage(Purpose::Write(0), request);
     }
     if served.done {
         let outcomes = std::mem::take(&mut served.outcomes).into_iter();
         let outcomes = outcomes.map(|outcome| outcome.unwrap_or(WriteOutcome::Invalid));
         let message = PeerMessage::Written { op: served.op, outcomes: outcomes.collect() };
-        asker.kernel.send(served.from, message);
-        asker.kernel.served(served.from);
+        context.kernel.send(served.from, message);
+        context.kernel.served(served.from);
     }
     Next::new(served.done, None)
 }
@@ -301,19 +305,19 @@ fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
     }
 }
 
-fn drive_read(asker: &mut Asker<'_>, served: &mut ServedRead) -> Next {
+fn drive_read(context: &mut OperationContext<'_>, served: &mut ServedRead) -> Next {
     if let Some(request) = served.request.take() {
-        asker.ask_storage(Purpose::Read(0), request);
+        context.ask_storage(Purpose::Read(0), request);
     }
     let Some(mut answer) = served.answer.take() else { return Next::Wait(None) };
     // An earlier release would overlook the horizon, and carry out the write again.
     if served.is_attempt
         && matches!(answer, ReadAnswer::Events { horizon: Some(_), .. })
-        && !asker.kernel.features().has_dropped_attempts()
+        && !context.kernel.features().has_dropped_attempts()
     {
         answer = ReadAnswer::Invalid;
     }
-    asker.kernel.send(served.from, PeerMessage::ReadDone { op: served.op, answer });
-    asker.kernel.served(served.from);
+    context.kernel.send(served.from, PeerMessage::ReadDone { op: served.op, answer });
+    context.kernel.served(served.from);
     Next::Done
 }

@@ -1,6 +1,6 @@
 //! [`Backoff`]: when it is this replica's turn to propose a cut of a log.
 //!
-//! Any home replica may propose. The first fit one does; the others step in when events wait
+//! Any home replica may propose. The first healthy one does; the others step in when events wait
 //! for too long, or at once if they have ordered writes, which nobody else can propose. A replica
 //! that is outbid lets its rival finish, so two replicas with ordered writes take turns.
 
@@ -28,14 +28,14 @@ const DOUBLINGS_MAX: u32 = 5;
 
 /// How long replicas wait for each other, in milliseconds. That grows with their distance.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct Timeouts {
     /// For a cut of a rival that has outbid this replica.
     pub(super) cut_ms: u64,
     /// For each replica that comes earlier in the order of proposers.
     pub(super) takeover_ms: u64,
 }
 
-impl Patience {
+impl Timeouts {
     pub(super) fn new(round_trip_ms: u64) -> Self {
         let cut_ms = (CUT_MS + CUT_ROUND_TRIPS * round_trip_ms).min(LOG_STEP_TIMEOUT_MS);
         Self { cut_ms, takeover_ms: TAKEOVER_MS.max(2 * cut_ms) }
@@ -115,18 +115,18 @@ impl Backoff {
     }
 
     /// Another replica has outbid this one in a log of this many cuts, and gets a turn.
-    pub(super) fn note_outbid(&mut self, now: Instant, patience: Patience, cuts: u64) {
+    pub(super) fn note_outbid(&mut self, now: Instant, timeouts: Timeouts, cuts: u64) {
         // The rival may have to catch up first, and behind a cut link its cuts are not seen here.
-        let until = now.plus_ms(2 * patience.cut_ms);
+        let until = now.plus_ms(2 * timeouts.cut_ms);
         self.rival_turn = RivalTurn { until, cuts, last_cut: cuts + RIVAL_CUTS, reports: 0 };
         self.since = Some(now);
     }
 
     /// Another replica has begun a new ballot. It gets a turn, unless it has had one since this
     /// replica's last attempt: a busy rival would otherwise keep ordered writes waiting for ever.
-    pub(super) fn note_rival(&mut self, now: Instant, patience: Patience, cuts: u64) {
+    pub(super) fn note_rival(&mut self, now: Instant, timeouts: Timeouts, cuts: u64) {
         if self.rival_turn.last_cut == 0 {
-            self.note_outbid(now, patience, cuts);
+            self.note_outbid(now, timeouts, cuts);
         }
         self.since = Some(now);
     }
@@ -154,12 +154,12 @@ impl Backoff {
     }
 
     /// Whether it is still the turn of the replica that has outbid this one.
-    pub(super) fn is_rivals_turn(&mut self, now: Instant, patience: Patience, cuts: u64) -> bool {
+    pub(super) fn is_rivals_turn(&mut self, now: Instant, timeouts: Timeouts, cuts: u64) -> bool {
         let turn = &mut self.rival_turn;
         if now < turn.until && turn.cuts < cuts {
             turn.cuts = cuts;
             turn.reports = 0;
-            turn.until = now.plus_ms(patience.cut_ms);
+            turn.until = now.plus_ms(timeouts.cut_ms);
         }
         now < turn.until && cuts < turn.last_cut
     }

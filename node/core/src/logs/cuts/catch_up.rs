@@ -18,7 +18,7 @@ use starling_storage::{LogAnswer, LogId, LogPage, LogPosition, LogReport, LogReq
 use crate::base::limits::{LOG_BYTES_MAX, LOG_STEP_TIMEOUT_MS};
 use crate::clock::instant::Instant;
 use crate::logs::follower::Follower;
-use crate::logs::log_link::Ask;
+use crate::logs::log_link::ReplicaRequest;
 
 /// The longest wait of a log for its turn, in milliseconds. The logs ahead of it may all time out.
 const TURN_WAIT_MS: u64 = 8 * LOG_STEP_TIMEOUT_MS;
@@ -59,8 +59,14 @@ enum Step {
 }
 
 impl CatchUp {
-    /// Reads `log` from the replica `from`, starting at offset `next`. Returns the first question.
-    pub fn new(own: NodeId, log: LogId, from: NodeId, next: u64, deadline: Instant) -> (Self, Ask) {
+    /// Reads `log` from the replica `from`, starting at offset `next`. Returns the first request.
+    pub fn new(
+        own: NodeId,
+        log: LogId,
+        from: NodeId,
+        next: u64,
+        deadline: Instant,
+    ) -> (Self, ReplicaRequest) {
         let mut follow = Self {
             own,
             from,
@@ -96,7 +102,7 @@ impl CatchUp {
     }
 
     /// Returns the request for the next page, if it was waiting for its turn.
-    pub fn take_turn(&mut self, deadline: Instant) -> Option<Ask> {
+    pub fn take_turn(&mut self, deadline: Instant) -> Option<ReplicaRequest> {
         let Step::Waiting { next } = self.step else { return None };
         (self.step, self.deadline) = (Step::Reading, deadline);
         Some(self.read(next))
@@ -121,9 +127,13 @@ impl CatchUp {
         }
     }
 
-    /// Takes the answer that it [awaits](Self::awaits). Returns the next question. `None` means that
+    /// Takes the answer that it [awaits](Self::awaits). Returns the next request. `None` means that
     /// it has ended, unless it [is waiting](Self::is_waiting).
-    pub fn handle_answer(&mut self, answer: Option<LogAnswer>, deadline: Instant) -> Option<Ask> {
+    pub fn handle_answer(
+        &mut self,
+        answer: Option<LogAnswer>,
+        deadline: Instant,
+    ) -> Option<ReplicaRequest> {
         self.deadline = deadline;
         let log = self.follower.log;
         match (std::mem::replace(&mut self.step, Step::Reading), answer?) {
@@ -134,7 +144,7 @@ impl CatchUp {
             }
             (Step::Reading, LogAnswer::Page(page)) => {
                 self.step = Step::Reporting(page);
-                Some(Ask::new(self.own, LogRequest::Report { log }))
+                Some(ReplicaRequest::new(self.own, LogRequest::Report { log }))
             }
             (Step::Reporting(page), LogAnswer::Report(report)) => {
                 self.checked = Some(report.position);
@@ -142,7 +152,7 @@ impl CatchUp {
                     return Some(self.store(page));
                 }
                 self.step = Step::Comparing(page, report);
-                Some(Ask::new(self.from, LogRequest::Advance { log, number: 0 }))
+                Some(ReplicaRequest::new(self.from, LogRequest::Advance { log, number: 0 }))
             }
             (Step::Comparing(page, report), LogAnswer::At(source)) => {
                 let Some(decide) = self.decision(*report, source) else {
@@ -172,20 +182,24 @@ impl CatchUp {
 
     /// The request that adds the accepted cut to the log, if it is the source's last one. All ballots from
     /// the deciding one on name the same cut.
-    fn decision(&self, report: LogReport, source: LogPosition) -> Option<Ask> {
+    fn decision(&self, report: LogReport, source: LogPosition) -> Option<ReplicaRequest> {
         let (ballot, cut) = report.accepted?;
         let (log, number) = (report.log, report.position.cuts + 1);
         (source.cuts == number && source.ballot <= ballot).then(|| {
-            Ask::with(self.own, cut.conditional, LogRequest::Decide { log, number, ballot })
+            ReplicaRequest::with(
+                self.own,
+                cut.conditional,
+                LogRequest::Decide { log, number, ballot },
+            )
         })
     }
 
-    fn store(&mut self, page: LogPage) -> Ask {
+    fn store(&mut self, page: LogPage) -> ReplicaRequest {
         self.step = Step::Storing { is_last: page.end.is_some() };
         self.follower.append(self.own, page, 0)
     }
 
-    fn read(&mut self, from: u64) -> Ask {
+    fn read(&mut self, from: u64) -> ReplicaRequest {
         self.follower.go_on_at(from);
         self.follower.read(&[self.from], LOG_BYTES_MAX)
     }
@@ -210,7 +224,7 @@ mod tests {
             answer(LogAnswer::Report(Box::new(LogReport { accepted, ..LogReport::default() })));
             let end = LogPosition { cuts, ballot: ballot(round), ..LogPosition::default() };
             let decide = LogRequest::Decide { log, number: 1, ballot: ballot(5) };
-            assert_eq!(answer(LogAnswer::At(end)).request == decide, decides, "{end:?}");
+            assert_eq!(answer(LogAnswer::At(end)).body == decide, decides, "{end:?}");
         }
     }
 
@@ -225,12 +239,10 @@ mod tests {
         let position = LogPosition { next: 7, ..LogPosition::default() };
         assert_eq!(catch_up.handle_answer(Some(LogAnswer::At(position)), never), None);
         assert!(
-            catch_up.is_waiting()
-                && !catch_up.has_turn()
-                && !catch_up.awaits(source, &first.request)
+            catch_up.is_waiting() && !catch_up.has_turn() && !catch_up.awaits(source, &first.body)
         );
         let read = LogRequest::Read { log, from: 7, bytes_max: LOG_BYTES_MAX };
-        assert_eq!(catch_up.take_turn(never), Some(Ask::new(source, read)));
+        assert_eq!(catch_up.take_turn(never), Some(ReplicaRequest::new(source, read)));
         assert!(catch_up.has_turn());
     }
 
@@ -248,7 +260,7 @@ mod tests {
             catch_up.handle_answer(Some(LogAnswer::At(position)), never)
         };
         let read = LogRequest::Read { log, from: 7, bytes_max: LOG_BYTES_MAX };
-        assert_eq!(follow(), Some(Ask::new(proposer, read)));
+        assert_eq!(follow(), Some(ReplicaRequest::new(proposer, read)));
         assert_eq!(follow(), None, "it asks once");
     }
 }

@@ -18,7 +18,7 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Ballot, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest};
 
 use super::attempt::{Attempt, AttemptPlan, End, OfferPlan, UndecidedCut};
-use super::backoff::{Backoff, Patience};
+use super::backoff::{Backoff, Timeouts};
 use super::catch_up::CatchUp;
 use super::leads::Leads;
 use super::queue::{Dequeued, Queue};
@@ -29,18 +29,18 @@ use super::watermark::Watermark;
 use crate::base::limits::LOG_STEP_TIMEOUT_MS;
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
-use crate::logs::log_link::{Ask, Requester};
-use crate::runtime::health::Ailment;
+use crate::logs::log_link::{ReplicaRequest, Requester};
+use crate::runtime::health::Degradation;
 
 /// How long an attempt waits for the remaining reports when a majority would do, in milliseconds.
 const GRACE_MS: u64 = 20;
 /// Queued ordered writes fail after this many failed attempts in a row.
 const TRIES_MAX: u32 = 3;
 
-/// Requests and news for the other owners in the core.
+/// Requests and news for the other subsystems in the core.
 #[derive(Debug)]
 pub(crate) enum CutsOutput {
-    Ask(Requester, Ask),
+    Ask(Requester, ReplicaRequest),
     /// The log grew here, or is complete up to a later stamp.
     Grew(LogId, LogPosition),
     /// A replica needs this event of an ordered write as a hint.
@@ -60,10 +60,10 @@ pub(super) struct Context<'a> {
     pub(super) now: Instant,
     /// The time by which values expire.
     pub(super) ttl_ms: u64,
-    pub(super) patience: Patience,
+    pub(super) timeouts: Timeouts,
     /// The limit on logs that catch up at the same time has not been reached.
     pub(super) may_catch_up: bool,
-    pub(super) ailing: &'a BTreeMap<NodeId, Ailment>,
+    pub(super) degraded: &'a BTreeMap<NodeId, Degradation>,
     /// This node is at one end of a cut link.
     pub(super) has_cut_link: bool,
     /// Set if the log may need another cut.
@@ -77,12 +77,12 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    pub(super) fn ask(&mut self, requester: Requester, ask: Ask) {
-        self.outputs.push_back(CutsOutput::Ask(requester, ask));
+    pub(super) fn ask(&mut self, requester: Requester, request: ReplicaRequest) {
+        self.outputs.push_back(CutsOutput::Ask(requester, request));
     }
 
     fn is_silent(&self, node: NodeId) -> bool {
-        self.ailing.get(&node) == Some(&Ailment::Silent)
+        self.degraded.get(&node) == Some(&Degradation::Silent)
     }
 
     fn deadline(&self) -> Instant {
@@ -201,18 +201,18 @@ impl LogState {
         backoff.has_events = pending.is_some();
         backoff.note_oldest(now, oldest, position.cuts);
         if backoff.note_promised(report.promised) && report.promised.node != own {
-            backoff.note_rival(now, cx.patience, position.cuts);
+            backoff.note_rival(now, cx.timeouts, position.cuts);
         }
         let yields = report.promised.node != own
             && backoff.yields(
                 now,
-                now.plus_ms(cx.patience.takeover_ms),
+                now.plus_ms(cx.timeouts.takeover_ms),
                 report.promised,
                 position.cuts,
             );
         // The replicas before this one would pass its ordered writes again and again.
-        let others_ms = if writes.is_empty() { turn * cx.patience.takeover_ms } else { 0 };
-        let waits_for_rival = yields || backoff.is_rivals_turn(now, cx.patience, position.cuts);
+        let others_ms = if writes.is_empty() { turn * cx.timeouts.takeover_ms } else { 0 };
+        let waits_for_rival = yields || backoff.is_rivals_turn(now, cx.timeouts, position.cuts);
         // A deaf rival can begin ballots, but never finishes one.
         if (waits_for_rival && !cx.is_silent(report.promised.max(backoff.refused).node))
             || backoff.is_early(now, others_ms)
@@ -290,7 +290,7 @@ impl LogState {
         assert!(self.is_idle());
         let rejoin = Rejoin::new(cx.own, report, replicas.quorum, cx.deadline());
         for other in replicas.others {
-            cx.ask(Requester::Rejoin, rejoin.question(other));
+            cx.ask(Requester::Rejoin, rejoin.request(other));
         }
         self.activity = Activity::Rejoining(Box::new(rejoin));
     }
@@ -322,8 +322,8 @@ impl LogState {
         if !catch_up.awaits(from, request) {
             return;
         }
-        if let Some(ask) = catch_up.handle_answer(answer, cx.deadline()) {
-            cx.ask(Requester::CatchUp, ask);
+        if let Some(next) = catch_up.handle_answer(answer, cx.deadline()) {
+            cx.ask(Requester::CatchUp, next);
         } else if !catch_up.is_waiting() {
             self.activity = Activity::Idle;
             cx.has_news = true;
@@ -338,9 +338,9 @@ impl LogState {
     /// Requests the next page, if the log was waiting for its turn to catch up.
     pub(super) fn take_turn(&mut self, cx: &mut Context<'_>) {
         if let Activity::CatchingUp(catch_up) = &mut self.activity
-            && let Some(ask) = catch_up.take_turn(cx.deadline())
+            && let Some(request) = catch_up.take_turn(cx.deadline())
         {
-            cx.ask(Requester::CatchUp, ask);
+            cx.ask(Requester::CatchUp, request);
         }
     }
 
@@ -354,7 +354,7 @@ impl LogState {
         let Activity::Rejoining(rejoin) = &mut self.activity else { return };
         match rejoin.handle_answer(from, answer) {
             Next::Wait => {}
-            Next::Ask(ask) => cx.ask(Requester::Rejoin, ask),
+            Next::Ask(request) => cx.ask(Requester::Rejoin, request),
             Next::End => self.activity = Activity::Idle,
             Next::Behind(source) => {
                 let next = rejoin.position().next;
@@ -402,7 +402,7 @@ impl LogState {
             Some(Remedy::Compare) => cx.outputs.push_back(CutsOutput::Gap),
             Some(Remedy::Forgo(stamps)) => {
                 let request = LogRequest::Forgo { log: cx.log, stamps };
-                cx.ask(Requester::Nobody, Ask::new(cx.own, request));
+                cx.ask(Requester::Nobody, ReplicaRequest::new(cx.own, request));
             }
             None => {}
         }
@@ -486,8 +486,8 @@ impl LogState {
     /// Forwards the attempt's requests, and cleans up if the attempt has ended.
     fn drain_attempt(&mut self, cx: &mut Context<'_>) {
         let Activity::Proposing(attempt) = &mut self.activity else { return };
-        while let Some(ask) = attempt.poll_output() {
-            cx.ask(Requester::Proposer, ask);
+        while let Some(request) = attempt.poll_output() {
+            cx.ask(Requester::Proposer, request);
         }
         if attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided) {
             self.queue.settle(attempt, cx.dequeued);
@@ -504,7 +504,7 @@ impl LogState {
         }
         if !attempt.repeated().is_empty() && !mutation::is(Mutation::RecordsAgain) {
             let request = LogRequest::Withdraw { log: cx.log, stamps: attempt.repeated().to_vec() };
-            cx.ask(Requester::Nobody, Ask::new(cx.own, request));
+            cx.ask(Requester::Nobody, ReplicaRequest::new(cx.own, request));
         }
         let next = attempt.next_offset();
         let cuts = attempt.cuts();
@@ -558,7 +558,7 @@ impl LogState {
         backoff.note_refused(ballot);
         if ballot.node != cx.own {
             backoff.note_promised(ballot);
-            backoff.note_outbid(cx.now, cx.patience, cuts);
+            backoff.note_outbid(cx.now, cx.timeouts, cuts);
             // Behind a cut link, taking turns is slow. The writes go to another proposer.
             if cx.has_cut_link {
                 self.queue.give_up(cx.dequeued);
@@ -579,7 +579,7 @@ impl LogState {
 /// no other effect, and it is the only such request that peers of all releases know.
 fn ask_report(cx: &mut Context<'_>, to: NodeId, ballot: Ballot) {
     let request = LogRequest::Prepare { log: cx.log, ballot, decided: (0, Ballot::default()) };
-    cx.ask(Requester::Watermark, Ask::new(to, request));
+    cx.ask(Requester::Watermark, ReplicaRequest::new(to, request));
 }
 
 #[cfg(test)]
@@ -603,9 +603,9 @@ mod tests {
                 own,
                 now,
                 ttl_ms: 0,
-                patience: Patience::new(0),
+                timeouts: Timeouts::new(0),
                 may_catch_up: true,
-                ailing: &BTreeMap::new(),
+                degraded: &BTreeMap::new(),
                 has_cut_link: false,
                 has_news: false,
                 is_urgent: false,
@@ -627,10 +627,10 @@ mod tests {
             let report = LogReport { promised, pending, up_to: stamp(9), ..LogReport::default() };
             let mut state = LogState::default();
             state.propose(cx, replicas, report, stamp(9));
-            let Some(CutsOutput::Ask(_, ask)) = cx.outputs.pop_front() else { panic!() };
+            let Some(CutsOutput::Ask(_, request)) = cx.outputs.pop_front() else { panic!() };
             if is_decided {
                 let made = LogAnswer::Proposed { cut: Cut::default(), outcomes: Vec::new() };
-                state.handle_vote(cx, own, &ask.request, Some(made));
+                state.handle_vote(cx, own, &request.body, Some(made));
             }
             state.catch_up(cx, NodeId(2), 0);
             assert_eq!(matches!(state.activity, Activity::Proposing(_)), is_decided);

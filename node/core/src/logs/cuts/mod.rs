@@ -39,11 +39,11 @@ use crate::base::limits::{CATCH_UP_TURNS_MAX, FOLLOWED_LOGS_MAX, Limits};
 use crate::base::quorum::{Homes, Quorum};
 use crate::clock::instant::{Instant, earlier};
 use crate::clock::stamps::Stamps;
-use crate::logs::log_link::{Answered, Ask, Requester};
+use crate::logs::log_link::{Answered, ReplicaRequest, Requester};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
-use backoff::{Backoff, Patience};
+use backoff::{Backoff, Timeouts};
 use catch_up::CatchUp;
 use leads::Leads;
 pub(crate) use log::CutsOutput;
@@ -54,7 +54,8 @@ use reminders::Reminders;
 use starling_event::cut::Ballot;
 use starling_mutation::{self as mutation, Mutation};
 
-/// The owner of all logs on this node that need a cut, need to catch up, or need to regain a vote.
+/// The subsystem for all logs on this node that need a cut, need to catch up, or need to regain a
+/// vote.
 #[derive(Debug, Default)]
 pub(crate) struct Cuts {
     pub(crate) pace: Pace,
@@ -106,18 +107,18 @@ impl Cuts {
     }
 
     /// Queues an ordered write, to be evaluated in one of the next cuts of its log.
-    pub(crate) fn queue(&mut self, kernel: &Kernel, flight: u64, stamped: StampedWrite) {
+    pub(crate) fn queue(&mut self, kernel: &Kernel, operation: u64, stamped: StampedWrite) {
         let log = stamped.write.log();
-        self.update(kernel, log, |state, _| state.queue.push(flight, stamped));
+        self.update(kernel, log, |state, _| state.queue.push(operation, stamped));
         self.pace.note_queued(kernel.now.mono);
         if !(self.pace.is_eager(kernel) && self.note_fresh(log)) {
             self.pace.hurry(kernel);
         }
     }
 
-    /// Withdraws an ordered write whose flight has ended before its verdict.
-    pub(crate) fn withdraw(&mut self, kernel: &Kernel, log: LogId, flight: u64) {
-        self.update(kernel, log, |state, _| state.queue.withdraw(flight));
+    /// Withdraws an ordered write whose operation has ended before its verdict.
+    pub(crate) fn withdraw(&mut self, kernel: &Kernel, log: LogId, operation: u64) {
+        self.update(kernel, log, |state, _| state.queue.withdraw(operation));
     }
 
     /// The lowest stamp of the ordered writes that are queued on this node.
@@ -151,7 +152,7 @@ impl Cuts {
     /// Checks whether a log needs a cut, or this disk must regain its vote, even if the log has no
     /// new events.
     pub(crate) fn look_at(&mut self, kernel: &Kernel, log: LogId) {
-        self.ask(Requester::Survey, Ask::new(kernel.node(), LogRequest::Report { log }));
+        self.ask(Requester::Survey, ReplicaRequest::new(kernel.node(), LogRequest::Report { log }));
     }
 
     /// Asks the replicas for the watermarks of these idle logs, and stops tracking the watermarks
@@ -205,8 +206,8 @@ impl Cuts {
         if self.pace.poll_timeout().is_some_and(|at| at <= now) {
             self.survey(kernel, stamps);
         }
-        for ask in self.reminders.handle_timeout(kernel) {
-            self.ask(Requester::Reminder, ask);
+        for request in self.reminders.handle_timeout(kernel) {
+            self.ask(Requester::Reminder, request);
         }
         let due = self.timers.iter().take_while(|(at, _)| *at <= now);
         for log in due.map(|(_, log)| *log).collect::<Vec<_>>() {
@@ -384,7 +385,7 @@ impl Cuts {
         }
         stamps.renew_bound_if_due(kernel);
         self.pace.begin_survey();
-        self.ask(Requester::Survey, Ask::new(kernel.node(), LogRequest::Survey));
+        self.ask(Requester::Survey, ReplicaRequest::new(kernel.node(), LogRequest::Survey));
         for log in self.logs_where(|_, state| state.is_awaited()) {
             self.look_at(kernel, log);
         }
@@ -442,8 +443,8 @@ impl Cuts {
         self.update(kernel, log, |state, cx| state.propose(cx, replicas, report, closed));
     }
 
-    fn ask(&mut self, requester: Requester, ask: Ask) {
-        self.outputs.push_back(CutsOutput::Ask(requester, ask));
+    fn ask(&mut self, requester: Requester, request: ReplicaRequest) {
+        self.outputs.push_back(CutsOutput::Ask(requester, request));
     }
 
     fn logs_where(&self, is: impl Fn(&LogId, &LogState) -> bool) -> Vec<LogId> {
@@ -469,9 +470,9 @@ impl Cuts {
             own: kernel.node(),
             now: kernel.now.mono,
             ttl_ms: kernel.time.ttl_ms(kernel.now),
-            patience: Patience::new(kernel.round_trip.ms()),
+            timeouts: Timeouts::new(kernel.round_trip.ms()),
             may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
-            ailing: &kernel.ailing,
+            degraded: &kernel.degraded,
             has_cut_link: kernel.cut_link_ends.contains(&kernel.node()),
             has_news: false,
             is_urgent: false,

@@ -5,7 +5,7 @@
 //! - The writes are in stamp order, and enter cuts in that order. A write that a cut postpones
 //!   keeps its place, so later writes cannot starve it.
 //! - No report of this node extends past a queued write, so no watermark does either.
-//! - A write whose flight has ended stays queued until the next attempt is planned, because the
+//! - A write whose operation has ended stays queued until the next attempt is planned, because the
 //!   current attempt may still put it into a cut.
 
 use bytes::Bytes;
@@ -107,7 +107,7 @@ impl Verdict {
 /// The verdict on one try of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Dequeued {
-    pub(crate) flight: u64,
+    pub(crate) operation: u64,
     /// The stamp of the try.
     pub(crate) stamp: Stamp,
     pub(crate) verdict: Verdict,
@@ -115,14 +115,14 @@ pub(crate) struct Dequeued {
 
 #[derive(Debug)]
 struct Queued {
-    /// `None` once the flight has ended.
-    flight: Option<u64>,
+    /// `None` once the operation has ended.
+    operation: Option<u64>,
     stamped: StampedWrite,
 }
 
 impl Queued {
     fn dequeued(&self, verdict: Verdict) -> Option<Dequeued> {
-        Some(Dequeued { flight: self.flight?, stamp: self.stamped.write.first(), verdict })
+        Some(Dequeued { operation: self.operation?, stamp: self.stamped.write.first(), verdict })
     }
 }
 
@@ -140,15 +140,15 @@ impl Queue {
         self.0.first().map(|queued| queued.stamped.write.first())
     }
 
-    pub(super) fn push(&mut self, flight: u64, stamped: StampedWrite) {
+    pub(super) fn push(&mut self, operation: u64, stamped: StampedWrite) {
         assert!(self.0.last().is_none_or(|last| last.stamped.write.last() < stamped.write.first()));
-        self.0.push(Queued { flight: Some(flight), stamped });
+        self.0.push(Queued { operation: Some(operation), stamped });
     }
 
-    /// Notes that this flight no longer waits for its writes.
-    pub(super) fn withdraw(&mut self, flight: u64) {
+    /// Notes that this operation no longer waits for its writes.
+    pub(super) fn withdraw(&mut self, operation: u64) {
         for queued in &mut self.0 {
-            queued.flight.take_if(|it| *it == flight);
+            queued.operation.take_if(|it| *it == operation);
         }
     }
 
@@ -170,7 +170,7 @@ impl Queue {
     /// ends.
     pub(super) fn prune(&mut self, up_to: Stamp, dequeued: &mut impl Extend<Dequeued>) {
         let gone =
-            self.0.extract_if(.., |it| it.flight.is_none() || it.stamped.write.first() <= up_to);
+            self.0.extract_if(.., |it| it.operation.is_none() || it.stamped.write.first() <= up_to);
         dequeued.extend(gone.filter_map(|queued| queued.dequeued(Verdict::Passed)));
     }
 

@@ -22,7 +22,7 @@ use starling_storage::{LogAnswer, LogEnd, LogId, LogPage, LogPosition, LogReport
 
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
-use crate::logs::log_link::Ask;
+use crate::logs::log_link::ReplicaRequest;
 
 /// The lost disk had no more cuts in its log than one after the last that any of the asked replicas
 /// has, and may have voted on the next one.
@@ -60,7 +60,7 @@ pub enum Next {
     /// This node has to catch up with another first.
     Behind(NodeId),
     /// Ask this node's storage: then it is over.
-    Ask(Ask),
+    Ask(ReplicaRequest),
     /// It is over.
     End,
 }
@@ -84,9 +84,9 @@ impl Rejoin {
     }
 
     /// What to ask another home replica.
-    pub fn question(&self, to: NodeId) -> Ask {
+    pub fn request(&self, to: NodeId) -> ReplicaRequest {
         let from = self.end.position.next;
-        Ask::new(to, LogRequest::Read { log: self.log, from, bytes_max: 1 })
+        ReplicaRequest::new(to, LogRequest::Read { log: self.log, from, bytes_max: 1 })
     }
 
     /// A replica answered.
@@ -129,7 +129,7 @@ impl Rejoin {
     }
 
     fn vote_from(&self, votes_from: u64) -> Next {
-        Next::Ask(Ask::new(self.own, grant_vote(self.log, self.end.clone(), votes_from)))
+        Next::Ask(ReplicaRequest::new(self.own, grant_vote(self.log, self.end.clone(), votes_from)))
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
 
     fn votes_from(homes: u64, answers: &[(u64, bool)]) -> Option<u64> {
         match next(homes, answers) {
-            Next::Ask(Ask { request: LogRequest::CatchUp { votes_from, .. }, .. }) => {
+            Next::Ask(ReplicaRequest { body: LogRequest::CatchUp { votes_from, .. }, .. }) => {
                 Some(votes_from)
             }
             _ => None,
@@ -196,7 +196,7 @@ mod tests {
         assert!(
             matches!(
                 next,
-                Next::Ask(Ask { request: LogRequest::CatchUp { votes_from: 10, .. }, .. })
+                Next::Ask(ReplicaRequest { body: LogRequest::CatchUp { votes_from: 10, .. }, .. })
             ),
             "{next:?}"
         );

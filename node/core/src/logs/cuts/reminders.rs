@@ -9,7 +9,7 @@ use starling_clock::NodeId;
 use starling_storage::{Ballot, LogId, LogRequest};
 
 use crate::clock::instant::Instant;
-use crate::logs::log_link::Ask;
+use crate::logs::log_link::ReplicaRequest;
 use crate::runtime::kernel::Kernel;
 
 /// The time between two reminders, in milliseconds.
@@ -43,7 +43,7 @@ impl Reminders {
     }
 
     /// The reminders that are due.
-    pub(super) fn handle_timeout(&mut self, kernel: &Kernel) -> Vec<Ask> {
+    pub(super) fn handle_timeout(&mut self, kernel: &Kernel) -> Vec<ReplicaRequest> {
         let now = kernel.now.mono;
         if self.next_at.is_none_or(|at| now < at) {
             return Vec::new();
@@ -53,7 +53,7 @@ impl Reminders {
         self.next_at = (!self.owed.is_empty()).then(|| now.plus_ms(INTERVAL_MS));
         let there = self.owed.iter().filter(|((node, _), _)| kernel.membership.is_reachable(*node));
         let remind = |(&(node, log), &(number, ballot))| {
-            Ask::new(node, LogRequest::Decide { log, number, ballot })
+            ReplicaRequest::new(node, LogRequest::Decide { log, number, ballot })
         };
         there.map(remind).collect()
     }

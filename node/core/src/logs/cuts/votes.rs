@@ -12,7 +12,7 @@ use super::Cuts;
 use super::log::Replicas;
 use super::rejoin::grant_vote;
 use crate::base::limits::FOLLOWED_LOGS_MAX;
-use crate::logs::log_link::{Ask, Requester};
+use crate::logs::log_link::{ReplicaRequest, Requester};
 use crate::runtime::kernel::Kernel;
 
 impl Cuts {
@@ -22,7 +22,7 @@ impl Cuts {
         if 0 < votes_from {
             for &to in &replicas.others {
                 let request = LogRequest::Advance { log, number: votes_from - 1 };
-                self.ask(Requester::Nobody, Ask::new(to, request));
+                self.ask(Requester::Nobody, ReplicaRequest::new(to, request));
             }
         }
         let keyspace = kernel.keyspaces.get_id(log.keyspace);
@@ -30,7 +30,10 @@ impl Cuts {
         if votes_from == 0 && is_newer || replicas.quorum.homes().iter().count() == 1 {
             // The lost disk has not voted, or nobody else has.
             let end = LogEnd { position, pending: report.pending.clone() };
-            self.ask(Requester::Rejoin, Ask::new(kernel.node(), grant_vote(log, end, 1)));
+            self.ask(
+                Requester::Rejoin,
+                ReplicaRequest::new(kernel.node(), grant_vote(log, end, 1)),
+            );
         } else if self.rejoining < FOLLOWED_LOGS_MAX {
             self.update(kernel, log, |state, cx| state.rejoin(cx, replicas, report));
         }

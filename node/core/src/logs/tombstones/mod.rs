@@ -19,7 +19,7 @@ use crate::base::limits::{LOG_STEP_TIMEOUT_MS, Limits};
 use crate::clock::instant::Instant;
 use crate::clock::stamps::Stamps;
 use crate::logs::cuts::Cuts;
-use crate::logs::log_link::{Answered, Ask, Requester};
+use crate::logs::log_link::{Answered, ReplicaRequest, Requester};
 use crate::runtime::kernel::Kernel;
 use crate::topology::cluster;
 use round::{Behind, Next, Round};
@@ -38,7 +38,7 @@ pub(crate) struct Tombstones {
     early_at: Instant,
     /// Ring partitions in which scans pass many deletes.
     heavy: BTreeSet<u32>,
-    asks: VecDeque<(Requester, Ask)>,
+    requests: VecDeque<(Requester, ReplicaRequest)>,
 }
 
 impl Tombstones {
@@ -47,13 +47,13 @@ impl Tombstones {
         Self { next_at: limits.floor_interval_ms.map(|_| Instant(0)), ..Self::default() }
     }
 
-    pub(crate) fn has_asks(&self) -> bool {
-        !self.asks.is_empty()
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
     }
 
     /// The next request to a replica.
-    pub(crate) fn poll_ask(&mut self) -> Option<(Requester, Ask)> {
-        self.asks.pop_front()
+    pub(crate) fn poll_request(&mut self) -> Option<(Requester, ReplicaRequest)> {
+        self.requests.pop_front()
     }
 
     /// When to call [`Self::handle_timeout`] next.
@@ -112,7 +112,7 @@ impl Tombstones {
         let (round, next) =
             Round::new(up_to, kernel.keyspaces_stamp, homes, members, reachable, deadline);
         self.round = Some(round);
-        self.take_asks(next);
+        self.take_requests(next);
     }
 
     /// A node has answered [`Requester::Tombstones`]. `is_compared`: this node has compared its data
@@ -140,7 +140,7 @@ impl Tombstones {
         let homes_of = |log| Some(kernel.homes_of(log)?.iter().collect());
         let mut next = round.handle_answer(from, answer, is_compared, homes_of);
         let behind = std::mem::take(&mut next.behind);
-        self.take_asks(next);
+        self.take_requests(next);
         for Behind { log, node, next, source: (source, end) } in behind {
             if node == kernel.node() {
                 cuts.catch_up(kernel, log, source, next);
@@ -152,7 +152,7 @@ impl Tombstones {
                 // This node has the partition for other keyspaces only. The replica finds one that is ahead.
                 None => LogRequest::Advance { log, number: end.cuts },
             };
-            self.asks.push_back((Requester::Nobody, Ask::new(node, request)));
+            self.requests.push_back((Requester::Nobody, ReplicaRequest::new(node, request)));
         }
     }
 
@@ -171,15 +171,16 @@ impl Tombstones {
             let number = end.cuts.saturating_add(1);
             if replica != kernel.node() {
                 let request = LogRequest::Advance { log, number };
-                self.asks.push_back((Requester::Nobody, Ask::new(replica, request)));
+                self.requests.push_back((Requester::Nobody, ReplicaRequest::new(replica, request)));
             } else if kernel.own_homes_of(log).is_some() {
                 cuts.advance(kernel, log, &end, number);
             }
         }
     }
 
-    fn take_asks(&mut self, next: Next) {
-        self.asks.extend(next.asks.into_iter().map(|ask| (Requester::Tombstones, ask)));
+    fn take_requests(&mut self, next: Next) {
+        self.requests
+            .extend(next.requests.into_iter().map(|request| (Requester::Tombstones, request)));
         if next.is_over {
             self.round = None;
         }

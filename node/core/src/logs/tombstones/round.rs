@@ -27,9 +27,9 @@ use starling_storage::{
 };
 
 use crate::clock::instant::Instant;
-use crate::logs::log_link::Ask;
+use crate::logs::log_link::ReplicaRequest;
 
-/// The question that is being answered.
+/// The request that is being answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Hints,
@@ -74,8 +74,8 @@ pub struct Behind {
 /// What follows from an answer.
 #[derive(Debug, Default)]
 pub struct Next {
-    /// Questions to ask.
-    pub asks: Vec<Ask>,
+    /// Requests to send.
+    pub requests: Vec<ReplicaRequest>,
     /// Replicas that must catch up before the next round.
     pub behind: Vec<Behind>,
     /// It is over.
@@ -85,7 +85,7 @@ pub struct Next {
 impl Round {
     /// Begins a round for `up_to`, among all `members` of the cluster. `homes`: the home replicas
     /// of each partition, over all keyspaces as of their change `keyspaces`. Returns the first
-    /// questions.
+    /// requests.
     pub fn new(
         up_to: Stamp,
         keyspaces: Stamp,
@@ -191,7 +191,7 @@ impl Round {
                         floors: of.iter().map(floor).collect(),
                     })
                 };
-                Next { asks: self.to_homes(raise), behind, is_over: true }
+                Next { requests: self.to_homes(raise), behind, is_over: true }
             }
         }
     }
@@ -228,13 +228,16 @@ impl Round {
     fn ask(&mut self, step: Step, compared: bool) -> Next {
         self.step = step;
         let Self { up_to, keyspaces, .. } = *self;
-        let asks = match step {
+        let requests = match step {
             _ if self.homes.is_empty() => Vec::new(),
             Step::Hints => {
                 let ask = |&to: &NodeId| {
-                    Ask::new(to, LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }))
+                    ReplicaRequest::new(
+                        to,
+                        LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }),
+                    )
                 };
-                self.reachable.iter().map(ask).collect()
+                self.reachable.iter().map(request).collect()
             }
             Step::Settle | Step::Compare => self.to_homes(|of| {
                 LogRequest::Floor(FloorRequest::Settle {
@@ -244,19 +247,22 @@ impl Round {
                 })
             }),
         };
-        self.waiting = asks.iter().map(|ask| ask.to).collect();
-        Next { is_over: asks.is_empty(), asks, behind: Vec::new() }
+        self.waiting = requests.iter().map(|request| request.to).collect();
+        Next { is_over: requests.is_empty(), requests, behind: Vec::new() }
     }
 
     /// A request to each home replica, about its partitions.
-    fn to_homes(&self, request: impl Fn(&BTreeSet<u32>) -> LogRequest) -> Vec<Ask> {
+    fn to_homes(&self, request: impl Fn(&BTreeSet<u32>) -> LogRequest) -> Vec<ReplicaRequest> {
         let mut of_node: BTreeMap<NodeId, BTreeSet<u32>> = BTreeMap::new();
         for (partition, homes) in &self.homes {
             for home in homes.intersection(&self.reachable) {
                 of_node.entry(*home).or_default().insert(*partition);
             }
         }
-        of_node.into_iter().map(|(to, partitions)| Ask::new(to, request(&partitions))).collect()
+        of_node
+            .into_iter()
+            .map(|(to, partitions)| ReplicaRequest::new(to, request(&partitions)))
+            .collect()
     }
 }
 
@@ -297,19 +303,20 @@ mod tests {
     /// The partitions whose floors are raised at the end.
     fn raised(next: &Next) -> Vec<u32> {
         assert!(next.is_over);
-        let Some(Ask { request: LogRequest::Floor(FloorRequest::Raise { floors }), .. }) =
-            next.asks.first()
+        let Some(ReplicaRequest {
+            body: LogRequest::Floor(FloorRequest::Raise { floors }), ..
+        }) = next.requests.first()
         else {
             return Vec::new();
         };
-        assert_eq!(next.asks.len(), 3);
+        assert_eq!(next.requests.len(), 3);
         floors.iter().map(|floor| floor.partition).collect()
     }
 
-    /// Each node's answers to the three questions, but for those of the last home replica.
+    /// Each node's answers to the three requests, but for those of the last home replica.
     fn run(hinted: &[u64], first: Option<LogAnswer>, second: Option<LogAnswer>) -> Next {
         let (mut round, next) = begin();
-        assert_eq!(next.asks.len(), 4);
+        assert_eq!(next.requests.len(), 4);
         for node in 1..=3 {
             answer(&mut round, node, Some(LogAnswer::Hinted(Vec::new())));
         }
@@ -319,7 +326,7 @@ mod tests {
             if next.is_over {
                 return next;
             }
-            assert_eq!(next.asks.len(), 3, "home replicas only");
+            assert_eq!(next.requests.len(), 3, "home replicas only");
             answer(&mut round, 1, Some(settled(5)));
             answer(&mut round, 2, Some(settled(5)));
             next = answer(&mut round, 3, last);

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - A session's questions are forgotten when it ends.
+//! - A session's requests are forgotten when it ends.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -13,15 +13,15 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{KeyspaceId, LogId, TombstoneFloor};
 
 use super::{AntiEntropy, AntiEntropyConfig, AntiEntropyOutput, Placement, Sharing};
-use crate::base::asks::AskId;
+use crate::base::pending::RequestNumber;
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::local::storage::StorageRequest;
 use crate::peer::WriteOutcome;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use crate::topology::cluster::Cluster;
 use crate::topology::format::Features;
@@ -92,15 +92,15 @@ impl Work for AntiEntropy {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let now = kernel.times();
         match (replied.purpose, replied.reply) {
-            (Purpose::Read(ask), Reply::Read(answer)) => {
-                self.handle_answer(now, AskId(ask), answer, &shared(kernel));
+            (Purpose::Read(number), Reply::Read(answer)) => {
+                self.handle_answer(now, RequestNumber(number), answer, &shared(kernel));
             }
-            (Purpose::Write(ask), Reply::Outcomes(outcomes)) => {
+            (Purpose::Write(number), Reply::Outcomes(outcomes)) => {
                 use WriteOutcome::{Applied, Older, Replaced};
                 let is_news = |it: &&WriteOutcome| matches!(it, Applied | Older | Replaced);
                 let news = outcomes.iter().filter(is_news).count() as u64;
                 let applied = WriteOutcome::all_taken(&outcomes).then_some(news);
-                self.handle_copied(now, AskId(ask), applied, &shared(kernel));
+                self.handle_copied(now, RequestNumber(number), applied, &shared(kernel));
             }
             _ => return Err(Mismatch),
         }
@@ -120,12 +120,12 @@ pub(crate) struct Copied {
     pub(crate) is_complete: bool,
 }
 
-/// The owner of anti-entropy, which remembers the peers that it has compared with.
+/// The subsystem for anti-entropy, which remembers the peers that it has compared with.
 #[derive(Debug)]
 pub(crate) struct Comparisons {
     /// One, which never ends.
-    pub(crate) flights: Flights<AntiEntropy>,
-    flight: u64,
+    pub(crate) operations: Operations<AntiEntropy>,
+    operation: u64,
     /// When this node last started, or caught up from a log that no longer had all events: some may
     /// be missing here.
     gap_at: Instant,
@@ -138,7 +138,7 @@ pub(crate) struct Comparisons {
 }
 
 impl Comparisons {
-    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(kernel: &Kernel, ids: &mut OperationIds) -> Self {
         let (limits, now) = (&kernel.limits, kernel.now.mono);
         let config = AntiEntropyConfig {
             interval_ms: limits.anti_entropy_interval_ms,
@@ -147,10 +147,10 @@ impl Comparisons {
             pause_ms: limits.anti_entropy_pause_ms,
             settle_ms: limits.anti_entropy_settle_ms,
         };
-        let mut flights = Flights::new(ids);
-        let flight = flights.launch(AntiEntropy::new(now, config, kernel.node()));
+        let mut operations = Operations::new(ids);
+        let operation = operations.launch(AntiEntropy::new(now, config, kernel.node()));
         let (compared, copied) = (BTreeSet::new(), VecDeque::new());
-        Self { flights, flight, gap_at: now, compared, copied, requested_during: None }
+        Self { operations, operation, gap_at: now, compared, copied, requested_during: None }
     }
 
     /// Whether this node has compared its data with all peers that store any.
@@ -221,35 +221,39 @@ impl Comparisons {
     /// The progress of the current session, in thousandths.
     pub(crate) fn progress(&self, kernel: &Kernel) -> u32 {
         let partitions = kernel.cluster.epoch().partitions().count();
-        self.flights.get(self.flight).map_or(0, |machine| machine.progress(partitions))
+        self.operations.get(self.operation).map_or(0, |machine| machine.progress(partitions))
     }
 
     fn machine(&mut self) -> &mut AntiEntropy {
         self.requested_during = None;
-        self.flights.tell(self.flight).expect("its flight never ends")
+        self.operations.tell(self.operation).expect("its operation never ends")
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.flights, kernel, |asker, work| self.drive_machine(asker, work));
+        drive_ready!(self.operations, kernel, |context, work| self.drive_machine(context, work));
     }
 
-    fn drive_machine(&mut self, asker: &mut Asker<'_>, machine: &mut AntiEntropy) -> Next {
+    fn drive_machine(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        machine: &mut AntiEntropy,
+    ) -> Next {
         while let Some(output) = machine.poll_output() {
             match output {
-                AntiEntropyOutput::Ask { ask, to, query } => {
-                    asker.ask_read(to, ask.0, query, machine.is_copying());
+                AntiEntropyOutput::Ask { number, to, query } => {
+                    context.ask_read(to, number.0, query, machine.is_copying());
                 }
-                AntiEntropyOutput::Copy { ask, to, events, provenance } => {
-                    asker.ask_copy(to, ask.0, events, provenance);
+                AntiEntropyOutput::Copy { number, to, events, provenance } => {
+                    context.ask_copy(to, number.0, events, provenance);
                 }
                 AntiEntropyOutput::Align { log, excess } => {
-                    asker.kernel.store(StorageRequest::AlignDigest { log, excess });
+                    context.kernel.store(StorageRequest::AlignDigest { log, excess });
                 }
                 AntiEntropyOutput::Ended { peer, complete, began, copying, pushed, pulled } => {
-                    asker.questions.forget_all();
+                    context.requests.forget_all();
                     self.requested_during = None;
-                    let kernel = &mut *asker.kernel;
+                    let kernel = &mut *context.kernel;
                     kernel.counters.anti_entropy_events += pushed;
                     kernel.counters.anti_entropy_pulled += pulled;
                     let settled_at = self.gap_at.plus_ms(kernel.limits.anti_entropy_settle_ms);
@@ -264,7 +268,7 @@ impl Comparisons {
         }
         let peer = machine.session.as_ref().map(|session| session.peer);
         if peer.is_none() || peer != self.requested_during {
-            self.request_missing(asker.kernel, machine);
+            self.request_missing(context.kernel, machine);
             self.requested_during = peer;
         }
         Next::Wait(machine.poll_timeout())

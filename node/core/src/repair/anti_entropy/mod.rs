@@ -45,7 +45,7 @@ use starling_storage::{
     Event, HistoryRetention, KeyspaceDigest, KeyspaceId, LogId, Provenance, TombstoneFloor,
 };
 
-use crate::base::asks::AskId;
+use crate::base::pending::RequestNumber;
 use crate::clock::instant::{Instant, Times};
 use crate::local::replica::{Declined, Place, ReplicaAnswer};
 use crate::peer::ReadQuery;
@@ -68,7 +68,7 @@ pub struct AntiEntropyConfig {
     /// Delay of the first sessions after the start or a peer's return, in milliseconds: hints go
     /// first.
     pub first_ms: u64,
-    /// A session ends if a question is unanswered for this long, in milliseconds.
+    /// A session ends if a request is unanswered for this long, in milliseconds.
     pub timeout_ms: u64,
     /// Pause after each batch and each round of digests, in milliseconds. A longer one leaves more
     /// capacity to clients.
@@ -117,7 +117,7 @@ pub enum AntiEntropyOutput {
     /// Ask a replica.
     Ask {
         /// Returned with the answer.
-        ask: AskId,
+        number: RequestNumber,
         /// This node or the peer.
         to: NodeId,
         /// The query.
@@ -126,7 +126,7 @@ pub enum AntiEntropyOutput {
     /// Apply these events as copies.
     Copy {
         /// Returned with the outcome.
-        ask: AskId,
+        number: RequestNumber,
         /// This node or the peer.
         to: NodeId,
         /// The events that it lacks.
@@ -240,7 +240,7 @@ struct Session {
     walk: Option<Walk>,
     recheck: Recheck,
     step: Step,
-    asks: BTreeMap<AskId, Side>,
+    requests: BTreeMap<RequestNumber, Side>,
     deadline: Instant,
     pushed: u64,
     pulled: u64,
@@ -264,7 +264,7 @@ pub struct AntiEntropy {
     covered: BTreeMap<NodeId, BTreeMap<u32, Stamp>>,
     /// The partitions that it copies.
     wanted: BTreeSet<u32>,
-    next_ask: u32,
+    next_request: u32,
     started_at: Instant,
     outputs: VecDeque<AntiEntropyOutput>,
 }
@@ -287,7 +287,7 @@ impl AntiEntropy {
             collected: BTreeMap::new(),
             covered: BTreeMap::new(),
             wanted: BTreeSet::new(),
-            next_ask: 0,
+            next_request: 0,
             started_at: now,
             outputs: VecDeque::new(),
         }
@@ -383,16 +383,16 @@ impl AntiEntropy {
         self.invariants();
     }
 
-    /// A side answered a question. Answers to closed questions are ignored.
+    /// A side answered a request. Answers to closed requests are ignored.
     pub fn handle_answer(
         &mut self,
         now: Times,
-        ask: AskId,
+        number: RequestNumber,
         answer: ReplicaAnswer,
         placement: &impl Placement,
     ) {
         let Some(session) = &mut self.session else { return };
-        let Some(side) = session.asks.remove(&ask) else { return };
+        let Some(side) = session.requests.remove(&number) else { return };
         session.deadline = now.mono.plus_ms(self.config.timeout_ms);
         let taken = match (&mut session.step, answer) {
             (Step::Digests { own, peer, .. }, ReplicaAnswer::Digests(digests)) => {
@@ -430,12 +430,12 @@ impl AntiEntropy {
     pub fn handle_copied(
         &mut self,
         now: Times,
-        ask: AskId,
+        number: RequestNumber,
         applied: Option<u64>,
         placement: &impl Placement,
     ) {
         let Some(session) = &mut self.session else { return };
-        let Some(side) = session.asks.remove(&ask) else { return };
+        let Some(side) = session.requests.remove(&number) else { return };
         let Step::Copy { rest } = &mut session.step else {
             panic!("a copy is outstanding in this step only");
         };
@@ -513,7 +513,7 @@ impl AntiEntropy {
             walk: None,
             recheck: Recheck::default(),
             step: Step::Pause,
-            asks: BTreeMap::new(),
+            requests: BTreeMap::new(),
             deadline: now.mono.plus_ms(self.config.timeout_ms),
             pushed: 0,
             pulled: 0,
@@ -539,8 +539,8 @@ impl AntiEntropy {
 
     fn invariants(&self) {
         let Some(session) = &self.session else { return };
-        assert!(matches!(session.step, Step::Pause) || !session.asks.is_empty());
-        assert!(session.asks.len() <= 2);
+        assert!(matches!(session.step, Step::Pause) || !session.requests.is_empty());
+        assert!(session.requests.len() <= 2);
         if let Some(walk) = &session.walk {
             assert!(walk.run.as_ref().is_none_or(|run| run.places.len() <= TRANSFER_EVENTS_MAX));
         }

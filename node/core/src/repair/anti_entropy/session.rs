@@ -14,7 +14,7 @@ use super::{
     AntiEntropy, AntiEntropyOutput, COMPARE_EVENTS_MAX, DIGEST_PARTITIONS_MAX, Difference, Digest,
     KeyspaceSum, Placement, Session, Sharing, Side, Step,
 };
-use crate::base::asks::AskId;
+use crate::base::pending::RequestNumber;
 use crate::clock::instant::Times;
 use crate::local::replica::{Place, is_retained, place_of, place_to_wire, successor};
 use crate::peer::ReadQuery;
@@ -62,23 +62,23 @@ impl AntiEntropy {
     }
 
     fn ask(&mut self, side: Side, query: ReadQuery) {
-        let (ask, to) = self.new_ask(side);
-        self.outputs.push_back(AntiEntropyOutput::Ask { ask, to, query });
+        let (number, to) = self.new_request(side);
+        self.outputs.push_back(AntiEntropyOutput::Ask { number, to, query });
     }
 
-    fn new_ask(&mut self, side: Side) -> (AskId, NodeId) {
-        let ask = AskId(self.next_ask);
-        self.next_ask = self.next_ask.wrapping_add(1);
+    fn new_request(&mut self, side: Side) -> (RequestNumber, NodeId) {
+        let number = RequestNumber(self.next_request);
+        self.next_request = self.next_request.wrapping_add(1);
         let own = self.own;
         let session = self.session();
-        session.asks.insert(ask, side);
-        (ask, if side == Side::Own { own } else { session.peer })
+        session.requests.insert(number, side);
+        (number, if side == Side::Own { own } else { session.peer })
     }
 
     /// Takes the next steps, unless answers are outstanding.
     pub(super) fn advance(&mut self, now: Times, placement: &impl Placement) {
         while let Some(session) = &mut self.session {
-            if !session.asks.is_empty() {
+            if !session.requests.is_empty() {
                 return;
             }
             if matches!(session.step, Step::Digests { .. }) {
@@ -358,8 +358,8 @@ impl AntiEntropy {
             let provenance = Provenance::Forgotten;
             let events = stale.into_iter().map(|place| deleted(partition, place)).collect();
             session.step = Step::Copy { rest: None };
-            let (ask, to) = self.new_ask(Side::Own);
-            self.outputs.push_back(AntiEntropyOutput::Copy { ask, to, events, provenance });
+            let (number, to) = self.new_request(Side::Own);
+            self.outputs.push_back(AntiEntropyOutput::Copy { number, to, events, provenance });
             return;
         }
         let pages = walk.wanted_pages();
@@ -397,9 +397,9 @@ impl AntiEntropy {
             return;
         }
         session.step = Step::Copy { rest };
-        let (ask, to) = self.new_ask(to);
+        let (number, to) = self.new_request(to);
         let provenance = Provenance::AntiEntropy;
-        self.outputs.push_back(AntiEntropyOutput::Copy { ask, to, events, provenance });
+        self.outputs.push_back(AntiEntropyOutput::Copy { number, to, events, provenance });
     }
 }
 

@@ -50,16 +50,16 @@ fn at(ms: u64) -> Times {
     Times { mono: Instant(0).plus_ms(ms), cluster_ms: ms, age_ms: ms }
 }
 
-/// How a session went: (complete, pushed, pulled), the questions it took, and how long.
+/// How a session went: (complete, pushed, pulled), the requests it took, and how long.
 #[derive(Debug, PartialEq, Eq)]
 struct Ended {
     complete: bool,
     pushed: u64,
     pulled: u64,
-    asks: u64,
+    requests: u64,
 }
 
-/// Runs until a session ends; the peer declines the question numbered `fail_at`.
+/// Runs until a session ends; the peer declines the request numbered `fail_at`.
 fn run(
     machine: &mut AntiEntropy,
     models: &mut [Model; 2],
@@ -67,7 +67,7 @@ fn run(
     now_ms: &mut u64,
     fail_at: Option<u64>,
 ) -> Ended {
-    let mut asks = 0;
+    let mut requests = 0;
     loop {
         let Some(output) = machine.poll_output() else {
             let next = machine.poll_timeout().expect("something is due");
@@ -75,29 +75,29 @@ fn run(
             machine.handle_timeout(at(*now_ms), ring);
             continue;
         };
-        asks += 1;
+        requests += 1;
         let index = |to: NodeId| usize::from(to == PEER);
         match output {
-            AntiEntropyOutput::Ask { ask, to, query } => {
+            AntiEntropyOutput::Ask { number, to, query } => {
                 let mut answer = models[index(to)].answer(&query);
-                if fail_at == Some(asks) {
+                if fail_at == Some(requests) {
                     answer = ReplicaAnswer::Declined(Declined::Damaged);
                 }
-                machine.handle_answer(at(*now_ms), ask, answer, ring);
+                machine.handle_answer(at(*now_ms), number, answer, ring);
                 // Early calls do nothing.
                 machine.handle_timeout(at(*now_ms), ring);
             }
-            AntiEntropyOutput::Copy { ask, to, events, .. } => {
+            AntiEntropyOutput::Copy { number, to, events, .. } => {
                 assert!(!events.is_empty() && events.len() <= TRANSFER_EVENTS_MAX);
                 let model = &mut models[index(to)];
                 let applied = events.iter().filter(|event| model.apply(event)).count() as u64;
-                let applied = (fail_at != Some(asks)).then_some(applied);
-                machine.handle_copied(at(*now_ms), ask, applied, ring);
+                let applied = (fail_at != Some(requests)).then_some(applied);
+                machine.handle_copied(at(*now_ms), number, applied, ring);
             }
             AntiEntropyOutput::Align { .. } => panic!("this ring has no applied digests"),
             AntiEntropyOutput::Ended { peer, complete, pushed, pulled, .. } => {
                 assert_eq!(peer, PEER);
-                return Ended { complete, pushed, pulled, asks: asks - 1 };
+                return Ended { complete, pushed, pulled, requests: requests - 1 };
             }
         }
     }
@@ -135,11 +135,11 @@ fn each_side_gets_what_it_lacks_and_equal_partitions_cost_nothing() {
     let (mut machine, mut now_ms) = (started(), 0);
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
     // Two digests; for each of two partitions two of its keyspaces, two pages, a fetch and a copy.
-    assert_eq!(ended, Ended { complete: true, pushed: 1, pulled: 1, asks: 14 });
+    assert_eq!(ended, Ended { complete: true, pushed: 1, pulled: 1, requests: 14 });
     assert_eq!(models[0].events().count(), 3);
     assert_eq!(models[1].events().count(), 4);
     let again = run(&mut machine, &mut models, &RING, &mut now_ms, None);
-    assert_eq!(again, Ended { complete: true, pushed: 0, pulled: 0, asks: 2 });
+    assert_eq!(again, Ended { complete: true, pushed: 0, pulled: 0, requests: 2 });
     assert_eq!(
         now_ms,
         61_000 + CONFIG.pause_ms,
@@ -170,8 +170,8 @@ fn nodes_ask_only_about_the_ranges_of_partitions_that_they_share() {
     models[0].apply(&put(1, 20));
     let (mut machine, mut now_ms) = (started(), 0);
     let mut session = |shared| run(&mut machine, &mut models, &Sparse(shared), &mut now_ms, None);
-    assert_eq!(session(&[]), Ended { complete: true, pushed: 0, pulled: 0, asks: 0 });
-    assert_eq!(session(&[500, 1_023]), Ended { complete: true, pushed: 0, pulled: 0, asks: 4 });
+    assert_eq!(session(&[]), Ended { complete: true, pushed: 0, pulled: 0, requests: 0 });
+    assert_eq!(session(&[500, 1_023]), Ended { complete: true, pushed: 0, pulled: 0, requests: 4 });
     assert_eq!(session(&[1, 1_023]).pushed, 1);
 }
 
@@ -226,14 +226,18 @@ fn a_page_that_goes_back_ends_the_session() {
             continue;
         };
         match output {
-            AntiEntropyOutput::Ask { ask, to: PEER, query: ReadQuery::PartitionEvents { .. } } => {
+            AntiEntropyOutput::Ask {
+                number,
+                to: PEER,
+                query: ReadQuery::PartitionEvents { .. },
+            } => {
                 let events = vec![put(5, 9), put(1, 9)];
                 let answer = ReplicaAnswer::Events { events, more: false, horizon: None };
-                machine.handle_answer(at(1_000), ask, answer, &RING);
+                machine.handle_answer(at(1_000), number, answer, &RING);
             }
-            AntiEntropyOutput::Ask { ask, to, query } => {
+            AntiEntropyOutput::Ask { number, to, query } => {
                 let answer = models[usize::from(to == PEER)].answer(&query);
-                machine.handle_answer(at(1_000), ask, answer, &RING);
+                machine.handle_answer(at(1_000), number, answer, &RING);
             }
             AntiEntropyOutput::Ended { complete, .. } => break assert!(!complete),
             other => panic!("{other:?}"),
@@ -270,10 +274,10 @@ fn young_events_and_unknown_keyspaces_are_left_for_later() {
     let (mut machine, mut now_ms) = (started(), 0);
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
     assert_eq!((ended.complete, ended.pushed), (true, 0), "it is 50 ms old");
-    assert_eq!(ended.asks, 4, "two digests, two of keyspaces, no pages");
+    assert_eq!(ended.requests, 4, "two digests, two of keyspaces, no pages");
     let unknown = Ring { known: false, ..RING };
     let ended = run(&mut machine, &mut models, &unknown, &mut now_ms, None);
-    assert_eq!((ended.pushed, ended.asks), (0, 4), "as before");
+    assert_eq!((ended.pushed, ended.requests), (0, 4), "as before");
     assert_eq!(run(&mut machine, &mut models, &RING, &mut now_ms, None).pushed, 1);
 }
 
@@ -338,12 +342,12 @@ fn keyspaces_that_are_not_shared_do_not_make_a_partition_be_walked() {
     models[0].apply(&foreign);
     let (mut machine, mut now_ms) = (started(), 0);
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
-    assert_eq!((ended.complete, ended.pushed, ended.asks), (true, 0, 4), "no pages");
+    assert_eq!((ended.complete, ended.pushed, ended.requests), (true, 0, 4), "no pages");
     let again = run(&mut machine, &mut models, &RING, &mut now_ms, None);
-    assert_eq!(again.asks, 2, "it is remembered");
+    assert_eq!(again.requests, 2, "it is remembered");
     models[1].apply(&put(5, 30));
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
-    assert_eq!((ended.pushed, ended.pulled, ended.asks), (0, 1, 8));
+    assert_eq!((ended.pushed, ended.pulled, ended.requests), (0, 1, 8));
 }
 
 #[test]
@@ -359,9 +363,13 @@ fn what_merges_drop_is_not_copied_and_not_walked_for_ever() {
     let ended = run(&mut machine, &mut models, &ring, &mut now_ms, None);
     assert_eq!((ended.pushed, ended.pulled), (1, 0), "the second version, and no older one");
     let walked = run(&mut machine, &mut models, &ring, &mut now_ms, None);
-    assert_eq!((walked.pushed, walked.asks), (0, 6), "two digests, two of keyspaces, two pages");
+    assert_eq!(
+        (walked.pushed, walked.requests),
+        (0, 6),
+        "two digests, two of keyspaces, two pages"
+    );
     let remembered = run(&mut machine, &mut models, &ring, &mut now_ms, None);
-    assert_eq!((remembered.pushed, remembered.asks), (0, 2), "two digests");
+    assert_eq!((remembered.pushed, remembered.requests), (0, 2), "two digests");
     // A merge that drops events changes the digest: the partition is walked once more.
     models[1].remove(&put(1, 30));
     assert_eq!(run(&mut machine, &mut models, &ring, &mut now_ms, None).pushed, 1);
@@ -375,12 +383,12 @@ fn what_the_other_side_has_let_go_is_not_sent_for_ever() {
     let (mut machine, mut now_ms) = (started(), 0);
     let sent = run(&mut machine, &mut models, &RING, &mut now_ms, None);
     assert_eq!(
-        (sent.pushed, sent.asks),
+        (sent.pushed, sent.requests),
         (0, 8),
         "two digests, two of keyspaces, two pages, a fetch and a copy in vain"
     );
     let remembered = run(&mut machine, &mut models, &RING, &mut now_ms, None);
-    assert_eq!((remembered.pushed, remembered.asks), (0, 2), "two digests");
+    assert_eq!((remembered.pushed, remembered.requests), (0, 2), "two digests");
 }
 
 #[test]
@@ -394,7 +402,7 @@ fn a_long_absence_is_made_up_in_batches() {
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
     assert_eq!((ended.pushed, ended.pulled), (0, wanted));
     // A fetch and a copy for each batch, and the pages.
-    assert!(ended.asks < 2 * wanted.div_ceil(TRANSFER_EVENTS_MAX as u64) + 30, "{ended:?}");
+    assert!(ended.requests < 2 * wanted.div_ceil(TRANSFER_EVENTS_MAX as u64) + 30, "{ended:?}");
 }
 
 /// Two replicas that have this many versions of one key, from the millisecond 1 on.
@@ -412,7 +420,7 @@ fn a_write_in_flight_does_not_make_a_large_partition_be_walked() {
     models[0].apply(&put(5, 99_990));
     let (mut machine, mut now_ms) = (started(), 100_000);
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
-    assert_eq!(ended, Ended { complete: true, pushed: 0, pulled: 0, asks: 4 }, "no pages");
+    assert_eq!(ended, Ended { complete: true, pushed: 0, pulled: 0, requests: 4 }, "no pages");
 }
 
 #[test]
@@ -429,7 +437,7 @@ fn a_walk_passes_over_large_keyspaces_that_need_none() {
     let (mut machine, mut now_ms) = (started(), 10_000);
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
     // Four digests, three pages of each side, and twice a fetch and a copy.
-    assert_eq!(ended, Ended { complete: true, pushed: 1, pulled: 1, asks: 14 });
+    assert_eq!(ended, Ended { complete: true, pushed: 1, pulled: 1, requests: 14 });
 }
 
 #[test]
@@ -446,7 +454,7 @@ fn a_lasting_difference_is_walked_once_under_constant_writes_and_hides_no_other(
         }
         let ended = run(&mut machine, models, ring, &mut now_ms, None);
         assert!(ended.complete);
-        (ended.pushed, 4 < ended.asks)
+        (ended.pushed, 4 < ended.requests)
     };
     assert_eq!(after_a_write(&mut models, &ring), (0, true));
     for _ in 0..3 {
@@ -470,7 +478,7 @@ fn the_digests_of_a_large_partition_are_requested_again_a_few_times() {
                     now_ms += 1;
                     machine.handle_timeout(at(now_ms), &RING);
                 }
-                Some(AntiEntropyOutput::Ask { ask, to, query }) => {
+                Some(AntiEntropyOutput::Ask { number, to, query }) => {
                     let answer = match query {
                         ReadQuery::Digests { .. } => {
                             ReplicaAnswer::Digests(vec![(1, 2 * DIGEST_STEP_EVENTS + 1, to.0)])
@@ -484,7 +492,7 @@ fn the_digests_of_a_large_partition_are_requested_again_a_few_times() {
                         }
                         other => panic!("{other:?}"),
                     };
-                    machine.handle_answer(at(now_ms), ask, answer, &RING);
+                    machine.handle_answer(at(now_ms), number, answer, &RING);
                 }
                 Some(AntiEntropyOutput::Ended { complete, .. }) => break complete,
                 Some(other) => panic!("{other:?}"),
@@ -505,7 +513,7 @@ fn first_page_ms(lacking: impl Fn(u64) -> u64) -> Option<u64> {
                 now_ms = machine.poll_timeout().unwrap().0.div_ceil(1000).max(now_ms);
                 machine.handle_timeout(at(now_ms), &RING);
             }
-            Some(AntiEntropyOutput::Ask { ask, to, query }) => {
+            Some(AntiEntropyOutput::Ask { number, to, query }) => {
                 let events = RECHECK_EVENTS_MIN - if to == PEER { lacking(passed_ms) } else { 0 };
                 let settled = starling_storage::Digest { events, hash: events };
                 let answer = match query {
@@ -516,7 +524,7 @@ fn first_page_ms(lacking: impl Fn(u64) -> u64) -> Option<u64> {
                     }
                     _ => return Some(passed_ms),
                 };
-                machine.handle_answer(at(now_ms), ask, answer, &RING);
+                machine.handle_answer(at(now_ms), number, answer, &RING);
             }
             Some(AntiEntropyOutput::Ended { complete: true, .. }) => {
                 assert!(machine.settled.is_empty(), "a crash may bring the difference back");

@@ -18,7 +18,7 @@ use starling_wire::KEY_SIZE_MAX;
 use super::{Difference, Digest, Side, TRANSFER_EVENTS_MAX};
 use crate::local::replica::Place;
 
-/// A session repeats the question for a partition's keyspace digests at most this often, so that an
+/// A session repeats the request for a partition's keyspace digests at most this often, so that an
 /// overloaded peer does not hold up the sessions with others.
 const DIGEST_RETRIES_MAX: u64 = 1000;
 

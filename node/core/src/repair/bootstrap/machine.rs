@@ -36,7 +36,7 @@ const LOOK_MS: u64 = 1_000;
 /// The distinct sets of home replicas that include this node, in the partitions that are filled.
 pub type Groups = BTreeSet<Vec<NodeId>>;
 
-/// What the owner must do, in order.
+/// What the subsystem must do, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapOutput {
     /// Ask a source for its floors: [`Bootstrap::handle_floors`].

@@ -14,7 +14,7 @@ use starling_wire::RingPhase;
 use crate::clock::instant::Instant;
 use crate::local::storage::StorageRequest;
 use crate::logs::cuts::Cuts;
-use crate::logs::log_link::{Answered, Ask, LogLink, Requester};
+use crate::logs::log_link::{Answered, LogLink, ReplicaRequest, Requester};
 use crate::logs::tombstones;
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::health::Health;
@@ -104,7 +104,7 @@ pub(crate) fn drive(
             BootstrapOutput::AskFloors { from } => {
                 link.ask(
                     Requester::Bootstrap,
-                    Ask::new(from, LogRequest::Floor(FloorRequest::List)),
+                    ReplicaRequest::new(from, LogRequest::Floor(FloorRequest::List)),
                 );
             }
             BootstrapOutput::Copy { from, floors } => {

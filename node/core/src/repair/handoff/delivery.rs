@@ -14,12 +14,12 @@ use crate::base::quorum::Homes;
 use crate::clock::instant::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::WriteOutcome;
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, Purpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
-/// The flight that delivers the hints for one target.
+/// The operation that delivers the hints for one target.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     replay: Replay,
@@ -87,7 +87,7 @@ impl Delivery {
 impl Handoff {
     pub(super) fn drive_delivery(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         delivery: &mut Delivery,
     ) -> Next {
         let target = delivery.replay.target();
@@ -99,18 +99,18 @@ impl Handoff {
                         delivery.debt = owed.map(|number| Debt { number, hints: None });
                     }
                     let bytes_max = HINT_BATCH_BYTES_MAX;
-                    asker.ask_storage(
+                    context.ask_storage(
                         Purpose::Local,
                         StorageRequest::Hints { target, after, bytes_max },
                     );
                 }
                 ReplayOutput::Send { batch, events } => {
-                    delivery.batch = self.send(asker, delivery, batch, events);
-                    delivery.end_batch(asker.kernel);
+                    delivery.batch = self.send(context, delivery, batch, events);
+                    delivery.end_batch(context.kernel);
                 }
                 ReplayOutput::Delivered { up_to, events } => {
-                    asker.kernel.counters.hints_delivered += events;
-                    asker.kernel.store(StorageRequest::HintsDelivered { target, up_to });
+                    context.kernel.counters.hints_delivered += events;
+                    context.kernel.store(StorageRequest::HintsDelivered { target, up_to });
                     (delivery.stored, delivery.storing_max) = (BTreeSet::new(), usize::MAX);
                     let passed = std::mem::take(&mut delivery.batch.is_sent).len() as u64;
                     if let Some(Debt { hints: Some(hints), .. }) = &mut delivery.debt {
@@ -133,21 +133,21 @@ impl Handoff {
     /// Sends the target what it is a replica of, and stores the rest for the nodes that are.
     fn send(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         delivery: &Delivery,
         number: u32,
         events: Vec<Event>,
     ) -> Batch {
         let target = delivery.replay.target();
-        asker.questions.forget_all();
+        context.requests.forget_all();
         let (mut batch, mut sent) = (Batch { number, ..Batch::default() }, Vec::new());
         for event in events {
             // A learner drops what it has taken if the change is cancelled.
-            let homes = asker.kernel.homes_of(event.log());
+            let homes = context.kernel.homes_of(event.log());
             let homes = homes.map(|it| if it.is_lost() { Homes::default() } else { it });
             let is_sent = homes
                 .as_ref()
-                .map_or(asker.kernel.cluster.is_member(target), |it| it.contains(target));
+                .map_or(context.kernel.cluster.is_member(target), |it| it.contains(target));
             batch.is_sent.push(is_sent);
             if is_sent {
                 sent.push(event);
@@ -168,7 +168,7 @@ impl Handoff {
                     targets.push(HINTS_PARKED);
                 }
                 batch.storing.push_back(event.stamp);
-                asker.ask_storage(
+                context.ask_storage(
                     Purpose::Hint(target),
                     StorageRequest::Hint { targets, event, sync: true },
                 );
@@ -177,7 +177,7 @@ impl Handoff {
         if sent.is_empty() {
             batch.outcomes = Some(Vec::new());
         } else {
-            asker.ask_copy(target, number, sent, Provenance::Hint);
+            context.ask_copy(target, number, sent, Provenance::Hint);
         }
         batch
     }

@@ -21,15 +21,16 @@ use crate::base::types::Output;
 use crate::local::storage::StorageRequest;
 use crate::repair::handoff::delivery::Delivery;
 use crate::repair::handoff::replay::{Deliveries, Replay};
-use crate::runtime::asker::drive_ready;
-use crate::runtime::flights::{FlightIds, Flights};
+use crate::runtime::context::drive_ready;
 use crate::runtime::kernel::{HINT, Kernel, Phase};
+use crate::runtime::operations::{OperationIds, Operations};
 use crate::topology::ring::Ring;
 
-/// The owner of hints: it stores them, and delivers them when their targets are reachable again.
+/// The subsystem for hints: it stores them, and delivers them when their targets are reachable
+/// again.
 #[derive(Debug)]
 pub(crate) struct Handoff {
-    pub(crate) flights: Flights<Delivery>,
+    pub(crate) operations: Operations<Delivery>,
     deliveries: Deliveries,
     /// The targets that may have hints from an earlier ring epoch. Each has the value of
     /// `last_owed` from when it last got such hints.
@@ -38,10 +39,10 @@ pub(crate) struct Handoff {
 }
 
 impl Handoff {
-    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
-        let flights = Flights::new(ids);
+    pub(crate) fn new(kernel: &Kernel, ids: &mut OperationIds) -> Self {
+        let operations = Operations::new(ids);
         let mut handoff = Self {
-            flights,
+            operations,
             deliveries: Deliveries::default(),
             owed: BTreeMap::new(),
             last_owed: 0,
@@ -80,7 +81,7 @@ impl Handoff {
 
     /// Whether storage holds no hints.
     pub(crate) fn is_idle(&self) -> bool {
-        self.flights.len() == 0 && !self.deliveries.has_due()
+        self.operations.len() == 0 && !self.deliveries.has_due()
     }
 
     /// Builds the request that stores a hint for `target`. The caller must send it to storage at
@@ -114,7 +115,7 @@ impl Handoff {
             self.deliveries.begin(target);
             let timeout_ms = kernel.limits.hint_batch_timeout_ms;
             let retry_ms = kernel.limits.retry_ms;
-            self.flights.launch(Delivery::new(Replay::new(target, timeout_ms, retry_ms)));
+            self.operations.launch(Delivery::new(Replay::new(target, timeout_ms, retry_ms)));
         }
     }
 
@@ -134,10 +135,10 @@ impl Handoff {
         })
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
         self.start(kernel);
-        drive_ready!(self.flights, kernel, |asker, work| self.drive_delivery(asker, work));
+        drive_ready!(self.operations, kernel, |context, work| self.drive_delivery(context, work));
     }
 }
 

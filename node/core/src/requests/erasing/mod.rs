@@ -5,9 +5,9 @@
 //! plan     what a client wants erased, checked
 //! keys     where its keys are, and how many exist
 //! request  takes a plan through its deletes and rounds
-//! round    one question to all members that can be reached
+//! round    one request to all members that can be reached
 //! spread   brings the erasures to the others, before they serve reads
-//! backlog  the questions of peers that wait for the disk
+//! backlog  the requests of peers that wait for the disk
 //! ```
 //!
 //! Invariants:
@@ -32,12 +32,12 @@ use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::logs::tombstones::Tombstones;
 use crate::peer::PeerMessage;
 use crate::requests::writes::Writes;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::format::Features;
-use backlog::{Backlog, QuestionId};
+use backlog::{Backlog, PeerRequestId};
 use plan::ErasurePlan;
 use request::Request;
 use spread::Spread;
@@ -50,18 +50,18 @@ const LOOK_MS: u64 = 500;
 /// Who waits for an answer of storage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
-    Peer(QuestionId, u64),
+    Peer(PeerRequestId, u64),
     /// A peer that is sent this report once the erased values are hidden in memory.
-    ImpatientPeer(NodeId, u64, ErasureReport),
+    RetryingPeer(NodeId, u64, ErasureReport),
     Client(Client),
     Own,
 }
 
-/// The owner of erasures.
+/// The subsystem for erasures.
 #[derive(Debug)]
 pub(crate) struct Erasing {
-    pub(crate) requests: Flights<Request>,
-    pub(crate) calls: Flights<StorageCall<(Caller, StorageRequest)>>,
+    pub(crate) requests: Operations<Request>,
+    pub(crate) calls: Operations<StorageCall<(Caller, StorageRequest)>>,
     pub(crate) spread: Spread,
     backlog: Backlog,
     /// While storage hurries: when to ask it next. Any timeout will do.
@@ -69,10 +69,10 @@ pub(crate) struct Erasing {
 }
 
 impl Erasing {
-    pub(crate) fn new(own: ErasureReport, ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(own: ErasureReport, ids: &mut OperationIds) -> Self {
         Self {
-            requests: Flights::new(ids),
-            calls: Flights::new(ids),
+            requests: Operations::new(ids),
+            calls: Operations::new(ids),
             spread: Spread::new(own, ids),
             backlog: Backlog::default(),
             look_at: None,
@@ -157,14 +157,14 @@ impl Erasing {
         {
             return;
         }
-        let question = QuestionId::new(from, op, encoded);
-        if self.backlog.admit(question, !erasures.is_empty()) {
+        let request = PeerRequestId::new(from, op, encoded);
+        if self.backlog.admit(request, !erasures.is_empty()) {
             self.look_at = self.look_at.or(hurry.then_some(kernel.now.mono));
-            self.call(Caller::Peer(question, op), round::apply(kernel, erasures, hurry));
+            self.call(Caller::Peer(request, op), round::apply(kernel, erasures, hurry));
         } else {
             let own = self.spread.own();
             let report = ErasureReport { count: own.count + erasures.len() as u64, ..own };
-            self.call(Caller::ImpatientPeer(from, op, report), round::hide(erasures));
+            self.call(Caller::RetryingPeer(from, op, report), round::hide(erasures));
         }
     }
 
@@ -179,60 +179,61 @@ impl Erasing {
         }
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(
         &mut self,
         kernel: &mut Kernel,
         writes: &mut Writes,
         tombstones: &mut Tombstones,
     ) {
-        while let Some((flight, log, stamp)) = writes.poll_deleted() {
-            if let Some(request) = self.requests.tell(flight) {
+        while let Some((operation, log, stamp)) = writes.poll_deleted() {
+            if let Some(request) = self.requests.tell(operation) {
                 request.handle_deleted(log, stamp);
             }
         }
-        while let Some((flight, key, found)) = writes.poll_searched() {
-            if let Some(request) = self.requests.tell(flight) {
+        while let Some((operation, key, found)) = writes.poll_searched() {
+            if let Some(request) = self.requests.tell(operation) {
                 request.handle_searched(&key, found);
             }
         }
-        drive_ready!(self.requests, kernel, |asker, request| {
-            if let Some(own) = request.report_of(asker.kernel.node()) {
-                self.spread.handle_report(asker.kernel, own);
+        drive_ready!(self.requests, kernel, |context, request| {
+            if let Some(own) = request.report_of(context.kernel.node()) {
+                self.spread.handle_report(context.kernel, own);
             }
-            let next = request.drive(asker, writes);
+            let next = request.drive(context, writes);
             // Storage may have taken erasures whose answer nobody waits for any more.
-            if next == Next::Done && request.report_of(asker.kernel.node()).is_none() {
+            if next == Next::Done && request.report_of(context.kernel.node()).is_none() {
                 self.call(Caller::Own, StorageRequest::Erasures(u64::MAX));
             }
             next
         });
-        drive_ready!(self.calls, kernel, |asker, call| self.drive_call(asker, call, tombstones));
+        drive_ready!(self.calls, kernel, |context, call| self
+            .drive_call(context, call, tombstones));
         self.spread.drive(kernel);
     }
 
     fn drive_call(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         call: &mut StorageCall<(Caller, StorageRequest)>,
         tombstones: &mut Tombstones,
     ) -> Next {
         let Some(answer) = call.answer.take() else {
-            asker.ask_storage(Purpose::Local, call.state.1.clone());
+            context.ask_storage(Purpose::Local, call.state.1.clone());
             return Next::Wait(None);
         };
-        let kernel = &mut *asker.kernel;
+        let kernel = &mut *context.kernel;
         if let StorageAnswer::Erasures(_, report) = answer {
             self.spread.handle_report(kernel, report);
         }
         match (call.state.0, answer) {
-            (Caller::Peer(question, op), answer) => {
-                self.backlog.remove(question);
+            (Caller::Peer(request, op), answer) => {
+                self.backlog.remove(request);
                 if let StorageAnswer::Erasures(_, report) = answer {
-                    send_report(kernel, question.peer, op, report);
+                    send_report(kernel, request.peer, op, report);
                 }
             }
-            (Caller::ImpatientPeer(node, op, report), answer) => {
+            (Caller::RetryingPeer(node, op, report), answer) => {
                 if answer.is_done() {
                     send_report(kernel, node, op, report);
                 }

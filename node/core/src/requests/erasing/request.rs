@@ -1,4 +1,4 @@
-//! [`Request`]: a client's erasure, or its question how far all members are.
+//! [`Request`]: a client's erasure, or its request to know how far all members are.
 //!
 //! 1. A round finds a time after all that the members have seen. Meanwhile the keys are searched.
 //! 2. Each key gets a delete with a later stamp, through a cut. That tells consumers, and ends the updates that would
@@ -29,9 +29,9 @@ use crate::requests::reads::route::ReadParams;
 use crate::requests::writes::Writes;
 use crate::requests::writes::ordered::{self, Bounds, LOST, Origin};
 use crate::requests::writes::search::{Places, Search, Seeker};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Next;
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::Next;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Work};
 
 /// Logs that get their deletes at the same time.
@@ -75,7 +75,7 @@ impl Work for Request {
         true
     }
 
-    fn handle_ailing(&mut self, _: &Kernel, _: NodeId) -> bool {
+    fn handle_degraded(&mut self, _: &Kernel, _: NodeId) -> bool {
         true
     }
 }
@@ -140,14 +140,20 @@ impl Request {
         }
     }
 
-    pub(super) fn drive(&mut self, asker: &mut Asker<'_>, writes: &mut Writes) -> Next {
-        match self.advance(asker, writes) {
-            Some(Ok(response)) => asker.kernel.answer(self.client, Response::Erase(response)),
-            Some(Err(refusal)) => asker.kernel.refuse(self.client, refusal),
-            None if self.deadline <= asker.kernel.now.mono || asker.kernel.is_newly_cut_off() => {
+    pub(super) fn drive(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        writes: &mut Writes,
+    ) -> Next {
+        match self.advance(context, writes) {
+            Some(Ok(response)) => context.kernel.answer(self.client, Response::Erase(response)),
+            Some(Err(refusal)) => context.kernel.refuse(self.client, refusal),
+            None if self.deadline <= context.kernel.now.mono
+                || context.kernel.is_newly_cut_off() =>
+            {
                 let (acks, needed) =
-                    (self.round.reports.len(), asker.kernel.reachable_members().count());
-                asker.kernel.refuse(self.client, Refusal::Timeout { acks, needed });
+                    (self.round.reports.len(), context.kernel.reachable_members().count());
+                context.kernel.refuse(self.client, Refusal::Timeout { acks, needed });
             }
             None if matches!(self.step, Step::Deleting { .. } | Step::SearchingAgain) => {
                 return Next::Wait(Some(self.deadline));
@@ -159,24 +165,25 @@ impl Request {
 
     fn advance(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         writes: &mut Writes,
     ) -> Option<Result<EraseResponse, Refusal>> {
-        let now = asker.kernel.now.mono;
+        let now = context.kernel.now.mono;
         let Some(plan) = &mut self.plan else {
-            let is_over = self.round.drive(asker) || self.deadline <= now;
-            let reports = asker.kernel.cluster.members().map(|node| (node.0, self.report_of(node)));
+            let is_over = self.round.drive(context) || self.deadline <= now;
+            let reports =
+                context.kernel.cluster.members().map(|node| (node.0, self.report_of(node)));
             return is_over.then(|| Ok(EraseResponse::Status(reports.collect())));
         };
         let deleting = |waiting| Step::Deleting { waiting, open: 0, deleted: BTreeMap::new() };
         loop {
             if !matches!(self.step, Step::Failed(_)) {
-                search(asker, writes, plan, self.deadline);
+                search(context, writes, plan, self.deadline);
             }
             match &mut self.step {
                 Step::Failed(refusal) => return Some(Err(refusal.clone())),
                 Step::Asking => {
-                    (is_done(&mut self.round, asker, plan) && plan.keys.are_searched())
+                    (is_done(&mut self.round, context, plan) && plan.keys.are_searched())
                         .then_some(())?;
                     if !self.limit.allows(self.round.time) {
                         return Some(Err(Refusal::TooLate));
@@ -190,10 +197,10 @@ impl Request {
                     while *open < LOGS_MAX
                         && let Some(partition) = waiting.pop()
                     {
-                        let origin = Origin::Erasure { flight: asker.id };
+                        let origin = Origin::Erasure { operation: context.id };
                         ordered::launch(
                             writes,
-                            asker.kernel,
+                            context.kernel,
                             origin,
                             plan.write(partition, self.began),
                             bounds,
@@ -201,13 +208,13 @@ impl Request {
                         *open += 1;
                     }
                     (*open == 0).then_some(())?;
-                    asker.questions.forget_all();
+                    context.requests.forget_all();
                     self.round =
-                        Round::new(plan.erasures(asker.kernel, self.began, deleted), false);
+                        Round::new(plan.erasures(context.kernel, self.began, deleted), false);
                     self.step = Step::Telling;
                 }
                 Step::Telling => {
-                    is_done(&mut self.round, asker, plan).then_some(())?;
+                    is_done(&mut self.round, context, plan).then_some(())?;
                     if self.has_searched_again || !plan.keys.search_absent_again() {
                         return Some(Ok(response(plan, self.began)));
                     }
@@ -228,16 +235,22 @@ impl Request {
 }
 
 /// Begins as many searches for the plan's keys as there is room for.
-fn search(asker: &mut Asker<'_>, writes: &mut Writes, plan: &mut ErasurePlan, deadline: Instant) {
+fn search(
+    context: &mut OperationContext<'_>,
+    writes: &mut Writes,
+    plan: &mut ErasurePlan,
+    deadline: Instant,
+) {
     let params = ReadParams { keyspace: plan.keyspace(), level: Level::Quorum, deadline };
     while let Some(key) = plan.keys.poll_search() {
-        Search::begin(writes, asker.kernel, params, key, Seeker::Erasure(asker.id));
+        Search::begin(writes, context.kernel, params, key, Seeker::Erasure(context.id));
     }
 }
 
 /// Drives a round. Returns whether all members have answered it, and majorities have it on disk.
-fn is_done(round: &mut Round, asker: &mut Asker<'_>, plan: &ErasurePlan) -> bool {
-    round.drive(asker) && plan.check_majorities(asker.kernel, |it| round.is_stored_at(it)).is_ok()
+fn is_done(round: &mut Round, context: &mut OperationContext<'_>, plan: &ErasurePlan) -> bool {
+    round.drive(context)
+        && plan.check_majorities(context.kernel, |it| round.is_stored_at(it)).is_ok()
 }
 
 fn response(plan: &ErasurePlan, began: Stamp) -> EraseResponse {

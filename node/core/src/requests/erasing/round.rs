@@ -9,16 +9,16 @@ use starling_storage::{Erasure, ErasureReport};
 use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::PeerMessage;
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Purpose;
+use crate::runtime::context::OperationContext;
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::Purpose;
 use crate::runtime::work::{Mismatch, Replied, Reply};
 
 /// How often a member that has not answered is asked, in milliseconds.
 const ASK_MS: u64 = 400;
-/// The same while a member is ailing. If its disk is slow, it answers the repetition from memory.
-const ASK_AILING_MS: u64 = 100;
+/// The same while a member is degraded. If its disk is slow, it answers the retry from memory.
+const ASK_DEGRADED_MS: u64 = 100;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -50,9 +50,14 @@ pub(super) fn hide(mut erasures: Vec<Erasure>) -> StorageRequest {
     StorageRequest::Hide(erasures)
 }
 
-pub(super) fn tell(asker: &mut Asker<'_>, to: NodeId, erasures: &[Erasure], hurry: bool) {
+pub(super) fn tell(
+    context: &mut OperationContext<'_>,
+    to: NodeId,
+    erasures: &[Erasure],
+    hurry: bool,
+) {
     let erasures = Erasure::encode_all(erasures).into();
-    asker.ask_peer(to, Purpose::Erase, |op| PeerMessage::Erase { op, erasures, hurry });
+    context.ask_peer(to, Purpose::Erase, |op| PeerMessage::Erase { op, erasures, hurry });
 }
 
 impl Round {
@@ -95,30 +100,30 @@ impl Round {
 
     /// Asks, if it is time. Returns whether all members have answered, except those that are cut
     /// off or frozen. A member whose disk is slow answers without it: see `backlog.rs`.
-    pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> bool {
-        let now = asker.kernel.now.mono;
+    pub(super) fn drive(&mut self, context: &mut OperationContext<'_>) -> bool {
+        let now = context.kernel.now.mono;
         if self.ask_at <= now {
-            let are_all_fit = asker.kernel.ailing.is_empty();
-            self.ask_at = now.plus_ms(if are_all_fit { ASK_MS } else { ASK_AILING_MS });
-            for to in asker
+            let are_all_healthy = context.kernel.degraded.is_empty();
+            self.ask_at = now.plus_ms(if are_all_healthy { ASK_MS } else { ASK_DEGRADED_MS });
+            for to in context
                 .kernel
                 .reachable_members()
                 .filter(|it| !self.is_stored_at(*it))
                 .collect::<Vec<_>>()
             {
-                if to == asker.kernel.node() {
+                if to == context.kernel.node() {
                     let request = if std::mem::replace(&mut self.is_storing, true) {
                         hide(self.erasures.clone())
                     } else {
-                        apply(asker.kernel, self.erasures.clone(), self.hurry)
+                        apply(context.kernel, self.erasures.clone(), self.hurry)
                     };
-                    asker.ask_storage(Purpose::Local, request);
+                    context.ask_storage(Purpose::Local, request);
                 } else {
-                    tell(asker, to, &self.erasures, self.hurry);
+                    tell(context, to, &self.erasures, self.hurry);
                 }
             }
         }
-        let kernel = &*asker.kernel;
+        let kernel = &*context.kernel;
         let has_answered = |node| {
             self.reports.contains_key(&node) || (node == kernel.node() && self.is_hidden_here)
         };

@@ -19,14 +19,14 @@ use starling_storage::ErasureReport;
 use super::round::tell;
 use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 
 /// How long to wait before spreading a new erasure, in milliseconds. Its coordinator normally tells
 /// all members within that time.
-const PATIENCE_MS: u64 = 100;
+const SPREAD_DELAY_MS: u64 = 100;
 /// How long one step of a push may take, in milliseconds. The limit doubles after each timeout, up
 /// to `TIMEOUT_MS_MAX`.
 const TIMEOUT_MS: u64 = 300;
@@ -36,7 +36,7 @@ const TIMEOUT_MS_MAX: u64 = 10_000;
 #[derive(Debug)]
 pub(crate) struct Spread {
     /// At most one push for each peer.
-    pub(crate) flights: Flights<Push>,
+    pub(crate) operations: Operations<Push>,
     own: ErasureReport,
     peers: BTreeMap<NodeId, Peer>,
 }
@@ -47,7 +47,7 @@ struct Peer {
     taken: u64,
     /// How many the peer must have before this node confirms its disk, if it has asked for that.
     needed: Option<u64>,
-    flight: Option<u64>,
+    operation: Option<u64>,
 }
 
 /// Sends one peer the erasures that it lacks, a page at a time.
@@ -70,14 +70,16 @@ impl Work for Push {
 }
 
 impl Spread {
-    pub(super) fn new(own: ErasureReport, ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids), own, peers: BTreeMap::new() }
+    pub(super) fn new(own: ErasureReport, ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids), own, peers: BTreeMap::new() }
     }
 
     /// Handles a member that has a new connection or a new disk, by forgetting what it had.
     pub(crate) fn handle_connected(&mut self, kernel: &Kernel, peer: NodeId) {
-        if let Some(flight) = self.peers.insert(peer, Peer::default()).and_then(|it| it.flight) {
-            self.flights.remove(flight);
+        if let Some(operation) =
+            self.peers.insert(peer, Peer::default()).and_then(|it| it.operation)
+        {
+            self.operations.remove(operation);
         }
         self.peers.retain(|node, _| kernel.cluster.is_member(*node));
         self.launch(kernel.now.mono);
@@ -104,15 +106,17 @@ impl Spread {
             self.own = own;
         }
         if has_new {
-            self.launch(kernel.now.mono.plus_ms(PATIENCE_MS));
+            self.launch(kernel.now.mono.plus_ms(SPREAD_DELAY_MS));
         }
     }
 
     fn launch(&mut self, due: Instant) {
-        for (&to, peer) in
-            self.peers.iter_mut().filter(|(_, it)| it.flight.is_none() && it.taken < self.own.count)
+        for (&to, peer) in self
+            .peers
+            .iter_mut()
+            .filter(|(_, it)| it.operation.is_none() && it.taken < self.own.count)
         {
-            peer.flight = Some(self.flights.launch(Push {
+            peer.operation = Some(self.operations.launch(Push {
                 to,
                 sent: 0,
                 reply: None,
@@ -123,37 +127,42 @@ impl Spread {
     }
 
     pub(super) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.flights, kernel, |asker, push| {
+        drive_ready!(self.operations, kernel, |context, push| {
             let Some(peer) = self.peers.get_mut(&push.to) else { return Next::Done };
-            let next = push.drive(asker, self.own, &mut peer.taken);
-            peer.flight.take_if(|_| next == Next::Done);
+            let next = push.drive(context, self.own, &mut peer.taken);
+            peer.operation.take_if(|_| next == Next::Done);
             next
         });
     }
 }
 
 impl Push {
-    fn drive(&mut self, asker: &mut Asker<'_>, own: ErasureReport, taken: &mut u64) -> Next {
-        let now = asker.kernel.now.mono;
+    fn drive(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        own: ErasureReport,
+        taken: &mut u64,
+    ) -> Next {
+        let now = context.kernel.now.mono;
         match self.reply.take() {
-            _ if !asker.kernel.disks.is_connected(self.to) => return Next::Done,
+            _ if !context.kernel.disks.is_connected(self.to) => return Next::Done,
             Some(Reply::Erased(theirs, _)) => {
                 *taken = if theirs.digest == own.digest { own.count } else { self.sent };
                 if own.count <= *taken {
                     return Next::Done;
                 }
-                asker.ask_storage(Purpose::Local, StorageRequest::Erasures(*taken));
+                context.ask_storage(Purpose::Local, StorageRequest::Erasures(*taken));
             }
             Some(Reply::Storage(StorageAnswer::Erasures(page, _))) => {
                 self.sent = *taken + page.len() as u64;
-                tell(asker, self.to, &page, false);
+                tell(context, self.to, &page, false);
             }
             _ if now < self.due => return Next::Wait(Some(self.due)),
             _ => {
-                asker.questions.forget_all();
+                context.requests.forget_all();
                 self.sent = *taken;
                 self.timeout_ms = TIMEOUT_MS_MAX.min(2 * self.timeout_ms);
-                tell(asker, self.to, &[], false);
+                tell(context, self.to, &[], false);
             }
         }
         self.due = now.plus_ms(self.timeout_ms);

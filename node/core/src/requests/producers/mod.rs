@@ -18,7 +18,7 @@
 //!   batch's turn, by asking the members for the record before it.
 //! - A producer of which no member has a recent record may begin at any number, as in Apache Kafka.
 
-mod question;
+mod query;
 mod sequences;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,12 +36,12 @@ use crate::local::replica::ReplicaAnswer;
 pub use crate::requests::batch::{Batch, Placed, Produced, Record, Rejected, Source};
 use crate::requests::writes::ordered::{self, LOST, Origin, PieceId};
 use crate::requests::writes::{Writes, check_payload, deadlines};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, check_key};
+use crate::runtime::operations::{Next, OperationIds, Operations};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
-use question::Question;
+use query::SequenceQuery;
 use sequences::{Sequences, Turn};
 use starling_storage::batch::first_sequence;
 use starling_storage::{Annotation, Expected, OrderedWrite, Role, SHORT_SPAN_MAX};
@@ -49,7 +49,7 @@ use starling_storage::{Annotation, Expected, OrderedWrite, Role, SHORT_SPAN_MAX}
 /// The batches that this node coordinates.
 #[derive(Debug)]
 pub(crate) struct Producers {
-    pub(crate) flights: Flights<Producing>,
+    pub(crate) operations: Operations<Producing>,
     sequences: Sequences,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Producing {
     /// The requests of its first and last record.
     requests: (RequestId, RequestId),
     /// Set until it is the batch's turn.
-    question: Option<Question>,
+    query: Option<SequenceQuery>,
     turn: Turn,
     /// Those of a topic.
     batches: Vec<Event>,
@@ -89,13 +89,13 @@ enum PieceState {
 }
 
 impl Producers {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        Self { flights: Flights::new(ids), sequences: Sequences::default() }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        Self { operations: Operations::new(ids), sequences: Sequences::default() }
     }
 
     pub(crate) fn handle(&mut self, writes: &Writes, kernel: &mut Kernel, id: u64, batch: Batch) {
         match self.begin(writes, kernel, id, batch) {
-            Ok(work) => _ = self.flights.launch(work),
+            Ok(work) => _ = self.operations.launch(work),
             Err(rejected) => {
                 kernel.outputs.push_back(Output::Produced { id, result: Err(rejected).into() });
             }
@@ -125,10 +125,10 @@ impl Producers {
         let deadline = now.plus_ms(timeout_ms.clamp(1, kernel.limits.request_timeout_ms_max));
         let turn = source.map(|it| self.sequences.begin(now, it, requests.0.sequence));
         let turn = turn.unwrap_or(Turn::Write);
-        let question = match turn {
+        let query = match turn {
             Turn::Fenced => return Err(Rejected::Fenced),
             _ if turn == Turn::Write || known.is_topic() => None,
-            _ => Some(Question::new(kernel, turn, deadline)),
+            _ => Some(SequenceQuery::new(kernel, turn, deadline)),
         };
         let batches = if known.is_topic() { events.clone() } else { Vec::new() };
         let count: u64 = events.iter().map(|event| u64::from(event.span())).sum();
@@ -151,7 +151,7 @@ impl Producers {
             keyspace,
             source,
             requests,
-            question,
+            query,
             turn,
             batches,
             pieces,
@@ -161,33 +161,34 @@ impl Producers {
         })
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((piece, result)) = writes.poll_appended() {
-            if let Some(batch) = self.flights.tell(piece.flight) {
+            if let Some(batch) = self.operations.tell(piece.operation) {
                 batch.handle_piece(piece.number, result);
             }
         }
-        drive_ready!(self.flights, kernel, |asker, work| self.drive_batch(writes, asker, work));
+        drive_ready!(self.operations, kernel, |context, work| self
+            .drive_batch(writes, context, work));
     }
 
     fn drive_batch(
         &mut self,
         writes: &mut Writes,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         work: &mut Producing,
     ) -> Next {
         work.invariants();
         let (first, last) = work.requests;
-        let turn = match &mut work.question {
-            Some(question) => match question.drive(asker, work.keyspace, first) {
+        let turn = match &mut work.query {
+            Some(query) => match query.drive(context, work.keyspace, first) {
                 Some(turn) => turn,
-                None => return Next::Wait(Some(question.deadline)),
+                None => return Next::Wait(Some(query.deadline)),
             },
             None => Ok(()),
         };
-        work.question = None;
-        if turn.is_ok() && work.send_pieces(writes, asker) {
+        work.query = None;
+        if turn.is_ok() && work.send_pieces(writes, context) {
             work.invariants();
             // Each piece ends by the deadline.
             return Next::Wait(None);
@@ -203,7 +204,7 @@ impl Producers {
             }
             _ => {}
         }
-        asker.kernel.answer_batch(work.id, result);
+        context.kernel.answer_batch(work.id, result);
         Next::Done
     }
 }
@@ -341,8 +342,8 @@ impl Work for Producing {
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         let is_known = kernel.keyspaces.get_id(self.keyspace).is_some();
-        let Some(question) = self.question.as_mut().filter(|_| is_known) else { return false };
-        question.restart(kernel);
+        let Some(query) = self.query.as_mut().filter(|_| is_known) else { return false };
+        query.restart(kernel);
         true
     }
 }
@@ -350,10 +351,10 @@ impl Work for Producing {
 impl Producing {
     fn invariants(&self) {
         assert!(self.last < self.pieces.len());
-        assert_ne!(self.turn, Turn::Fenced, "a fenced batch gets no flight");
+        assert_ne!(self.turn, Turn::Fenced, "a fenced batch gets no operation");
         assert!(self.source.is_some() || self.turn == Turn::Write, "only numbered batches wait");
         if !self.batches.is_empty() {
-            assert!(self.question.is_none(), "in a topic, the cut checks the sequence");
+            assert!(self.query.is_none(), "in a topic, the cut checks the sequence");
             assert!([1, self.batches.len()].contains(&self.pieces.len()), "joined, or all apart");
         }
         debug_assert!(self.is_in_order(), "a piece was sent before its turn");
@@ -364,15 +365,15 @@ impl Producing {
     fn is_in_order(&self) -> bool {
         let open = || self.pieces.iter().enumerate().filter(|(_, piece)| piece.is_open());
         open().filter(|(_, piece)| matches!(piece.state, PieceState::Sent)).all(|(at, sent)| {
-            self.question.is_none()
+            self.query.is_none()
                 && open().all(|(other, piece)| at <= other || piece.partition != sent.partition)
                 && (self.source.is_none() || at != self.last || open().count() == 1)
         })
     }
 
     fn handle_reached(&mut self, from: NodeId, reached: Option<u64>) {
-        if let Some(question) = &mut self.question {
-            question.handle_reached(from, reached);
+        if let Some(query) = &mut self.query {
+            query.handle_reached(from, reached);
         }
     }
 
@@ -393,8 +394,8 @@ impl Producing {
     }
 
     /// Sends the pieces whose turn it is. Returns whether any is in flight.
-    fn send_pieces(&mut self, writes: &mut Writes, asker: &mut Asker<'_>) -> bool {
-        let timeout_ms = self.deadline.since_ms(asker.kernel.now.mono);
+    fn send_pieces(&mut self, writes: &mut Writes, context: &mut OperationContext<'_>) -> bool {
+        let timeout_ms = self.deadline.since_ms(context.kernel.now.mono);
         let open = self.pieces.iter().filter(|piece| piece.is_open()).count();
         let mut busy = BTreeSet::new();
         for (at, piece) in self.pieces.iter_mut().enumerate().filter(|(_, it)| it.is_open()) {
@@ -410,8 +411,8 @@ impl Producing {
                 } else {
                     OrderedWrite::Batches { events, may_begin: self.turn.may_begin() }
                 };
-                let id = PieceId { flight: asker.id, number: at };
-                ordered::submit(writes, asker.kernel, Origin::Batch(id), write, timeout_ms);
+                let id = PieceId { operation: context.id, number: at };
+                ordered::submit(writes, context.kernel, Origin::Batch(id), write, timeout_ms);
                 piece.state = PieceState::Sent;
             }
         }

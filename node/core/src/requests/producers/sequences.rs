@@ -1,5 +1,5 @@
 //! [`Sequences`]: how far producers that number their records have come, as far as this node has
-//! seen. It only spares questions to the other nodes: the logs have the truth.
+//! seen. It only spares requests to the other nodes: the logs have the truth.
 
 use std::collections::BTreeMap;
 
@@ -120,7 +120,7 @@ mod tests {
     const SOURCE: Source = Source { id: 1, epoch: 3 };
 
     #[test]
-    fn only_a_batch_after_a_gap_needs_a_question() {
+    fn only_a_batch_after_a_gap_needs_a_query() {
         let (mut known, now) = (Sequences::default(), Instant(0));
         assert_eq!(known.begin(now, SOURCE, 0), Turn::Write);
         assert_eq!(known.begin(now, SOURCE, 10), Turn::Ask { is_ahead: true });

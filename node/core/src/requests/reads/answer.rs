@@ -7,15 +7,15 @@ use starling_wire::codec::{Blob, WireAttributes, WireStamp};
 use starling_wire::{self as wire, ErrorCode, Response, WireError};
 
 #[cfg(doc)]
-use super::key::Question;
+use super::key::KeyQuery;
 use crate::local::replica::Declined;
 
 /// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadValue {
-    /// To [`Question::Newest`]; a delete is returned as such.
+    /// To [`KeyQuery::Newest`]; a delete is returned as such.
     Newest(Option<Event>),
-    /// To [`Question::Versions`].
+    /// To [`KeyQuery::Versions`].
     Versions {
         /// In the requested order.
         events: Vec<Event>,

@@ -4,7 +4,7 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Annotation, Event};
 
 use super::answer::ReadValue;
-use super::key::Question;
+use super::key::KeyQuery;
 use super::route::Subject;
 use crate::runtime::kernel::Kernel;
 
@@ -13,7 +13,7 @@ pub(super) fn apply(kernel: &Kernel, subject: &Subject, value: &mut ReadValue) {
     let mut now_ms =
         if mutation::is(Mutation::ReadExpired) { 0 } else { kernel.time.ttl_ms(kernel.now) };
     let shows_deletes = match subject {
-        Subject::Key(_, Question::Newest { at }) => {
+        Subject::Key(_, KeyQuery::Newest { at }) => {
             now_ms = now_ms.min(kernel.time.ttl_at(*at));
             true
         }

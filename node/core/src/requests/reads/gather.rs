@@ -10,7 +10,7 @@
 //! - If the answers have a part of an append, the replicas are asked again until they have all of it.
 //! - It ends by itself: [`Gather::poll_timeout`] is `Some` until the answer is out.
 //!
-//! The [`Plan`] asks the questions and evaluates the answers: `key.rs` has the one for a key,
+//! The [`Plan`] sends the requests and evaluates the answers: `key.rs` has the one for a key,
 //! `scan.rs` the one for a page.
 //!
 //! No IO, no clock, no task. Call one `handle_*`, then drain [`Gather::poll_output`] until `None`.
@@ -24,7 +24,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::Event;
 
-use crate::base::asks::{AskId, Asks};
+use crate::base::pending::{PendingRequests, RequestNumber};
 use crate::base::quorum::{Count, Quorum};
 use crate::base::small_map::SmallMap;
 use crate::clock::instant::Instant;
@@ -43,7 +43,7 @@ pub struct Candidates {
     pub hedge_ms: u64,
 }
 
-/// The questions of a read, and the evaluation of the answers.
+/// The requests of a read, and the evaluation of the answers.
 pub trait Plan: Debug + Sized {
     /// What is known about one replica.
     type Found: Debug;
@@ -51,13 +51,13 @@ pub trait Plan: Debug + Sized {
     /// The replicas that must answer: one quorum per partition.
     fn quorums(&self) -> &[Quorum];
 
-    /// The first question to another replica.
-    fn question(gather: &Gather<Self>) -> (Self::Found, ReadQuery);
+    /// The first request to another replica.
+    fn first_request(gather: &Gather<Self>) -> (Self::Found, ReadQuery);
 
     /// Records the answer of `from`.
     ///
     /// # Errors
-    /// [`Trouble::Malformed`] if it does not answer the question.
+    /// [`Trouble::Malformed`] if it does not answer the request.
     fn accept(
         &self,
         from: NodeId,
@@ -81,7 +81,7 @@ pub enum ReadOutput {
     /// Ask a replica; loss is covered by hedging and the deadline.
     Ask {
         /// Returned with the answer.
-        ask: AskId,
+        number: RequestNumber,
         /// The replica; may be this node.
         to: NodeId,
         /// The query.
@@ -90,7 +90,7 @@ pub enum ReadOutput {
     /// Apply these events as copies, with the provenance of a read repair.
     Repair {
         /// Returned with the outcomes.
-        ask: AskId,
+        number: RequestNumber,
         /// The replica; may be this node.
         to: NodeId,
         /// The events that it lacks.
@@ -102,7 +102,7 @@ pub enum ReadOutput {
 
 /// The state of a replica in a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum ReplicaState {
     /// Has not answered yet.
     Asked,
     /// Has answered.
@@ -115,7 +115,7 @@ enum Standing {
     Failed,
 }
 
-impl Standing {
+impl ReplicaState {
     fn counts(self) -> bool {
         match self {
             Self::Answered | Self::Fetching | Self::Repairing => true,
@@ -126,7 +126,7 @@ impl Standing {
 
 #[derive(Debug)]
 struct Replica<F> {
-    standing: Standing,
+    state: ReplicaState,
     found: F,
 }
 
@@ -137,7 +137,7 @@ pub struct Gather<P: Plan> {
     /// Candidates that have not been asked.
     waiting: VecDeque<NodeId>,
     replicas: SmallMap<NodeId, Replica<P::Found>>,
-    asks: Asks,
+    pending: PendingRequests,
     deadline: Instant,
     hedge_ms: u64,
     hedge_at: Instant,
@@ -146,7 +146,7 @@ pub struct Gather<P: Plan> {
     /// The event of an append that the answers lacked when they were last evaluated.
     missing: Option<Stamp>,
     /// The replicas are to be asked again at `hedge_at`.
-    repeats_question: bool,
+    repeats_request: bool,
     answered: bool,
     outputs: VecDeque<ReadOutput>,
 }
@@ -166,13 +166,13 @@ impl<P: Plan> Gather<P> {
             waiting: nodes.into(),
             plan,
             replicas: SmallMap::with_capacity(needed),
-            asks: Asks::with_capacity(needed),
+            pending: PendingRequests::with_capacity(needed),
             deadline,
             hedge_ms,
             hedge_at: now.plus_ms(hedge_ms),
             spare: 0,
             missing: None,
-            repeats_question: false,
+            repeats_request: false,
             answered: false,
             outputs: VecDeque::with_capacity(needed),
         };
@@ -181,9 +181,9 @@ impl<P: Plan> Gather<P> {
         gather
     }
 
-    /// A replica answered a question. Answers to closed questions are ignored.
-    pub fn handle_answer(&mut self, ask: AskId, answer: ReplicaAnswer) {
-        let Some(node) = self.asks.close(ask) else { return };
+    /// A replica answered a request. Answers to closed requests are ignored.
+    pub fn handle_answer(&mut self, number: RequestNumber, answer: ReplicaAnswer) {
+        let Some(node) = self.pending.close(number) else { return };
         if self.answered {
             return;
         }
@@ -194,7 +194,7 @@ impl<P: Plan> Gather<P> {
         };
         match accepted {
             Ok(()) => {
-                replica.standing = Standing::Answered;
+                replica.state = ReplicaState::Answered;
                 self.evaluate();
             }
             Err(trouble) => self.fail(node, trouble),
@@ -204,15 +204,15 @@ impl<P: Plan> Gather<P> {
 
     /// The outcomes of a repair at a replica. Events that it took are applied there, at the
     /// requested durability.
-    pub fn handle_repaired(&mut self, ask: AskId, outcomes: &[WriteOutcome]) {
-        let Some(node) = self.asks.close(ask) else { return };
+    pub fn handle_repaired(&mut self, number: RequestNumber, outcomes: &[WriteOutcome]) {
+        let Some(node) = self.pending.close(number) else { return };
         if self.answered {
             return;
         }
         let replica = self.replicas.get_mut(&node).expect("it was asked");
         self.plan.note_outcomes(&mut replica.found, outcomes);
         if WriteOutcome::all_taken(outcomes) {
-            replica.standing = Standing::Answered;
+            replica.state = ReplicaState::Answered;
             self.evaluate();
         } else {
             self.fail(node, Trouble::NotRepaired);
@@ -220,25 +220,25 @@ impl<P: Plan> Gather<P> {
         self.invariants();
     }
 
-    /// The connection to `node` is lost: its open questions will not be answered.
+    /// The connection to `node` is lost: its open requests will not be answered.
     pub fn handle_unreachable(&mut self, node: NodeId) {
         self.waiting.retain(|&waiting| waiting != node);
-        if !self.answered && self.asks.forget(node) {
+        if !self.answered && self.pending.forget(node) {
             self.fail(node, Trouble::Unreachable);
         }
         self.invariants();
     }
 
-    /// `node` may never answer. Gives up on its open question, if the other replicas suffice. Hedging
-    /// does not cover that: the question may be for a value that the node alone has named.
-    pub fn handle_ailing(&mut self, node: NodeId) {
+    /// `node` may never answer. Gives up on its open request, if the other replicas suffice.
+    /// Hedging does not cover that: the request may be for a value that the node alone has named.
+    pub fn handle_degraded(&mut self, node: NodeId) {
         let may_count = |other| {
             let is_asked =
-                self.replicas.get(&other).is_some_and(|it| it.standing != Standing::Failed);
+                self.replicas.get(&other).is_some_and(|it| it.state != ReplicaState::Failed);
             other != node && (is_asked || self.waiting.contains(&other))
         };
         let can_spare = self.plan.quorums().iter().all(|quorum| quorum.is_met(may_count));
-        if !self.answered && can_spare && self.asks.forget(node) {
+        if !self.answered && can_spare && self.pending.forget(node) {
             self.fail(node, Trouble::Unreachable);
         }
         self.invariants();
@@ -246,9 +246,9 @@ impl<P: Plan> Gather<P> {
 
     /// `node` has another disk: answers of the previous one do not count.
     pub fn handle_replaced(&mut self, node: NodeId) {
-        let standing = self.replicas.get(&node).map(|replica| replica.standing);
-        if !self.answered && standing.is_some_and(|standing| standing != Standing::Failed) {
-            self.asks.forget(node);
+        let state = self.replicas.get(&node).map(|replica| replica.state);
+        if !self.answered && state.is_some_and(|state| state != ReplicaState::Failed) {
+            self.pending.forget(node);
             self.fail(node, Trouble::OtherDisks);
         }
         self.invariants();
@@ -260,12 +260,12 @@ impl<P: Plan> Gather<P> {
             return;
         }
         if now >= self.deadline {
-            let Count { nodes: answered, needed } = self.count(Standing::counts);
+            let Count { nodes: answered, needed } = self.count(ReplicaState::counts);
             let timeout = ReadFailure::Timeout { answered, needed };
             self.answer(Err(self.missing.map_or(timeout, ReadFailure::PartOfAppend)));
-        } else if now >= self.hedge_at && self.repeats_question {
+        } else if now >= self.hedge_at && self.repeats_request {
             self.hedge_at = now.plus_ms(self.hedge_ms.max(1));
-            self.repeat_question();
+            self.repeat_request();
         } else if now >= self.hedge_at && !self.waiting.is_empty() {
             self.spare += 1;
             self.hedge_at = now.plus_ms(self.hedge_ms.max(1));
@@ -276,7 +276,7 @@ impl<P: Plan> Gather<P> {
 
     /// When to call [`Self::handle_timeout`] next; `None` once the answer is out.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let is_idle = self.waiting.is_empty() && !self.repeats_question;
+        let is_idle = self.waiting.is_empty() && !self.repeats_request;
         let hedge_at = if is_idle { self.deadline } else { self.hedge_at };
         (!self.answered).then(|| hedge_at.min(self.deadline))
     }
@@ -289,7 +289,7 @@ impl<P: Plan> Gather<P> {
     /// Replicas that have not answered although others were asked for them.
     pub fn late(&self) -> impl Iterator<Item = NodeId> {
         let replicas = self.replicas.iter().filter(|_| 0 < self.spare);
-        let late = replicas.filter(|(_, replica)| replica.standing == Standing::Asked);
+        let late = replicas.filter(|(_, replica)| replica.state == ReplicaState::Asked);
         late.map(|(&node, _)| node)
     }
 
@@ -300,20 +300,20 @@ impl<P: Plan> Gather<P> {
 
     /// What the replicas that count have.
     pub(super) fn counting(&self) -> impl Iterator<Item = &P::Found> {
-        let counting = self.replicas.values().filter(|replica| replica.standing.counts());
+        let counting = self.replicas.values().filter(|replica| replica.state.counts());
         counting.map(|replica| &replica.found)
     }
 
     /// What the replicas that may still count have.
     pub(super) fn promising(&self) -> impl Iterator<Item = &P::Found> {
-        let promising = self.replicas.values().filter(|it| it.standing != Standing::Failed);
+        let promising = self.replicas.values().filter(|it| it.state != ReplicaState::Failed);
         promising.map(|replica| &replica.found)
     }
 
     /// Whether a quorum has answered and lacks nothing.
     pub(super) fn is_repaired(&self) -> bool {
         let is_early = mutation::is(Mutation::AnswerBeforeRepair);
-        self.count(|it| it == Standing::Answered || is_early && it.counts()).is_met()
+        self.count(|it| it == ReplicaState::Answered || is_early && it.counts()).is_met()
     }
 
     /// Asks the replicas again whose answers are useless; they do not count meanwhile. Returns
@@ -325,10 +325,10 @@ impl<P: Plan> Gather<P> {
     ) -> bool {
         let mut asked = false;
         for (&node, replica) in self.replicas.iter_mut() {
-            if replica.standing == Standing::Answered && is_useless(&self.plan, &replica.found) {
-                replica.standing = Standing::Asked;
-                let (ask, query) = (self.asks.open(node), query.clone());
-                self.outputs.push_back(ReadOutput::Ask { ask, to: node, query });
+            if replica.state == ReplicaState::Answered && is_useless(&self.plan, &replica.found) {
+                replica.state = ReplicaState::Asked;
+                let (number, query) = (self.pending.open(node), query.clone());
+                self.outputs.push_back(ReadOutput::Ask { number, to: node, query });
                 asked = true;
             }
         }
@@ -337,49 +337,49 @@ impl<P: Plan> Gather<P> {
 
     /// Asks one of the replicas that have it for what was left out, unless one is being asked.
     pub(super) fn fetch(&mut self, query: ReadQuery, has: impl Fn(&P::Found) -> bool) {
-        if self.replicas.values().any(|replica| replica.standing == Standing::Fetching) {
+        if self.replicas.values().any(|replica| replica.state == ReplicaState::Fetching) {
             return;
         }
-        let holds = |it: &Replica<P::Found>| it.standing.counts() && has(&it.found);
+        let holds = |it: &Replica<P::Found>| it.state.counts() && has(&it.found);
         let holder = self.replicas.iter_mut().find(|(_, replica)| holds(replica));
         let (&to, replica) = holder.expect("a counted replica reported it");
-        replica.standing = Standing::Fetching;
-        let ask = self.asks.open(to);
-        self.outputs.push_back(ReadOutput::Ask { ask, to, query });
+        replica.state = ReplicaState::Fetching;
+        let number = self.pending.open(to);
+        self.outputs.push_back(ReadOutput::Ask { number, to, query });
     }
 
     /// Sends each replica that answered what it lacks, and assumes that it is applied: if not, the
     /// replica fails.
     pub(super) fn repair(&mut self, lacking: impl Fn(&P, NodeId, &P::Found) -> Vec<Event>) {
         for (&to, replica) in self.replicas.iter_mut() {
-            if replica.standing != Standing::Answered {
+            if replica.state != ReplicaState::Answered {
                 continue;
             }
             let events = lacking(&self.plan, to, &replica.found);
             if events.is_empty() {
                 continue;
             }
-            replica.standing = Standing::Repairing;
+            replica.state = ReplicaState::Repairing;
             P::note_sent(&mut replica.found, &events);
-            let ask = self.asks.open(to);
-            self.outputs.push_back(ReadOutput::Repair { ask, to, events });
+            let number = self.pending.open(to);
+            self.outputs.push_back(ReadOutput::Repair { number, to, events });
         }
     }
 
     /// The answers lack this event of an append: asks one more replica, and all of them again in a
     /// moment.
     pub(super) fn wait_for(&mut self, missing: Stamp) {
-        (self.missing, self.repeats_question) = (Some(missing), true);
+        (self.missing, self.repeats_request) = (Some(missing), true);
         if !self.waiting.is_empty() {
             self.spare += 1;
             self.ask_enough(Trouble::Unreachable);
         }
     }
 
-    /// Repeats the first question to the replicas that have answered.
-    fn repeat_question(&mut self) {
-        self.repeats_question = false;
-        let answered = self.replicas.iter().filter(|(_, it)| it.standing == Standing::Answered);
+    /// Repeats the first request to the replicas that have answered.
+    fn repeat_request(&mut self) {
+        self.repeats_request = false;
+        let answered = self.replicas.iter().filter(|(_, it)| it.state == ReplicaState::Answered);
         for to in answered.map(|(&node, _)| node).collect::<Vec<_>>() {
             self.ask(to);
         }
@@ -392,9 +392,9 @@ impl<P: Plan> Gather<P> {
     }
 
     /// The count of the quorum that lacks most; `counts` tells which replicas count, by their
-    /// standing.
-    fn count(&self, counts: impl Fn(Standing) -> bool) -> Count {
-        let counts = |node| self.replicas.get(&node).is_some_and(|it| counts(it.standing));
+    /// state.
+    fn count(&self, counts: impl Fn(ReplicaState) -> bool) -> Count {
+        let counts = |node| self.replicas.get(&node).is_some_and(|it| counts(it.state));
         let quorums = self.plan.quorums().iter().map(|quorum| quorum.count(counts));
         quorums.max_by_key(|count| count.lacking()).expect("something is read")
     }
@@ -405,7 +405,7 @@ impl<P: Plan> Gather<P> {
         let mut at = 0;
         while let Some(&node) = self.waiting.get(at) {
             let asked =
-                |node| self.replicas.get(&node).is_some_and(|it| it.standing != Standing::Failed);
+                |node| self.replicas.get(&node).is_some_and(|it| it.state != ReplicaState::Failed);
             if self.plan.quorums().iter().any(|quorum| quorum.wants(node, asked, self.spare)) {
                 assert!(!self.replicas.contains_key(&node), "a replica is asked once");
                 self.waiting.remove(at);
@@ -414,45 +414,45 @@ impl<P: Plan> Gather<P> {
                 at += 1;
             }
         }
-        if !self.count(|standing| standing != Standing::Failed).is_met() {
-            let Count { nodes: answered, needed } = self.count(Standing::counts);
+        if !self.count(|state| state != ReplicaState::Failed).is_met() {
+            let Count { nodes: answered, needed } = self.count(ReplicaState::counts);
             self.answer(Err(ReadFailure::TooFew { answered, needed, reason }));
         }
     }
 
-    /// Asks a replica the first question, and forgets what it has answered before.
+    /// Sends a replica the first request, and forgets what it has answered before.
     fn ask(&mut self, to: NodeId) {
-        let (found, query) = P::question(self);
-        self.replicas.insert(to, Replica { standing: Standing::Asked, found });
-        let ask = self.asks.open(to);
-        self.outputs.push_back(ReadOutput::Ask { ask, to, query });
+        let (found, query) = P::first_request(self);
+        self.replicas.insert(to, Replica { state: ReplicaState::Asked, found });
+        let number = self.pending.open(to);
+        self.outputs.push_back(ReadOutput::Ask { number, to, query });
     }
 
     /// `node` no longer counts: asks another replica, or fails the read.
     fn fail(&mut self, node: NodeId, reason: Trouble) {
         let replica = self.replicas.get_mut(&node).expect("it was asked");
-        replica.standing = Standing::Failed;
+        replica.state = ReplicaState::Failed;
         self.ask_enough(reason);
         self.evaluate();
     }
 
     fn evaluate(&mut self) {
-        if !self.answered && self.count(Standing::counts).is_met() {
-            (self.missing, self.repeats_question) = (None, false);
+        if !self.answered && self.count(ReplicaState::counts).is_met() {
+            (self.missing, self.repeats_request) = (None, false);
             P::evaluate(self);
         }
     }
 
     fn invariants(&self) {
-        assert!(self.asks.nodes().all(|node| self.replicas.contains_key(&node)));
+        assert!(self.pending.nodes().all(|node| self.replicas.contains_key(&node)));
         for (&node, replica) in self.replicas.iter() {
-            let expected = match replica.standing {
-                Standing::Asked | Standing::Fetching | Standing::Repairing => 1,
-                Standing::Answered | Standing::Failed => 0,
+            let expected = match replica.state {
+                ReplicaState::Asked | ReplicaState::Fetching | ReplicaState::Repairing => 1,
+                ReplicaState::Answered | ReplicaState::Failed => 0,
             };
-            assert!(self.answered || self.asks.count(node) == expected, "{node}: {replica:?}");
+            assert!(self.answered || self.pending.count(node) == expected, "{node}: {replica:?}");
         }
-        let waits = self.repeats_question || !self.asks.is_empty();
+        let waits = self.repeats_request || !self.pending.is_empty();
         assert!(self.answered || waits, "something is being waited for");
     }
 }

@@ -1,4 +1,4 @@
-//! The read of one key: the questions to its replicas, and the comparison of their answers.
+//! The read of one key: the requests to its replicas, and the comparison of their answers.
 //! [`Gather`] asks them.
 //!
 //! Invariants:
@@ -36,9 +36,9 @@ use crate::requests::reads::gather::{Gather, Plan};
 /// it is needed costs less than sending it R times.
 pub const DIGEST_PAYLOAD_SIZE_MAX: u32 = 512;
 
-/// A question about a key.
+/// A query about a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum KeyQuery {
     /// The greatest event at or before `at`.
     Newest {
         /// [`Stamp::MAX`]: now.
@@ -64,7 +64,7 @@ pub enum Question {
     },
 }
 
-impl Question {
+impl KeyQuery {
     /// Whether an event with this stamp may be in the answer.
     pub(super) fn covers(&self, stamp: Stamp) -> bool {
         match *self {
@@ -98,7 +98,7 @@ impl Payloads {
 pub struct ReadPlan {
     keyspace: KeyspaceId,
     key: Bytes,
-    question: Question,
+    query: KeyQuery,
     quorum: Quorum,
     payloads: Payloads,
     /// The ring partition to read, if it is not the key's own.
@@ -115,11 +115,11 @@ pub type Read = Gather<ReadPlan>;
 pub struct Found {
     /// Whether it was asked for the payload, however long.
     whole: bool,
-    /// What it has within the question's range.
+    /// What it has within the query's range.
     events: SmallMap<Stamp, Event>,
     /// Those of `events` that came without their payload.
     cut: BTreeSet<Stamp>,
-    /// The last stamp that the answer covers, in the question's direction; `None`: the whole range.
+    /// The last stamp that the answer covers, in the query's direction; `None`: the whole range.
     covered: Option<Stamp>,
     /// What retention has dropped there.
     horizon: Option<Horizon>,
@@ -132,8 +132,8 @@ pub struct Found {
 }
 
 impl ReadPlan {
-    /// `quorum` of the key's homes must answer `question`.
-    pub fn new(keyspace: KeyspaceId, key: Bytes, question: Question, quorum: Quorum) -> Self {
+    /// `quorum` of the key's homes must answer `query`.
+    pub fn new(keyspace: KeyspaceId, key: Bytes, query: KeyQuery, quorum: Quorum) -> Self {
         let quorum = if mutation::is(Mutation::ReadBeforeQuorum) {
             Quorum::new(quorum.homes().clone(), 1)
         } else {
@@ -142,7 +142,7 @@ impl ReadPlan {
         Self {
             keyspace,
             key,
-            question,
+            query,
             quorum,
             payloads: Payloads::All,
             partition: None,
@@ -172,7 +172,7 @@ impl Plan for ReadPlan {
     }
 
     /// Requests a long payload only if no other replica is expected to send it.
-    fn question(read: &Read) -> (Found, ReadQuery) {
+    fn first_request(read: &Read) -> (Found, ReadQuery) {
         let whole = !read.promising().any(|found| found.whole);
         let found = Found { whole, ..Found::default() };
         (found, read.query(if whole { u32::MAX } else { DIGEST_PAYLOAD_SIZE_MAX }))
@@ -180,8 +180,8 @@ impl Plan for ReadPlan {
 
     fn accept(&self, _: NodeId, found: &mut Found, answer: ReplicaAnswer) -> Result<(), Trouble> {
         found.has_later = false;
-        match (&self.question, answer) {
-            (Question::Newest { at }, ReplicaAnswer::Event { event, cut, horizon }) => {
+        match (&self.query, answer) {
+            (KeyQuery::Newest { at }, ReplicaAnswer::Event { event, cut, horizon }) => {
                 if event.as_ref().is_some_and(|it| !self.is_of_key(it) || it.stamp > *at) {
                     return Err(Trouble::Malformed);
                 }
@@ -196,7 +196,7 @@ impl Plan for ReadPlan {
                 }
             }
             (
-                Question::Versions { from, to, descending, .. },
+                KeyQuery::Versions { from, to, descending, .. },
                 ReplicaAnswer::Events { events, more, horizon },
             ) => {
                 let is_asked = |it: &Event| self.is_of_key(it) && (*from..=*to).contains(&it.stamp);
@@ -212,7 +212,7 @@ impl Plan for ReadPlan {
                 found.covered = covered.filter(|_| more);
                 found.events = events.into_iter().map(|event| (event.stamp, event)).collect();
             }
-            (Question::Attempt { .. }, ReplicaAnswer::Events { events, horizon, .. })
+            (KeyQuery::Attempt { .. }, ReplicaAnswer::Events { events, horizon, .. })
                 if events.iter().all(|event| self.is_of_key(event)) =>
             {
                 found.dropped_attempt = horizon.map(|horizon| horizon.gone);
@@ -237,12 +237,12 @@ impl Plan for ReadPlan {
     }
 
     fn evaluate(read: &mut Read) {
-        match read.plan().question {
-            Question::Newest { at } => read.evaluate_newest(at),
-            Question::Versions { from, to, descending, limit } => {
+        match read.plan().query {
+            KeyQuery::Newest { at } => read.evaluate_newest(at),
+            KeyQuery::Versions { from, to, descending, limit } => {
                 read.evaluate_versions((from, to), descending, limit as usize);
             }
-            Question::Attempt { request } => read.evaluate_attempt(request),
+            KeyQuery::Attempt { request } => read.evaluate_attempt(request),
         }
     }
 }
@@ -252,15 +252,15 @@ impl Read {
     fn query(&self, payload_size_max: u32) -> ReadQuery {
         let plan = self.plan();
         let (keyspace, key) = (plan.keyspace.0, Blob(plan.key.clone()));
-        match plan.question {
-            Question::Newest { at } => {
+        match plan.query {
+            KeyQuery::Newest { at } => {
                 let payload_size_max = payload_size_max.min(plan.payloads.size_max());
                 ReadQuery::Get { keyspace, key, at: WireStamp(at), payload_size_max }
             }
-            Question::Attempt { request: RequestId { client, sequence } } => {
+            KeyQuery::Attempt { request: RequestId { client, sequence } } => {
                 ReadQuery::Attempt { keyspace, key, client, sequence }
             }
-            Question::Versions { from, to, descending, limit } => ReadQuery::Versions {
+            KeyQuery::Versions { from, to, descending, limit } => ReadQuery::Versions {
                 keyspace,
                 key,
                 from: WireStamp(self.gone().map_or(from, |it| successor(it.gone).max(from))),

@@ -26,12 +26,12 @@ use crate::base::error::Refusal;
 use crate::base::types::{Client, ConnectionId, Instant};
 use crate::keyspaces::{Keyspace, Kind, settings};
 use crate::peer::KeyRange;
-use crate::requests::reads::key::Question;
+use crate::requests::reads::key::KeyQuery;
 use crate::requests::reads::reader::{Reader, Reading};
 use crate::requests::reads::route::{ClientRead, Page, Subject};
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, check_key, check_prefix};
+use crate::runtime::operations::{Next, OperationIds, Operations};
 use crate::topology::format::Features;
 
 /// Gets on this connection fail with `PayloadTooLarge` rather than return a long value. So a listener
@@ -44,7 +44,7 @@ const LATE_MS: u64 = 1000;
 /// The reads that this node coordinates for clients.
 #[derive(Debug)]
 pub(crate) struct Reads {
-    pub(crate) flights: Flights<Reading<ClientRead>>,
+    pub(crate) operations: Operations<Reading<ClientRead>>,
     /// Replicas that did not answer a read in time. Until then, others are asked first.
     late: BTreeMap<NodeId, Instant>,
     /// Ring partitions in which scans pass many deletes.
@@ -52,9 +52,9 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
-        let flights = Flights::new(ids);
-        Self { flights, late: BTreeMap::new(), tombstone_heavy: BTreeSet::new() }
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
+        let operations = Operations::new(ids);
+        Self { operations, late: BTreeMap::new(), tombstone_heavy: BTreeSet::new() }
     }
 
     pub(crate) fn handle(
@@ -75,20 +75,24 @@ impl Reads {
         let reader = receiver.plan(kernel, &keyspace, &self.late)?;
         receiver.client = kernel.admit(client)?;
         kernel.counters.reads += 1;
-        self.flights.launch(Reading { reader, receiver });
+        self.operations.launch(Reading { reader, receiver });
         Ok(())
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.flights, kernel, |asker, work| self.drive_read(asker, work));
+        drive_ready!(self.operations, kernel, |context, work| self.drive_read(context, work));
     }
 
-    fn drive_read(&mut self, asker: &mut Asker<'_>, work: &mut Reading<ClientRead>) -> Next {
-        let Some(mut result) = work.reader.drive(asker) else {
+    fn drive_read(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        work: &mut Reading<ClientRead>,
+    ) -> Next {
+        let Some(mut result) = work.reader.drive(context) else {
             return Next::Wait(work.reader.poll_timeout());
         };
-        let kernel = &mut *asker.kernel;
+        let kernel = &mut *context.kernel;
         match &work.reader {
             Reader::Read(read) => {
                 let until = kernel.now.mono.plus_ms(LATE_MS);
@@ -131,8 +135,8 @@ fn check(kernel: &Kernel, request: Request) -> Result<(Arc<Keyspace>, Level, Sub
     let (keyspace, level, subject) = match request {
         Request::Get { keyspace, key, at, level } => {
             check_key(&key)?;
-            let question = newest_at(at.map(|at| at.0));
-            (kernel.keyspace(&keyspace)?, level, Subject::Key(key.0, question))
+            let query = newest_at(at.map(|at| at.0));
+            (kernel.keyspace(&keyspace)?, level, Subject::Key(key.0, query))
         }
         Request::History { keyspace, key, from, to, descending, limit, level } => {
             check_key(&key)?;
@@ -140,8 +144,8 @@ fn check(kernel: &Kernel, request: Request) -> Result<(Arc<Keyspace>, Level, Sub
             if from.0 > to.0 {
                 return Err(Refusal::OutOfBounds("the range of stamps ends before it begins"));
             }
-            let question = Question::Versions { from: from.0, to: to.0, descending, limit };
-            (kernel.keyspace(&keyspace)?, level, Subject::Key(key.0, question))
+            let query = KeyQuery::Versions { from: from.0, to: to.0, descending, limit };
+            (kernel.keyspace(&keyspace)?, level, Subject::Key(key.0, query))
         }
         Request::Scan { keyspace, prefix, cursor, limit, deletes, level } => {
             check_limit(limit)?;
@@ -191,7 +195,7 @@ impl Subject {
     /// Whether the answer may have earlier versions, or keys that were deleted.
     fn is_past(&self) -> bool {
         match self {
-            Self::Key(_, question) => *question != newest_at(None),
+            Self::Key(_, query) => *query != newest_at(None),
             Self::Page(page) => page.deletes,
             Self::Range(range) => range.wanted.deletes,
         }
@@ -250,7 +254,7 @@ fn check_limit(limit: u32) -> Result<(), Refusal> {
     }
 }
 
-/// The question for a client's optional stamp.
-pub(crate) fn newest_at(at: Option<Stamp>) -> Question {
-    Question::Newest { at: at.unwrap_or(Stamp::MAX) }
+/// The query for a client's optional stamp.
+pub(crate) fn newest_at(at: Option<Stamp>) -> KeyQuery {
+    KeyQuery::Newest { at: at.unwrap_or(Stamp::MAX) }
 }

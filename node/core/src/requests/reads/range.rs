@@ -92,7 +92,7 @@ impl Plan for RangePlan {
         std::slice::from_ref(&self.quorum)
     }
 
-    fn question(range: &Range) -> (Found, ReadQuery) {
+    fn first_request(range: &Range) -> (Found, ReadQuery) {
         let plan = range.plan();
         let (keyspace, keys, rows) = (plan.keyspace.0, plan.wanted.keys.clone(), plan.wanted.limit);
         let (all_deletes, is_keyless) =

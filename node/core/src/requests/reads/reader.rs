@@ -1,4 +1,4 @@
-//! [`Reader`]: a read of one key or of a page, and how its questions reach the replicas.
+//! [`Reader`]: a read of one key or of a page, and how its requests reach the replicas.
 
 use starling_clock::NodeId;
 use starling_storage::Provenance;
@@ -9,13 +9,13 @@ use super::key::Read;
 use super::range::Range;
 use super::scan::Scan;
 use super::spread::Spread;
-use crate::base::asks::AskId;
+use crate::base::pending::RequestNumber;
 use crate::clock::instant::Instant;
 use crate::local::replica::{Declined, ReplicaAnswer};
 use crate::peer::WriteOutcome;
-use crate::runtime::asker::{Asker, drive_until_done};
-use crate::runtime::flights::{Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_until_done};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, Operations, Purpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// A read in flight, and the receiver of its result.
@@ -28,12 +28,12 @@ pub(crate) struct Reading<T> {
 impl<T> Reading<T> {
     /// Drives the reads that are ready until one ends. Returns its receiver and its result.
     pub(crate) fn next_ended(
-        reads: &mut Flights<Self>,
+        reads: &mut Operations<Self>,
         kernel: &mut Kernel,
     ) -> Option<(T, Result<ReadValue, ReadFailure>)> {
         let mut found = None;
-        let ended = drive_until_done!(reads, kernel, |asker, work| {
-            found = work.reader.drive(asker);
+        let ended = drive_until_done!(reads, kernel, |context, work| {
+            found = work.reader.drive(context);
             Next::new(found.is_some(), work.reader.poll_timeout())
         })?;
         Some((ended.work.receiver, found?))
@@ -45,7 +45,7 @@ pub(crate) trait Receiver {
     /// The read as it would begin now; `None` if it cannot.
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader>;
 
-    /// Whether the read should rather fail than wait for an ailing replica that it needs.
+    /// Whether the read should rather fail than wait for a degraded replica that it needs.
     fn is_optional(&self) -> bool {
         false
     }
@@ -62,11 +62,11 @@ impl<T: Receiver> Work for Reading<T> {
 
     fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         match (replied.purpose, replied.reply) {
-            (Purpose::Read(ask), Reply::Read(answer)) => {
-                self.reader.handle_answer(AskId(ask), answer);
+            (Purpose::Read(number), Reply::Read(answer)) => {
+                self.reader.handle_answer(RequestNumber(number), answer);
             }
-            (Purpose::Write(ask), Reply::Outcomes(outcomes)) => {
-                self.reader.handle_repaired(AskId(ask), &outcomes);
+            (Purpose::Write(number), Reply::Outcomes(outcomes)) => {
+                self.reader.handle_repaired(RequestNumber(number), &outcomes);
             }
             _ => return Err(Mismatch),
         }
@@ -87,11 +87,11 @@ impl<T: Receiver> Work for Reading<T> {
         true
     }
 
-    fn handle_ailing(&mut self, _: &Kernel, node: NodeId) -> bool {
+    fn handle_degraded(&mut self, _: &Kernel, node: NodeId) -> bool {
         if self.receiver.is_optional() {
             self.reader.handle_unreachable(node);
         } else {
-            self.reader.handle_ailing(node);
+            self.reader.handle_degraded(node);
         }
         true
     }
@@ -110,41 +110,43 @@ impl Reader {
     /// Asks the replicas what is to be asked. Returns the result, once there is one.
     pub(crate) fn drive(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
     ) -> Option<Result<ReadValue, ReadFailure>> {
         match self {
-            Self::Spread(spread) => spread.drive(asker),
+            Self::Spread(spread) => spread.drive(context),
             Self::Read(read) => {
                 let partition = read.plan().partition;
-                self.drive_part(asker, 0, partition.as_slice())
+                self.drive_part(context, 0, partition.as_slice())
             }
-            Self::Scan(_) | Self::Range(_) => self.drive_part(asker, 0, &[]),
+            Self::Scan(_) | Self::Range(_) => self.drive_part(context, 0, &[]),
         }
     }
 
-    /// The same for a part of a [`Spread`], whose questions are numbered from `first` on and are about
-    /// these `partitions` of the ring.
+    /// The same for a part of a [`Spread`], whose requests are numbered from `first` on and are
+    /// about these `partitions` of the ring.
     pub(super) fn drive_part(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         first: u32,
         partitions: &[u32],
     ) -> Option<Result<ReadValue, ReadFailure>> {
         let mut answer = None;
         while let Some(output) = self.poll_output() {
             match output {
-                ReadOutput::Ask { ask, to, query }
-                    if to == asker.kernel.node()
-                        && !asker.kernel.answers_reads_of(query.keyspace().unwrap_or_default()) =>
+                ReadOutput::Ask { number, to, query }
+                    if to == context.kernel.node()
+                        && !context
+                            .kernel
+                            .answers_reads_of(query.keyspace().unwrap_or_default()) =>
                 {
-                    self.handle_answer(ask, ReplicaAnswer::Declined(Declined::Incomplete));
+                    self.handle_answer(number, ReplicaAnswer::Declined(Declined::Incomplete));
                 }
-                ReadOutput::Ask { ask, to, query } => {
-                    asker.ask_read(to, first | ask.0, query.within(partitions), true);
+                ReadOutput::Ask { number, to, query } => {
+                    context.ask_read(to, first | number.0, query.within(partitions), true);
                 }
-                ReadOutput::Repair { ask, to, events } => {
-                    asker.kernel.counters.read_repairs += 1;
-                    asker.ask_copy(to, first | ask.0, events, Provenance::ReadRepair);
+                ReadOutput::Repair { number, to, events } => {
+                    context.kernel.counters.read_repairs += 1;
+                    context.ask_copy(to, first | number.0, events, Provenance::ReadRepair);
                 }
                 ReadOutput::Answer(result) => {
                     assert!(answer.replace(result).is_none(), "a read answers once");
@@ -154,27 +156,27 @@ impl Reader {
         answer
     }
 
-    fn handle_answer(&mut self, ask: AskId, answer: ReplicaAnswer) {
+    fn handle_answer(&mut self, number: RequestNumber, answer: ReplicaAnswer) {
         match self {
-            Self::Read(read) => read.handle_answer(ask, answer),
-            Self::Scan(scan) => scan.handle_answer(ask, answer),
-            Self::Range(range) => range.handle_answer(ask, answer),
+            Self::Read(read) => read.handle_answer(number, answer),
+            Self::Scan(scan) => scan.handle_answer(number, answer),
+            Self::Range(range) => range.handle_answer(number, answer),
             Self::Spread(spread) => {
-                if let Some((reader, ask)) = spread.reader_of(ask) {
-                    reader.handle_answer(ask, answer);
+                if let Some((reader, number)) = spread.reader_of(number) {
+                    reader.handle_answer(number, answer);
                 }
             }
         }
     }
 
-    fn handle_repaired(&mut self, ask: AskId, outcomes: &[WriteOutcome]) {
+    fn handle_repaired(&mut self, number: RequestNumber, outcomes: &[WriteOutcome]) {
         match self {
-            Self::Read(read) => read.handle_repaired(ask, outcomes),
-            Self::Scan(scan) => scan.handle_repaired(ask, outcomes),
-            Self::Range(range) => range.handle_repaired(ask, outcomes),
+            Self::Read(read) => read.handle_repaired(number, outcomes),
+            Self::Scan(scan) => scan.handle_repaired(number, outcomes),
+            Self::Range(range) => range.handle_repaired(number, outcomes),
             Self::Spread(spread) => {
-                if let Some((reader, ask)) = spread.reader_of(ask) {
-                    reader.handle_repaired(ask, outcomes);
+                if let Some((reader, number)) = spread.reader_of(number) {
+                    reader.handle_repaired(number, outcomes);
                 }
             }
         }
@@ -191,12 +193,14 @@ impl Reader {
         }
     }
 
-    fn handle_ailing(&mut self, node: NodeId) {
+    fn handle_degraded(&mut self, node: NodeId) {
         match self {
-            Self::Read(read) => read.handle_ailing(node),
-            Self::Scan(scan) => scan.handle_ailing(node),
-            Self::Range(range) => range.handle_ailing(node),
-            Self::Spread(spread) => spread.readers().for_each(|reader| reader.handle_ailing(node)),
+            Self::Read(read) => read.handle_degraded(node),
+            Self::Scan(scan) => scan.handle_degraded(node),
+            Self::Range(range) => range.handle_degraded(node),
+            Self::Spread(spread) => {
+                spread.readers().for_each(|reader| reader.handle_degraded(node))
+            }
         }
     }
 

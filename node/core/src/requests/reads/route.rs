@@ -16,7 +16,7 @@ use starling_wire::Level;
 
 use super::SHORT_GETS;
 use super::gather::Candidates;
-use super::key::{Payloads, Question, Read, ReadPlan};
+use super::key::{KeyQuery, Payloads, Read, ReadPlan};
 use super::range::{Range, RangePlan, Source};
 use super::reader::{Reader, Receiver};
 use super::rows::Wanted;
@@ -29,7 +29,7 @@ use crate::keyspaces::{Keyspace, settings};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
-/// This many reads in a row ask the same replicas, so that their questions share packets.
+/// This many reads in a row ask the same replicas, so that their requests share packets.
 const READS_PER_TURN: u64 = 16;
 
 /// 2^64 divided by the golden ratio.
@@ -58,13 +58,13 @@ impl ReadParams {
         kernel: &Kernel,
         log: LogId,
         key: Bytes,
-        question: Question,
+        query: KeyQuery,
         payloads: Payloads,
     ) -> Reader {
         let (quorum, candidates) = self.route(kernel, log);
         Reader::Read(Read::new(
             kernel.now.mono,
-            ReadPlan::new(log.keyspace, key, question, quorum).of_payloads(payloads),
+            ReadPlan::new(log.keyspace, key, query, quorum).of_payloads(payloads),
             candidates,
         ))
     }
@@ -103,7 +103,7 @@ impl ReadParams {
 
 #[derive(Debug)]
 pub(super) enum Subject {
-    Key(Bytes, Question),
+    Key(Bytes, KeyQuery),
     Page(Box<Page>),
     Range(Box<Ranged>),
 }
@@ -157,7 +157,7 @@ impl ClientRead {
         let hedge_ms = kernel.limits.hedge_after_ms;
         let in_time = |nodes| Candidates { nodes, deadline: self.params.deadline, hedge_ms };
         match &self.subject {
-            Subject::Key(key, question)
+            Subject::Key(key, query)
                 if keyspace.is_topic() && !mutation::is(Mutation::ReadHomeOnly) =>
             {
                 if self.payloads() == Payloads::Short
@@ -167,11 +167,11 @@ impl ClientRead {
                         "a record without a key is always read whole",
                     ));
                 }
-                let spread = Spread::of_key(kernel, keyspace, self.params, key, question.clone());
+                let spread = Spread::of_key(kernel, keyspace, self.params, key, query.clone());
                 Ok(spread.of_payloads(self.payloads()).into())
             }
             Subject::Range(range) => Ok(range.begin(kernel, keyspace, self.params)),
-            Subject::Key(key, question) => {
+            Subject::Key(key, query) => {
                 let quorum = self.params.quorum(homes(partitioning.ring_partition_of(key)));
                 let nodes = candidates(kernel, late, quorum.homes());
                 let Count { nodes: reachable, needed } = quorum.count(|node| nodes.contains(&node));
@@ -182,7 +182,7 @@ impl ClientRead {
                         replicas: quorum.homes().replicas(),
                     });
                 }
-                let plan = ReadPlan::new(keyspace.id, key.clone(), question.clone(), quorum);
+                let plan = ReadPlan::new(keyspace.id, key.clone(), query.clone(), quorum);
                 Ok(Reader::Read(Read::new(now, plan.of_payloads(self.payloads()), in_time(nodes))))
             }
             Subject::Page(page) => {
@@ -245,9 +245,9 @@ fn candidates(kernel: &Kernel, late: &BTreeMap<NodeId, Instant>, homes: &Homes) 
 }
 
 /// Moves replicas that are not known to be complete to the end: they would most likely decline.
-/// The ailing ones come just before those.
+/// The degraded ones come just before those.
 fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
-    candidates.sort_by_key(|&node| (!answers(kernel, node), kernel.ailment(node)));
+    candidates.sort_by_key(|&node| (!answers(kernel, node), kernel.degradation(node)));
 }
 
 fn answers(kernel: &Kernel, node: NodeId) -> bool {

@@ -139,7 +139,7 @@ impl Plan for ScanPlan {
         &self.quorums
     }
 
-    fn question(scan: &Scan) -> (Found, ReadQuery) {
+    fn first_request(scan: &Scan) -> (Found, ReadQuery) {
         let plan = scan.plan();
         let (first, last) = plan.ring_range().into_inner();
         let query = ReadQuery::Scan {

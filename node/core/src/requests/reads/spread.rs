@@ -4,8 +4,8 @@
 //! Invariants:
 //!
 //! - Each partition is read at the level, as any other read does. If one fails, all does.
-//! - Partitions with the same replicas are read together, with one question to a replica. Only reads of
-//!   a key's past take them one by one: each has its own horizon.
+//! - Partitions with the same replicas are read together, with one request to a replica. Only reads
+//!   of a key's past take them one by one: each has its own horizon.
 //! - At most [`READ_PARTITIONS_MAX`] such parts are read at a time, and their results are merged at
 //!   once, so memory is bounded.
 //! - Records without keys take a round for each partition, so their page ends after [`PAGE_MS`].
@@ -19,23 +19,23 @@ use starling_storage::{Event, LogId, Partitioning};
 use starling_wire::PAGE_BYTES_MAX;
 
 use super::answer::{ReadFailure, ReadValue};
-use super::key::{Payloads, Question};
+use super::key::{KeyQuery, Payloads};
 use super::range::Source;
 use super::reader::Reader;
 use super::route::ReadParams;
 use super::rows::{Rows, Wanted};
-use crate::base::asks::AskId;
 use crate::base::limits::{PAGE_MS, QUERY_PARTITIONS_MAX, READ_PARTITIONS_MAX};
+use crate::base::pending::RequestNumber;
 use crate::base::quorum::Homes;
 use crate::base::whole;
 use crate::clock::instant::Instant;
 use crate::keyspaces::Keyspace;
 use crate::peer::KeyRange;
-use crate::runtime::asker::Asker;
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
 
-/// The low bits of a question's number are those of its reader, and the others name the reader.
-const ASK_BITS: u32 = 16;
+/// The low bits of a request's number are those of its reader, and the others name the reader.
+const NUMBER_BITS: u32 = 16;
 /// A part is asked for at least this many rows, if the page has as many.
 const ROWS_MIN: u32 = 64;
 
@@ -65,7 +65,7 @@ pub(crate) struct Spread {
 enum Merged {
     Key {
         key: Bytes,
-        question: Question,
+        query: KeyQuery,
         versions: Versions,
     },
     /// `is_even`: the keys of a page are likely to be spread evenly, as those of one partition key are not.
@@ -100,10 +100,10 @@ impl Spread {
         keyspace: &Keyspace,
         params: ReadParams,
         key: &Bytes,
-        question: Question,
+        query: KeyQuery,
     ) -> Self {
-        let is_joint = question == Question::Newest { at: Stamp::MAX };
-        let merged = Merged::Key { key: key.clone(), question, versions: Versions::default() };
+        let is_joint = query == KeyQuery::Newest { at: Stamp::MAX };
+        let merged = Merged::Key { key: key.clone(), query, versions: Versions::default() };
         let mut spread = Self::new(kernel, keyspace, params, merged);
         let partitions = ring_partitions(spread.partitioning);
         if RecordKeys::is_of_keyspace(key, keyspace.id) {
@@ -171,11 +171,14 @@ impl Spread {
         Self { payloads, ..self }
     }
 
-    /// The reader that asked a question, and its own number of that.
-    pub(super) fn reader_of(&mut self, ask: AskId) -> Option<(&mut Reader, AskId)> {
+    /// The reader that sent a request, and its own number of that.
+    pub(super) fn reader_of(
+        &mut self,
+        number: RequestNumber,
+    ) -> Option<(&mut Reader, RequestNumber)> {
         let (.., reader) =
-            self.readers.iter_mut().find(|it| u32::from(it.0) == ask.0 >> ASK_BITS)?;
-        Some((reader, AskId(ask.0 % (1 << ASK_BITS))))
+            self.readers.iter_mut().find(|it| u32::from(it.0) == number.0 >> NUMBER_BITS)?;
+        Some((reader, RequestNumber(number.0 % (1 << NUMBER_BITS))))
     }
 
     pub(super) fn readers(&mut self) -> impl Iterator<Item = &mut Reader> {
@@ -189,19 +192,20 @@ impl Spread {
     /// As [`Reader::drive`].
     pub(super) fn drive(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
     ) -> Option<Result<ReadValue, ReadFailure>> {
         loop {
-            self.begin(asker.kernel);
+            self.begin(context.kernel);
             if self.readers.is_empty() {
                 return Some(Ok(self.finish()));
             }
             let mut results = Vec::new();
             self.readers.retain_mut(|(number, partitions, reader)| {
-                let result = reader.drive_part(asker, u32::from(*number) << ASK_BITS, partitions);
+                let result =
+                    reader.drive_part(context, u32::from(*number) << NUMBER_BITS, partitions);
                 let goes_on = result.is_none();
                 if let (false, Reader::Range(range)) = (goes_on, reader) {
-                    let many = asker.kernel.limits.scan_deletes_many;
+                    let many = context.kernel.limits.scan_deletes_many;
                     self.tombstone_heavy.extend(range.tombstone_heavy(many));
                 }
                 results.extend(result);
@@ -264,9 +268,9 @@ impl Spread {
 
     fn read_keys(&self, kernel: &Kernel, partitions: &[u32]) -> Reader {
         let (wanted, is_even) = match &self.merged {
-            Merged::Key { key, question, .. } => {
+            Merged::Key { key, query, .. } => {
                 let log = LogId { keyspace: self.params.keyspace, partition: partitions[0] };
-                return self.params.key(kernel, log, key.clone(), question.clone(), self.payloads);
+                return self.params.key(kernel, log, key.clone(), query.clone(), self.payloads);
             }
             Merged::Range { wanted, is_even, .. } => (wanted, *is_even),
         };
@@ -310,17 +314,17 @@ impl Spread {
                 rows.add(wanted, &events, cursor.and_then(|(_, key)| key).as_ref());
             }
             (Merged::Range { .. }, _) => unreachable!("a range answers with a page"),
-            (Merged::Key { key, question, versions }, value) => match value {
+            (Merged::Key { key, query, versions }, value) => match value {
                 ReadValue::Newest(event) => {
-                    versions.add(question, event.into_iter().collect(), false);
+                    versions.add(query, event.into_iter().collect(), false);
                 }
-                ReadValue::Versions { events, more } => versions.add(question, events, more),
+                ReadValue::Versions { events, more } => versions.add(query, events, more),
                 ReadValue::NotKept { oldest } => {
                     versions.oldest = versions.oldest.max(Some(oldest));
                 }
                 ReadValue::Page { mut rows, .. } => {
-                    rows.retain(|row| row.key == *key && question.covers(row.stamp));
-                    versions.add(question, rows, false);
+                    rows.retain(|row| row.key == *key && query.covers(row.stamp));
+                    versions.add(query, rows, false);
                 }
             },
         }
@@ -334,10 +338,10 @@ impl Spread {
                 events.retain(|event| wanted.shows(event));
                 ReadValue::Page { rows: events, cursor: bound.map(|key| (0, Some(key))) }
             }
-            Merged::Key { question, versions, .. } => {
+            Merged::Key { query, versions, .. } => {
                 let Versions { events, bound, oldest } = std::mem::take(versions);
-                match (&*question, oldest) {
-                    (&Question::Versions { from, .. }, _)
+                match (&*query, oldest) {
+                    (&KeyQuery::Versions { from, .. }, _)
                         if oldest.is_none() || (from == Stamp::ZERO && !events.is_empty()) =>
                     {
                         ReadValue::Versions { events, more: bound.is_some() }
@@ -381,10 +385,10 @@ fn parts(
 
 impl Versions {
     /// Adds the events of a partition, which has `more` beyond them.
-    fn add(&mut self, question: &Question, events: Vec<Event>, more: bool) {
-        let (descending, limit) = match *question {
-            Question::Versions { descending, limit, .. } => (descending, limit as usize),
-            Question::Newest { .. } | Question::Attempt { .. } => (true, 1),
+    fn add(&mut self, query: &KeyQuery, events: Vec<Event>, more: bool) {
+        let (descending, limit) = match *query {
+            KeyQuery::Versions { descending, limit, .. } => (descending, limit as usize),
+            KeyQuery::Newest { .. } | KeyQuery::Attempt { .. } => (true, 1),
         };
         let place = |stamp: Stamp| if descending { !stamp.to_bits() } else { stamp.to_bits() };
         let covered = events.last().filter(|_| more).map(|last| last.stamp);

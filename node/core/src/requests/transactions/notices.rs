@@ -50,7 +50,7 @@ fn node_to_ask(kernel: &Kernel, lock: &Lock, status: StatusKey) -> Option<NodeId
     let is_well = || {
         kernel.cluster.is_member(node)
             && kernel.membership.is_reachable(node)
-            && !kernel.is_ailing(node)
+            && !kernel.is_degraded(node)
     };
     (node == kernel.node() || is_well()).then_some(node)
 }

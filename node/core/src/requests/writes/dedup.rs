@@ -1,12 +1,12 @@
 //! [`Dedup`]: the writes that this node coordinates or has coordinated lately, by request id, so
-//! that a repetition joins the first attempt or gets its outcome (G2).
+//! that a retry joins the first attempt or gets its outcome (G2).
 //!
 //! Invariants:
 //!
 //! - At most [`REMEMBERED_REQUESTS_MAX`] requests; the oldest is forgotten first. That is harmless:
-//!   a repetition then looks for the event on the replicas.
-//! - Only successes are kept: after an unknown outcome, a repetition looks again.
-//! - At most [`JOINED_MAX`] repetitions wait for one request.
+//!   a retry then looks for the event on the replicas.
+//! - Only successes are kept: after an unknown outcome, a retry looks again.
+//! - At most [`JOINED_MAX`] retries wait for one request.
 //! - No hash of a value outlives an erasure.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +20,7 @@ use crate::base::limits::{JOINED_MAX, REMEMBERED_REQUESTS_MAX};
 use crate::base::types::Client;
 use crate::requests::writes::put::Written;
 
-/// What a request writes to: a repetition must have the same.
+/// What a request writes to: a retry must have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Subject {
     keyspace: u64,
@@ -111,7 +111,7 @@ impl Dedup {
                 Ok(Repeated::Done { written: *written, differs })
             }
             State::InFlight { waiting } if waiting.len() >= JOINED_MAX => {
-                Err(Refusal::TooManyRepetitions)
+                Err(Refusal::TooManyRetries)
             }
             State::InFlight { waiting } => {
                 waiting.push(repeater);
@@ -215,7 +215,7 @@ mod tests {
         Written { stamp: Stamp::ZERO, superseded: false, late: false, acks: 2 };
 
     #[test]
-    fn repetitions_join_then_get_the_outcome_unless_it_failed() {
+    fn retries_join_then_get_the_outcome_unless_it_failed() {
         let mut dedup = Dedup::default();
         let subject = Subject::of(7, b"key");
         assert_eq!(dedup.repeat(request(1), subject, repeater(1)), Ok(Repeated::Unknown));
@@ -225,7 +225,7 @@ mod tests {
             assert_eq!(dedup.repeat(request(1), subject, repeater(id)), Ok(Repeated::Joined));
         }
         let more = dedup.repeat(request(1), subject, repeater(99));
-        assert_eq!(more, Err(Refusal::TooManyRepetitions));
+        assert_eq!(more, Err(Refusal::TooManyRetries));
         let recreated = dedup.repeat(request(1), Subject::of(8, b"key"), repeater(1));
         assert!(matches!(recreated, Ok(Repeated::Unknown)));
         let other = dedup.repeat(request(1), Subject::of(7, b"other"), repeater(1));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn repetitions_are_compared_with_what_was_written_until_an_erasure() {
+    fn retries_are_compared_with_what_was_written_until_an_erasure() {
         let mut dedup = Dedup::default();
         let subject = Subject::of(7, b"key");
         let other = Repeater { client: client(2), content: Some(8) };

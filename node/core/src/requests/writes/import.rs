@@ -24,9 +24,9 @@ use crate::base::limits::PEER_EVENTS_MAX;
 use crate::base::types::{Client, Instant};
 use crate::keyspaces::{Change, Import, Keyspace};
 use crate::peer::WriteOutcome;
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Next;
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::{Kernel, check_key, check_stored_key};
+use crate::runtime::operations::Next;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
 
@@ -226,14 +226,18 @@ impl Batch {
     }
 }
 
-pub(super) fn drive(writes: &mut Writes, asker: &mut Asker<'_>, batch: &mut Batch) -> Next {
+pub(super) fn drive(
+    writes: &mut Writes,
+    context: &mut OperationContext<'_>,
+    batch: &mut Batch,
+) -> Next {
     let events = std::mem::take(&mut batch.events);
     if !events.is_empty() {
         for &to in &batch.waiting {
-            asker.ask_copy(to, 0, events.clone(), Provenance::Transfer);
+            context.ask_copy(to, 0, events.clone(), Provenance::Transfer);
         }
     }
-    let kernel = &mut *asker.kernel;
+    let kernel = &mut *context.kernel;
     if batch.waiting.is_empty() {
         let nodes = u32::try_from(batch.replicas).expect("a key has at most 16 home replicas");
         kernel

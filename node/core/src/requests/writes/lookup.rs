@@ -15,7 +15,7 @@ use crate::clock::instant::Instant;
 use crate::keyspaces::Keyspace;
 use crate::requests::reads::answer::{ReadFailure, ReadValue};
 use crate::requests::reads::gather::Candidates;
-use crate::requests::reads::key::{Question, Read, ReadPlan};
+use crate::requests::reads::key::{KeyQuery, Read, ReadPlan};
 use crate::requests::reads::reader::{Reader, Reading, Receiver};
 use crate::requests::reads::route::ReadParams;
 use crate::runtime::health::Health;
@@ -55,25 +55,25 @@ impl Retry {
         let reachable = plan.replicas.iter().filter(|(_, reachable)| *reachable);
         let mut candidates: Vec<_> = reachable.map(|(node, _)| *node).collect();
         let own = kernel.node();
-        candidates.sort_by_key(|&node| (kernel.ailment(node), node != own));
+        candidates.sort_by_key(|&node| (kernel.degradation(node), node != own));
         if candidates.is_empty() {
             return None;
         }
-        let (question, quorum) = if self.dropped.is_some() {
-            (Question::Newest { at: Stamp::MAX }, plan.needed.quorum().clone())
+        let (query, quorum) = if self.dropped.is_some() {
+            (KeyQuery::Newest { at: Stamp::MAX }, plan.needed.quorum().clone())
         } else {
             // Below a majority, the search would need every replica. Such levels choose
-            // availability, so it does not wait for an ailing replica if there is a fit one.
+            // availability, so it does not wait for a degraded replica if there is a healthy one.
             let quorum = plan.needed.quorum();
-            let skips_ailing = !quorum.is_majority() && !kernel.is_ailing(candidates[0]);
+            let skips_degraded = !quorum.is_majority() && !kernel.is_degraded(candidates[0]);
             let is_awaited =
-                |node| candidates.contains(&node) && !(skips_ailing && kernel.is_ailing(node));
+                |node| candidates.contains(&node) && !(skips_degraded && kernel.is_degraded(node));
             let crossing = quorum.crossing(is_awaited);
-            (Question::Attempt { request: plan.event.request }, crossing)
+            (KeyQuery::Attempt { request: plan.event.request }, crossing)
         };
         let Event { keyspace, ref key, partition, .. } = plan.event;
         let is_elsewhere = kernel.place(keyspace, key) != Some(partition);
-        let read = ReadPlan::new(keyspace, key.clone(), question, quorum)
+        let read = ReadPlan::new(keyspace, key.clone(), query, quorum)
             .in_partition(is_elsewhere.then_some(partition));
         let candidates = Candidates {
             nodes: candidates,

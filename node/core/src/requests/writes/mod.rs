@@ -42,9 +42,9 @@ use crate::keyspaces::{Keyspace, settings};
 use crate::logs::cuts::{Cuts, Settled};
 use crate::repair::handoff::Handoff;
 use crate::requests::reads::reader::Reading;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, check_key};
+use crate::runtime::operations::{Next, OperationIds, Operations};
 use dedup::{Dedup, Repeated, Repeater, Subject};
 use latency::Latency;
 use lookup::{Retry, continue_retry};
@@ -68,11 +68,11 @@ pub(crate) struct WriteRequest {
 /// The writes that this node coordinates.
 #[derive(Debug)]
 pub(crate) struct Writes {
-    pub(crate) puts: Flights<PutWork>,
-    pub(crate) lookups: Flights<Reading<Retry>>,
-    pub(crate) searches: Flights<Reading<Search>>,
-    pub(crate) ordered: Flights<OrderedWork>,
-    pub(crate) imports: Flights<import::Batch>,
+    pub(crate) puts: Operations<PutWork>,
+    pub(crate) lookups: Operations<Reading<Retry>>,
+    pub(crate) searches: Operations<Reading<Search>>,
+    pub(crate) ordered: Operations<OrderedWork>,
+    pub(crate) imports: Operations<import::Batch>,
     /// The finished pieces of producers' batches.
     appended: VecDeque<Appended>,
     /// The finished writes of expiries, each with whether the log has accepted any of them.
@@ -100,13 +100,13 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(ids: &mut OperationIds) -> Self {
         Self {
-            puts: Flights::new(ids),
-            lookups: Flights::new(ids),
-            searches: Flights::new(ids),
-            ordered: Flights::new(ids),
-            imports: Flights::new(ids),
+            puts: Operations::new(ids),
+            lookups: Operations::new(ids),
+            searches: Operations::new(ids),
+            ordered: Operations::new(ids),
+            imports: Operations::new(ids),
             appended: VecDeque::new(),
             expired: VecDeque::new(),
             deleted: VecDeque::new(),
@@ -234,7 +234,7 @@ impl Writes {
         kernel.counters.writes += 1;
         let (token, orphans) = self.dedup.begin(header.request, subject, content);
         for orphan in orphans {
-            kernel.refuse(orphan, Refusal::TooManyRepetitions);
+            kernel.refuse(orphan, Refusal::TooManyRetries);
         }
         let request = header.request;
         let arrived = kernel.now.mono;
@@ -278,7 +278,7 @@ impl Writes {
         true
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(
         &mut self,
         kernel: &mut Kernel,
@@ -290,35 +290,35 @@ impl Writes {
         while let Some((retry, found)) = Reading::next_ended(&mut self.lookups, kernel) {
             continue_retry(self, kernel, retry, found);
         }
-        drive_ready!(self.puts, kernel, |asker, work| {
-            self.drive_put(asker, work, stamps, handoff, cuts)
+        drive_ready!(self.puts, kernel, |context, work| {
+            self.drive_put(context, work, stamps, handoff, cuts)
         });
-        drive_ready!(self.imports, kernel, |asker, batch| import::drive(self, asker, batch));
+        drive_ready!(self.imports, kernel, |context, batch| import::drive(self, context, batch));
         ordered::drive_all(self, kernel, stamps, cuts);
     }
 
     fn drive_put(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         work: &mut PutWork,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
         cuts: &mut Cuts,
     ) -> Next {
-        if let Some(result) = work.drive(asker, stamps, handoff, cuts) {
-            self.finish(asker.kernel, work.job, &result);
+        if let Some(result) = work.drive(context, stamps, handoff, cuts) {
+            self.finish(context.kernel, work.job, &result);
         }
         let done = work.put.is_done();
         if done {
-            self.lingering.remove(&asker.id);
+            self.lingering.remove(&context.id);
             self.bytes -= work.job.size;
-        } else if work.put.is_answered() && self.lingering.insert(asker.id) {
+        } else if work.put.is_answered() && self.lingering.insert(context.id) {
             // Slow replicas must not hold memory that new writes need.
-            let limits = &asker.kernel.limits;
+            let limits = &context.kernel.limits;
             let many = self.lingering.len() > limits.lingering_max;
             if many || self.bytes > limits.write_bytes_max / 2 {
                 work.put.hint_slow_replicas();
-                return self.drive_put(asker, work, stamps, handoff, cuts);
+                return self.drive_put(context, work, stamps, handoff, cuts);
             }
         }
         Next::new(done, work.poll_timeout())

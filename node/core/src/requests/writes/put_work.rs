@@ -18,9 +18,9 @@ use crate::local::storage::StorageRequest;
 use crate::logs::cuts::Cuts;
 use crate::peer::{PeerMessage, WriteOutcome, encode_event};
 use crate::repair::handoff::Handoff;
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Purpose;
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::Purpose;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
@@ -77,7 +77,7 @@ impl PutWork {
     /// Carries out what the machine asks for. Returns the client's answer, once it is due.
     pub(super) fn drive(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
         cuts: &mut Cuts,
@@ -85,40 +85,40 @@ impl PutWork {
         let mut answer = None;
         while let Some(output) = self.put.poll_output() {
             match output {
-                PutOutput::Stamp { above } => give_stamp(asker, self, stamps, above),
+                PutOutput::Stamp { above } => give_stamp(context, self, stamps, above),
                 PutOutput::Send { to, event, mode, attempt } => {
-                    self.send(asker, cuts, to, event, mode, attempt);
+                    self.send(context, cuts, to, event, mode, attempt);
                 }
                 PutOutput::Hint { to, event, .. }
-                    if asker.kernel.take_stamp(event.stamp).is_err() =>
+                    if context.kernel.take_stamp(event.stamp).is_err() =>
                 {
                     self.put.handle_hinted(to, false);
                 }
                 PutOutput::Hint { to, event, wait: true } => {
-                    let request = handoff.request(asker.kernel, to, event, true);
-                    asker.ask_storage(Purpose::Hint(to), request);
+                    let request = handoff.request(context.kernel, to, event, true);
+                    context.ask_storage(Purpose::Hint(to), request);
                 }
                 PutOutput::Hint { to, event, wait: false } => {
-                    handoff.store(asker.kernel, to, event);
+                    handoff.store(context.kernel, to, event);
                 }
                 PutOutput::Answer(result) => answer = Some(result),
             }
         }
         if !self.put.is_stamping() {
-            stamps.forget(asker.id);
+            stamps.forget(context.id);
         }
         let is_held_up = self.put.is_held_up_by_closed() && !mutation::is(Mutation::WaitForThird);
-        let Kernel { now, limits, .. } = &*asker.kernel;
+        let Kernel { now, limits, .. } = &*context.kernel;
         // A new stamp sends the value to all replicas again, so a large value waits longer.
-        let patience_ms = limits.hedge_after_ms + transfer_ms(self.job.size).min(BYPASS_MS_MAX);
+        let timeout_ms = limits.hedge_after_ms + transfer_ms(self.job.size).min(BYPASS_MS_MAX);
         self.bypass_at =
-            is_held_up.then(|| self.bypass_at.unwrap_or_else(|| now.mono.plus_ms(patience_ms)));
+            is_held_up.then(|| self.bypass_at.unwrap_or_else(|| now.mono.plus_ms(timeout_ms)));
         answer
     }
 
     fn send(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         cuts: &mut Cuts,
         to: NodeId,
         event: Event,
@@ -128,22 +128,22 @@ impl PutWork {
         let purpose = Purpose::Write(attempt);
         let provenance = Provenance::Write;
         let sync = self.job.sync;
-        if to == asker.kernel.node() {
-            if let Err(refused) = asker.kernel.take_event(&event) {
+        if to == context.kernel.node() {
+            if let Err(refused) = context.kernel.take_event(&event) {
                 self.put.handle_outcome(to, attempt, refused);
                 return;
             }
             let events = vec![event];
             let request = StorageRequest::Apply { events, provenance, mode, sync };
             cuts.note_apply(&request);
-            asker.ask_storage(purpose, request);
+            context.ask_storage(purpose, request);
             return;
         }
-        asker.questions.forget_writes_to(to);
-        let epoch = asker.kernel.epoch();
-        let disks = Some(asker.kernel.named_disks());
+        context.requests.forget_writes_to(to);
+        let epoch = context.kernel.epoch();
+        let disks = Some(context.kernel.named_disks());
         let events = vec![self.encoded(attempt, &event)].into();
-        asker.ask_peer(to, purpose, |op| PeerMessage::Write {
+        context.ask_peer(to, purpose, |op| PeerMessage::Write {
             op,
             epoch,
             disks,
@@ -232,25 +232,25 @@ pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId
 
 /// Gives a stamp now, or lets the write wait for one.
 fn give_stamp(
-    asker: &mut Asker<'_>,
+    context: &mut OperationContext<'_>,
     work: &mut PutWork,
     stamps: &mut Stamps,
     above: Option<Stamp>,
 ) {
     let within_ms = if above.is_some() { RESTAMP_MS } else { STAMP_MS };
-    let is_held_up = within_ms < asker.kernel.now.mono.since_ms(work.job.arrived);
+    let is_held_up = within_ms < context.kernel.now.mono.since_ms(work.job.arrived);
     if is_held_up && work.job.until == HybridTime::MAX {
         work.put.handle_too_late();
         return;
     }
     if let Some(above) = above {
-        asker.kernel.counters.restamps += 1;
-        if asker.kernel.take_stamp(above).is_err() {
+        context.kernel.counters.restamps += 1;
+        if context.kernel.take_stamp(above).is_err() {
             work.put.handle_skewed();
             return;
         }
     }
-    match stamps.give(asker.kernel, asker.id, work.job.seen) {
+    match stamps.give(context.kernel, context.id, work.job.seen) {
         Ok(Some(stamp)) if work.job.until < stamp.time => work.put.handle_too_late(),
         Ok(Some(stamp)) => work.put.handle_stamp(stamp),
         Ok(None) => {}

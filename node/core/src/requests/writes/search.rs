@@ -27,7 +27,8 @@ use crate::runtime::kernel::Kernel;
 pub(crate) enum Seeker {
     Put(Box<(WriteJob, PutPlan)>),
     Ordered(Box<across::Waiting>),
-    /// The flight of an erasure. It also searches keyspaces that are not topics, to count its keys.
+    /// The operation of an erasure. It also searches keyspaces that are not topics, to count its
+    /// keys.
     Erasure(u64),
 }
 
@@ -55,7 +56,7 @@ impl Places {
     }
 }
 
-/// The end of an erasure's search: its flight, the key, and where that is.
+/// The end of an erasure's search: its operation, the key, and where that is.
 pub(crate) type Searched = (u64, Bytes, Result<Places, ReadFailure>);
 
 /// See the module documentation.
@@ -119,7 +120,7 @@ impl Search {
         match self.seeker {
             Seeker::Put(put) => lookup::place(writes, kernel, put.0, put.1, found.ok()),
             Seeker::Ordered(waiting) => waiting.resume(writes, kernel, found),
-            Seeker::Erasure(flight) => writes.searched.push_back((flight, self.key, found)),
+            Seeker::Erasure(operation) => writes.searched.push_back((operation, self.key, found)),
         }
     }
 }

@@ -27,7 +27,7 @@ impl Observer {
         let PeerMessage::Ring(message) = message else { return None };
         let said = match message {
             RingMessage::Poll { epoch, duty, .. } => format!("{} in epoch {epoch}", verb(*duty)),
-            RingMessage::Polled { duty, standing, .. } if standing.left == 0 => {
+            RingMessage::Polled { duty, progress, .. } if progress.left == 0 => {
                 format!("{}: done", verb(*duty))
             }
             RingMessage::Polled { duty, .. } => format!("{}: not yet", verb(*duty)),

@@ -38,7 +38,7 @@ use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
 pub use table::{DiskTable, Installed, Stage};
 
-/// Delay before unanswered questions are repeated, in milliseconds.
+/// Delay before unanswered requests are repeated, in milliseconds.
 pub(crate) const RETRY_MS: u64 = 300;
 /// While there are new changes, the others are told their number this often, in milliseconds. A
 /// disk that is set back by less may go unnoticed.
@@ -332,7 +332,8 @@ impl Disks {
         }
     }
 
-    /// Another epoch has begun, with these members. Answers count only in the epoch of their question.
+    /// Another epoch has begun, with these members. Answers count only in the epoch of their
+    /// request.
     pub fn handle_members(&mut self, now: Instant, voters: &Quorum, bystanders: &BTreeSet<NodeId>) {
         let is_member = |node| voters.homes().contains(node) || bystanders.contains(&node);
         self.table.set_members(is_member, bystanders.clone());

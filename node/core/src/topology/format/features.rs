@@ -130,7 +130,7 @@ impl Features {
     }
 
     /// The event of an update has the hash of its patch, and a proposer can tell a peer how a
-    /// repetition varies from the first write under its id.
+    /// retry varies from the first write under its id.
     pub const fn has_variations(self) -> bool {
         5 <= self.format
     }
@@ -242,7 +242,7 @@ impl Features {
         6 <= self.format
     }
 
-    /// Nodes store the answers to changes over HTTP, and so recognize each other's repetitions.
+    /// Nodes store the answers to changes over HTTP, and so recognize each other's retries.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format
     }

@@ -1,7 +1,7 @@
 //! [`Conductor`]: drives a change of the ring. It asks all members how far they are with a duty, goes
 //! on to the next one once all have confirmed it, and after the last proposes the next epoch.
 //!
-//! Any voter may do that, and the lowest fit one does. It keeps no state that another would
+//! Any voter may do that, and the lowest healthy one does. It keeps no state that another would
 //! need.
 //!
 //! Invariants:
@@ -19,7 +19,7 @@ use starling_wire::RingPhase;
 use crate::agreement::{Agreement, first_ring};
 use crate::clock::instant::Instant;
 use crate::keyspaces::{RingChange, Step};
-use crate::peer::{Duty, PeerMessage, RingMessage, Standing};
+use crate::peer::{Duty, DutyProgress, PeerMessage, RingMessage};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
 
@@ -44,7 +44,7 @@ struct Round {
     duty: Duty,
     keyspaces: u64,
     disks: u64,
-    standings: BTreeMap<NodeId, Standing>,
+    progress: BTreeMap<NodeId, DutyProgress>,
     /// The least that was left to do, and when.
     least: (u64, Instant),
 }
@@ -56,14 +56,14 @@ impl Round {
             duty,
             keyspaces,
             disks,
-            standings: BTreeMap::new(),
+            progress: BTreeMap::new(),
             least: (u64::MAX, kernel.now.mono),
         }
     }
 
     fn left(&self, node: NodeId) -> u64 {
-        let counts = |it: &&Standing| (it.keyspaces, it.disks) == (self.keyspaces, self.disks);
-        self.standings
+        let counts = |it: &&DutyProgress| (it.keyspaces, it.disks) == (self.keyspaces, self.disks);
+        self.progress
             .get(&node)
             .filter(counts)
             .map_or(u32::MAX.into(), |it| it.left.min(u32::MAX.into()))
@@ -109,9 +109,9 @@ impl Conductor {
         self.polled_at = now;
     }
 
-    pub(super) fn handle_polled(&mut self, from: NodeId, duty: Duty, standing: Standing) {
+    pub(super) fn handle_polled(&mut self, from: NodeId, duty: Duty, progress: DutyProgress) {
         if let Some(round) = self.round.as_mut().filter(|round| round.duty == duty) {
-            round.standings.insert(from, standing);
+            round.progress.insert(from, progress);
         }
     }
 
@@ -147,8 +147,8 @@ impl Conductor {
             agreement.step(kernel, RingChange::Step { step, epoch, keyspaces, disks });
         }
         let round = self.round.as_mut().filter(|_| is_first)?;
-        round.standings.retain(|node, _| kernel.membership.is_reachable(*node));
-        let (duty, is_strained) = (round.duty, round.standings.values().any(|it| it.is_strained));
+        round.progress.retain(|node, _| kernel.membership.is_reachable(*node));
+        let (duty, is_strained) = (round.duty, round.progress.values().any(|it| it.is_strained));
         let poll = RingMessage::Poll { epoch: kernel.epoch(), duty, is_strained };
         let peers: Vec<NodeId> =
             kernel.cluster.peers().filter(|&it| kernel.membership.is_reachable(it)).collect();
@@ -203,7 +203,7 @@ impl Conductor {
                     .then_some(Step::FallBack);
             }
             Duty::Fence => {
-                Duty::Drain(round.standings.values().map(|it| it.fence).max().unwrap_or_default())
+                Duty::Drain(round.progress.values().map(|it| it.fence).max().unwrap_or_default())
             }
             Duty::Drain(fence) => Duty::CatchUp(fence),
             Duty::CatchUp(_) => return Some(Step::Switch),

@@ -27,9 +27,9 @@ use starling_wire::RingPhase;
 use super::record::{self, Place, Record};
 use crate::clock::instant::Instant;
 use crate::local::storage::StorageRequest;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::cluster::Sides;
 
@@ -40,7 +40,7 @@ const RETRY_MS: u64 = 300;
 #[derive(Debug)]
 pub(crate) struct Holdings {
     /// At most one.
-    pub(crate) flights: Flights<StorageCall<Saving>>,
+    pub(crate) operations: Operations<StorageCall<Saving>>,
     record: Record,
     /// The logs that this node is on the new side of, and not on the old.
     gained: BTreeSet<LogId>,
@@ -86,7 +86,7 @@ impl Holdings {
     pub(super) fn restore(
         kernel: &mut Kernel,
         metas: &[(String, Bytes)],
-        ids: &mut FlightIds,
+        ids: &mut OperationIds,
     ) -> Self {
         let stored = metas.iter().find(|(name, _)| name == record::NAME);
         let disk = kernel.disks.disk().0;
@@ -97,7 +97,7 @@ impl Holdings {
             kernel.transition.note_learned();
         }
         Self {
-            flights: Flights::new(ids),
+            operations: Operations::new(ids),
             record,
             gained: BTreeSet::new(),
             clean: BTreeSet::new(),
@@ -229,7 +229,7 @@ impl Holdings {
     pub(super) fn save(&mut self) {
         self.revision += 1;
         if !std::mem::replace(&mut self.is_saving, true) {
-            self.flights.launch(StorageCall::default());
+            self.operations.launch(StorageCall::default());
         }
     }
 
@@ -238,24 +238,28 @@ impl Holdings {
         !self.is_saving
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(super) fn drive(&mut self, kernel: &mut Kernel) {
-        drive_ready!(self.flights, kernel, |asker, work| self.drive_saving(asker, work));
+        drive_ready!(self.operations, kernel, |context, work| self.drive_saving(context, work));
     }
 
-    fn drive_saving(&mut self, asker: &mut Asker<'_>, call: &mut StorageCall<Saving>) -> Next {
-        let (now, saving) = (asker.kernel.now.mono, &mut call.state);
+    fn drive_saving(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        call: &mut StorageCall<Saving>,
+    ) -> Next {
+        let (now, saving) = (context.kernel.now.mono, &mut call.state);
         let is_done = call.answer.take().map(|answer| answer.is_done());
         match (is_done, std::mem::replace(&mut saving.stage, Stage::Holding)) {
             (Some(false), _) => saving.stage = Stage::Due(now.plus_ms(RETRY_MS)),
             // A later epoch may have given back what this would drop.
             (Some(true), Stage::Recording(hold)) if saving.reviews == self.reviews => {
-                asker.ask_storage(Purpose::Local, hold);
+                context.ask_storage(Purpose::Local, hold);
             }
             (Some(true), _) => {
                 if saving.reviews == self.reviews {
                     self.clean.append(&mut saving.dropped);
-                    asker.kernel.transition.end_learning(&saving.copied);
+                    context.kernel.transition.end_learning(&saving.copied);
                 }
                 self.is_saving = saving.revision != self.revision;
                 saving.stage = Stage::Due(now);
@@ -265,8 +269,8 @@ impl Holdings {
         match saving.stage {
             _ if !self.is_saving => Next::Done,
             Stage::Due(at) if at <= now => {
-                *saving = self.plan(asker.kernel);
-                asker.ask_storage(Purpose::Local, self.store());
+                *saving = self.plan(context.kernel);
+                context.ask_storage(Purpose::Local, self.store());
                 Next::Wait(None)
             }
             Stage::Due(at) => Next::Wait(Some(at)),
@@ -292,7 +296,7 @@ impl Holdings {
     }
 
     pub(super) fn invariants(&self, kernel: &Kernel) {
-        assert_eq!(self.flights.len(), usize::from(self.is_saving), "one save at a time");
+        assert_eq!(self.operations.len(), usize::from(self.is_saving), "one save at a time");
         assert!(kernel.transition.learning().len() <= self.gained.len(), "it copies what it gains");
     }
 

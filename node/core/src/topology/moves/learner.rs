@@ -17,9 +17,9 @@ use super::transfer::{Event, Transfer};
 use crate::clock::instant::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::repair::anti_entropy::comparing::Comparisons;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Work};
 
 /// Most logs that are copied at a time.
@@ -32,9 +32,9 @@ const PAUSE_MS: u64 = 200;
 /// The transfers of the logs that this node gains.
 #[derive(Debug)]
 pub(crate) struct Learner {
-    pub(crate) flights: Flights<Task>,
-    /// The logs that it has not followed to their ends yet, with the flight of each that is being
-    /// copied.
+    pub(crate) operations: Operations<Task>,
+    /// The logs that it has not followed to their ends yet, with the operation of each that is
+    /// being copied.
     left: BTreeMap<LogId, Option<u64>>,
     running: usize,
     done: BTreeSet<LogId>,
@@ -77,9 +77,9 @@ impl Work for Task {
 }
 
 impl Learner {
-    pub(super) fn new(ids: &mut FlightIds) -> Self {
+    pub(super) fn new(ids: &mut OperationIds) -> Self {
         Self {
-            flights: Flights::new(ids),
+            operations: Operations::new(ids),
             left: BTreeMap::new(),
             running: 0,
             done: BTreeSet::new(),
@@ -123,7 +123,7 @@ impl Learner {
         let blocked = self.blocked_since.zip(self.left().next());
         let blocked =
             blocked.map(|(since, log)| Obstacle { log, since, reason: reason.to_owned() });
-        let stuck = self.flights.iter().filter_map(|task| match task {
+        let stuck = self.operations.iter().filter_map(|task| match task {
             Task::Transfer(transfer) => transfer.obstacle(),
             Task::Check(_) => None,
         });
@@ -148,8 +148,8 @@ impl Learner {
                 before.get_mut(&log).filter(|_| !epoch_changed).and_then(Option::take),
             );
         }
-        for flight in before.into_values().flatten() {
-            self.flights.remove(flight);
+        for operation in before.into_values().flatten() {
+            self.operations.remove(operation);
             self.running -= 1;
         }
     }
@@ -164,9 +164,9 @@ impl Learner {
         if std::mem::replace(&mut self.limit, throttle::limit(kernel)) != self.limit {
             self.throttle.forgive();
         }
-        if !self.left.is_empty() && self.check_at <= now && self.flights.len() == self.running {
+        if !self.left.is_empty() && self.check_at <= now && self.operations.len() == self.running {
             self.check_at = now.plus_ms(CHECK_MS);
-            self.flights.launch(Task::Check(None));
+            self.operations.launch(Task::Check(None));
             if 0 < self.throttle.rate() {
                 holdings.save();
             }
@@ -181,7 +181,7 @@ impl Learner {
         if !kernel.is_sound() || !kernel.has_reported_keyspaces() {
             return;
         }
-        for (&log, flight) in self.left.iter_mut().filter(|(_, flight)| flight.is_none()) {
+        for (&log, operation) in self.left.iter_mut().filter(|(_, operation)| operation.is_none()) {
             let transfer = if TRANSFERS_MAX <= self.running {
                 return;
             } else if !kernel.transition.learning().contains(&log) {
@@ -191,24 +191,24 @@ impl Learner {
             } else {
                 continue;
             };
-            *flight = Some(self.flights.launch(Task::Transfer(Box::new(transfer))));
+            *operation = Some(self.operations.launch(Task::Transfer(Box::new(transfer))));
             self.running += 1;
         }
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(super) fn drive(
         &mut self,
         kernel: &mut Kernel,
         holdings: &mut Holdings,
         comparisons: &mut Comparisons,
     ) {
-        drive_ready!(self.flights, kernel, |asker, task| match task {
+        drive_ready!(self.operations, kernel, |context, task| match task {
             Task::Transfer(transfer) => {
-                self.drive_transfer(asker, transfer, holdings, comparisons)
+                self.drive_transfer(context, transfer, holdings, comparisons)
             }
             Task::Check(None) => {
-                asker.ask_storage(Purpose::Local, StorageRequest::Status);
+                context.ask_storage(Purpose::Local, StorageRequest::Status);
                 Next::Wait(None)
             }
             Task::Check(Some(answer)) => {
@@ -222,25 +222,25 @@ impl Learner {
 
     pub(super) fn invariants(&self, holdings: &Holdings) {
         assert!(self.running <= TRANSFERS_MAX.min(self.left.len()), "one transfer for a log");
-        let checks = self.flights.len().checked_sub(self.running);
+        let checks = self.operations.len().checked_sub(self.running);
         assert!(matches!(checks, Some(0 | 1)), "no transfer outlives its log or its epoch");
         assert!(self.left.len() <= holdings.gained().len(), "it copies what it gains");
     }
 
     fn drive_transfer(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         transfer: &mut Transfer,
         holdings: &mut Holdings,
         comparisons: &mut Comparisons,
     ) -> Next {
         let (log, now, limit) =
-            (transfer.log(), asker.kernel.now.mono, throttle::limit(asker.kernel));
+            (transfer.log(), context.kernel.now.mono, throttle::limit(context.kernel));
         loop {
             while let Some(event) = transfer.poll_event() {
                 match event {
                     Event::Received(bytes) => {
-                        asker.kernel.counters.bytes_copied += bytes;
+                        context.kernel.counters.bytes_copied += bytes;
                         self.throttle.charge(now, limit, bytes);
                         continue;
                     }
@@ -249,10 +249,10 @@ impl Learner {
                         continue;
                     }
                     Event::Gap => {
-                        comparisons.handle_gap(asker.kernel);
+                        comparisons.handle_gap(context.kernel);
                         continue;
                     }
-                    Event::Copied => holdings.note_copied(asker.kernel, log),
+                    Event::Copied => holdings.note_copied(context.kernel, log),
                     Event::NeedsFullCopy => {
                         holdings.start_over(log);
                         self.broken.insert(log);
@@ -267,7 +267,7 @@ impl Learner {
             let opens_at = self.throttle.opens_at(limit).filter(|_| !self.is_short_of_room);
             let opens_at =
                 opens_at.map_or(now.plus_ms(PAUSE_MS), |at| at.min(now.plus_ms(PAUSE_MS)));
-            if let Some(until) = transfer.ask(asker, opens_at) {
+            if let Some(until) = transfer.ask(context, opens_at) {
                 return Next::Wait(Some(until));
             }
         }

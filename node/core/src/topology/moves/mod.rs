@@ -37,12 +37,12 @@ use crate::agreement::Agreement;
 use crate::clock::instant::{Instant, earlier};
 use crate::logs::cuts::Cuts;
 use crate::logs::log_link::{Answered, LogLink};
-use crate::peer::{Duty, PeerMessage, RingMessage, Standing};
+use crate::peer::{Duty, DutyProgress, PeerMessage, RingMessage};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::repair::handoff::Handoff;
 use crate::requests::writes::Writes;
-use crate::runtime::flights::FlightIds;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::OperationIds;
 use conductor::Conductor;
 use holdings::Holdings;
 use learner::Learner;
@@ -74,7 +74,7 @@ pub struct RingProgress {
     pub is_leaving: bool,
 }
 
-/// The other owners, as far as they bear on what this node can confirm.
+/// The other subsystems, as far as they bear on what this node can confirm.
 #[derive(Clone, Copy)]
 pub(crate) struct Others<'a> {
     pub(crate) comparisons: &'a Comparisons,
@@ -82,7 +82,7 @@ pub(crate) struct Others<'a> {
     pub(crate) writes: &'a Writes,
 }
 
-/// The owner of this node's part in a change of the ring.
+/// The subsystem for this node's part in a change of the ring.
 #[derive(Debug)]
 pub(crate) struct Moves {
     pub(crate) holdings: Holdings,
@@ -108,7 +108,11 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    pub(crate) fn new(kernel: &mut Kernel, metas: &[(String, Bytes)], ids: &mut FlightIds) -> Self {
+    pub(crate) fn new(
+        kernel: &mut Kernel,
+        metas: &[(String, Bytes)],
+        ids: &mut OperationIds,
+    ) -> Self {
         Self {
             holdings: Holdings::restore(kernel, metas, ids),
             learner: Learner::new(ids),
@@ -157,7 +161,7 @@ impl Moves {
         self.tick_at = (!self.moving.is_empty()).then_some(kernel.now.mono);
     }
 
-    /// Drives the flights that are ready.
+    /// Drives the operations that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, comparisons: &mut Comparisons) {
         self.holdings.drive(kernel);
         self.learner.drive(kernel, &mut self.holdings, comparisons);
@@ -187,8 +191,8 @@ impl Moves {
             self.warn_of_standstill(kernel);
         }
         if let Some((duty, is_strained)) = self.conductor.handle_timeout(kernel, agreement) {
-            let standing = self.poll(kernel, duty, is_strained, others);
-            self.conductor.handle_polled(kernel.node(), duty, standing);
+            let progress = self.poll(kernel, duty, is_strained, others);
+            self.conductor.handle_polled(kernel.node(), duty, progress);
         }
     }
 
@@ -234,13 +238,13 @@ impl Moves {
         is_strained: bool,
         others: Others<'_>,
     ) {
-        let (epoch, standing) = (kernel.epoch(), self.poll(kernel, duty, is_strained, others));
-        kernel.send(from, PeerMessage::Ring(RingMessage::Polled { epoch, duty, standing }));
+        let (epoch, progress) = (kernel.epoch(), self.poll(kernel, duty, is_strained, others));
+        kernel.send(from, PeerMessage::Ring(RingMessage::Polled { epoch, duty, progress }));
     }
 
     /// A member has answered this node as the conductor.
-    pub(crate) fn handle_polled(&mut self, from: NodeId, duty: Duty, standing: Standing) {
-        self.conductor.handle_polled(from, duty, standing);
+    pub(crate) fn handle_polled(&mut self, from: NodeId, duty: Duty, progress: DutyProgress) {
+        self.conductor.handle_polled(from, duty, progress);
     }
 
     pub(crate) fn progress(&self, kernel: &Kernel) -> RingProgress {
@@ -323,7 +327,7 @@ impl Moves {
         duty: Duty,
         is_strained: bool,
         others: Others<'_>,
-    ) -> Standing {
+    ) -> DutyProgress {
         self.conductor.note_polled(kernel.now.mono);
         self.learner.note_strain(is_strained);
         let has_hints = others.handoff.is_readdressing();
@@ -347,7 +351,7 @@ impl Moves {
         };
         let is_whole =
             kernel.is_sound() && self.holdings.is_saved() && self.has_compared(kernel, others);
-        Standing {
+        DutyProgress {
             left: left as u64 + u64::from(!is_whole),
             keyspaces: self.keyspaces,
             disks: kernel.storing_disks(),

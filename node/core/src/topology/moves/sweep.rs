@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - Only answers to its own questions count: an earlier one may tell a position from before a drain.
+//! - Only answers to its own requests count: an earlier one may tell a position from before a
+//!   drain.
 //! - A log that has reached the goal stays there.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,11 +14,11 @@ use starling_storage::{LogAnswer, LogId, LogReport, LogRequest};
 
 use crate::clock::instant::Instant;
 use crate::logs::cuts::Cuts;
-use crate::logs::log_link::{Answered, Ask, LogLink, Requester};
+use crate::logs::log_link::{Answered, LogLink, ReplicaRequest, Requester};
 use crate::runtime::kernel::Kernel;
 
-/// Questions without an answer are asked again after this many milliseconds.
-const PATIENCE_MS: u64 = 1000;
+/// Requests without an answer are sent again after this many milliseconds.
+const ANSWER_TIMEOUT_MS: u64 = 1000;
 
 /// What each log is to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ struct Open {
     unheard: BTreeSet<NodeId>,
     /// The most cuts that one has, and which one.
     mark: Option<(u64, NodeId)>,
-    /// How many questions are open, and until when they are waited for.
+    /// How many requests are open, and until when they are waited for.
     asked: usize,
     until: Instant,
     /// This replica's last report said that the log lacks records.
@@ -95,12 +96,15 @@ impl Sweep {
             if (0 < open.asked && now < open.until) || kernel.transition.learning().contains(&log) {
                 continue;
             }
-            (open.asked, open.until) = (1, now.plus_ms(PATIENCE_MS));
-            link.ask(requester, Ask::new(kernel.node(), LogRequest::Report { log }));
+            (open.asked, open.until) = (1, now.plus_ms(ANSWER_TIMEOUT_MS));
+            link.ask(requester, ReplicaRequest::new(kernel.node(), LogRequest::Report { log }));
             for &to in open.unheard.iter().filter(|node| kernel.membership.is_reachable(**node)) {
                 open.asked += 1;
                 // Every log has that many cuts, so this only asks where it ends.
-                link.ask(requester, Ask::new(to, LogRequest::Advance { log, number: 0 }));
+                link.ask(
+                    requester,
+                    ReplicaRequest::new(to, LogRequest::Advance { log, number: 0 }),
+                );
             }
         }
     }

@@ -13,7 +13,7 @@
 //!
 //! - Sources are complete replicas of the old side, those that leave first. Any may go on where
 //!   another has stopped, because floors do not rise while a partition moves.
-//! - One question at a time. After a failure it asks again, at the next source.
+//! - One request at a time. After a failure it asks again, at the next source.
 
 use std::collections::VecDeque;
 
@@ -37,10 +37,10 @@ use crate::logs::follower::{Fit, Follower};
 use crate::logs::log_link::{self, log_answers};
 use crate::peer::logs::LogQuery;
 use crate::peer::{ReadQuery, WriteOutcome};
-use crate::runtime::asker::Asker;
-use crate::runtime::flights::Purpose;
+use crate::runtime::context::OperationContext;
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::Purpose;
 use crate::runtime::work::Reply;
 
 /// Delay after a failure, in milliseconds.
@@ -65,7 +65,7 @@ pub(super) enum Event {
     Followed,
 }
 
-/// The next question.
+/// The next request.
 #[derive(Debug)]
 enum Step {
     /// Where does the log end here?
@@ -83,7 +83,7 @@ enum Step {
     Raise(Vec<TombstoneFloor>),
 }
 
-/// A question that has failed.
+/// A request that has failed.
 #[derive(Clone, Copy, Debug)]
 enum Failure {
     /// No source was reachable with a complete disk.
@@ -105,7 +105,7 @@ pub(crate) struct Transfer {
     after: Option<Place>,
     /// Failures in a row.
     failures: u32,
-    /// When the first question failed since the copy last got further, and the latest failure.
+    /// When the first request failed since the copy last got further, and the latest failure.
     stuck: Option<(Instant, Failure)>,
     /// Who is being asked.
     asked: Option<NodeId>,
@@ -150,7 +150,7 @@ impl Transfer {
         self.asked == Some(node)
     }
 
-    /// What keeps the copy from getting further, if a question has failed since it last did.
+    /// What keeps the copy from getting further, if a request has failed since it last did.
     pub(super) fn obstacle(&self) -> Option<Obstacle> {
         let (since, failure) = self.stuck?;
         let reason = match failure {
@@ -177,7 +177,7 @@ impl Transfer {
         self.stuck = Some((self.stuck.map_or(now, |(since, _)| since), failure));
     }
 
-    /// The question has no answer that is of use.
+    /// The request has no answer that is of use.
     pub(super) fn fail(&mut self, now: Instant) {
         self.note_failure(now);
         (self.asked, self.timer) = (None, now.plus_ms(RETRY_MS));
@@ -192,10 +192,14 @@ impl Transfer {
         }
     }
 
-    /// Asks the next question, unless it must wait; pages wait until `opens_at`.
+    /// Sends the next request, unless it must wait; pages wait until `opens_at`.
     /// Returns when to call again, or `None` if there is an event.
-    pub(super) fn ask(&mut self, asker: &mut Asker<'_>, opens_at: Instant) -> Option<Instant> {
-        let (now, own) = (asker.kernel.now.mono, asker.kernel.node());
+    pub(super) fn ask(
+        &mut self,
+        context: &mut OperationContext<'_>,
+        opens_at: Instant,
+    ) -> Option<Instant> {
+        let (now, own) = (context.kernel.now.mono, context.kernel.node());
         if self.asked.is_some() && self.timer <= now {
             self.fail(now);
         }
@@ -205,7 +209,7 @@ impl Transfer {
         if now < self.timer {
             return Some(self.timer);
         }
-        let sources = sources(asker.kernel, self.follower.log);
+        let sources = sources(context.kernel, self.follower.log);
         if sources.is_empty() {
             // All are dead: this is what there is.
             self.events.push_back(if self.is_flagged { Event::Copied } else { Event::Followed });
@@ -221,36 +225,36 @@ impl Transfer {
             | Step::Apply { .. }
             | Step::Raise(_) => own,
         };
-        asker.questions.forget_all();
-        if asker.kernel.is_available(to) {
+        context.requests.forget_all();
+        if context.kernel.is_available(to) {
             let wait_ms = (LOG_STEP_TIMEOUT_MS << self.failures.min(3)).min(LOG_MESSAGE_TIMEOUT_MS);
             (self.asked, self.timer) = (Some(to), now.plus_ms(wait_ms));
-            self.send(asker, to);
+            self.send(context, to);
         } else {
             self.fail(now);
         }
         Some(self.timer)
     }
 
-    fn send(&mut self, asker: &mut Asker<'_>, to: NodeId) {
+    fn send(&mut self, context: &mut OperationContext<'_>, to: NodeId) {
         let (log, partition) = (self.follower.log, self.follower.log.partition);
         let (copies, request) = match &mut self.step {
             Step::Locate => (Vec::new(), LogRequest::Report { log }),
-            Step::Read => (Vec::new(), self.follower.read(&[to], LOG_BYTES_MAX).request),
+            Step::Read => (Vec::new(), self.follower.read(&[to], LOG_BYTES_MAX).body),
             Step::Store(page) => {
                 // A lost disk can have voted only in a joint epoch that has been given up.
-                let is_owed = asker.kernel.disks.has_predecessor()
-                    && asker.kernel.cluster.phase() == RingPhase::Copying;
+                let is_owed = context.kernel.disks.has_predecessor()
+                    && context.kernel.cluster.phase() == RingPhase::Copying;
                 let votes_from = u64::from(is_owed && !self.has_vote);
-                let ask = self.follower.append(to, page.clone(), votes_from);
-                (ask.copies, ask.request)
+                let request = self.follower.append(to, page.clone(), votes_from);
+                (request.copies, request.body)
             }
             Step::ListFloors => (Vec::new(), LogRequest::Floor(FloorRequest::List)),
             Step::Raise(floors) => {
                 (Vec::new(), LogRequest::Floor(FloorRequest::Raise { floors: floors.clone() }))
             }
             Step::Digest(up_to, _) => {
-                return asker.ask_read(
+                return context.ask_read(
                     to,
                     0,
                     ReadQuery::KeyspaceDigests { partition, up_to: (*up_to).into() },
@@ -266,12 +270,12 @@ impl Transfer {
                     limit: PEER_READ_EVENTS_MAX,
                     ids_only: false,
                 };
-                return asker.ask_read(to, 0, query, true);
+                return context.ask_read(to, 0, query, true);
             }
             Step::Apply { events, .. } => {
                 // Without events there are no outcomes, which counts as refused.
                 let is_taken =
-                    events.iter().all(|event| asker.kernel.take_stamp(event.stamp).is_ok());
+                    events.iter().all(|event| context.kernel.take_stamp(event.stamp).is_ok());
                 let events = if is_taken { events.clone() } else { Vec::new() };
                 // Saving the progress record syncs these events.
                 let request = StorageRequest::Apply {
@@ -280,15 +284,15 @@ impl Transfer {
                     mode: Mode::Copy,
                     sync: false,
                 };
-                return asker.ask_storage(Purpose::Write(0), request);
+                return context.ask_storage(Purpose::Write(0), request);
             }
         };
-        if to == asker.kernel.node() {
+        if to == context.kernel.node() {
             // Saving the progress record syncs these events, and so does the handover.
-            log_link::ask_copies(asker, copies, false);
-            return log_link::ask_storage(asker, Stamp::ZERO, Vec::new(), vec![request]);
+            log_link::ask_copies(context, copies, false);
+            return log_link::ask_storage(context, Stamp::ZERO, Vec::new(), vec![request]);
         }
-        log_link::ask_peer(asker, to, false, &[], vec![LogQuery::new(&request)]);
+        log_link::ask_peer(context, to, false, &[], vec![LogQuery::new(&request)]);
     }
 
     pub(super) fn handle_reply(&mut self, kernel: &Kernel, purpose: Purpose, reply: Reply) {

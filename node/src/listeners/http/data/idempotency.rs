@@ -47,14 +47,14 @@ impl IdempotencyKey {
     }
 
     /// The request id of a transaction. It does not depend on the keys, because it counts for each of them.
-    /// DO NOT CHANGE: a repetition may reach a node of another release.
+    /// DO NOT CHANGE: a retry may reach a node of another release.
     pub(super) fn transaction_id(&self) -> RequestId {
         self.literal_id().unwrap_or_else(|| self.derived_id("", "transaction", &[]))
     }
 
     /// The id that the events of a transaction with these keyspaces and keys show. Consumers must be able
     /// to tell it from a transaction of the same name on other keys. In data format 5, it is also the
-    /// request id. DO NOT CHANGE: a repetition may reach a node of another release.
+    /// request id. DO NOT CHANGE: a retry may reach a node of another release.
     pub(super) fn transaction_label(&self, keys: &[(String, Bytes)]) -> RequestId {
         let hash = |(keyspace, key): &(String, Bytes)| {
             xxh3_64_with_seed(key, xxh3_64_with_seed(keyspace.as_bytes(), 0))
@@ -68,7 +68,7 @@ impl IdempotencyKey {
         self.0.to_str().ok().and_then(json::parse_request)
     }
 
-    /// DO NOT CHANGE: a repetition may reach a node of another release.
+    /// DO NOT CHANGE: a retry may reach a node of another release.
     pub(super) fn derived_id(&self, keyspace: &str, action: &str, key: &[u8]) -> RequestId {
         let write = [keyspace.as_bytes(), action.as_bytes(), self.as_bytes(), key].join(&0);
         let [client, sequence] = [0, 1].map(|seed| xxh3_64_with_seed(&write, seed));

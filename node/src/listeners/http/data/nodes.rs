@@ -32,9 +32,10 @@ impl Processes {
 
     async fn describe(&self, client: &Client, member: &MemberInfo) -> Value {
         let node = member.node.0;
-        let patience = if self.known().contains_key(&node) { LATER_TIMEOUT } else { FIRST_TIMEOUT };
+        let time_limit =
+            if self.known().contains_key(&node) { LATER_TIMEOUT } else { FIRST_TIMEOUT };
         if !matches!(member.liveness, Liveness::Dead | Liveness::Left)
-            && let Ok(Ok(told)) = timeout(patience, client.process(node)).await
+            && let Ok(Ok(told)) = timeout(time_limit, client.process(node)).await
         {
             self.known().insert(node, told.unwrap_or_default());
         }

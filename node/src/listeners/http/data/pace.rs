@@ -28,7 +28,7 @@ const SLICE: Duration = Duration::from_secs(1);
 const SLOW_SLICE: Duration = Duration::from_secs(5);
 const TURN_CHUNKS_MIN: u32 = 16;
 /// How long a stream may wait for its client, or for room, before it has to make way.
-const PATIENCE: Duration = Duration::from_millis(100);
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
 /// After this long it pauses in any case: the large events that it has received keep others out.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 /// A stream that has not filled a chunk for this long may be up to date.
@@ -147,7 +147,7 @@ impl Pace {
     /// Waits for something while events pile up.
     pub(super) async fn hold_on<T>(&mut self, done: impl Future<Output = T>) -> Result<T, Pause> {
         let mut done = pin!(done);
-        if let Ok(done) = timeout(PATIENCE, &mut done).await {
+        if let Ok(done) = timeout(GRACE_PERIOD, &mut done).await {
             return Ok(done);
         }
         self.try_turn()?;

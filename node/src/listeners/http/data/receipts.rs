@@ -5,7 +5,7 @@
 //! Invariants:
 //!
 //! - If the client of a request with a key leaves, the node begins no further attempt, but waits for
-//!   the one in flight, so that its success is kept. Repetitions wait for that too.
+//!   the one in flight, so that its success is kept. Retries wait for that too.
 //! - Only successes are kept, for [`KEPT`]. Memory has only the last [`RECEIPTS_MAX`].
 
 use std::collections::VecDeque;
@@ -121,7 +121,7 @@ pub(super) async fn once(
 }
 
 /// The hash of all that makes two requests one change: the user, the `Idempotency-Key`, and what the
-/// request changes. DO NOT CHANGE: a repetition may reach a node of another release.
+/// request changes. DO NOT CHANGE: a retry may reach a node of another release.
 fn name_of(
     data: &Data,
     who: &Principal,

@@ -1,4 +1,4 @@
-//! Stores the answers to changes in the cluster, so that every node recognizes a repetition.
+//! Stores the answers to changes in the cluster, so that every node recognizes a retry.
 //!
 //! The keys are in the keyspace [`GROUPS`], and expire. See "`_groups`" in `docs/internals/formats.md`.
 //!
@@ -66,12 +66,12 @@ pub(super) async fn find(data: &Data, name: u128) -> Option<Success> {
     Success::of(&stored.ok()??)
 }
 
-/// Stores a success. If that fails, only this node recognizes a repetition.
+/// Stores a success. If that fails, only this node recognizes a retry.
 pub(super) async fn store(data: &Data, name: u128, success: &Success) {
     if is_in_use(data)
         && let Err(error) = acting_as(Principal::Node, Box::pin(put(data, name, success))).await
     {
-        tracing::debug!(%error, "other nodes may not recognize a repetition of this change");
+        tracing::debug!(%error, "other nodes may not recognize a retry of this change");
     }
 }
 

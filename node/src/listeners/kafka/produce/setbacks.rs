@@ -1,6 +1,6 @@
 //! [`Setbacks`]: keeps a numbered batch from overtaking one that its producer is going to retry.
 //!
-//! A producer has several batches in flight. If one fails for a passing reason, those behind it
+//! A producer has several batches in flight. If one fails for a transient reason, those behind it
 //! follow a gap. Writing them could put them before the retry, and the error for a gap makes clients
 //! stop, or renumber records that may be stored. So they get an error that can be retried too.
 //!

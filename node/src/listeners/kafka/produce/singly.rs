@@ -59,6 +59,6 @@ fn request(target: &Target<'_>, record: &Record, timeout_ms: u32) -> (Header, Re
         durability: None,
         condition: None,
     };
-    // As a repetition: this node or another may have written it before.
+    // As a retry: this node or another may have written it before.
     (Header { request, attempt: 1, ..header(timeout_ms) }, write)
 }

@@ -234,7 +234,7 @@ fn a_full_disk_gets_back_what_a_dropped_keyspace_has_in_the_change_log() {
 }
 
 #[test]
-fn repetitions_are_recognized_after_a_full_disk_has_shortened_the_change_log() {
+fn retries_are_recognized_after_a_full_disk_has_shortened_the_change_log() {
     let disk = SimDisk::new(1);
     let config = Config { reserve_bytes: 32 << 10, change_segment_bytes_max: 4 << 10, ..roomy() };
     let mut storage = open_with(&disk, config.clone(), by(RetentionRule::Topic));

@@ -244,7 +244,7 @@ fn each_start_finds_its_place() {
     let first = serve_all(&mut subscription, START, &logs);
     let starts = first[..2].join(", ");
     assert_eq!(starts.matches("[] next 1 ").count(), 16, "{starts}");
-    // A question about the ends of the logs is answered at once.
+    // A request about the ends of the logs is answered at once.
     let logs = Logs::new(&[5; 2], 9);
     let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Latest; 2], false));
     assert_eq!(

@@ -217,15 +217,15 @@ impl Partition {
     /// for too long.
     ///
     /// An expired lease counts as a failed attempt. The exception is a lease that was never stored,
-    /// if another node has taken over the partition (`is_on_duty` is false): the worker may be
+    /// if another node has taken over the partition (`is_responsible` is false): the worker may be
     /// extending the lease there.
-    pub(crate) fn handle_timeout(&mut self, now: Instant, is_on_duty: bool) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant, is_responsible: bool) {
         for attempt in self.window.handle_timeout(now) {
             let stored = self.stored.leased.get(&attempt.offset).copied();
             if mutation::is(Mutation::ExpiryUncounted) {
                 self.window.set(attempt.offset, Stage::Settling);
                 self.push(Step::Release(attempt));
-            } else if is_on_duty || stored.is_some() {
+            } else if is_responsible || stored.is_some() {
                 self.window.set(attempt.offset, Stage::Settling);
                 self.push(Step::RunOut { attempt, stored });
             }

@@ -41,7 +41,7 @@ use crate::consumers::queues::partition::{
 use crate::consumers::queues::{PAUSE_MS, records};
 use crate::consumers::state_table;
 use crate::local::storage::{StorageAnswer, StorageRequest};
-use crate::peer::{QueueAnswer, QueueAsk, QueueName};
+use crate::peer::{QueueAnswer, QueueName, ServerRequest};
 
 /// The maximum number of requests and verdicts that may be pending for one partition.
 const WAITING_MAX: usize = 30_000;
@@ -50,7 +50,7 @@ const WAITING_MAX: usize = 30_000;
 #[derive(Debug)]
 struct Unserved {
     waiter: Waiter,
-    ask: QueueAsk,
+    request: ServerRequest,
     /// The number of the check that must finish before the request is served.
     check: u64,
 }
@@ -166,10 +166,10 @@ impl PartitionDriver {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        let size = |it: &Unserved| match &it.ask {
-            QueueAsk::Settle(verdicts) => verdicts.len(),
-            QueueAsk::Remove { letters, .. } => letters.len(),
-            QueueAsk::Revive { letters, .. } => letters.len(),
+        let size = |it: &Unserved| match &it.request {
+            ServerRequest::Settle(verdicts) => verdicts.len(),
+            ServerRequest::Remove { letters, .. } => letters.len(),
+            ServerRequest::Revive { letters, .. } => letters.len(),
             _ => 0,
         };
         let unserved: usize = self.unserved.iter().map(size).sum();
@@ -202,8 +202,13 @@ impl PartitionDriver {
     /// That is safe for verdicts on current attempts, because their conditional write fails if the
     /// state in memory is stale. A release qualifies only if this server knows the lease: otherwise
     /// it would write nothing, and a stale state would go unnoticed.
-    pub(super) fn can_serve_unchecked(&self, queue: &QueueName, id: u64, ask: &QueueAsk) -> bool {
-        let QueueAsk::Settle(verdicts) = ask else { return false };
+    pub(super) fn can_serve_unchecked(
+        &self,
+        queue: &QueueName,
+        id: u64,
+        request: &ServerRequest,
+    ) -> bool {
+        let ServerRequest::Settle(verdicts) = request else { return false };
         let is_current = |(receipt, verdict): &(JobReceipt, Verdict)| {
             records::reopenings_of(id, receipt) == Some(self.partition.stored().reopenings.count)
                 && records::attempt_of(queue, receipt).is_some_and(|attempt| match verdict {
@@ -215,8 +220,8 @@ impl PartitionDriver {
     }
 
     /// Queues a request, to be served once the check with the number `check` has finished.
-    pub(super) fn add(&mut self, waiter: Waiter, ask: QueueAsk, check: u64) {
-        self.unserved.push(Unserved { waiter, ask, check });
+    pub(super) fn add(&mut self, waiter: Waiter, request: ServerRequest, check: u64) {
+        self.unserved.push(Unserved { waiter, request, check });
     }
 
     /// Adopts the state that a check has read, unless a newer one is known. Returns the version
@@ -378,12 +383,12 @@ impl PartitionDriver {
             self.partition.extend_layout();
         }
         if self.partition.poll_timeout().is_some_and(|at| at <= now) {
-            self.partition.handle_timeout(now, context.is_on_duty(self.number));
+            self.partition.handle_timeout(now, context.is_responsible(self.number));
         }
         if self.partition.has_begun() && !self.unserved.is_empty() {
             let ended = context.checks.ended();
             for it in self.unserved.extract_if(.., |it| it.check <= ended).collect::<Vec<_>>() {
-                self.serve(context, it.waiter, it.ask);
+                self.serve(context, it.waiter, it.request);
             }
         }
         if context.expects_successor(self.number) {
@@ -415,15 +420,17 @@ impl PartitionDriver {
         true
     }
 
-    fn serve(&mut self, context: &mut Context<'_>, waiter: Waiter, ask: QueueAsk) {
-        let (offsets, steps): (Vec<u64>, Vec<Step>) = match ask {
-            QueueAsk::Settle(verdicts) => return self.settle(context, waiter, verdicts.0),
-            QueueAsk::Rewind { to_ms, id, .. } => return self.rewind(context, waiter, to_ms, id),
-            QueueAsk::Remove { letters, retry, .. } => letters
+    fn serve(&mut self, context: &mut Context<'_>, waiter: Waiter, request: ServerRequest) {
+        let (offsets, steps): (Vec<u64>, Vec<Step>) = match request {
+            ServerRequest::Settle(verdicts) => return self.settle(context, waiter, verdicts.0),
+            ServerRequest::Rewind { to_ms, id, .. } => {
+                return self.rewind(context, waiter, to_ms, id);
+            }
+            ServerRequest::Remove { letters, retry, .. } => letters
                 .iter()
                 .map(|&(offset, stamp)| (offset, Step::Remove { offset, stamp: stamp.0, retry }))
                 .unzip(),
-            QueueAsk::Revive { letters, .. } => (letters.0.into_iter())
+            ServerRequest::Revive { letters, .. } => (letters.0.into_iter())
                 .map(|(offset, stamp, event)| {
                     (offset, Step::Revive { offset, stamp: stamp.0, event })
                 })

@@ -16,7 +16,7 @@ use super::letters::{LetterWrite, SweepId};
 use crate::base::error::Refusal;
 use crate::clock::instant::{Instant, Times};
 use crate::consumers::queues::records::QueueRecord;
-use crate::consumers::queues::{Asker, server_of};
+use crate::consumers::queues::{TableRequester, server_of};
 use crate::consumers::state_table::StateTable;
 use crate::keyspaces::Keyspace;
 use crate::local::storage::StorageRequest;
@@ -105,7 +105,7 @@ pub(crate) struct LogRead {
 /// The output queues that all servers of this node share.
 #[derive(Debug)]
 pub(crate) struct Io {
-    pub(crate) table: StateTable<Asker>,
+    pub(crate) table: StateTable<TableRequester>,
     pub(crate) reads: VecDeque<LogRead>,
     pub(crate) answers: VecDeque<(Waiter, QueueAnswer)>,
     /// Incremented whenever this node's storage may have erased values.
@@ -153,8 +153,8 @@ impl Context<'_> {
     }
 
     pub(super) fn ask(&mut self, purpose: Purpose, request: Request) {
-        let asker = Asker::Server(self.server(), purpose);
-        self.io.table.ask(asker, request);
+        let context = TableRequester::Server(self.server(), purpose);
+        self.io.table.ask(context, request);
     }
 
     pub(super) fn read(
@@ -186,7 +186,7 @@ impl Context<'_> {
 
     /// Whether this node considers itself the partition's current server, and is not cut off from
     /// the cluster.
-    pub(super) fn is_on_duty(&self, partition: u32) -> bool {
+    pub(super) fn is_responsible(&self, partition: u32) -> bool {
         let node = server_of(self.kernel, self.keyspace, partition);
         node == Some(self.kernel.node()) && !self.kernel.is_cut_off
     }

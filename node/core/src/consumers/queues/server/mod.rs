@@ -33,13 +33,13 @@ use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{ErrorCode, Response, Version, WireError};
 
 use super::records::{self, QueueRecord};
-use super::{Asker, HANDOVER_MS, WATCH_MS};
+use super::{HANDOVER_MS, TableRequester, WATCH_MS};
 use crate::base::error::Refusal;
 use crate::clock::instant::{Instant, earlier};
 use crate::consumers::state_table;
 use crate::keyspaces::Keyspace;
 use crate::local::storage::StorageAnswer;
-use crate::peer::{QueueAnswer, QueueAsk, QueueName};
+use crate::peer::{QueueAnswer, QueueName, ServerRequest};
 use crate::runtime::kernel::Kernel;
 use checks::Checks;
 use driver::PartitionDriver;
@@ -106,34 +106,35 @@ impl Server {
         &mut self,
         kernel: &Kernel,
         waiter: Waiter,
-        ask: QueueAsk,
+        request: ServerRequest,
     ) -> Result<(), Refusal> {
         let waiter = Waiter { arrived_in: self.checks.begun(), ..waiter };
-        let number = match ask {
-            QueueAsk::Cancel => {
+        let number = match request {
+            ServerRequest::Cancel => {
                 self.handouts.cancel(waiter.node, waiter.op);
                 return Ok(());
             }
-            QueueAsk::Reload => {
+            ServerRequest::Reload => {
                 self.checks.want_settings();
                 return Ok(());
             }
-            QueueAsk::Take { partitions, max } => {
-                let request = self.job_request(kernel, waiter, partitions.0, max, LOADING_MS)?;
-                self.handouts.add_take(request);
+            ServerRequest::Take { partitions, max } => {
+                let wanted = self.job_request(kernel, waiter, partitions.0, max, LOADING_MS)?;
+                self.handouts.add_take(wanted);
                 return Ok(());
             }
-            QueueAsk::Watch { partitions, max, wait_ms } => {
-                let request =
-                    self.job_request(kernel, waiter, partitions.0, max, wait_ms.into())?;
-                self.handouts.add_watch(request);
+            ServerRequest::Watch { partitions, max, wait_ms } => {
+                let wanted = self.job_request(kernel, waiter, partitions.0, max, wait_ms.into())?;
+                self.handouts.add_watch(wanted);
                 return Ok(());
             }
-            QueueAsk::Settle(ref verdicts) => verdicts.first().map_or(0, |(it, _)| it.partition),
-            QueueAsk::Remove { partition, .. }
-            | QueueAsk::Revive { partition, .. }
-            | QueueAsk::Rewind { partition, .. }
-            | QueueAsk::Describe(partition) => partition,
+            ServerRequest::Settle(ref verdicts) => {
+                verdicts.first().map_or(0, |(it, _)| it.partition)
+            }
+            ServerRequest::Remove { partition, .. }
+            | ServerRequest::Revive { partition, .. }
+            | ServerRequest::Rewind { partition, .. }
+            | ServerRequest::Describe(partition) => partition,
         };
         let keyspace = serving(kernel, &self.id.name)?;
         self.open(kernel, &keyspace, number)?;
@@ -143,9 +144,9 @@ impl Server {
         }
         let is_unchecked = self
             .record
-            .is_some_and(|record| driver.can_serve_unchecked(&self.id.name, record.id, &ask));
+            .is_some_and(|record| driver.can_serve_unchecked(&self.id.name, record.id, &request));
         let check = if is_unchecked { 0 } else { self.checks.want(number) };
-        driver.add(waiter, ask, check);
+        driver.add(waiter, request, check);
         Ok(())
     }
 
@@ -432,7 +433,7 @@ impl Server {
     fn check(&mut self, now: Instant, io: &mut Io) {
         let Some(partitions) = self.checks.begin(now, self.record.is_some()) else { return };
         let mut get = |purpose, key| {
-            io.table.ask(Asker::Server(self.id.clone(), purpose), state_table::get(key));
+            io.table.ask(TableRequester::Server(self.id.clone(), purpose), state_table::get(key));
         };
         get(Purpose::ReadSettings, records::queue_key(&self.id.name));
         let Some(record) = self.record else { return };

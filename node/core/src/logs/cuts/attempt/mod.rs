@@ -54,7 +54,7 @@ use starling_storage::{
 
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
-use crate::logs::log_link::Ask;
+use crate::logs::log_link::ReplicaRequest;
 use offer::Offer;
 pub use offer::OfferPlan;
 
@@ -206,7 +206,7 @@ pub struct Attempt {
     grace: Instant,
     deadline: Instant,
     phase: Phase,
-    outputs: VecDeque<Ask>,
+    outputs: VecDeque<ReplicaRequest>,
 }
 
 /// The inputs to a new cut other than the reports: see [`AttemptPlan`].
@@ -393,7 +393,7 @@ impl Attempt {
     }
 
     /// The next output.
-    pub fn poll_output(&mut self) -> Option<Ask> {
+    pub fn poll_output(&mut self) -> Option<ReplicaRequest> {
         self.outputs.pop_front()
     }
 
@@ -516,7 +516,7 @@ impl Attempt {
     }
 
     fn ask(&mut self, to: NodeId, request: LogRequest) {
-        self.outputs.push_back(Ask::new(to, request));
+        self.outputs.push_back(ReplicaRequest::new(to, request));
     }
 
     fn finish(&mut self, end: End) {

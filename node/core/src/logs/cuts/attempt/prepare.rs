@@ -12,7 +12,7 @@ use super::{Attempt, End, Phase, Progress};
 use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
 use crate::local::replica::predecessor;
-use crate::logs::log_link::Ask;
+use crate::logs::log_link::ReplicaRequest;
 
 impl Attempt {
     pub(super) fn handle_report(&mut self, now: Instant, from: NodeId, report: LogReport) {
@@ -269,7 +269,7 @@ impl Attempt {
             return self.begin_again();
         }
         let request = LogRequest::clone(request);
-        self.outputs.push_back(Ask::with(self.own, events, request));
+        self.outputs.push_back(ReplicaRequest::with(self.own, events, request));
     }
 
     /// Makes another cut, of the reports that are left.

@@ -136,7 +136,7 @@ impl Replica {
 enum Message {
     Write { event: u64, to: usize },
     Copy { event: u64, to: usize },
-    Ask { by: usize, ask: Ask },
+    Ask { by: usize, request: ReplicaRequest },
     Answer { by: usize, from: usize, request: LogRequest, answer: LogAnswer },
 }
 
@@ -250,7 +250,7 @@ impl World {
                 }
             }
             Message::Copy { event, to } => self.replicas[to].copy(stamp(event)),
-            Message::Ask { by, ask: Ask { to, copies, request, .. } } => {
+            Message::Ask { by, request: ReplicaRequest { to, copies, body: request, .. } } => {
                 let from = usize::try_from(to.0).unwrap();
                 for copy in &copies {
                     self.replicas[from].copy(copy.stamp);
@@ -270,8 +270,8 @@ impl World {
     fn drain(&mut self) {
         for by in 0..self.attempts.len() {
             let Some(attempt) = &mut self.attempts[by] else { continue };
-            while let Some(ask) = attempt.poll_output() {
-                self.transit.push(Message::Ask { by, ask });
+            while let Some(request) = attempt.poll_output() {
+                self.transit.push(Message::Ask { by, request });
             }
             match attempt.end() {
                 None => continue,
@@ -376,7 +376,7 @@ fn one_replica_needs_nobody() {
     let mut replica = Replica { closed: up_to, pending: [stamp(3)].into(), ..Replica::default() };
     let mut end = |plan| {
         let mut attempt = Attempt::new(plan);
-        while let Some(Ask { to, request, .. }) = attempt.poll_output() {
+        while let Some(ReplicaRequest { to, body: request, .. }) = attempt.poll_output() {
             let answer = replica.serve(&request);
             attempt.handle_answer(Instant(0), to, &request, Some(answer));
         }
@@ -424,17 +424,17 @@ fn with_conditional_write() -> Attempt {
 fn a_conditional_write_after_the_end_of_the_cut_waits() {
     let answer = |pending| Some(LogAnswer::Report(Box::new(report(pending))));
     let mut attempt = with_conditional_write();
-    let join = attempt.poll_output().unwrap().request;
+    let join = attempt.poll_output().unwrap().body;
     attempt.handle_answer(Instant(1), NodeId(1), &join, answer(Vec::new()));
     attempt.handle_timeout(Instant(10));
-    let asked = std::iter::from_fn(|| attempt.poll_output()).last().unwrap().request;
+    let asked = std::iter::from_fn(|| attempt.poll_output()).last().unwrap().body;
     assert!(matches!(asked, LogRequest::Newest { .. }), "{asked:?}");
     attempt.handle_answer(Instant(11), NodeId(2), &join, answer((1..=5_000).map(stamp).collect()));
     for node in [0, 1] {
         let newest = Some(LogAnswer::Newest(vec![None]));
         attempt.handle_answer(Instant(12), NodeId(node), &asked, newest);
     }
-    let Some(Ask { request: LogRequest::Propose { up_to, writes, .. }, .. }) =
+    let Some(ReplicaRequest { body: LogRequest::Propose { up_to, writes, .. }, .. }) =
         attempt.poll_output()
     else {
         panic!("the cut is made")
@@ -449,8 +449,8 @@ fn a_dropped_report_counts_for_no_conditional_write() {
     let mut attempt = with_conditional_write();
     let now = Instant(1);
     let next = |attempt: &mut Attempt| {
-        let asked: Vec<Ask> = std::iter::from_fn(|| attempt.poll_output()).collect();
-        asked.last().unwrap().request.clone()
+        let asked: Vec<ReplicaRequest> = std::iter::from_fn(|| attempt.poll_output()).collect();
+        asked.last().unwrap().body.clone()
     };
     let join = next(&mut attempt);
     for (node, pending) in [(1, vec![]), (2, vec![stamp(3)])] {
@@ -483,9 +483,8 @@ fn a_cut_passes_an_event_that_nobody_can_deliver() {
     let (own, now, lost) = (NodeId(0), Instant(1), stamp(3));
     let first = Ballot { round: 1, node: own };
     let cut = Cut { up_to: stamp(5), events: vec![(lost, Marks::NONE)], conditional: Vec::new() };
-    let next = |attempt: &mut Attempt| {
-        std::iter::from_fn(|| attempt.poll_output()).last().unwrap().request
-    };
+    let next =
+        |attempt: &mut Attempt| std::iter::from_fn(|| attempt.poll_output()).last().unwrap().body;
     let begin = |promised, stands_back| {
         let accepted = Some((first, cut.clone()));
         let mut attempt = Attempt::new(AttemptPlan {
@@ -548,7 +547,7 @@ fn a_refused_replica_takes_a_higher_round() {
         stands_back: false,
         undecided: None,
     });
-    let asked = attempt.poll_output().unwrap().request;
+    let asked = attempt.poll_output().unwrap().body;
     assert!(
         matches!(asked, LogRequest::Prepare { ballot: Ballot { round: 2, .. }, .. }),
         "{asked:?}"
@@ -591,10 +590,10 @@ fn a_replica_that_has_not_voted_is_not_sent_a_batch() {
         Cut { up_to: stamp(5), events: vec![(stamp(5), Marks::NONE)], conditional: vec![batch] };
     attempt.propose(cut);
     attempt.handle_vote(NodeId(1), Some(LogAnswer::Accepted));
-    let is_decide = |ask: &Ask| matches!(ask.request, LogRequest::Decide { .. });
+    let is_decide = |request: &ReplicaRequest| matches!(request.body, LogRequest::Decide { .. });
     let told = std::iter::from_fn(|| attempt.poll_output())
         .filter(is_decide)
-        .map(|ask| (ask.to.0, ask.has_copies));
+        .map(|request| (request.to.0, request.has_copies));
     assert_eq!(told.collect::<Vec<_>>(), [(0, false), (1, true), (2, true)]);
 }
 
@@ -620,7 +619,7 @@ fn cut_with_witness(answer: &LogAnswer, held: &[Stamp]) -> Vec<(Stamp, Marks)> {
         undecided: None,
     });
     let mut replicas = [voter.clone(), voter, witness];
-    while let Some(Ask { to, copies, request, .. }) = attempt.poll_output() {
+    while let Some(ReplicaRequest { to, copies, body: request, .. }) = attempt.poll_output() {
         let replica = &mut replicas[usize::try_from(to.0).unwrap()];
         for event in copies {
             replica.copy(event.stamp);
@@ -668,7 +667,7 @@ fn a_cut_is_finished_though_its_only_holder_is_lost_while_another_copies_it() {
         world.attempts[0].as_mut().unwrap().handle_unreachable(Instant(0), NodeId(2));
         world.drain();
         while let Some(message) = world.transit.pop() {
-            if !matches!(&message, Message::Ask { ask, .. } if ask.to == NodeId(2)) {
+            if !matches!(&message, Message::Ask { request, .. } if request.to == NodeId(2)) {
                 world.deliver(message);
                 world.drain();
             }

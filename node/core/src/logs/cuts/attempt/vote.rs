@@ -5,7 +5,7 @@ use starling_storage::{Cut, Event, LogAnswer, LogRequest};
 
 use super::{Attempt, End, Phase};
 use crate::base::limits::LOG_BYTES_MAX;
-use crate::logs::log_link::{Ask, is_kept_by_voters};
+use crate::logs::log_link::{ReplicaRequest, is_kept_by_voters};
 
 impl Attempt {
     /// The cut is accepted here: asks those that have reported to accept it too.
@@ -31,7 +31,7 @@ impl Attempt {
             }
             _ => LogRequest::Accept { log, ballot, number, cut },
         };
-        self.outputs.push_back(Ask::with(to, copies, request));
+        self.outputs.push_back(ReplicaRequest::with(to, copies, request));
     }
 
     pub(super) fn handle_vote(&mut self, from: NodeId, answer: Option<LogAnswer>) {
@@ -98,7 +98,7 @@ impl Attempt {
             if progress.is_asked || (to == self.own && !is_told) {
                 let copies = self.cut.conditional.clone();
                 let request = LogRequest::Decide { log, number, ballot };
-                self.outputs.push_back(Ask { to, copies, has_copies, request });
+                self.outputs.push_back(ReplicaRequest { to, copies, has_copies, body: request });
             }
         }
     }

@@ -6,7 +6,7 @@ use starling_storage::{Action, RequestId};
 use starling_wire::ErrorCode;
 
 use super::*;
-use crate::base::asks::AskId;
+use crate::base::pending::RequestNumber;
 use crate::base::quorum::Homes;
 use crate::clock::instant::Instant;
 use crate::local::replica::Declined;
@@ -18,19 +18,19 @@ const DEADLINE: Instant = Instant(1_000_000);
 const TAKEN: &[WriteOutcome] = &[WriteOutcome::Applied];
 
 /// A read of the key with `candidates` reachable replicas, of which `needed` must answer.
-fn begin(question: Question, candidates: u64, needed: usize) -> Read {
+fn begin(query: KeyQuery, candidates: u64, needed: usize) -> Read {
     let nodes: Vec<NodeId> = (1..=candidates).map(NodeId).collect();
     let quorum = Quorum::new(Homes::new(nodes.iter().copied()), needed);
-    let plan = ReadPlan::new(KEYSPACE, Bytes::from_static(KEY), question, quorum);
+    let plan = ReadPlan::new(KEYSPACE, Bytes::from_static(KEY), query, quorum);
     Read::new(Instant(0), plan, Candidates { nodes, deadline: DEADLINE, hedge_ms: 20 })
 }
 
-fn newest() -> Question {
-    Question::Newest { at: Stamp::MAX }
+fn newest() -> KeyQuery {
+    KeyQuery::Newest { at: Stamp::MAX }
 }
 
-fn versions(descending: bool, limit: u32) -> Question {
-    Question::Versions { from: Stamp::ZERO, to: Stamp::MAX, descending, limit }
+fn versions(descending: bool, limit: u32) -> KeyQuery {
+    KeyQuery::Versions { from: Stamp::ZERO, to: Stamp::MAX, descending, limit }
 }
 
 fn put(ms: u64) -> Event {
@@ -40,13 +40,13 @@ fn put(ms: u64) -> Event {
 /// An output as tests compare it.
 fn show(output: &ReadOutput) -> String {
     match output {
-        ReadOutput::Ask { ask, to, query: ReadQuery::Get { payload_size_max, .. } } => {
-            format!("ask {} of {to}, payload to {payload_size_max}", ask.0)
+        ReadOutput::Ask { number, to, query: ReadQuery::Get { payload_size_max, .. } } => {
+            format!("ask {} of {to}, payload to {payload_size_max}", number.0)
         }
-        ReadOutput::Ask { ask, to, .. } => format!("ask {} of {to}", ask.0),
-        ReadOutput::Repair { ask, to, events } => {
+        ReadOutput::Ask { number, to, .. } => format!("ask {} of {to}", number.0),
+        ReadOutput::Repair { number, to, events } => {
             let stamps: Vec<_> = events.iter().map(|event| event.stamp.to_string()).collect();
-            format!("repair {} of {to}: {}", ask.0, stamps.join(" "))
+            format!("repair {} of {to}: {}", number.0, stamps.join(" "))
         }
         ReadOutput::Answer(Ok(ReadValue::Newest(event))) => {
             let text = event.as_ref().map(|event| {
@@ -82,11 +82,11 @@ fn what_differs_is_repaired_before_the_answer() {
         drain(&mut read),
         ["ask 0 of 1, payload to 4294967295", "ask 1 of 2, payload to 512",]
     );
-    read.handle_answer(AskId(0), found(put(5)));
+    read.handle_answer(RequestNumber(0), found(put(5)));
     assert_eq!(drain(&mut read), [""; 0]);
-    read.handle_answer(AskId(1), found(put(9)));
+    read.handle_answer(RequestNumber(1), found(put(9)));
     assert_eq!(drain(&mut read), ["repair 2 of 1: 9.0@1"]);
-    read.handle_repaired(AskId(2), TAKEN);
+    read.handle_repaired(RequestNumber(2), TAKEN);
     assert_eq!(drain(&mut read), ["answer 9.0@1 value 9"]);
     assert_eq!(read.poll_timeout(), None);
 }
@@ -95,16 +95,16 @@ fn what_differs_is_repaired_before_the_answer() {
 fn a_payload_that_was_left_out_is_fetched() {
     let mut read = begin(newest(), 3, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), NOTHING);
+    read.handle_answer(RequestNumber(0), NOTHING);
     let cut = Event { payload: Bytes::new(), ..put(9) };
     read.handle_answer(
-        AskId(1),
+        RequestNumber(1),
         ReplicaAnswer::Event { event: Some(cut), cut: true, horizon: None },
     );
     assert_eq!(drain(&mut read), ["ask 2 of 2, payload to 4294967295"]);
-    read.handle_answer(AskId(2), found(put(9)));
+    read.handle_answer(RequestNumber(2), found(put(9)));
     assert_eq!(drain(&mut read), ["repair 3 of 1: 9.0@1"]);
-    read.handle_repaired(AskId(3), TAKEN);
+    read.handle_repaired(RequestNumber(3), TAKEN);
     assert_eq!(drain(&mut read), ["answer 9.0@1 value 9"]);
 }
 
@@ -116,9 +116,12 @@ fn a_get_of_a_short_value_never_asks_for_a_long_one() {
     let candidates = Candidates { nodes, deadline: DEADLINE, hedge_ms: 20 };
     let mut read = Read::new(Instant(0), plan.of_payloads(Payloads::Short), candidates);
     assert_eq!(drain(&mut read), ["ask 0 of 1, payload to 32768", "ask 1 of 2, payload to 512"]);
-    for ask in [0, 1] {
+    for number in [0, 1] {
         let event = Some(Event { payload: Bytes::new(), ..put(9) });
-        read.handle_answer(AskId(ask), ReplicaAnswer::Event { event, cut: true, horizon: None });
+        read.handle_answer(
+            RequestNumber(number),
+            ReplicaAnswer::Event { event, cut: true, horizon: None },
+        );
     }
     assert_eq!(drain(&mut read), ["answer Err(NotShort)"]);
 }
@@ -127,15 +130,15 @@ fn a_get_of_a_short_value_never_asks_for_a_long_one() {
 fn a_slow_replica_is_joined_by_another() {
     let mut read = begin(newest(), 3, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), found(put(5)));
+    read.handle_answer(RequestNumber(0), found(put(5)));
     assert_eq!(read.poll_timeout(), Some(Instant(20_000)));
     read.handle_timeout(Instant(19_999));
     assert_eq!(drain(&mut read), [""; 0]);
     read.handle_timeout(Instant(20_000));
     assert_eq!(drain(&mut read), ["ask 2 of 3, payload to 512"]);
-    read.handle_answer(AskId(2), found(put(5)));
+    read.handle_answer(RequestNumber(2), found(put(5)));
     assert_eq!(drain(&mut read), ["answer 5.0@1 value 5"]);
-    read.handle_answer(AskId(1), found(put(9)));
+    read.handle_answer(RequestNumber(1), found(put(9)));
     assert_eq!(drain(&mut read), [""; 0], "nothing after the answer");
 }
 
@@ -143,14 +146,14 @@ fn a_slow_replica_is_joined_by_another() {
 fn a_replica_that_does_not_take_a_repair_is_replaced() {
     let mut read = begin(newest(), 3, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), found(put(9)));
-    read.handle_answer(AskId(1), NOTHING);
+    read.handle_answer(RequestNumber(0), found(put(9)));
+    read.handle_answer(RequestNumber(1), NOTHING);
     assert_eq!(drain(&mut read), ["repair 2 of 2: 9.0@1"]);
     read.handle_unreachable(NodeId(2));
     assert_eq!(drain(&mut read), ["ask 3 of 3, payload to 512"]);
-    read.handle_answer(AskId(3), found(put(12)));
+    read.handle_answer(RequestNumber(3), found(put(12)));
     assert_eq!(drain(&mut read), ["repair 4 of 1: 12.0@1"]);
-    read.handle_repaired(AskId(4), TAKEN);
+    read.handle_repaired(RequestNumber(4), TAKEN);
     assert_eq!(drain(&mut read), ["answer 12.0@1 value 12"]);
 }
 
@@ -160,7 +163,7 @@ fn a_long_payload_comes_from_one_replica_at_a_time() {
     drain(&mut read);
     read.handle_timeout(Instant(20_000));
     assert_eq!(drain(&mut read), ["ask 2 of 3, payload to 512"], "the first is still to send it");
-    read.handle_answer(AskId(0), ReplicaAnswer::Declined(Declined::Overloaded));
+    read.handle_answer(RequestNumber(0), ReplicaAnswer::Declined(Declined::Overloaded));
     assert_eq!(drain(&mut read), ["ask 3 of 4, payload to 4294967295"]);
 }
 
@@ -168,13 +171,13 @@ fn a_long_payload_comes_from_one_replica_at_a_time() {
 fn too_few_and_too_late_are_errors_that_say_why() {
     let mut read = begin(newest(), 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), ReplicaAnswer::Declined(Declined::Damaged));
+    read.handle_answer(RequestNumber(0), ReplicaAnswer::Declined(Declined::Damaged));
     let Some(ReadOutput::Answer(Err(failure))) = read.poll_output() else { panic!("no answer") };
     assert_eq!(failure.code(), ErrorCode::Damaged);
 
     let mut read = begin(newest(), 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), NOTHING);
+    read.handle_answer(RequestNumber(0), NOTHING);
     read.handle_timeout(DEADLINE);
     let Some(ReadOutput::Answer(Err(failure))) = read.poll_output() else { panic!("no answer") };
     assert_eq!(failure, ReadFailure::Timeout { answered: 1, needed: 2 });
@@ -182,13 +185,13 @@ fn too_few_and_too_late_are_errors_that_say_why() {
 }
 
 #[test]
-fn answers_to_another_question_are_no_answers() {
+fn answers_to_another_query_are_no_answers() {
     let other = event(b"other", 5, Action::Put, b"");
     let later = put(50);
     for answer in [found(other), found(later), ReplicaAnswer::Digests(Vec::new())] {
-        let mut read = begin(Question::Newest { at: stamp(40) }, 1, 1);
+        let mut read = begin(KeyQuery::Newest { at: stamp(40) }, 1, 1);
         drain(&mut read);
-        read.handle_answer(AskId(0), answer);
+        read.handle_answer(RequestNumber(0), answer);
         let Some(ReadOutput::Answer(Err(failure))) = read.poll_output() else { panic!() };
         assert!(matches!(failure, ReadFailure::TooFew { reason: Trouble::Malformed, .. }));
     }
@@ -200,16 +203,16 @@ fn a_history_ends_where_the_least_of_the_answers_ends() {
     assert_eq!(drain(&mut read), ["ask 0 of 1", "ask 1 of 2"]);
     let first = vec![put(1), put(2), put(3)];
     read.handle_answer(
-        AskId(0),
+        RequestNumber(0),
         ReplicaAnswer::Events { events: first, more: true, horizon: None },
     );
     let second = vec![put(2), put(4), put(5)];
     read.handle_answer(
-        AskId(1),
+        RequestNumber(1),
         ReplicaAnswer::Events { events: second, more: false, horizon: None },
     );
     assert_eq!(drain(&mut read), ["repair 2 of 2: 1.0@1 3.0@1"]);
-    read.handle_repaired(AskId(2), TAKEN);
+    read.handle_repaired(RequestNumber(2), TAKEN);
     assert_eq!(drain(&mut read), ["answer 1.0@1 2.0@1 3.0@1 ..."]);
 }
 
@@ -219,7 +222,10 @@ fn a_write_that_was_restamped_is_shown_once() {
     let mut read = begin(versions(true, 10), 1, 1);
     drain(&mut read);
     let events = vec![again, put(4), put(2)];
-    read.handle_answer(AskId(0), ReplicaAnswer::Events { events, more: false, horizon: None });
+    read.handle_answer(
+        RequestNumber(0),
+        ReplicaAnswer::Events { events, more: false, horizon: None },
+    );
     assert_eq!(drain(&mut read), ["answer 6.0@1 4.0@1"]);
 }
 
@@ -237,20 +243,20 @@ fn a_read_as_of_a_time_that_retention_has_passed_says_so() {
         (Some(put(3)), "not kept before 9.0@1"),
         (Some(put(5)), "answer 5.0@1 value 5"),
     ] {
-        let mut read = begin(Question::Newest { at: stamp(7) }, 2, 2);
+        let mut read = begin(KeyQuery::Newest { at: stamp(7) }, 2, 2);
         drain(&mut read);
-        read.handle_answer(AskId(0), let_go(None, (5, 9)));
-        read.handle_answer(AskId(1), other.map_or(NOTHING, found));
+        read.handle_answer(RequestNumber(0), let_go(None, (5, 9)));
+        read.handle_answer(RequestNumber(1), other.map_or(NOTHING, found));
         assert_eq!(drain(&mut read), [expected], "and what one has let go is not written back");
     }
 }
 
 #[test]
 fn a_version_after_those_that_went_is_repaired() {
-    let mut read = begin(Question::Newest { at: stamp(7) }, 2, 2);
+    let mut read = begin(KeyQuery::Newest { at: stamp(7) }, 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), let_go(None, (5, 9)));
-    read.handle_answer(AskId(1), found(put(6)));
+    read.handle_answer(RequestNumber(0), let_go(None, (5, 9)));
+    read.handle_answer(RequestNumber(1), found(put(6)));
     assert_eq!(drain(&mut read), ["repair 2 of 1: 6.0@1"]);
 }
 
@@ -258,24 +264,24 @@ fn a_version_after_those_that_went_is_repaired() {
 fn an_event_that_a_replica_knows_to_be_replaced_is_not_shown() {
     let mut read = begin(versions(false, 10), 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), page(vec![put(1), put(5)], false, None));
-    read.handle_answer(AskId(1), page(vec![put(1)], false, None));
+    read.handle_answer(RequestNumber(0), page(vec![put(1), put(5)], false, None));
+    read.handle_answer(RequestNumber(1), page(vec![put(1)], false, None));
     assert_eq!(drain(&mut read), ["repair 2 of 2: 5.0@1"]);
-    read.handle_repaired(AskId(2), &[WriteOutcome::Replaced]);
+    read.handle_repaired(RequestNumber(2), &[WriteOutcome::Replaced]);
     assert_eq!(drain(&mut read), ["ask 3 of 2"], "for the later one");
-    read.handle_answer(AskId(3), page(vec![put(1)], false, None));
+    read.handle_answer(RequestNumber(3), page(vec![put(1)], false, None));
     assert_eq!(drain(&mut read), ["answer 1.0@1"], "it is past the range");
 
-    let mut read = begin(Question::Newest { at: stamp(7) }, 2, 2);
+    let mut read = begin(KeyQuery::Newest { at: stamp(7) }, 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), found(put(5)));
-    read.handle_answer(AskId(1), found(put(1)));
+    read.handle_answer(RequestNumber(0), found(put(5)));
+    read.handle_answer(RequestNumber(1), found(put(1)));
     assert_eq!(drain(&mut read), ["repair 2 of 2: 5.0@1"]);
-    read.handle_repaired(AskId(2), &[WriteOutcome::Replaced]);
+    read.handle_repaired(RequestNumber(2), &[WriteOutcome::Replaced]);
     assert_eq!(drain(&mut read), ["ask 3 of 2, payload to 4294967295"], "for the later one");
-    read.handle_answer(AskId(3), found(put(1)));
+    read.handle_answer(RequestNumber(3), found(put(1)));
     assert_eq!(drain(&mut read), ["ask 4 of 1, payload to 4294967295"], "for what was before");
-    read.handle_answer(AskId(4), found(put(1)));
+    read.handle_answer(RequestNumber(4), found(put(1)));
     assert_eq!(drain(&mut read), ["answer 1.0@1 value 1"]);
 }
 
@@ -284,26 +290,26 @@ fn an_event_that_a_replica_knows_to_be_replaced_is_not_shown() {
 fn a_write_whose_events_replace_each_other_is_shown() {
     let mut read = begin(newest(), 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), found(put(5)));
-    read.handle_answer(AskId(1), found(put(4)));
+    read.handle_answer(RequestNumber(0), found(put(5)));
+    read.handle_answer(RequestNumber(1), found(put(4)));
     assert_eq!(drain(&mut read), ["repair 2 of 2: 5.0@1"]);
-    read.handle_repaired(AskId(2), &[WriteOutcome::Replaced]);
+    read.handle_repaired(RequestNumber(2), &[WriteOutcome::Replaced]);
     assert_eq!(drain(&mut read), ["ask 3 of 2, payload to 4294967295"]);
-    read.handle_answer(AskId(3), found(put(6)));
+    read.handle_answer(RequestNumber(3), found(put(6)));
     assert_eq!(drain(&mut read), ["repair 4 of 1: 6.0@1"]);
-    read.handle_repaired(AskId(4), &[WriteOutcome::Applied]);
+    read.handle_repaired(RequestNumber(4), &[WriteOutcome::Applied]);
     assert_eq!(drain(&mut read), ["answer 6.0@1 value 6"]);
 
     let mut read = begin(versions(false, 10), 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), page(vec![put(5)], false, None));
-    read.handle_answer(AskId(1), page(vec![], false, None));
+    read.handle_answer(RequestNumber(0), page(vec![put(5)], false, None));
+    read.handle_answer(RequestNumber(1), page(vec![], false, None));
     assert_eq!(drain(&mut read), ["repair 2 of 2: 5.0@1"]);
-    read.handle_repaired(AskId(2), &[WriteOutcome::Replaced]);
+    read.handle_repaired(RequestNumber(2), &[WriteOutcome::Replaced]);
     assert_eq!(drain(&mut read), ["ask 3 of 2"]);
-    read.handle_answer(AskId(3), page(vec![put(6)], false, None));
+    read.handle_answer(RequestNumber(3), page(vec![put(6)], false, None));
     assert_eq!(drain(&mut read), ["repair 4 of 1: 6.0@1"]);
-    read.handle_repaired(AskId(4), &[WriteOutcome::Applied]);
+    read.handle_repaired(RequestNumber(4), &[WriteOutcome::Applied]);
     assert_eq!(drain(&mut read), ["answer 6.0@1"]);
 }
 
@@ -317,27 +323,27 @@ fn page(events: Vec<Event>, more: bool, horizon: Option<(u64, u64)>) -> ReplicaA
 fn a_history_begins_with_what_every_replica_keeps() {
     let mut read = begin(versions(false, 10), 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), page(vec![put(9)], false, Some((5, 9))));
-    read.handle_answer(AskId(1), page(vec![put(1), put(2)], true, None));
+    read.handle_answer(RequestNumber(0), page(vec![put(9)], false, Some((5, 9))));
+    read.handle_answer(RequestNumber(1), page(vec![put(1), put(2)], true, None));
     assert_eq!(drain(&mut read), ["ask 2 of 2"], "from there on");
-    read.handle_answer(AskId(2), page(vec![put(9)], false, None));
+    read.handle_answer(RequestNumber(2), page(vec![put(9)], false, None));
     assert_eq!(drain(&mut read), ["answer 9.0@1"]);
 
     let mut read = begin(versions(true, 10), 2, 2);
     drain(&mut read);
-    read.handle_answer(AskId(0), page(vec![put(9)], false, Some((5, 9))));
-    read.handle_answer(AskId(1), page(vec![put(9), put(5), put(2)], true, None));
+    read.handle_answer(RequestNumber(0), page(vec![put(9)], false, Some((5, 9))));
+    read.handle_answer(RequestNumber(1), page(vec![put(9), put(5), put(2)], true, None));
     assert_eq!(drain(&mut read), ["answer 9.0@1"]);
 }
 
 #[test]
 fn a_history_from_a_time_that_retention_has_passed_says_so() {
     for (from, to) in [(stamp(4), Stamp::MAX), (Stamp::ZERO, stamp(7))] {
-        let question = Question::Versions { from, to, descending: false, limit: 10 };
-        let mut read = begin(question, 1, 1);
+        let query = KeyQuery::Versions { from, to, descending: false, limit: 10 };
+        let mut read = begin(query, 1, 1);
         drain(&mut read);
         let events = if to == Stamp::MAX { vec![put(9)] } else { Vec::new() };
-        read.handle_answer(AskId(0), page(events, false, Some((5, 9))));
+        read.handle_answer(RequestNumber(0), page(events, false, Some((5, 9))));
         assert_eq!(drain(&mut read), ["not kept before 9.0@1"]);
     }
 }
@@ -386,24 +392,26 @@ fn run(models: &mut [Model], read: Read, steps: &[Step]) -> Result<ReadValue, Re
                 read.handle_timeout(now);
             }
             Some(&Step::Deliver(at)) => match open.remove(index(at, &open)) {
-                ReadOutput::Ask { ask, to, query } => {
+                ReadOutput::Ask { number, to, query } => {
                     let model = &models[usize::try_from(to.0).unwrap() - 1];
-                    read.handle_answer(ask, model.answer(&query));
+                    read.handle_answer(number, model.answer(&query));
                 }
-                ReadOutput::Repair { ask, to, events } => {
+                ReadOutput::Repair { number, to, events } => {
                     let model = &mut models[usize::try_from(to.0).unwrap() - 1];
                     for event in &events {
                         model.apply(event);
                     }
-                    read.handle_repaired(ask, TAKEN);
+                    read.handle_repaired(number, TAKEN);
                 }
                 ReadOutput::Answer(_) => unreachable!("taken above"),
             },
             Some(&Step::Decline(at)) => match open.remove(index(at, &open)) {
-                ReadOutput::Ask { ask, .. } => {
-                    read.handle_answer(ask, ReplicaAnswer::Declined(Declined::Overloaded));
+                ReadOutput::Ask { number, .. } => {
+                    read.handle_answer(number, ReplicaAnswer::Declined(Declined::Overloaded));
                 }
-                ReadOutput::Repair { ask, .. } => read.handle_repaired(ask, &[WriteOutcome::Full]),
+                ReadOutput::Repair { number, .. } => {
+                    read.handle_repaired(number, &[WriteOutcome::Full])
+                }
                 ReadOutput::Answer(_) => unreachable!("taken above"),
             },
             Some(&Step::Unreachable(node)) => {
@@ -489,8 +497,8 @@ proptest! {
                 model.let_go(stamp(gone));
             }
         }
-        let question = Question::Newest { at: stamp(at) };
-        match run(&mut models, begin(question, 5, 3), &steps) {
+        let query = KeyQuery::Newest { at: stamp(at) };
+        match run(&mut models, begin(query, 5, 3), &steps) {
             Ok(ReadValue::Newest(event)) => {
                 let current = stamp(at.min(holders.len() as u64));
                 prop_assert_eq!(event.map(|event| event.stamp), Some(current));
@@ -512,9 +520,9 @@ proptest! {
         let before = models.clone();
         let (mut from, mut to, mut shown) = (Stamp::ZERO, Stamp::MAX, Vec::new());
         loop {
-            let question = Question::Versions { from, to, descending, limit: 4 };
+            let query = KeyQuery::Versions { from, to, descending, limit: 4 };
             let steps: Vec<_> = seeds.iter().cycle().take(200).map(|&at| Step::Deliver(at)).collect();
-            let answer = run(&mut models, begin(question, 5, needed), &steps);
+            let answer = run(&mut models, begin(query, 5, needed), &steps);
             let Ok(ReadValue::Versions { events, more }) = answer else {
                 panic!("all replicas answered: {answer:?}");
             };

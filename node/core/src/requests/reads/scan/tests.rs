@@ -87,9 +87,9 @@ fn what_a_node_says_of_partitions_that_it_is_no_home_of_does_not_count() {
     let mut scan = begin(0, None, 9, 3);
     let stranger = event(&[0], 5, Action::Put, b"node 1 is no home of partition 0");
     for output in drain(&mut scan) {
-        let ReadOutput::Ask { ask, to, .. } = output else { panic!("{output:?}") };
+        let ReadOutput::Ask { number, to, .. } = output else { panic!("{output:?}") };
         let events = if to == NodeId(1) { vec![stranger.clone()] } else { Vec::new() };
-        scan.handle_answer(ask, ReplicaAnswer::Scanned { events, covered: None });
+        scan.handle_answer(number, ReplicaAnswer::Scanned { events, covered: None });
     }
     let page = ReadValue::Page { rows: Vec::new(), cursor: None };
     assert_eq!(drain(&mut scan), [ReadOutput::Answer(Ok(page))]);
@@ -107,8 +107,8 @@ fn answers_out_of_order_or_out_of_range_are_no_answers() {
     for (events, covered) in bad {
         let mut scan = begin_with(1, 1, None, 9, 1);
         let outputs = drain(&mut scan);
-        let ReadOutput::Ask { ask, .. } = outputs[0] else { panic!("{outputs:?}") };
-        scan.handle_answer(ask, ReplicaAnswer::Scanned { events, covered });
+        let ReadOutput::Ask { number, .. } = outputs[0] else { panic!("{outputs:?}") };
+        scan.handle_answer(number, ReplicaAnswer::Scanned { events, covered });
         let outputs = drain(&mut scan);
         assert!(
             matches!(
@@ -147,16 +147,16 @@ fn run(models: &mut [Model], scan: Scan, order: &[usize]) -> Result<ReadValue, R
                 open.retain(|other| asked(std::slice::from_ref(other)) != [to.0]);
                 scan.handle_unreachable(to);
             }
-            ReadOutput::Ask { ask, to, query } => {
+            ReadOutput::Ask { number, to, query } => {
                 let model = &models[usize::try_from(to.0).unwrap() - 1];
-                scan.handle_answer(ask, model.answer(&query));
+                scan.handle_answer(number, model.answer(&query));
             }
-            ReadOutput::Repair { ask, to, events } => {
+            ReadOutput::Repair { number, to, events } => {
                 let model = &mut models[usize::try_from(to.0).unwrap() - 1];
                 for event in &events {
                     model.apply(event);
                 }
-                scan.handle_repaired(ask, &[WriteOutcome::Applied]);
+                scan.handle_repaired(number, &[WriteOutcome::Applied]);
             }
             ReadOutput::Answer(_) => unreachable!("taken above"),
         }

@@ -388,8 +388,8 @@ impl Coordinator {
         }
     }
 
-    /// Handles a node that is unreachable or ailing, or has another disk. Returns whether the write
-    /// had been forwarded to that node.
+    /// Handles a node that is unreachable or degraded, or has another disk. Returns whether the
+    /// write had been forwarded to that node.
     pub(super) fn handle_lost(&mut self, now: Instant, node: NodeId) -> bool {
         let had_write = matches!(self.stage, Stage::Forwarded(to, _) if to == node);
         if had_write {

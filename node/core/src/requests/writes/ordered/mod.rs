@@ -26,10 +26,10 @@ use crate::logs::cuts::{Cuts, Settled, Verdict};
 use crate::peer::ordered::{Envelope, encode, needs_append};
 use crate::peer::{ConditionAnswer, PeerMessage, TransactionAnswer};
 use crate::requests::batch::Placed;
-use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, Purpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
 pub(super) use admission::{admit, handle};
@@ -50,17 +50,17 @@ pub(crate) enum Origin {
     Batch(PieceId),
     Expiries,
     Erasure {
-        flight: u64,
+        operation: u64,
     },
-    /// The owner of transactions, which has given the write this number.
+    /// The subsystem for transactions, which has given the write this number.
     Transaction(u64),
 }
 
 /// A piece of a producer's batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PieceId {
-    /// The flight of the batch.
-    pub(crate) flight: u64,
+    /// The operation of the batch.
+    pub(crate) operation: u64,
     pub(crate) number: usize,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct PieceId {
 /// sequence.
 pub(crate) type Appended = (PieceId, Result<Option<Placed>, Refusal>);
 
-/// The outcome of an erasure's deletes in one log: the erasure's flight, the log, and the first
+/// The outcome of an erasure's deletes in one log: the erasure's operation, the log, and the first
 /// stamp.
 pub(crate) type Deleted = (u64, LogId, Result<Stamp, Refusal>);
 
@@ -94,8 +94,8 @@ pub(crate) fn launch<'a>(
     let is_own = !matches!(origin, Origin::Peer { .. });
     let machine = Coordinator::new(kernel.now.mono, write, bounds, is_own);
     let work = OrderedWork { machine, origin, newest: None, probes_for: None };
-    let flight = writes.ordered.launch(work);
-    writes.ordered.tell(flight).expect("it was just launched")
+    let operation = writes.ordered.launch(work);
+    writes.ordered.tell(operation).expect("it was just launched")
 }
 
 impl Work for OrderedWork {
@@ -113,7 +113,7 @@ impl Work for OrderedWork {
         event != PeerEvent::Reachable && self.machine.handle_lost(now, node)
     }
 
-    fn handle_ailing(&mut self, kernel: &Kernel, node: NodeId) -> bool {
+    fn handle_degraded(&mut self, kernel: &Kernel, node: NodeId) -> bool {
         self.machine.handle_lost(kernel.now.mono, node)
     }
 
@@ -138,14 +138,13 @@ pub(super) fn drive_all(
     cuts: &mut Cuts,
 ) {
     while let Some(dequeued) = cuts.poll_dequeued() {
-        if let Some(work) = writes.ordered.tell(dequeued.flight) {
+        if let Some(work) = writes.ordered.tell(dequeued.operation) {
             if let Verdict::Locked(lock) = &dequeued.verdict {
                 let write = &work.machine.write;
                 let now_ms = kernel.time.known_ms(kernel.now);
-                if lock
-                    .holder
-                    .is_some_and(|it| writes.waiters.is_older(dequeued.flight, write, now_ms, it))
-                {
+                if lock.holder.is_some_and(|it| {
+                    writes.waiters.is_older(dequeued.operation, write, now_ms, it)
+                }) {
                     writes.contested.push(Lock::clone(lock));
                 }
                 if is_overdue(kernel, lock, write) {
@@ -156,7 +155,9 @@ pub(super) fn drive_all(
         }
     }
 
-    drive_ready!(writes.ordered, kernel, |asker, work| drive(writes, cuts, asker, work, stamps));
+    drive_ready!(writes.ordered, kernel, |context, work| drive(
+        writes, cuts, context, work, stamps
+    ));
 }
 
 /// Whether a write that has found this lock should check that it was not abandoned. In data format 5, a
@@ -180,8 +181,8 @@ fn ends_locks(write: &TransactionWrite) -> bool {
 
 /// Lets the writes try again that are next in line for the keys of `write`.
 fn wake_next(writes: &mut Writes, write: &OrderedWrite) {
-    for flight in writes.waiters.next(write) {
-        if let Some(work) = writes.ordered.tell(flight) {
+    for operation in writes.waiters.next(write) {
+        if let Some(work) = writes.ordered.tell(operation) {
             work.machine.wake();
         }
     }
@@ -190,32 +191,35 @@ fn wake_next(writes: &mut Writes, write: &OrderedWrite) {
 fn drive(
     writes: &mut Writes,
     cuts: &mut Cuts,
-    asker: &mut Asker<'_>,
+    context: &mut OperationContext<'_>,
     work: &mut OrderedWork,
     stamps: &mut Stamps,
 ) -> Next {
-    let now = asker.kernel.now.mono;
+    let now = context.kernel.now.mono;
     let machine = &mut work.machine;
     let log = machine.write.log();
     machine.handle_timeout(now);
     if machine.is_due(now)
-        && let Some(route) = machine.begin(now, view(asker.kernel, log))
+        && let Some(route) = machine.begin(now, view(context.kernel, log))
     {
-        asker.questions.forget_all();
+        context.requests.forget_all();
         if let Route::Forward { to, until, timeout_ms } = route {
-            writes.waiters.leave(asker.id, &machine.write);
-            let epoch = asker.kernel.epoch();
+            writes.waiters.leave(context.id, &machine.write);
+            let epoch = context.kernel.epoch();
             let seen = machine.seen.packed();
             let until = until.packed();
-            asker.ask_peer(to, Purpose::Logs, |op| {
+            context.ask_peer(to, Purpose::Logs, |op| {
                 encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
             });
-        } else if machine.write.transaction().is_some_and(|it| is_of_other_format(asker.kernel, it))
+        } else if machine
+            .write
+            .transaction()
+            .is_some_and(|it| is_of_other_format(context.kernel, it))
         {
             machine.give_up(Refusal::NotAsked);
-        } else if writes.waiters.is_behind_others(asker.id, &machine.write) {
+        } else if writes.waiters.is_behind_others(context.id, &machine.write) {
             machine.handle_locked(now);
-        } else if let Err(refusal) = queue(cuts, asker, machine, stamps) {
+        } else if let Err(refusal) = queue(cuts, context, machine, stamps) {
             machine.handle_obstacle(now, refusal);
         } else if machine.write.transaction().is_some_and(ends_locks) {
             // The waiters get later stamps, so the same cut can hand the keys over.
@@ -224,27 +228,27 @@ fn drive(
     }
     if machine.is_parked() {
         writes.waiters.enter(
-            asker.id,
+            context.id,
             &machine.write,
-            asker.kernel.time.known_ms(asker.kernel.now),
+            context.kernel.time.known_ms(context.kernel.now),
         );
     }
     let Some(result) = machine.poll_result() else {
         return Next::Wait(Some(machine.poll_timeout(now)));
     };
-    if writes.waiters.leave(asker.id, &machine.write) {
+    if writes.waiters.leave(context.id, &machine.write) {
         wake_next(writes, &machine.write);
     }
-    stamps.forget(asker.id);
+    stamps.forget(context.id);
     writes.bytes -= machine.write.size();
     if 0 < machine.queued {
-        cuts.withdraw(asker.kernel, log, asker.id);
+        cuts.withdraw(context.kernel, log, context.id);
     }
     match work.probes_for.take() {
         Some(write) if matches!(result, Ok(Settled::Conflict(_))) => {
-            write.proceed(writes, asker.kernel);
+            write.proceed(writes, context.kernel);
         }
-        _ => work.answer(writes, asker.kernel, result),
+        _ => work.answer(writes, context.kernel, result),
     }
     Next::Done
 }
@@ -253,10 +257,10 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     let keyspace = kernel.keyspaces.get_id(log.keyspace);
     let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
     let mut proposers = kernel.ranked(homes.iter().flat_map(Homes::iter));
-    // An ailing replica is not worth a try if the others can decide: they may just be busy.
+    // A degraded replica is not worth a try if the others can decide: they may just be busy.
     if homes.clone().is_some_and(|homes| Quorum::majority(homes).is_met(|it| kernel.is_healthy(it)))
     {
-        proposers.retain(|&node| !kernel.is_ailing(node));
+        proposers.retain(|&node| !kernel.is_degraded(node));
     }
     View {
         own: kernel.node(),
@@ -275,11 +279,11 @@ fn view(kernel: &Kernel, log: LogId) -> View {
 /// Stamps the write, and queues it for a cut on this node.
 fn queue(
     cuts: &mut Cuts,
-    asker: &mut Asker<'_>,
+    context: &mut OperationContext<'_>,
     machine: &mut Coordinator,
     stamps: &mut Stamps,
 ) -> Result<(), Refusal> {
-    let kernel = &mut *asker.kernel;
+    let kernel = &mut *context.kernel;
     // The stamp must be newer than the versions that the write expects, and than anything that this
     // node has reported as closed. Either may be ahead of this node's clock.
     let reported = Some(cuts.reported()).filter(|it| kernel.time.clock.last() < it.time);
@@ -289,10 +293,11 @@ fn queue(
     if kernel.storage_health.is_full() {
         return Err(Refusal::DiskFull);
     }
-    if ticks::stamp(asker, stamps, &mut machine.write, machine.seen, machine.interleaved)?
-        && let Some(stamped) = machine.handle_stamped(asker.kernel.time.ttl_ms(asker.kernel.now))
+    if ticks::stamp(context, stamps, &mut machine.write, machine.seen, machine.interleaved)?
+        && let Some(stamped) =
+            machine.handle_stamped(context.kernel.time.ttl_ms(context.kernel.now))
     {
-        cuts.queue(asker.kernel, asker.id, stamped);
+        cuts.queue(context.kernel, context.id, stamped);
     }
     Ok(())
 }
@@ -351,14 +356,14 @@ impl OrderedWork {
                 let is_written = matches!(result, Ok(Settled::Written { .. }));
                 writes.expired.push_back((write.log(), is_written));
             }
-            Origin::Erasure { flight } => {
+            Origin::Erasure { operation } => {
                 writes.forget_contents();
                 let stamp = result.and_then(|settled| match settled {
                     Settled::Written { stamp, .. } => Ok(stamp),
                     Settled::Transacted(TransactionAnswer::Done { first, .. }) => Ok(first.0),
                     _ => Err(LOST),
                 });
-                writes.deleted.push_back((flight, write.log(), stamp));
+                writes.deleted.push_back((operation, write.log(), stamp));
             }
             Origin::Batch(piece) => {
                 let placed = result.map(|settled| match settled {

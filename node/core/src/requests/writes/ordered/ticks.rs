@@ -7,7 +7,7 @@ use starling_storage::{OrderedWrite, sibling};
 
 use crate::base::error::Refusal;
 use crate::clock::stamps::Stamps;
-use crate::runtime::asker::Asker;
+use crate::runtime::context::OperationContext;
 
 /// The logical time within a millisecond at which the stamps of appends start. Plain writes count
 /// up from 0, so the plain writes of other nodes do not fall between the stamps of an append.
@@ -16,11 +16,11 @@ const APPEND_TICK_MIN: u16 = 0x4000;
 /// time. Each further try then skips this many more ticks.
 const APPEND_TICKS_SKIPPED: i64 = 0x400;
 
-/// Gives the events stamps after `seen`. Returns `false` if no stamp is available yet; the flight
-/// is then told when to ask again. `interleaved` is the number of earlier tries that failed because
-/// another event fell between their stamps.
+/// Gives the events stamps after `seen`. Returns `false` if no stamp is available yet; the
+/// operation is then told when to ask again. `interleaved` is the number of earlier tries that
+/// failed because another event fell between their stamps.
 pub(super) fn stamp(
-    asker: &mut Asker<'_>,
+    context: &mut OperationContext<'_>,
     stamps: &mut Stamps,
     write: &mut OrderedWrite,
     mut seen: HybridTime,
@@ -33,7 +33,7 @@ pub(super) fn stamp(
     let is_spread = write.is_contiguous() && 1 < ticks;
     let is_append = matches!(write, OrderedWrite::Append(..));
     if is_spread && !(is_append && mutation::is(Mutation::AppendAroundOthers)) {
-        let Some(now) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
+        let Some(now) = stamps.give(context.kernel, context.id, seen)? else { return Ok(false) };
         let least = now.time.max(HybridTime::new(now.time.physical_ms(), APPEND_TICK_MIN));
         let skipped = APPEND_TICKS_SKIPPED * i64::from(interleaved);
         seen = sibling(Stamp::new(least, now.node), skipped).time;
@@ -41,7 +41,9 @@ pub(super) fn stamp(
     // The physical time does not change during these loops, so the stamps are consecutive ticks.
     if let OrderedWrite::Transaction(write) = write {
         for tick in 0..ticks {
-            let Some(stamp) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
+            let Some(stamp) = stamps.give(context.kernel, context.id, seen)? else {
+                return Ok(false);
+            };
             if tick == 0 {
                 write.first = stamp;
             }
@@ -50,8 +52,8 @@ pub(super) fn stamp(
     }
     for event in write.parts_mut().0 {
         let before_last =
-            sibling(Stamp::new(seen, asker.kernel.node()), i64::from(event.span()) - 1);
-        let Some(stamp) = stamps.give(asker.kernel, asker.id, before_last.time)? else {
+            sibling(Stamp::new(seen, context.kernel.node()), i64::from(event.span()) - 1);
+        let Some(stamp) = stamps.give(context.kernel, context.id, before_last.time)? else {
             return Ok(false);
         };
         event.stamp = stamp;

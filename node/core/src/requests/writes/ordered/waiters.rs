@@ -15,7 +15,7 @@ use bytes::Bytes;
 use starling_event::Holder;
 use starling_storage::{LockTerms, LogId, OrderedWrite, Phase};
 
-/// The age of a waiter, and its flight.
+/// The age of a waiter, and its operation.
 type Rank = (Holder, u64);
 
 /// The waiters of each key, oldest first, and whether each of them asks for locks.
@@ -61,35 +61,35 @@ impl Waiters {
     }
 
     /// Adds a write, unless it waits already. It keeps its place until [`Self::leave`].
-    pub(super) fn enter(&mut self, flight: u64, write: &OrderedWrite, now_ms: u64) {
-        if self.ages.contains_key(&flight) {
+    pub(super) fn enter(&mut self, operation: u64, write: &OrderedWrite, now_ms: u64) {
+        if self.ages.contains_key(&operation) {
             return;
         }
         let age = age_of(write, now_ms);
         let wants_locks = lock_terms(write).is_some();
-        self.ages.insert(flight, age);
+        self.ages.insert(operation, age);
         for place in places(write) {
-            self.by_key.entry(place).or_default().insert((age, flight), wants_locks);
+            self.by_key.entry(place).or_default().insert((age, operation), wants_locks);
         }
     }
 
     /// Whether a write that has found a lock is older than the lock's holder.
     pub(super) fn is_older(
         &self,
-        flight: u64,
+        operation: u64,
         write: &OrderedWrite,
         now_ms: u64,
         holder: Holder,
     ) -> bool {
-        self.ages.get(&flight).copied().unwrap_or_else(|| age_of(write, now_ms)) < holder
+        self.ages.get(&operation).copied().unwrap_or_else(|| age_of(write, now_ms)) < holder
     }
 
     /// Removes a write. Returns whether it has waited.
-    pub(super) fn leave(&mut self, flight: u64, write: &OrderedWrite) -> bool {
-        let Some(age) = self.ages.remove(&flight) else { return false };
+    pub(super) fn leave(&mut self, operation: u64, write: &OrderedWrite) -> bool {
+        let Some(age) = self.ages.remove(&operation) else { return false };
         for place in places(write) {
             let Some(waiters) = self.by_key.get_mut(&place) else { continue };
-            waiters.remove(&(age, flight));
+            waiters.remove(&(age, operation));
             if waiters.is_empty() {
                 self.by_key.remove(&place);
             }
@@ -98,15 +98,15 @@ impl Waiters {
     }
 
     /// Whether a write asks for the lock of a key that an older waiter wants.
-    pub(super) fn is_behind_others(&self, flight: u64, write: &OrderedWrite) -> bool {
+    pub(super) fn is_behind_others(&self, operation: u64, write: &OrderedWrite) -> bool {
         let Some(terms) = lock_terms(write) else { return false };
-        let own = (age_of(write, terms.began_ms), flight);
+        let own = (age_of(write, terms.began_ms), operation);
         let mut oldest = places(write).filter_map(|place| self.by_key.get(&place)?.keys().next());
         oldest.any(|rank| *rank < own)
     }
 
-    /// The flights that may go on once the keys of `write` are free: first those that take no lock,
-    /// and then the oldest request for the lock of each key.
+    /// The operations that may go on once the keys of `write` are free: first those that take no
+    /// lock, and then the oldest request for the lock of each key.
     pub(super) fn next(&self, write: &OrderedWrite) -> Vec<u64> {
         if self.by_key.is_empty() {
             return Vec::new();
@@ -119,7 +119,7 @@ impl Waiters {
         }
         next.sort_unstable();
         next.dedup();
-        next.into_iter().map(|(_, (_, flight))| flight).collect()
+        next.into_iter().map(|(_, (_, operation))| operation).collect()
     }
 }
 

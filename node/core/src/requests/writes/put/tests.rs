@@ -175,7 +175,7 @@ fn transcripts() {
 enum Happening {
     /// The requested stamp is given, or cannot be.
     Stamp(bool),
-    /// The outcome of one of the last questions, counted from the end.
+    /// The outcome of one of the last requests, counted from the end.
     Outcome(usize, WriteOutcome),
     Hinted(u64, bool),
     Unreachable(u64),
@@ -184,7 +184,7 @@ enum Happening {
 }
 
 #[test]
-fn a_repetition_is_sent_as_one_to_another_disk_too() {
+fn a_retry_is_sent_as_one_to_another_disk_too() {
     let mut plan = plan(vec![(NodeId(1), true)], 1);
     plan.event.repeated = true;
     let mut put = Put::new(plan, Start::Fresh);
@@ -250,7 +250,7 @@ fn any_happening() -> impl Strategy<Value = Happening> {
 /// What was observed of one write.
 #[derive(Debug, Default)]
 struct Seen {
-    /// Questions not answered yet: (node, attempt, stamp).
+    /// Requests not answered yet: (node, attempt, stamp).
     open: Vec<(NodeId, u32, Stamp)>,
     /// Which node took which stamp.
     took: Vec<(NodeId, Stamp)>,

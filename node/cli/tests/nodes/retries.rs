@@ -126,7 +126,7 @@ async fn every_node_recognizes_a_repeated_change_that_is_no_write() {
 
 /// Two of the three nodes forward an ordered write, so the peer messages are tested too.
 #[tokio::test]
-async fn every_node_tells_how_a_repetition_varies() {
+async fn every_node_tells_how_a_retry_varies() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = Founders::prepare(dir.path(), &free_ports::<3>()).start_all();
     let admin = client_of_founders(dir.path(), &nodes).await;

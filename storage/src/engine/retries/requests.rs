@@ -111,7 +111,7 @@ impl Storage {
         // about where that attempt is.
         let near = near.filter(|_| depth != Depth::All);
         let search = Search { wanted: Wanted::Request(request), near, first, depth, reads_max };
-        let mut traces = self.repetitions.find(&self.changes, search)?;
+        let mut traces = self.retries.find(&self.changes, search)?;
         traces.retain(|trace| trace.keyspace == log.keyspace);
         Ok(traces)
     }
@@ -140,7 +140,7 @@ impl Storage {
         for sequence in probed {
             let wanted = Wanted::Request(RequestId { sequence, ..next });
             let search = Search::new(wanted, None, 0, Depth::All);
-            let traces = self.repetitions.find(&self.changes, search)?;
+            let traces = self.retries.find(&self.changes, search)?;
             let made = traces.iter().filter(|it| it.keyspace == keyspace).map(|it| it.stamp).max();
             match made {
                 Some(stamp) if sequence + 1 == next.sequence || since <= stamp => {

@@ -1,5 +1,5 @@
-//! [`Repetitions`]: recognizes what this replica has applied before. Every question about an
-//! earlier request is answered from one lookup, [`Repetitions::find`].
+//! [`RetryDetector`]: recognizes what this replica has applied before. Every query about an
+//! earlier request is answered from one lookup, [`RetryDetector::find`].
 //!
 //! ```text
 //! requests     the events that a request has made
@@ -55,7 +55,7 @@ use trace::{Trace, Wanted};
 /// Maximum number of changes to read in a lookup that needs only the latest attempts.
 const CHANGES_READ_MAX: usize = 16;
 
-/// A question to [`Repetitions::find`].
+/// A query for [`RetryDetector::find`].
 #[derive(Clone, Copy, Debug)]
 struct Search {
     wanted: Wanted,
@@ -77,7 +77,7 @@ impl Search {
 }
 
 /// See the module documentation.
-pub(super) struct Repetitions {
+pub(super) struct RetryDetector {
     last_writes: LastWrites,
     files: TraceFiles,
     /// Recent requests that arrived with `Mode::Again`.
@@ -90,7 +90,7 @@ pub(super) struct Repetitions {
     first_since_start: u64,
 }
 
-impl Repetitions {
+impl RetryDetector {
     /// All of `changes` must be published. `greatest` is an upper bound on the stamps of all stored
     /// events.
     ///

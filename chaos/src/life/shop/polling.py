@@ -9,7 +9,7 @@ import starling
 T = TypeVar("T")
 
 # In seconds. The shop works beside the steps of a life, so this must outlast a restart of all nodes.
-PATIENCE = 120
+TIMEOUT = 120
 POLL = 0.1
 # A node says this for a moment after another node has created a keyspace or a queue, or has brought it back.
 NOT_YET_KNOWN = {"KeyspaceUnknown", "KeyspaceDropped", "QueueUnknown"}
@@ -26,7 +26,7 @@ def is_final(error: starling.Error) -> bool:
 
 def insist(what: str, request: Callable[[], T]) -> T:
     """Repeats a request through outages, and raises its refusal. A write must be safe to repeat."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while True:
         try:
             return request()
@@ -34,13 +34,13 @@ def insist(what: str, request: Callable[[], T]) -> T:
             if is_final(error):
                 raise
             if deadline < time.monotonic():
-                raise Broken(f"waited {PATIENCE} s for {what}: {error}") from error
+                raise Broken(f"waited {TIMEOUT} s for {what}: {error}") from error
         time.sleep(POLL)
 
 
 def eventually(condition: Callable[[], bool]) -> bool:
     """Returns whether the condition has come true in time."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
         if deadline < time.monotonic():
             return False

@@ -103,7 +103,7 @@ impl Storage {
         batch: &Event,
     ) -> Result<Option<LastRecord>, Error> {
         let id = (batch.log(), batch.request.client);
-        if let Some(last) = self.repetitions.batches.last.get(&id) {
+        if let Some(last) = self.retries.batches.last.get(&id) {
             return Ok(Some(*last));
         }
         // The search by producer reads only the batches that were applied last. A replica that is
@@ -118,7 +118,7 @@ impl Storage {
         };
         let last = (found.stamp, found.request.sequence);
         if found.request.sequence == sequence {
-            let cached = &mut self.repetitions.batches.last;
+            let cached = &mut self.retries.batches.last;
             if PRODUCERS_MAX <= cached.len() {
                 cached.pop_first();
             }
@@ -140,7 +140,7 @@ impl Storage {
         let log = like.log();
         let first = self.first_change(log);
         let search = Search::new(wanted, Some(like.stamp), first, Depth::All);
-        let traces = self.repetitions.find(&self.changes, search)?;
+        let traces = self.retries.find(&self.changes, search)?;
         let batches = traces.iter().filter_map(|it| {
             Some(EarlierBatch { stamp: it.stamp, request: it.request, span: it.span_in(log)? })
         });

@@ -19,13 +19,13 @@ impl Storage {
     /// Whether the requests of the changes before `end` are still recognized without those changes.
     pub(in crate::engine) fn has_saved_traces(&mut self, end: u64, now_ms: u64) -> bool {
         self.next_unsaved(end, now_ms);
-        end <= self.repetitions.files.saved_to()
+        end <= self.retries.files.saved_to()
     }
 
     /// The first change and the origin of the next segment to save. The change log wants to drop
     /// the changes before `leaving`.
     fn next_unsaved(&mut self, leaving: u64, now_ms: u64) -> Option<(u64, Origin)> {
-        let files = &mut self.repetitions.files;
+        let files = &mut self.retries.files;
         let until = leaving.max(self.changes.searched_from());
         loop {
             let (changes, sealed_ms) = self.changes.sealed_from(files.saved_to(), now_ms)?;
@@ -46,7 +46,7 @@ impl Storage {
     }
 
     fn begin_saving(&mut self, now_ms: u64) -> Option<Work> {
-        if self.repetitions.files.is_saving {
+        if self.retries.files.is_saving {
             return None;
         }
         let leaving = self.handed_over(now_ms);
@@ -55,24 +55,24 @@ impl Storage {
         if leaving.is_none_or(|end| end < origin.end) && !self.has_ample_room(0) {
             return None;
         }
-        self.repetitions.files.is_saving = true;
+        self.retries.files.is_saving = true;
         let saving = Saving::new(first, origin, self.changes.reader(), self.retentions.clone());
         Some(Work::Save(Box::new(saving)))
     }
 
     fn begin_tidying(&mut self, now_ms: u64) -> Option<Work> {
-        if self.repetitions.files.is_tidying {
+        if self.retries.files.is_tidying {
             return None;
         }
-        let obsolete = self.repetitions.files.take_obsolete(now_ms);
+        let obsolete = self.retries.files.take_obsolete(now_ms);
         let work =
             if obsolete.is_empty() { self.plan_merge(now_ms)? } else { Work::Remove(obsolete) };
-        self.repetitions.files.is_tidying = true;
+        self.retries.files.is_tidying = true;
         Some(work)
     }
 
     fn plan_merge(&self, now_ms: u64) -> Option<Work> {
-        let files = &self.repetitions.files;
+        let files = &self.retries.files;
         if now_ms < files.paused_until_ms {
             return None;
         }
@@ -90,11 +90,11 @@ impl Storage {
         let TraceJob { now_ms, work, result, .. } = job;
         match work {
             Work::Save(saving) => {
-                self.repetitions.files.is_saving = false;
+                self.retries.files.is_saving = false;
                 self.finish_saving(saving.origin, result.transpose(), now_ms)
             }
             Work::Merge(merging) => {
-                self.repetitions.files.is_tidying = false;
+                self.retries.files.is_tidying = false;
                 let inputs = merging.origins();
                 drop(merging);
                 let Some(made) = result else {
@@ -104,14 +104,14 @@ impl Storage {
                 let installed = made.and_then(|file| self.install_merged(&inputs, file));
                 if installed.is_err() {
                     drop(self.disk.remove(MERGED));
-                    self.repetitions.files.paused_until_ms = now_ms.saturating_add(PAUSE_MS);
+                    self.retries.files.paused_until_ms = now_ms.saturating_add(PAUSE_MS);
                 }
                 installed
             }
             Work::Remove(left) => {
-                self.repetitions.files.is_tidying = false;
+                self.retries.files.is_tidying = false;
                 for origin in left {
-                    self.repetitions.files.retire(origin);
+                    self.retries.files.retire(origin);
                 }
                 result.transpose().map(drop)
             }
@@ -128,8 +128,8 @@ impl Storage {
         match saved {
             Ok(None) => Ok(()),
             Ok(Some(file)) => {
-                self.repetitions.files.insert(origin, file);
-                self.repetitions.files.note_saved(origin.end);
+                self.retries.files.insert(origin, file);
+                self.retries.files.note_saved(origin.end);
                 // Writers may be waiting for the space of the segment.
                 self.trim_changes(now_ms).map(drop)
             }
@@ -148,7 +148,7 @@ impl Storage {
     /// Replaces `inputs` with the output of their merge, which takes the name of the newest.
     fn install_merged(&mut self, inputs: &[Origin], file: TraceFile) -> Result<(), Error> {
         let (&newest, older) = inputs.split_last().expect("a merge has an input");
-        let files = &mut self.repetitions.files;
+        let files = &mut self.retries.files;
         if older.is_empty() {
             files.insert(newest, file);
             return Ok(());

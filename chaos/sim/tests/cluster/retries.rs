@@ -53,7 +53,7 @@ fn writes_of_one_key_through_several_nodes_count_once_each() {
 }
 
 #[test]
-fn a_repetition_of_an_unknown_write_makes_no_second_event() {
+fn a_retry_of_an_unknown_write_makes_no_second_event() {
     let mut world = Script::new(7, 3);
     let header = world.header(400);
     // Two of three replicas are unreachable: the write is sent, and times out.
@@ -79,7 +79,7 @@ fn a_repetition_of_an_unknown_write_makes_no_second_event() {
 
 /// For a moment after its start, a node takes writes but answers no reads.
 #[test]
-fn a_repetition_that_cannot_find_its_first_attempt_undoes_nothing() {
+fn a_retry_that_cannot_find_its_first_attempt_undoes_nothing() {
     let mut world = Script::new(36, 3);
     let (header, job) =
         (world.header(2_000), || write("default", b"job", Some(b"x"), Level::Quorum));
@@ -98,7 +98,7 @@ fn a_repetition_that_cannot_find_its_first_attempt_undoes_nothing() {
 }
 
 #[test]
-fn a_repetition_is_acknowledged_at_its_own_level() {
+fn a_retry_is_acknowledged_at_its_own_level() {
     let mut world = Script::new(35, 3);
     let header = world.header(2_000);
     for (attempt, level, acks) in [(0, Level::One, 1), (1, Level::All, 3)] {

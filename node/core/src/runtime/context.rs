@@ -1,11 +1,11 @@
-//! [`Asker`]: how a machine in flight asks storage and peers. [`drive_ready`]: the loop in which
-//! every owner lets its machines do so.
+//! [`OperationContext`]: how a machine in flight asks storage and peers. [`drive_ready`]: the loop
+//! in which every subsystem lets its machines do so.
 //!
 //! Invariants:
 //!
-//! - A question to this node goes to its storage, one to another node to its peer stream; a machine
+//! - A request to this node goes to its storage, one to another node to its peer stream; a machine
 //!   does not see the difference.
-//! - A question that counts for a client's level names the disks that this node knows.
+//! - A request that counts for a client's level names the disks that this node knows.
 
 use starling_clock::NodeId;
 use starling_storage::{Event, Mode, Provenance};
@@ -14,35 +14,35 @@ use crate::base::types::{Output, Ticket};
 use crate::local::replica;
 use crate::local::storage::StorageRequest;
 use crate::peer::{PeerMessage, ReadQuery, encode_events};
-use crate::runtime::flights::{Flight, Next, Purpose, Questions};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{Next, OpenRequests, Operation, Purpose};
 
-/// One flight, while it is driven.
+/// One operation, while it is driven.
 #[derive(Debug)]
-pub(crate) struct Asker<'a> {
+pub(crate) struct OperationContext<'a> {
     pub(crate) kernel: &'a mut Kernel,
     pub(crate) id: u64,
-    pub(crate) questions: &'a mut Questions,
+    pub(crate) requests: &'a mut OpenRequests,
 }
 
-/// Calls the closure `step` on each ready flight of a table. This is a macro so that the table is not
-/// borrowed meanwhile: `step` may use all of the owner, and launch other flights.
+/// Calls the closure `step` on each ready operation of a table. This is a macro so that the table
+/// is not borrowed meanwhile: `step` may use all of the subsystem, and launch other operations.
 macro_rules! drive_ready {
     ($table:expr, $kernel:expr, $step:expr) => {
-        while $crate::runtime::asker::drive_until_done!($table, $kernel, $step).is_some() {}
+        while $crate::runtime::context::drive_until_done!($table, $kernel, $step).is_some() {}
     };
 }
 
-/// As [`drive_ready`], but stops at the first flight that ends, and returns it.
+/// As [`drive_ready`], but stops at the first operation that ends, and returns it.
 macro_rules! drive_until_done {
     ($table:expr, $kernel:expr, $step:expr) => {
         loop {
-            let Some(mut flight) = $table.next_ready() else { break None };
-            match $crate::runtime::asker::Asker::step(&mut flight, $kernel, $step) {
-                $crate::runtime::flights::Next::Wait(timer) => $table.keep(flight, timer),
-                $crate::runtime::flights::Next::Done => {
-                    $table.end(flight.id);
-                    break Some(flight);
+            let Some(mut operation) = $table.next_ready() else { break None };
+            match $crate::runtime::context::OperationContext::step(&mut operation, $kernel, $step) {
+                $crate::runtime::operations::Next::Wait(timer) => $table.keep(operation, timer),
+                $crate::runtime::operations::Next::Done => {
+                    $table.end(operation.id);
+                    break Some(operation);
                 }
             }
         }
@@ -51,20 +51,20 @@ macro_rules! drive_until_done {
 
 pub(crate) use {drive_ready, drive_until_done};
 
-impl Asker<'_> {
-    /// Calls `step` with the flight's asker and machine.
+impl OperationContext<'_> {
+    /// Calls `step` with the operation's context and machine.
     pub(crate) fn step<W>(
-        flight: &mut Flight<W>,
+        operation: &mut Operation<W>,
         kernel: &mut Kernel,
-        step: impl FnOnce(&mut Asker<'_>, &mut W) -> Next,
+        step: impl FnOnce(&mut OperationContext<'_>, &mut W) -> Next,
     ) -> Next {
-        let Flight { id, work, questions } = flight;
-        step(&mut Asker { kernel, id: *id, questions }, work)
+        let Operation { id, work, requests } = operation;
+        step(&mut OperationContext { kernel, id: *id, requests }, work)
     }
 
     /// Asks this node's storage.
     pub(crate) fn ask_storage(&mut self, purpose: Purpose, request: StorageRequest) {
-        let ticket = Ticket(self.questions.open(self.id, self.kernel.node(), purpose));
+        let ticket = Ticket(self.requests.open(self.id, self.kernel.node(), purpose));
         self.kernel.outputs.push_back(Output::Storage { ticket, request });
     }
 
@@ -75,27 +75,27 @@ impl Asker<'_> {
         purpose: Purpose,
         message: impl FnOnce(u64) -> PeerMessage,
     ) {
-        let op = self.questions.open(self.id, to, purpose);
+        let op = self.requests.open(self.id, to, purpose);
         self.kernel.send(to, message(op));
     }
 
     /// Asks a replica to read. `counts`: for a client's level, or for what a new disk has to copy.
-    pub(crate) fn ask_read(&mut self, to: NodeId, ask: u32, query: ReadQuery, counts: bool) {
+    pub(crate) fn ask_read(&mut self, to: NodeId, number: u32, query: ReadQuery, counts: bool) {
         let cluster = &self.kernel.cluster;
         if to == cluster.own() {
             // A keyspace that was dropped meanwhile has no data anywhere.
             let place = |id, key: &[u8]| Some(self.kernel.place(id, key).unwrap_or(0));
             let inherited = |id| self.kernel.inherited(id);
             let request = replica::storage_request(&query, place, inherited);
-            // Requests are checked before a machine is created for them.
-            let request = request.expect("own questions are within bounds");
-            self.ask_storage(Purpose::Read(ask), request);
+            // Clients' requests are checked before a machine is created for them.
+            let request = request.expect("own requests are within bounds");
+            self.ask_storage(Purpose::Read(number), request);
             return;
         }
         let epoch = cluster.epoch().number();
         let disks = counts.then(|| self.kernel.named_disks());
         let message = |op| PeerMessage::Read { op, epoch, disks, query };
-        self.ask_peer(to, Purpose::Read(ask), message);
+        self.ask_peer(to, Purpose::Read(number), message);
     }
 
     /// Sends copies of events to a replica, durable before it answers. Those of a read repair count

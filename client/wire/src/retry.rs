@@ -8,7 +8,7 @@ use crate::{ErrorCode, REQUEST_ID_REUSED, Response, WireError};
 /// The first version of the protocol that has [`Response::Repeated`].
 const REPEATED_FROM: u16 = 4;
 
-/// How a repetition varies from the first request under its id. By default it does not.
+/// How a retry varies from the first request under its id. By default it does not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Variation {
     /// It is known to ask for something else, which was not done.

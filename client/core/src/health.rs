@@ -1,10 +1,10 @@
-//! [`Standing`]: how likely a node is to answer.
+//! [`Health`]: how likely a node is to answer.
 
 use starling_wire::Liveness;
 
 /// How likely a node is to answer, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum Health {
     /// Alive, as far as is known.
     Good,
     /// Suspected, or not heard from yet.
@@ -13,8 +13,8 @@ pub enum Standing {
     Bad,
 }
 
-impl Standing {
-    /// The standing of a node that the cluster reports this way.
+impl Health {
+    /// The health of a node that the cluster reports this way.
     pub fn of(liveness: Liveness) -> Self {
         match liveness {
             Liveness::Alive => Self::Good,

@@ -1,14 +1,14 @@
-//! The list of all owners, in the order in which they get their turns.
+//! The list of all subsystems, in the order in which they get their turns.
 //!
-//! An *owner* is the struct that is responsible for one kind of work in the core. Its entry says
-//! how to create it, which tables of flights it has, when it has work, what its turn and its timer
-//! do, and which invariants to check.
+//! A *subsystem* is the struct that is responsible for one kind of work in the core. Its entry says
+//! how to create it, which tables of operations it has, when it has work, what its turn and its
+//! timer do, and which invariants to check.
 
 use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_storage::ErasureReport;
 
-use super::registry::owners;
+use super::registry::subsystems;
 use crate::admin::backups::Backups;
 use crate::admin::operator::Operator;
 use crate::admin::status::{Profile, Status};
@@ -35,35 +35,35 @@ use crate::requests::producers::Producers;
 use crate::requests::reads::Reads;
 use crate::requests::transactions::Transactions;
 use crate::requests::writes::Writes;
-use crate::runtime::flights::{FlightIds, flight_of};
 use crate::runtime::kernel::Kernel;
+use crate::runtime::operations::{OperationIds, operation_of};
 use crate::runtime::work::Table;
 use crate::topology::admission::Admission;
 use crate::topology::fence::Fence;
 use crate::topology::moves::{Moves, Others};
 
-owners! {
-    fn new(kernel: Kernel, ids: &mut FlightIds, metas: &[(String, Bytes)], profile: Profile, erasures: ErasureReport, seed: u64);
+subsystems! {
+    fn new(kernel: Kernel, ids: &mut OperationIds, metas: &[(String, Bytes)], profile: Profile, erasures: ErasureReport, seed: u64);
     for core;
 
     stamps: Stamps = Stamps::new(&kernel, ids) => {
-        tables: [flights],
+        tables: [operations],
         pending: core.stamps.has_woken(),
         turn: core.drive_stamps(),
         timer: Some(core.stamps.poll_timeout()),
         timeout: core.stamps.handle_timeout(&mut core.kernel),
         check: {
-            let stamped = core.writes.puts.len() + core.writes.ordered.len() + core.agreement.flights.len();
-            assert!(core.stamps.waiting() <= stamped, "each has a flight");
+            let stamped = core.writes.puts.len() + core.writes.ordered.len() + core.agreement.operations.len();
+            assert!(core.stamps.waiting() <= stamped, "each has an operation");
         },
     }
     link: LogLink = LogLink::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.drive_link(),
     }
     backfill: Backfill = Backfill::default() => {}
     serving_logs: ServingLogs = ServingLogs::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.serving_logs.drive(&mut core.kernel, &mut core.cuts),
     }
     cuts: Cuts = Cuts::new(&kernel.limits) => {
@@ -74,7 +74,7 @@ owners! {
         check: core.cuts.invariants(),
     }
     tombstones: Tombstones = Tombstones::new(&kernel.limits) => {
-        pending: core.tombstones.has_asks(),
+        pending: core.tombstones.has_requests(),
         turn: core.drain_logs(),
         timer: core.tombstones.poll_timeout(),
         timeout: core.tombstones.handle_timeout(&mut core.kernel, &mut core.stamps, || {
@@ -82,15 +82,15 @@ owners! {
         }),
     }
     serving: Serving = Serving::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.serving.drive(&mut core.kernel, &mut core.cuts),
     }
     reads: Reads = Reads::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.drive_reads(),
     }
     backups: Backups = Backups::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.backups.drive(&mut core.kernel),
         check: core.backups.invariants(&core.kernel),
     }
@@ -104,19 +104,19 @@ owners! {
         check: core.writes.invariants(),
     }
     producers: Producers = Producers::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         pending: core.writes.has_appended(),
         turn: core.producers.drive(&mut core.kernel, &mut core.writes),
     }
     expiries: Expiries = Expiries::new(kernel.now.mono, ids) => {
-        tables: [flights],
+        tables: [operations],
         pending: core.writes.has_expired(),
         turn: core.expiries.drive(&mut core.kernel, &mut core.writes),
         timer: Some(core.expiries.poll_timeout()),
         timeout: core.expiries.handle_timeout(&core.kernel),
     }
     agreement: Agreement = Agreement::restore(&mut kernel, metas, ids)? => {
-        tables: [flights],
+        tables: [operations],
         pending: core.agreement.may_propose(),
         turn: core.agreement.drive(&mut core.kernel, &mut core.stamps),
         timer: core.agreement.poll_timeout(),
@@ -124,11 +124,11 @@ owners! {
         check: assert!(core.agreement.waiting() <= core.kernel.in_flight(), "each has a client"),
     }
     admission: Admission = Admission::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.admission.drive(&mut core.kernel, core.agreement.voter.state()),
     }
     comparisons: Comparisons = Comparisons::new(&kernel, ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.comparisons.drive(&mut core.kernel),
     }
     bootstrap: Bootstrap = bootstrap::of_disk(&kernel) => {
@@ -137,7 +137,7 @@ owners! {
         timer: bootstrap::poll_timeout(&core.bootstrap, &core.kernel),
     }
     moves: Moves = Moves::new(&mut kernel, metas, ids) => {
-        tables: [holdings.flights, learner.flights],
+        tables: [holdings.operations, learner.operations],
         turn: core.moves.drive(&mut core.kernel, &mut core.comparisons),
         timer: core.moves.poll_timeout(),
         timeout: {
@@ -147,7 +147,7 @@ owners! {
         check: core.moves.invariants(&core.kernel),
     }
     handoff: Handoff = Handoff::new(&kernel, ids) => {
-        tables: [flights],
+        tables: [operations],
         pending: core.handoff.next(&core.kernel).is_some(),
         turn: core.handoff.drive(&mut core.kernel),
         check: assert!(core.handoff.next(&core.kernel).is_none(), "hints wait for a peer that is there"),
@@ -162,7 +162,7 @@ owners! {
             core.drain_gossip();
             core.drain_disks();
         },
-        timer: Some(core.kernel.check_ailments_at),
+        timer: Some(core.kernel.check_health_at),
         check: core.kernel.invariants(),
     }
     groups: Groups = Groups::new(seed) => {
@@ -172,29 +172,29 @@ owners! {
         timeout: core.groups.handle_timeout(&mut core.kernel),
     }
     status: Status = Status::new(profile, ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.drive_status(),
         timeout: core.status.links.review(&core.kernel),
     }
     operator: Operator = Operator::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: {
             let Core { kernel, operator, agreement, moves, comparisons, handoff, writes, .. } = core;
             operator.drive(kernel, agreement, moves, Others { comparisons, handoff, writes });
         },
     }
     subscriptions: Subscriptions = Subscriptions::new(ids) => {
-        tables: [flights, logs, tail.flights],
+        tables: [operations, logs, tail.operations],
         pending: core.agreement.has_dropped() || core.are_watermarks_due(),
         turn: core.drive_subscriptions(),
         timer: core.subscriptions.poll_timeout(),
     }
     counts: Counts = Counts::new(ids) => {
-        tables: [flights],
+        tables: [operations],
         turn: core.counts.drive(&mut core.kernel),
     }
     erasing: Erasing = Erasing::new(erasures, ids) => {
-        tables: [requests, calls, spread.flights],
+        tables: [requests, calls, spread.operations],
         pending: core.writes.has_news_of_erasures(),
         turn: core.erasing.drive(&mut core.kernel, &mut core.writes, &mut core.tombstones),
         timeout: core.erasing.handle_timeout(&core.kernel),

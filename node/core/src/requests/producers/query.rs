@@ -1,4 +1,5 @@
-//! [`Question`]: asks the members how far a producer has come, in a keyspace that is not a topic.
+//! [`SequenceQuery`]: asks the members how far a producer has come, in a keyspace that is not a
+//! topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use super::sequences::{RECENT_MS, Turn};
 use crate::base::types::Instant;
 use crate::peer::ReadQuery;
 use crate::requests::batch::Rejected;
-use crate::runtime::asker::Asker;
+use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
 
 /// How long the members may take to answer, in milliseconds.
@@ -18,7 +19,7 @@ const ASKING_MS: u64 = 1000;
 
 /// A poll of the members for a producer's last record.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct SequenceQuery {
     turn: Turn,
     /// `None` until they are asked.
     waiting: Option<BTreeSet<NodeId>>,
@@ -27,7 +28,7 @@ pub(super) struct Question {
     pub(super) deadline: Instant,
 }
 
-impl Question {
+impl SequenceQuery {
     pub(super) fn new(kernel: &Kernel, turn: Turn, deadline: Instant) -> Self {
         Self {
             turn,
@@ -52,22 +53,22 @@ impl Question {
     /// Whether it is the turn of the batch that begins with `first`; `None` while that is open.
     pub(super) fn drive(
         &mut self,
-        asker: &mut Asker<'_>,
+        context: &mut OperationContext<'_>,
         keyspace: KeyspaceId,
         first: RequestId,
     ) -> Option<Result<(), Rejected>> {
         // The members answer 0 if they know no record, so the number after a wrap counts as 2^31.
         let sequence = if first.sequence == 0 { SEQUENCES } else { first.sequence };
         let next = RequestId { sequence, ..first };
-        let waiting = self.waiting.get_or_insert_with(|| ask(asker, keyspace, next));
-        let is_over = waiting.is_empty() || self.deadline <= asker.kernel.now.mono;
+        let waiting = self.waiting.get_or_insert_with(|| ask(context, keyspace, next));
+        let is_over = waiting.is_empty() || self.deadline <= context.kernel.now.mono;
         let is_next = self.reached.values().any(|reached| *reached == sequence);
         let reached = self.reached.values().copied().max().unwrap_or_default();
-        let is_certain = !is_next && self.covers_all_majorities(asker.kernel, keyspace);
+        let is_certain = !is_next && self.covers_all_majorities(context.kernel, keyspace);
         if !is_next && !is_certain && !is_over {
             return None;
         }
-        asker.questions.forget_all();
+        context.requests.forget_all();
         Some(match reached {
             _ if is_next => Ok(()),
             // After a sequence error, some clients renumber records that may be stored.
@@ -98,8 +99,12 @@ impl Question {
 }
 
 /// Asks the members that can answer how far a producer has come before `next`.
-fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet<NodeId> {
-    let kernel = &*asker.kernel;
+fn ask(
+    context: &mut OperationContext<'_>,
+    keyspace: KeyspaceId,
+    next: RequestId,
+) -> BTreeSet<NodeId> {
+    let kernel = &*context.kernel;
     let since_ms = kernel.time.known_ms(kernel.now).saturating_sub(RECENT_MS);
     let since = Stamp::new(HybridTime::new(since_ms, 0), NodeId(0)).into();
     let can_answer = |&node: &NodeId| {
@@ -109,7 +114,7 @@ fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet
     let members: BTreeSet<_> = kernel.cluster.storing().filter(can_answer).collect();
     let (keyspace, RequestId { client, sequence: next }) = (keyspace.0, next);
     for &member in &members {
-        asker.ask_read(member, 0, ReadQuery::Reached { keyspace, client, next, since }, true);
+        context.ask_read(member, 0, ReadQuery::Reached { keyspace, client, next, since }, true);
     }
     members
 }

@@ -41,7 +41,7 @@ impl Storage {
             || self.may_be_collected(event)
             || Some(event.stamp)
                 <= view.newest_dropped(event.partition, event.keyspace, &event.key)?;
-        let end = if searches_all { u64::MAX } else { self.repetitions.first_since_start };
+        let end = if searches_all { u64::MAX } else { self.retries.first_since_start };
         // The change log's index is asked first, because the other way may search the whole log.
         Ok(self.published_before(event, end)?.is_some()
             || mode == Mode::Copy && self.counts_as_dropped(view, event, provenance)?)
@@ -100,7 +100,7 @@ impl Storage {
         let first = self.first_change(event.log());
         let target = Target::key(event.log(), &event.key);
         let wanted = Wanted::Request(event.request);
-        let traces = self.repetitions.find_dropped(wanted, Depth::All, usize::MAX)?;
+        let traces = self.retries.find_dropped(wanted, Depth::All, usize::MAX)?;
         Ok(traces
             .iter()
             .any(|it| (it.stamp, it.target) == (event.stamp, target) && first <= it.change))
@@ -129,8 +129,7 @@ impl Storage {
         let is_unknown = is_of_replica
             && self.logs.may_have_lost(event.log(), event.stamp)
             && 1 < self.changes.reader().kept().whole_from();
-        Ok(is_unknown
-            || self.published_before(event, self.repetitions.first_since_start)?.is_some())
+        Ok(is_unknown || self.published_before(event, self.retries.first_since_start)?.is_some())
     }
 }
 

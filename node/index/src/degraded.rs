@@ -9,13 +9,14 @@ use starling_core::Snapshot;
 
 use crate::host::{Host, until};
 
-/// The members that are ailing.
+/// The members that are degraded.
 pub(crate) fn members(snapshot: &Snapshot) -> Vec<NodeId> {
-    let ailing = snapshot.members.iter().filter(|member| member.state.health.ailment.is_some());
-    ailing.map(|member| member.node).collect()
+    let degraded =
+        snapshot.members.iter().filter(|member| member.state.health.degradation.is_some());
+    degraded.map(|member| member.node).collect()
 }
 
-/// Waits for `work`. Returns `None` as soon as the ailing members are no longer the `known` ones.
+/// Waits for `work`. Returns `None` as soon as the degraded members are no longer the `known` ones.
 pub(crate) async fn unless_changed<F: Future>(
     host: &dyn Host,
     known: &[NodeId],
@@ -28,16 +29,16 @@ pub(crate) async fn unless_changed<F: Future>(
     }
 }
 
-/// Runs a read, and begins it again whenever another member starts to ail.
-pub(crate) async fn restart_if_member_ails<F: Future>(
+/// Runs a read, and begins it again whenever another member becomes degraded.
+pub(crate) async fn restart_if_member_degrades<F: Future>(
     host: &dyn Host,
     read: impl Fn() -> F,
 ) -> F::Output {
     loop {
         let known = members(&host.snapshot());
         let has_another = |now: &Snapshot| members(now).iter().any(|node| !known.contains(node));
-        let another_ails = pin!(until(host, has_another));
-        if let Either::Left((output, _)) = select(Box::pin(read()), another_ails).await {
+        let another_degrades = pin!(until(host, has_another));
+        if let Either::Left((output, _)) = select(Box::pin(read()), another_degrades).await {
             return output;
         }
     }

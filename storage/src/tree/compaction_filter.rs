@@ -1,5 +1,5 @@
-//! [`Sieve`] writes a sorted stream of events to a run of tables, and leaves out the events that
-//! may be dropped. Flushes and merges use it.
+//! [`CompactionFilter`] writes a sorted stream of events to a run of tables, and leaves out the
+//! events that may be dropped. Flushes and merges use it.
 //!
 //! Invariants:
 //!
@@ -53,7 +53,7 @@ impl DropRules {
 }
 
 /// See the module documentation.
-pub(crate) struct Sieve {
+pub(crate) struct CompactionFilter {
     rules: DropRules,
     history: History,
     /// The current key's prefix. The next fields describe the same key.
@@ -76,7 +76,7 @@ pub(crate) struct Sieve {
     removed: Removed,
 }
 
-impl Sieve {
+impl CompactionFilter {
     pub(crate) fn new(rules: DropRules) -> Self {
         Self {
             rules,
