@@ -20,7 +20,7 @@ use crate::local::storage::{StorageAnswer, StorageReport, StorageRequest};
 use crate::repair::bootstrap::Progress;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::disks::DiskState;
 use crate::topology::format;
@@ -137,7 +137,7 @@ impl Status {
             } else if call.state.subject == Subject::Status {
                 await_report(context, profile, subsystems, reported, &mut call.state)
             } else {
-                context.ask_storage(Purpose::Local, StorageRequest::Usage);
+                context.ask_storage(RequestPurpose::Local, StorageRequest::Usage);
                 Next::Wait(None)
             }
         });
@@ -184,7 +184,7 @@ fn await_report(
             return Next::Done;
         }
         inquiry.asked = Some(now);
-        context.ask_storage(Purpose::Local, StorageRequest::Status);
+        context.ask_storage(RequestPurpose::Local, StorageRequest::Status);
         return Next::Wait(Some(now.plus_ms(REPORT_WAIT_MS)));
     };
     if now.since_ms(since) < REPORT_WAIT_MS || !context.kernel.storage_health.is_stalled() {

@@ -18,7 +18,7 @@ use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::PeerMessage;
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, Purpose};
+use crate::runtime::operations::{Next, RequestPurpose};
 use crate::topology::membership::gossip_now;
 
 /// Who waits for the keyspaces to be on this node's disk.
@@ -291,9 +291,9 @@ impl Agreement {
                     None => (kernel.keyspaces_stamp, &kernel.keyspaces),
                 };
                 let value = stamped(stamp, &self.last_value.encode(keyspaces));
-                context.ask_storage(Purpose::Local, retentions);
+                context.ask_storage(RequestPurpose::Local, retentions);
                 context.ask_storage(
-                    Purpose::Local,
+                    RequestPurpose::Local,
                     StorageRequest::Meta { name: KEYSPACES.to_owned(), value },
                 );
                 Next::Wait(None)

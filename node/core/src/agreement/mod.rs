@@ -45,7 +45,7 @@ use crate::local::storage::StorageRequest;
 use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::topology::format::Features;
 use crate::topology::ring::FOUNDING_EPOCH;
 pub(crate) use changes::{first_ring, nodes_for_keyspaces};
@@ -320,7 +320,7 @@ impl Agreement {
                     let known = context.kernel.keyspaces_stamp;
                     let (vote, request) = self.voter.vote(context.kernel, ballot, known, value);
                     work.own_votes.insert(number, vote);
-                    context.ask_storage(Purpose::Vote(number), request);
+                    context.ask_storage(RequestPurpose::Vote(number), request);
                 }
                 ProposalOutput::Ask { to, number, ballot, value } => {
                     let (ballot, known) = (ballot.into(), context.kernel.keyspaces_stamp.into());
@@ -340,7 +340,7 @@ impl Agreement {
                             })
                         }
                     };
-                    context.ask_peer(to, Purpose::Vote(number), message);
+                    context.ask_peer(to, RequestPurpose::Vote(number), message);
                 }
                 ProposalOutput::Tell { to, ballot, value } if to == context.kernel.node() => {
                     self.take_over(context.kernel, ballot, &value);
@@ -350,7 +350,7 @@ impl Agreement {
                     let (stamp, value) = (ballot.into(), Blob(value));
                     let disks = context.kernel.named_disks();
                     let message = |op| PeerMessage::Keyspaces { op, stamp, disks, value };
-                    context.ask_peer(to, Purpose::Keyspaces, message);
+                    context.ask_peer(to, RequestPurpose::Keyspaces, message);
                 }
                 ProposalOutput::Answer(result) => self.answer_all(context.kernel, work, &result),
             }
@@ -422,7 +422,7 @@ pub(crate) fn check_ready(kernel: &Kernel) -> Result<(), Refusal> {
 
 fn drive_served_vote(context: &mut OperationContext<'_>, served: &mut ServedVote) -> Next {
     if let Some(request) = served.request.take() {
-        context.ask_storage(Purpose::Local, request);
+        context.ask_storage(RequestPurpose::Local, request);
     }
     if served.durable == Some(true) {
         let Vote { promised, accepted, value } = std::mem::take(&mut served.vote);

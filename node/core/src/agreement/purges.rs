@@ -15,7 +15,7 @@ use crate::keyspaces::{Change, LifecycleStep};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::{Kernel, Phase};
-use crate::runtime::operations::{Next, Purpose};
+use crate::runtime::operations::{Next, RequestPurpose};
 
 /// How often the disk is looked at while a keyspace is dropped, in milliseconds.
 const LOOK_MS: u64 = 5000;
@@ -40,7 +40,7 @@ impl Agreement {
         answer: Option<&StorageAnswer>,
     ) -> Next {
         let Some(answer) = answer else {
-            context.ask_storage(Purpose::Local, StorageRequest::Status);
+            context.ask_storage(RequestPurpose::Local, StorageRequest::Status);
             return Next::Wait(None);
         };
         let kernel = &*context.kernel;

@@ -14,7 +14,7 @@ use crate::keyspaces::{Change, Fingerprint};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::Vote;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::Purpose;
+use crate::runtime::operations::RequestPurpose;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// An operation of the agreement on keyspaces.
@@ -101,13 +101,15 @@ impl Work for Task {
         let now = kernel.now.mono;
         match self {
             Self::Proposal(work) => match (purpose, reply) {
-                (Purpose::Vote(number), Reply::Vote(vote)) => {
+                (RequestPurpose::Vote(number), Reply::Vote(vote)) => {
                     work.proposal.handle_vote(now, from, number, vote);
                 }
-                (Purpose::Vote(number), Reply::Storage(answer)) => {
+                (RequestPurpose::Vote(number), Reply::Storage(answer)) => {
                     work.handle_own_vote(now, from, number, answer.is_done());
                 }
-                (Purpose::Keyspaces, Reply::KeyspacesKept) => work.proposal.handle_told(from),
+                (RequestPurpose::Keyspaces, Reply::KeyspacesKept) => {
+                    work.proposal.handle_told(from)
+                }
                 (_, Reply::Unsent) => work.proposal.handle_unreachable(now, from),
                 _ => return Err(Mismatch),
             },

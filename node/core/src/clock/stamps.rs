@@ -32,7 +32,7 @@ use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::PeerMessage;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, Phase};
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 
 /// The name by which the setting `log.level` selects this module.
@@ -230,7 +230,7 @@ impl Stamps {
         let kept =
             KeptClock { bound: bound.state, ages: context.kernel.time.cluster.ages().clone() };
         let request = StorageRequest::Meta { name: META_CLOCK.to_owned(), value: kept.to_bytes() };
-        context.ask_storage(Purpose::Local, request);
+        context.ask_storage(RequestPurpose::Local, request);
         Next::Wait(None)
     }
 

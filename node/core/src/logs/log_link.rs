@@ -25,7 +25,7 @@ use crate::peer::{PeerMessage, encode_events};
 use crate::repair::handoff::Handoff;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// A request about logs to a replica, which may be this node.
@@ -248,7 +248,7 @@ impl Work for Message {
         match (replied.purpose, replied.reply) {
             // The outcome of the copies can be ignored: if an event was not applied, the answers
             // report it as missing.
-            (Purpose::Write(_), _) => {}
+            (RequestPurpose::Write(_), _) => {}
             (_, Reply::Storage(answer)) => {
                 self.answers = Some(log_answers(answer, self.requests.len()));
             }
@@ -310,7 +310,7 @@ pub(crate) fn ask_peer(
     let copies = encode_events(copies);
     let requests = requests.into();
     let message = |op| PeerMessage::Logs { op, epoch, disks, awaited, copies, requests };
-    context.ask_peer(to, Purpose::Logs, message);
+    context.ask_peer(to, RequestPurpose::Logs, message);
 }
 
 /// Sends requests to this node's storage, which first applies `copies` and closes the stamp
@@ -322,7 +322,7 @@ pub(crate) fn ask_storage(
     requests: Vec<LogRequest>,
 ) {
     ask_copies(context, copies, true);
-    context.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
+    context.ask_storage(RequestPurpose::Local, StorageRequest::Logs { close, requests });
 }
 
 /// Whether a replica that has accepted this cut applies its events by itself once the cut is
@@ -338,7 +338,7 @@ pub(crate) fn ask_copies(context: &mut OperationContext<'_>, mut copies: Vec<Eve
         let provenance = Provenance::Log;
         let mode = Mode::Copy;
         let request = StorageRequest::Apply { events: copies, provenance, mode, sync };
-        context.ask_storage(Purpose::Write(0), request);
+        context.ask_storage(RequestPurpose::Write(0), request);
     }
 }
 

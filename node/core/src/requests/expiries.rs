@@ -23,7 +23,7 @@ use crate::requests::writes::ordered::{self, Origin};
 use crate::runtime::context::{OperationContext, drive_until_done};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 
 /// How often storage is asked while any value is going to expire, and otherwise, in milliseconds.
@@ -113,7 +113,7 @@ impl Expiries {
         let left = self.left.iter().filter(|(_, (until, _))| now.mono < *until);
         let skipped = left.map(|(log, _)| log).chain(&self.writing).copied().collect();
         let now_ms = context.kernel.time.ttl_ms(now);
-        context.ask_storage(Purpose::Local, StorageRequest::Due { now_ms, skipped });
+        context.ask_storage(RequestPurpose::Local, StorageRequest::Due { now_ms, skipped });
         Next::Wait(None)
     }
 

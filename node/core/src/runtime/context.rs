@@ -15,7 +15,7 @@ use crate::local::replica;
 use crate::local::storage::StorageRequest;
 use crate::peer::{PeerMessage, ReadQuery, encode_events};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OpenRequests, Operation, Purpose};
+use crate::runtime::operations::{Next, OpenRequests, Operation, RequestPurpose};
 
 /// One operation, while it is driven.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl OperationContext<'_> {
     }
 
     /// Asks this node's storage.
-    pub(crate) fn ask_storage(&mut self, purpose: Purpose, request: StorageRequest) {
+    pub(crate) fn ask_storage(&mut self, purpose: RequestPurpose, request: StorageRequest) {
         let ticket = Ticket(self.requests.open(self.id, self.kernel.node(), purpose));
         self.kernel.outputs.push_back(Output::Storage { ticket, request });
     }
@@ -72,7 +72,7 @@ impl OperationContext<'_> {
     pub(crate) fn ask_peer(
         &mut self,
         to: NodeId,
-        purpose: Purpose,
+        purpose: RequestPurpose,
         message: impl FnOnce(u64) -> PeerMessage,
     ) {
         let op = self.requests.open(self.id, to, purpose);
@@ -89,13 +89,13 @@ impl OperationContext<'_> {
             let request = replica::storage_request(&query, place, inherited);
             // Clients' requests are checked before a machine is created for them.
             let request = request.expect("own requests are within bounds");
-            self.ask_storage(Purpose::Read(number), request);
+            self.ask_storage(RequestPurpose::Read(number), request);
             return;
         }
         let epoch = cluster.epoch().number();
         let disks = counts.then(|| self.kernel.named_disks());
         let message = |op| PeerMessage::Read { op, epoch, disks, query };
-        self.ask_peer(to, Purpose::Read(number), message);
+        self.ask_peer(to, RequestPurpose::Read(number), message);
     }
 
     /// Sends copies of events to a replica, durable before it answers. Those of a read repair count
@@ -107,7 +107,7 @@ impl OperationContext<'_> {
         events: Vec<Event>,
         provenance: Provenance,
     ) {
-        let purpose = Purpose::Write(number);
+        let purpose = RequestPurpose::Write(number);
         if to == self.kernel.node() {
             // Without events there are no outcomes, which counts as refused.
             let is_taken = events.iter().all(|event| self.kernel.take_event(event).is_ok());

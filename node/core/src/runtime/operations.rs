@@ -71,7 +71,7 @@ impl Next {
 
 /// The purpose of an open request, returned with its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum RequestPurpose {
     /// A write; the machine's dispatch number.
     Write(u32),
     /// A read; the machine's request number.
@@ -96,7 +96,7 @@ pub(crate) enum Purpose {
 struct OpenRequest {
     number: u16,
     to: NodeId,
-    purpose: Purpose,
+    purpose: RequestPurpose,
 }
 
 /// The open requests of one operation.
@@ -108,7 +108,7 @@ pub(crate) struct OpenRequests {
 
 impl OpenRequests {
     /// Opens a request of operation `id` to `to`; returns its number.
-    pub(crate) fn open(&mut self, id: u64, to: NodeId, purpose: Purpose) -> u64 {
+    pub(crate) fn open(&mut self, id: u64, to: NodeId, purpose: RequestPurpose) -> u64 {
         while self.open.iter().any(|request| request.number == self.next) {
             self.next = self.next.wrapping_add(1);
         }
@@ -122,7 +122,7 @@ impl OpenRequests {
     /// Forgets the writes sent to `to`: they are sent again.
     pub(crate) fn forget_writes_to(&mut self, to: NodeId) {
         let is_it = |request: &OpenRequest| {
-            matches!(request.purpose, Purpose::Write(_)) && request.to == to
+            matches!(request.purpose, RequestPurpose::Write(_)) && request.to == to
         };
         self.open.retain(|request| !is_it(request));
     }
@@ -144,7 +144,7 @@ impl OpenRequests {
     }
 
     /// Closes a request that `from` answered.
-    fn close(&mut self, op: u64, from: NodeId) -> Option<Purpose> {
+    fn close(&mut self, op: u64, from: NodeId) -> Option<RequestPurpose> {
         let at = self.find(op, from)?;
         Some(self.open.swap_remove(at).purpose)
     }
@@ -277,7 +277,7 @@ impl<W> Operations<W> {
 
     /// Closes the request `op` to `from`, if it is open, and returns what it was for. The operation
     /// that asked it becomes ready.
-    pub(crate) fn answered(&mut self, op: u64, from: NodeId) -> Option<(&mut W, Purpose)> {
+    pub(crate) fn answered(&mut self, op: u64, from: NodeId) -> Option<(&mut W, RequestPurpose)> {
         let id = operation_of(op);
         let purpose = self.slot_mut(id)?.operation.as_mut()?.requests.close(op, from)?;
         Some((self.tell(id)?, purpose))
@@ -500,21 +500,22 @@ mod tests {
         let mut operations = Operations::new(&mut OperationIds::new(1));
         let id = operations.launch(());
         let mut operation = operations.next_ready().unwrap();
-        let ops: Vec<u64> =
-            (0..3).map(|number| operation.requests.open(id, OWN, Purpose::Read(number))).collect();
+        let ops: Vec<u64> = (0..3)
+            .map(|number| operation.requests.open(id, OWN, RequestPurpose::Read(number)))
+            .collect();
         operations.keep(operation, None);
         assert!(operations.is_open(ops[1], OWN) && !operations.is_open(ops[1], NodeId(2)));
         let purpose = |operations: &mut Operations<()>, op, from| {
             operations.answered(op, from).map(|it| it.1)
         };
         assert_eq!(purpose(&mut operations, ops[1], NodeId(2)), None);
-        assert_eq!(purpose(&mut operations, ops[1], OWN), Some(Purpose::Read(1)));
+        assert_eq!(purpose(&mut operations, ops[1], OWN), Some(RequestPurpose::Read(1)));
         let operation = operations.next_ready().unwrap();
         assert_eq!(purpose(&mut operations, ops[2], OWN), None, "its operation is driven");
         operations.keep(operation, None);
         assert!(!operations.is_open(ops[1], OWN));
         assert_eq!(purpose(&mut operations, ops[1], OWN), None);
-        assert_eq!(purpose(&mut operations, ops[2], OWN), Some(Purpose::Read(2)));
+        assert_eq!(purpose(&mut operations, ops[2], OWN), Some(RequestPurpose::Read(2)));
         operations.remove(id);
         assert_eq!(purpose(&mut operations, ops[0], OWN), None, "its operation is over");
     }
@@ -528,8 +529,11 @@ mod tests {
                 (0..tables.len()).filter(|&it| tables[it].owns(operation_of(op))).collect()
             };
             for table in 0..tables.len() {
-                let op =
-                    OpenRequests::default().open(tables[table].launch(()), OWN, Purpose::Local);
+                let op = OpenRequests::default().open(
+                    tables[table].launch(()),
+                    OWN,
+                    RequestPurpose::Local,
+                );
                 assert_eq!(subsystems(&tables, op), [table]);
             }
             assert!([0, 1, u64::MAX].into_iter().all(|op| subsystems(&tables, op).is_empty()));

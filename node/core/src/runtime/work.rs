@@ -16,7 +16,7 @@ use crate::local::storage::{StorageAnswer, StorageFailure};
 use crate::peer::logs::LogReply;
 use crate::peer::{ConditionAnswer, MemberReport, QueueAnswer, Vote, WriteOutcome};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Operations, Purpose};
+use crate::runtime::operations::{Operations, RequestPurpose};
 
 /// The reply to a request.
 #[derive(Debug)]
@@ -39,16 +39,18 @@ pub(crate) enum Reply {
 impl Reply {
     /// The reply as a peer would give it, if the request is one that peers get too. A
     /// request that was not sent fails as if the peer were overloaded: it has not seen it.
-    fn like_a_peer(self, purpose: Purpose) -> Self {
+    fn like_a_peer(self, purpose: RequestPurpose) -> Self {
         match (purpose, self) {
-            (Purpose::Write(_), Self::Storage(answer)) => Self::Outcomes(match answer {
+            (RequestPurpose::Write(_), Self::Storage(answer)) => Self::Outcomes(match answer {
                 StorageAnswer::Applied(outcomes) => outcomes.into_iter().map(outcome).collect(),
                 StorageAnswer::Failed(failure) => vec![failed_outcome(failure)],
                 _ => vec![WriteOutcome::Invalid],
             }),
-            (Purpose::Write(_), Self::Unsent) => Self::Outcomes(vec![WriteOutcome::Overloaded]),
-            (Purpose::Read(_), Self::Storage(answer)) => Self::Read(answer.into()),
-            (Purpose::Read(_), Self::Unsent) => {
+            (RequestPurpose::Write(_), Self::Unsent) => {
+                Self::Outcomes(vec![WriteOutcome::Overloaded])
+            }
+            (RequestPurpose::Read(_), Self::Storage(answer)) => Self::Read(answer.into()),
+            (RequestPurpose::Read(_), Self::Unsent) => {
                 Self::Read(ReplicaAnswer::Declined(Declined::Overloaded))
             }
             (_, reply) => reply,
@@ -65,7 +67,7 @@ impl Reply {
 #[derive(Debug)]
 pub(crate) struct Replied {
     pub(crate) from: NodeId,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: RequestPurpose,
     pub(crate) reply: Reply,
 }
 

@@ -15,7 +15,7 @@ use crate::local::storage::{META_DISKS, StorageAnswer, StorageRequest};
 use crate::peer::{MemberDisk, PeerMessage, RingMessage};
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::disks::Installed;
 use crate::topology::disks::table::{from_wire, to_wire};
@@ -87,7 +87,7 @@ impl Admission {
         let StorageCall { state: keep, answer: Some(answer) } = call else {
             let value = context.kernel.disks.table().encode();
             let request = StorageRequest::Meta { name: META_DISKS.to_owned(), value };
-            context.ask_storage(Purpose::Local, request);
+            context.ask_storage(RequestPurpose::Local, request);
             return Next::Wait(None);
         };
         let durable = answer.is_done();

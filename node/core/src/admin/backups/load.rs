@@ -31,7 +31,7 @@ use crate::peer::logs::{LogQuery, restored_page};
 use crate::requests::writes::import::{check_reachable, old_event};
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::Purpose;
+use crate::runtime::operations::RequestPurpose;
 use crate::runtime::work::{Replied, Reply};
 use crate::topology::format::Features;
 
@@ -145,7 +145,7 @@ impl Load {
             Reply::Logs(replies) => {
                 replies.into_iter().next().and_then(|reply| reply.decode(self.log, |_, _| None))
             }
-            Reply::Storage(answer) if purpose == Purpose::Local => {
+            Reply::Storage(answer) if purpose == RequestPurpose::Local => {
                 log_answers(answer, 1).pop().flatten()
             }
             _ => None,

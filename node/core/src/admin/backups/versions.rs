@@ -21,7 +21,7 @@ use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::requests::reads::answer::row_of;
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::{Kernel, check_prefix};
-use crate::runtime::operations::Purpose;
+use crate::runtime::operations::RequestPurpose;
 
 /// The read of one page of a partition's versions, for a backup.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ impl Versions {
                 });
             }
         };
-        context.ask_storage(Purpose::Local, request);
+        context.ask_storage(RequestPurpose::Local, request);
         None
     }
 }

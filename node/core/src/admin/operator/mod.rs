@@ -25,7 +25,7 @@ use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::{MemberReport, PeerMessage, RingMessage};
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
 use crate::topology::moves::{Moves, Others};
@@ -175,7 +175,7 @@ impl Operator {
                     None => self.finish(context.kernel, agreement, inquiry),
                 },
                 Task::Report { sizes: None, .. } => {
-                    context.ask_storage(Purpose::Local, StorageRequest::LogSizes);
+                    context.ask_storage(RequestPurpose::Local, StorageRequest::LogSizes);
                     Next::Wait(None)
                 }
                 Task::Report { to, op, sizes: Some(sizes) } => {
@@ -256,11 +256,11 @@ impl Inquiry {
                 .filter(|&peer| membership.is_reachable(peer));
             let peers: Vec<NodeId> = peers.collect();
             for &peer in &peers {
-                context.ask_peer(peer, Purpose::Logs, |op| {
+                context.ask_peer(peer, RequestPurpose::Logs, |op| {
                     PeerMessage::Ring(RingMessage::Inquire { op })
                 });
             }
-            context.ask_storage(Purpose::Local, StorageRequest::LogSizes);
+            context.ask_storage(RequestPurpose::Local, StorageRequest::LogSizes);
             self.waiting = Some(peers.into_iter().chain([own]).collect());
         }
         if let Some(sizes) = self.sizes.take() {

@@ -22,7 +22,7 @@ use crate::clock::instant::Instant;
 use crate::keyspaces::Keyspaces;
 use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::runtime::context::OperationContext;
-use crate::runtime::operations::{Next, Purpose};
+use crate::runtime::operations::{Next, RequestPurpose};
 use crate::runtime::work::{Mismatch, Reply};
 
 /// How often the nodes that have not answered are asked, in milliseconds.
@@ -117,9 +117,9 @@ impl Recovery {
                 None if to == own => {
                     let (vote, request) = agreement.voter.freeze(context.kernel);
                     self.votes.push(vote);
-                    context.ask_storage(Purpose::Local, request);
+                    context.ask_storage(RequestPurpose::Local, request);
                 }
-                None => context.ask_peer(to, Purpose::Vote(0), |op| {
+                None => context.ask_peer(to, RequestPurpose::Vote(0), |op| {
                     PeerMessage::Ring(RingMessage::Freeze { op })
                 }),
                 Some((stamp, value)) if to == own => {
@@ -127,7 +127,7 @@ impl Recovery {
                 }
                 Some((stamp, value)) => {
                     let (stamp, value) = (stamp.into(), value.into());
-                    context.ask_peer(to, Purpose::Keyspaces, |op| PeerMessage::Keyspaces {
+                    context.ask_peer(to, RequestPurpose::Keyspaces, |op| PeerMessage::Keyspaces {
                         op,
                         stamp,
                         disks,

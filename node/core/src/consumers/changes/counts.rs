@@ -13,7 +13,7 @@ use crate::keyspaces::Keyspace;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::runtime::context::drive_ready;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 
 /// The requests that wait for storage.
@@ -75,7 +75,7 @@ impl Counts {
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
         drive_ready!(self.operations, kernel, |context, call| {
             if let Some(request) = call.state.request.take() {
-                context.ask_storage(Purpose::Local, request);
+                context.ask_storage(RequestPurpose::Local, request);
             }
             if let Some(answer) = call.answer.take() {
                 context.kernel.answer(call.state.client, response_of(answer));

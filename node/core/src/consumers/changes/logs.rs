@@ -27,7 +27,7 @@ use crate::base::types::{Instant, Output, SubscriptionId};
 use crate::runtime::context::OperationContext;
 use crate::runtime::health::Health;
 use crate::runtime::kernel::{Kernel, check_prefix};
-use crate::runtime::operations::{Next, Operations, Purpose};
+use crate::runtime::operations::{Next, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Work};
 
 /// How often to ask for the watermarks of logs that do not grow, in milliseconds.
@@ -461,7 +461,7 @@ impl Subscriptions {
                             continue;
                         }
                     }
-                    context.ask_storage(Purpose::Local, request);
+                    context.ask_storage(RequestPurpose::Local, request);
                 }
                 (LogOutput::Item(item), LogReader::Client(subscription)) => {
                     *backup_bytes = backup_bytes.map(|_| backup_pace::size_of(&item));

@@ -29,7 +29,7 @@ use crate::consumers::changes::subscription::{ChangesOutput, ChangesPlan, Subscr
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, check_prefix};
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Work};
 use crate::topology::cluster::Cluster;
 use backup_pace::BackupPace;
@@ -195,7 +195,9 @@ impl Subscriptions {
         let subscription = work.id;
         while let Some(output) = work.machine.poll_output() {
             match output {
-                ChangesOutput::Storage(request) => context.ask_storage(Purpose::Local, request),
+                ChangesOutput::Storage(request) => {
+                    context.ask_storage(RequestPurpose::Local, request)
+                }
                 ChangesOutput::Item(item) => {
                     let item = Output::SubscriptionItem { subscription, item };
                     context.kernel.outputs.push_back(item);

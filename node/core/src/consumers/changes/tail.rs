@@ -21,7 +21,7 @@ use crate::clock::instant::Instant;
 use crate::local::storage::StorageAnswer;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 
 /// The shared reader of this node's newest changes.
@@ -133,7 +133,7 @@ impl Tail {
         }
         if !self.is_reading && self.next < self.end {
             self.is_reading = true;
-            context.ask_storage(Purpose::Local, page_from(self.next));
+            context.ask_storage(RequestPurpose::Local, page_from(self.next));
         }
         if !self.is_reading && self.progress_at.is_none() {
             self.operation = None;

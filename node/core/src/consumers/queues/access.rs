@@ -11,7 +11,7 @@ use starling_storage::KeyspaceId;
 use starling_wire::codec::Blob;
 use starling_wire::{Condition, ErrorCode, Request, Response, Row, Version, WireError};
 
-use super::operation::{Call, Context, Reply};
+use super::operation::{Context, HandlerCall, HandlerReply};
 use super::records::{self, QueueRecord};
 use crate::base::error::Refusal;
 use crate::consumers::state_table;
@@ -25,7 +25,7 @@ fn unexpected() -> WireError {
     Refusal::Malformed("the stored state gave an unexpected answer").into()
 }
 
-impl Reply {
+impl HandlerReply {
     fn into_response(self) -> Result<Response, WireError> {
         match self {
             Self::Table(Response::Error(error)) => Err(error),
@@ -61,11 +61,11 @@ impl Context {
     ) -> Result<Option<Response>, WireError> {
         let is_unknown = |error: &WireError| error.code == ErrorCode::KeyspaceUnknown;
         loop {
-            match self.call(Call::Table(request.clone())).await.into_response() {
+            match self.call(HandlerCall::Table(request.clone())).await.into_response() {
                 Err(error) if is_unknown(&error) => {}
                 result => return result.map(Some),
             }
-            match self.call(Call::Table(if_table_unknown())).await.into_response() {
+            match self.call(HandlerCall::Table(if_table_unknown())).await.into_response() {
                 Err(error) if is_unknown(&error) => return Ok(None),
                 Err(error) => return Err(error),
                 Ok(_) => {}
@@ -100,7 +100,8 @@ impl Context {
         let value = record.as_ref().map(QueueRecord::encode);
         let write =
             state_table::write(records::queue_key(queue), value, Bytes::new(), Some(condition));
-        let response = self.call(Call::WriteWithinClientLimit(write)).await.into_response()?;
+        let response =
+            self.call(HandlerCall::WriteWithinClientLimit(write)).await.into_response()?;
         Ok(!matches!(response, Response::Conflict { .. }))
     }
 
@@ -118,7 +119,7 @@ impl Context {
 
     /// Reads these keys at once, and returns the values of those that exist.
     pub(super) async fn read_all(&mut self, keys: Vec<Bytes>) -> Result<Vec<Version>, WireError> {
-        let gets = keys.into_iter().map(|key| Call::Table(state_table::get(key))).collect();
+        let gets = keys.into_iter().map(|key| HandlerCall::Table(state_table::get(key))).collect();
         let values = self.call_all(gets).await.into_iter();
         values.filter_map(|reply| reply.into_response().and_then(value_of).transpose()).collect()
     }
@@ -129,7 +130,7 @@ impl Context {
         &mut self,
         requests: Vec<(u32, ServerRequest)>,
     ) -> Result<Option<Vec<QueueAnswer>>, WireError> {
-        let Reply::Servers(answers) = self.call(Call::Servers(requests)).await else {
+        let HandlerReply::Servers(answers) = self.call(HandlerCall::Servers(requests)).await else {
             return Err(unexpected());
         };
         let check = |answer| match answer {

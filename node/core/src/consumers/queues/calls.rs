@@ -16,7 +16,7 @@ use crate::runtime::context::OperationContext;
 const REPEAT_MS: u64 = 2000;
 
 #[derive(Debug)]
-struct Call {
+struct ServerCall {
     partition: u32,
     request: ServerRequest,
     /// The node that the request was last sent to. `None` before the first attempt and after a
@@ -29,7 +29,7 @@ struct Call {
 /// See the module documentation.
 #[derive(Debug)]
 pub(super) struct Calls {
-    calls: Vec<Call>,
+    calls: Vec<ServerCall>,
     /// The most recent transient error. It is reported if the client's request times out.
     pub(super) failure: Option<WireError>,
 }
@@ -37,8 +37,13 @@ pub(super) struct Calls {
 impl Calls {
     pub(super) fn new(requests: impl IntoIterator<Item = (u32, ServerRequest)>) -> Self {
         let due = Instant::default();
-        let call =
-            |(partition, request)| Call { partition, request, asked: None, due, answer: None };
+        let call = |(partition, request)| ServerCall {
+            partition,
+            request,
+            asked: None,
+            due,
+            answer: None,
+        };
         Self { calls: requests.into_iter().map(call).collect(), failure: None }
     }
 

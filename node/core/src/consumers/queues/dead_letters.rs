@@ -11,7 +11,7 @@ use starling_wire::codec::{Text, WireStamp};
 use starling_wire::{DeadJob, QueueResponse};
 
 use super::handlers::Handled;
-use super::operation::{Call, Context};
+use super::operation::{Context, HandlerCall};
 use super::records;
 use crate::consumers::state_table;
 use crate::peer::{EventName, QueueName, ServerRequest};
@@ -92,7 +92,7 @@ pub(super) async fn remove(
     if cx.kernel(|kernel| kernel.features().has_extended_queues()) {
         for ((letter, _), is_removed) in by_partition.values().flatten().zip(&outcomes) {
             if *is_removed {
-                cx.send(Call::Delete(records::error_key(queue.keyspace, record.id, letter)));
+                cx.send(HandlerCall::Delete(records::error_key(queue.keyspace, record.id, letter)));
             }
         }
     }

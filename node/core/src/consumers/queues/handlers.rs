@@ -16,7 +16,7 @@ use starling_wire::{
 };
 
 use super::dead_letters::{self, Removal};
-use super::operation::{Call, Context};
+use super::operation::{Context, HandlerCall};
 use super::records::{self, QueueRecord};
 use crate::base::error::Refusal;
 use crate::consumers::state_table;
@@ -97,7 +97,7 @@ async fn alter(cx: &mut Context, queue: &QueueName, changes: &[QueueSetting]) ->
     while let Some((record, stamp)) = cx.read_record(queue, state_table::find).await? {
         let settings = altered(record.settings, changes)?;
         if cx.write_record(queue, Some(QueueRecord { settings, ..record }), Some(stamp)).await? {
-            cx.send(Call::Reload);
+            cx.send(HandlerCall::Reload);
             return Ok(Some(QueueResponse::Settings(settings.to_list().into())));
         }
     }
@@ -107,9 +107,9 @@ async fn alter(cx: &mut Context, queue: &QueueName, changes: &[QueueSetting]) ->
 async fn drop_queue(cx: &mut Context, queue: &QueueName) -> Handled {
     while let Some((record, stamp)) = cx.read_record(queue, state_table::find).await? {
         if cx.write_record(queue, None, Some(stamp)).await? {
-            cx.send(Call::Reload);
+            cx.send(HandlerCall::Reload);
             for prefix_of in [records::dead_prefix, records::errors_prefix, records::jobs_prefix] {
-                cx.send(Call::DeleteAll(prefix_of(queue.keyspace, record.id)));
+                cx.send(HandlerCall::DeleteAll(prefix_of(queue.keyspace, record.id)));
             }
             return Ok(Some(QueueResponse::Changed(1)));
         }

@@ -43,7 +43,7 @@ use crate::peer::{PeerMessage, QueueAnswer, QueueName, ServerRequest};
 use crate::runtime::context::{self, drive_ready};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose, operation_of};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose, operation_of};
 use crate::runtime::work::{Reply, StorageCall, Table};
 use operation::QueueOperation;
 use receive::Receive;
@@ -66,7 +66,7 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 pub(crate) enum TableRequester {
     /// The `QueueOperation` with this id, and the place of the response in its round.
     Operation(u64, usize),
-    Server(ServerId, server::Purpose),
+    Server(ServerId, server::TablePurpose),
     Cleanup(cleanup::Purpose),
 }
 
@@ -88,7 +88,7 @@ impl Link {
         queue: &QueueName,
         request: ServerRequest,
     ) -> u64 {
-        let op = context.requests.open(context.id, to, Purpose::Queue(index));
+        let op = context.requests.open(context.id, to, RequestPurpose::Queue(index));
         self.send(context.kernel, to, op, queue, request);
         op
     }
@@ -222,8 +222,10 @@ impl Queues {
     /// is reported as absent.
     pub(crate) fn handle_stored(&mut self, kernel: &Kernel, number: u64, response: Response) {
         let requester = self.io.table.answered(number);
-        let is_job =
-            matches!(requester, TableRequester::Server(_, server::Purpose::ReadRevived { .. }));
+        let is_job = matches!(
+            requester,
+            TableRequester::Server(_, server::TablePurpose::ReadRevived { .. })
+        );
         let response = match response {
             Response::Value { version } if !is_job => {
                 Response::Value { version: version.filter(|it| it.action == Action::Put) }
@@ -371,7 +373,7 @@ impl Queues {
         call: &mut StorageCall<LogRead>,
     ) -> Next {
         if let Some(request) = call.state.request.take() {
-            context.ask_storage(Purpose::Local, request);
+            context.ask_storage(RequestPurpose::Local, request);
         }
         let Some(answer) = call.answer.take() else { return Next::Wait(None) };
         if EVENT_BYTES_MAX < self.event_bytes {

@@ -18,13 +18,13 @@ use crate::consumers::state_table::StateTable;
 use crate::peer::{QueueAnswer, QueueName, ServerRequest};
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, Purpose};
+use crate::runtime::operations::{Next, RequestPurpose};
 use crate::runtime::task::{self, PendingCall, Task};
 use crate::runtime::work::{self, Mismatch, PeerEvent, Replied, Work};
 
 /// What a handler can do. The *state table* is the internal keyspace in which queues store their state.
 #[derive(Debug)]
-pub(super) enum Call {
+pub(super) enum HandlerCall {
     /// Sends a request to the state table.
     Table(Request),
     /// Writes to the state table, within the time limit that the client has set for its attempt.
@@ -39,15 +39,15 @@ pub(super) enum Call {
     DeleteAll(String),
 }
 
-/// The reply to a [`Call`].
+/// The reply to a [`HandlerCall`].
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(super) enum HandlerReply {
     Table(Response),
     Servers(Vec<QueueAnswer>),
 }
 
 /// A handler's access to the node.
-pub(super) type Context = task::Context<Call, Reply>;
+pub(super) type Context = task::Context<HandlerCall, HandlerReply>;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(crate) struct QueueOperation {
     /// The code of the error at the deadline, which says whether the request may have had an effect.
     timeout_code: ErrorCode,
     queue: QueueName,
-    task: Task<Call, Reply, Result<QueueResponse, WireError>>,
+    task: Task<HandlerCall, HandlerReply, Result<QueueResponse, WireError>>,
     /// The requests to the partitions' servers that the handler waits for.
     server_requests: Option<Calls>,
 }
@@ -92,11 +92,11 @@ impl QueueOperation {
         if matches!(response, Response::Error(_)) {
             self.task.with_replies(|replies| {
                 for reply in replies {
-                    reply.get_or_insert_with(|| Reply::Table(response.clone()));
+                    reply.get_or_insert_with(|| HandlerReply::Table(response.clone()));
                 }
             });
         }
-        self.task.deliver(reply_index, Reply::Table(response));
+        self.task.deliver(reply_index, HandlerReply::Table(response));
     }
 
     pub(super) fn drive(
@@ -120,8 +120,8 @@ impl QueueOperation {
                     Err(refusal) => break Err(refusal.into()),
                 };
                 let Some(resend_at) = calls.send(context, link, &keyspace, &self.queue) else {
-                    // `Call::Servers` is always alone in its round.
-                    self.task.deliver(0, Reply::Servers(calls.take_answers().collect()));
+                    // `HandlerCall::Servers` is always alone in its round.
+                    self.task.deliver(0, HandlerReply::Servers(calls.take_answers().collect()));
                     self.server_requests = None;
                     continue;
                 };
@@ -138,7 +138,7 @@ impl QueueOperation {
 
     fn carry_out(
         &mut self,
-        PendingCall { call, place }: PendingCall<Call>,
+        PendingCall { call, place }: PendingCall<HandlerCall>,
         context: &mut OperationContext<'_>,
         link: &mut Link,
         table: &mut StateTable<TableRequester>,
@@ -147,14 +147,14 @@ impl QueueOperation {
             TableRequester::Operation(context.id, place.expect("table calls are always awaited"))
         };
         match call {
-            Call::Table(request) => table.ask(sender(), request),
-            Call::WriteWithinClientLimit(request) => {
+            HandlerCall::Table(request) => table.ask(sender(), request),
+            HandlerCall::WriteWithinClientLimit(request) => {
                 table.ask_within(&self.header, sender(), request);
             }
-            Call::Servers(requests) => self.server_requests = Some(Calls::new(requests)),
-            Call::Reload => self.tell_servers_to_reload(context.kernel, link),
-            Call::Delete(key) => cleanup::delete(table, key),
-            Call::DeleteAll(prefix) => cleanup::begin(table, prefix),
+            HandlerCall::Servers(requests) => self.server_requests = Some(Calls::new(requests)),
+            HandlerCall::Reload => self.tell_servers_to_reload(context.kernel, link),
+            HandlerCall::Delete(key) => cleanup::delete(table, key),
+            HandlerCall::DeleteAll(prefix) => cleanup::begin(table, prefix),
         }
     }
 
@@ -179,7 +179,7 @@ impl QueueOperation {
 
 impl Work for QueueOperation {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
-        let Purpose::Queue(index) = replied.purpose else { return Err(Mismatch) };
+        let RequestPurpose::Queue(index) = replied.purpose else { return Err(Mismatch) };
         let answer = match replied.reply {
             work::Reply::Queue(answer) => answer,
             work::Reply::Unsent => QueueAnswer::Refused(Refusal::NotAsked.into()),

@@ -21,7 +21,7 @@ use crate::peer::logs::{LogQuery, LogReply, Receiver};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, Phase};
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Work};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -57,7 +57,7 @@ impl Work for ServedLogs {
     fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         // The outcome of the copies can be ignored: if an event was not applied, the answers report
         // it as missing.
-        if replied.purpose == Purpose::Local {
+        if replied.purpose == RequestPurpose::Local {
             self.answers = Some(log_answers(replied.reply.into_storage()?, self.requests.len()));
         }
         Ok(())

@@ -24,7 +24,7 @@ use crate::logs::cuts::Cuts;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Disagreement, Kernel, Phase};
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
@@ -265,7 +265,7 @@ fn drive_write(
 ) -> Next {
     if let Some(request) = served.request.take() {
         cuts.note_apply(&request);
-        context.ask_storage(Purpose::Write(0), request);
+        context.ask_storage(RequestPurpose::Write(0), request);
     }
     if served.done {
         let outcomes = std::mem::take(&mut served.outcomes).into_iter();
@@ -307,7 +307,7 @@ fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
 
 fn drive_read(context: &mut OperationContext<'_>, served: &mut ServedRead) -> Next {
     if let Some(request) = served.request.take() {
-        context.ask_storage(Purpose::Read(0), request);
+        context.ask_storage(RequestPurpose::Read(0), request);
     }
     let Some(mut answer) = served.answer.take() else { return Next::Wait(None) };
     // An earlier release would overlook the horizon, and carry out the write again.

@@ -21,7 +21,7 @@ use crate::local::storage::StorageRequest;
 use crate::peer::WriteOutcome;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use crate::topology::cluster::Cluster;
 use crate::topology::format::Features;
@@ -92,10 +92,10 @@ impl Work for AntiEntropy {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let now = kernel.times();
         match (replied.purpose, replied.reply) {
-            (Purpose::Read(number), Reply::Read(answer)) => {
+            (RequestPurpose::Read(number), Reply::Read(answer)) => {
                 self.handle_answer(now, RequestNumber(number), answer, &shared(kernel));
             }
-            (Purpose::Write(number), Reply::Outcomes(outcomes)) => {
+            (RequestPurpose::Write(number), Reply::Outcomes(outcomes)) => {
                 use WriteOutcome::{Applied, Older, Replaced};
                 let is_news = |it: &&WriteOutcome| matches!(it, Applied | Older | Replaced);
                 let news = outcomes.iter().filter(is_news).count() as u64;

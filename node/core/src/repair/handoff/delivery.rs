@@ -16,7 +16,7 @@ use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::WriteOutcome;
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, Purpose};
+use crate::runtime::operations::{Next, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// The operation that delivers the hints for one target.
@@ -100,7 +100,7 @@ impl Handoff {
                     }
                     let bytes_max = HINT_BATCH_BYTES_MAX;
                     context.ask_storage(
-                        Purpose::Local,
+                        RequestPurpose::Local,
                         StorageRequest::Hints { target, after, bytes_max },
                     );
                 }
@@ -169,7 +169,7 @@ impl Handoff {
                 }
                 batch.storing.push_back(event.stamp);
                 context.ask_storage(
-                    Purpose::Hint(target),
+                    RequestPurpose::Hint(target),
                     StorageRequest::Hint { targets, event, sync: true },
                 );
             }
@@ -187,8 +187,10 @@ impl Work for Delivery {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let now = kernel.now.mono;
         match (replied.purpose, replied.reply) {
-            (Purpose::Write(_), Reply::Outcomes(outcomes)) => self.batch.outcomes = Some(outcomes),
-            (Purpose::Hint(_), Reply::Storage(answer)) => {
+            (RequestPurpose::Write(_), Reply::Outcomes(outcomes)) => {
+                self.batch.outcomes = Some(outcomes)
+            }
+            (RequestPurpose::Hint(_), Reply::Storage(answer)) => {
                 if !answer.is_done() && !self.batch.is_refused {
                     self.storing_max = self.batch.storing.len().div_ceil(2);
                     self.batch.is_refused = true;

@@ -34,7 +34,7 @@ use crate::peer::PeerMessage;
 use crate::requests::writes::Writes;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::format::Features;
 use backlog::{Backlog, PeerRequestId};
@@ -219,7 +219,7 @@ impl Erasing {
         tombstones: &mut Tombstones,
     ) -> Next {
         let Some(answer) = call.answer.take() else {
-            context.ask_storage(Purpose::Local, call.state.1.clone());
+            context.ask_storage(RequestPurpose::Local, call.state.1.clone());
             return Next::Wait(None);
         };
         let kernel = &mut *context.kernel;

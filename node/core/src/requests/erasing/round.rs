@@ -12,7 +12,7 @@ use crate::peer::PeerMessage;
 use crate::runtime::context::OperationContext;
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::Purpose;
+use crate::runtime::operations::RequestPurpose;
 use crate::runtime::work::{Mismatch, Replied, Reply};
 
 /// How often a member that has not answered is asked, in milliseconds.
@@ -57,7 +57,7 @@ pub(super) fn tell(
     hurry: bool,
 ) {
     let erasures = Erasure::encode_all(erasures).into();
-    context.ask_peer(to, Purpose::Erase, |op| PeerMessage::Erase { op, erasures, hurry });
+    context.ask_peer(to, RequestPurpose::Erase, |op| PeerMessage::Erase { op, erasures, hurry });
 }
 
 impl Round {
@@ -117,7 +117,7 @@ impl Round {
                     } else {
                         apply(context.kernel, self.erasures.clone(), self.hurry)
                     };
-                    context.ask_storage(Purpose::Local, request);
+                    context.ask_storage(RequestPurpose::Local, request);
                 } else {
                     tell(context, to, &self.erasures, self.hurry);
                 }

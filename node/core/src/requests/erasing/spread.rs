@@ -21,7 +21,7 @@ use crate::base::types::Instant;
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 
 /// How long to wait before spreading a new erasure, in milliseconds. Its coordinator normally tells
@@ -151,7 +151,7 @@ impl Push {
                 if own.count <= *taken {
                     return Next::Done;
                 }
-                context.ask_storage(Purpose::Local, StorageRequest::Erasures(*taken));
+                context.ask_storage(RequestPurpose::Local, StorageRequest::Erasures(*taken));
             }
             Some(Reply::Storage(StorageAnswer::Erasures(page, _))) => {
                 self.sent = *taken + page.len() as u64;

@@ -15,7 +15,7 @@ use crate::local::replica::{Declined, ReplicaAnswer};
 use crate::peer::WriteOutcome;
 use crate::runtime::context::{OperationContext, drive_until_done};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, Operations, Purpose};
+use crate::runtime::operations::{Next, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// A read in flight, and the receiver of its result.
@@ -62,10 +62,10 @@ impl<T: Receiver> Work for Reading<T> {
 
     fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         match (replied.purpose, replied.reply) {
-            (Purpose::Read(number), Reply::Read(answer)) => {
+            (RequestPurpose::Read(number), Reply::Read(answer)) => {
                 self.reader.handle_answer(RequestNumber(number), answer);
             }
-            (Purpose::Write(number), Reply::Outcomes(outcomes)) => {
+            (RequestPurpose::Write(number), Reply::Outcomes(outcomes)) => {
                 self.reader.handle_repaired(RequestNumber(number), &outcomes);
             }
             _ => return Err(Mismatch),

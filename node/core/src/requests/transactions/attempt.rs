@@ -7,7 +7,7 @@ use starling_clock::HybridTime;
 use starling_event::Holder;
 use starling_storage::{Phase, TransactionWrite};
 
-use super::calls::Call;
+use super::calls::TransactionCall;
 use super::locker::Locker;
 use super::plan::{Part, Plan};
 use crate::base::types::Instant;
@@ -56,11 +56,17 @@ impl Attempt {
 
     /// Builds the call that runs one phase of the transaction in the log of `part`. `waits` says
     /// whether the call waits if a key is locked, or fails at once.
-    pub(super) fn call(&self, part: &Part, phase: Phase, waits: bool, bounds: Bounds) -> Call {
+    pub(super) fn call(
+        &self,
+        part: &Part,
+        phase: Phase,
+        waits: bool,
+        bounds: Bounds,
+    ) -> TransactionCall {
         let mut write = TransactionWrite::new(part.log, self.plan.status, phase);
         write.holder = self.plan.is_format_6.then_some(self.holder);
         write.waits = waits;
         write.repeated = self.is_retry && part.writes();
-        Call::Write(write, bounds)
+        TransactionCall::Write(write, bounds)
     }
 }

@@ -26,14 +26,14 @@ use crate::runtime::task;
 const UNLOCK_TIMEOUT_MS: u64 = 5_000;
 
 /// A task's access to the node.
-pub(super) type Context = task::Context<Call, Reply>;
+pub(super) type Context = task::Context<TransactionCall, TransactionReply>;
 
 /// The response for a client, or the refusal of its request.
 pub(super) type Answer = Result<Response, Refusal>;
 
 /// A request that a task makes.
 #[derive(Debug)]
-pub(super) enum Call {
+pub(super) enum TransactionCall {
     /// Runs one phase of a transaction in the log of one partition.
     Write(TransactionWrite, Bounds),
     /// An ordinary database request, such as a read or write of a status. A write must be stamped
@@ -43,9 +43,9 @@ pub(super) enum Call {
     Respond(Response),
 }
 
-/// The answer to a [`Call`].
+/// The answer to a [`TransactionCall`].
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(super) enum TransactionReply {
     Write(Result<Settled, Refusal>),
     Table(Response),
 }
@@ -72,7 +72,7 @@ pub(super) enum Put {
 
 impl Context {
     /// Makes these calls without waiting for their replies.
-    pub(super) fn send_all(&self, calls: Vec<Call>) {
+    pub(super) fn send_all(&self, calls: Vec<TransactionCall>) {
         for call in calls {
             self.send(call);
         }
@@ -83,15 +83,16 @@ impl Context {
     pub(super) async fn create_table(&mut self) -> bool {
         let is_missing = self.kernel(|kernel| kernel.keyspaces.get(GROUPS).is_none());
         if is_missing {
-            self.call(Call::table(state_table::create())).await;
+            self.call(TransactionCall::table(state_table::create())).await;
         }
         is_missing
     }
 
     /// Reads a status. The error says why it could not be read.
     pub(super) async fn read_status(&mut self, key: StatusKey) -> Result<Option<Stored>, String> {
-        let version = match self.call(Call::table(state_table::get(key.encode()))).await {
-            Reply::Table(Response::Value { version }) => version,
+        let version = match self.call(TransactionCall::table(state_table::get(key.encode()))).await
+        {
+            TransactionReply::Table(Response::Value { version }) => version,
             other => return Err(other.into_error().to_string()),
         };
         let stored = version.filter(|version| version.action == Action::Put).map(|version| {
@@ -112,10 +113,10 @@ impl Context {
     ) -> Put {
         let write = self.status_write(key, old, &new, times);
         match self.call(write).await {
-            Reply::Table(Response::Written { stamp, .. }) => {
+            TransactionReply::Table(Response::Written { stamp, .. }) => {
                 Put::Written(Stored { status: new, stamp: stamp.0 })
             }
-            Reply::Table(Response::Conflict { .. }) => Put::Outdated,
+            TransactionReply::Table(Response::Conflict { .. }) => Put::Outdated,
             other => match other.into_error() {
                 error if error.kind() == ErrorKind::Unknown => Put::Unknown(error.to_string()),
                 error => Put::Failed(error.to_string()),
@@ -131,7 +132,7 @@ impl Context {
         old: Option<Stamp>,
         new: &Status,
         (seen, until): (HybridTime, HybridTime),
-    ) -> Call {
+    ) -> TransactionCall {
         let mut attributes = Vec::new();
         if new.unfinished().is_none() || mutation::is(Mutation::ExpireUnfinished) {
             let ttl = Ttl::Ms(self.kernel(|kernel| kernel.limits.status_age_ms)).to_string();
@@ -148,11 +149,11 @@ impl Context {
             attributes.into(),
             Some(condition),
         );
-        Call::Table { request, seen, until }
+        TransactionCall::Table { request, seen, until }
     }
 }
 
-impl Call {
+impl TransactionCall {
     pub(super) fn table(request: Request) -> Self {
         Self::Table { request, seen: HybridTime::ZERO, until: HybridTime::MAX }
     }
@@ -174,8 +175,8 @@ impl Call {
     }
 }
 
-impl Reply {
-    /// Interprets the reply to a `Call::Write`.
+impl TransactionReply {
+    /// Interprets the reply to a `TransactionCall::Write`.
     pub(super) fn into_answer(self) -> Result<TransactionAnswer, Refusal> {
         match self {
             Self::Write(Ok(Settled::Transacted(answer))) => Ok(answer),
@@ -188,7 +189,7 @@ impl Reply {
         }
     }
 
-    /// Interprets the reply to a `Call::Table` as the database's plain response.
+    /// Interprets the reply to a `TransactionCall::Table` as the database's plain response.
     pub(super) fn into_response(self) -> Response {
         if let Self::Table(response) = self { response } else { Response::Error(LOST.into()) }
     }

@@ -33,7 +33,7 @@ use starling_storage::{Phase, TransactionWrite};
 use starling_wire::{Response, StepOutcome, TRANSACTION_ID_REUSED};
 
 use super::attempt::Attempt;
-use super::calls::{Answer, Call, Context, Put, Stored};
+use super::calls::{Answer, Context, Put, Stored, TransactionCall};
 use super::finisher::{self, Unfinished};
 use super::locker::{self, Locked};
 use super::plan::{Part, RefusedStep, response_of};
@@ -185,7 +185,7 @@ async fn finish(
     if let Some(steps) =
         own_outcomes.as_ref().filter(|_| mutation::is(Mutation::AnswerBeforeFinish))
     {
-        cx.send(Call::Respond(Response::Transacted { steps: steps.clone().into() }));
+        cx.send(TransactionCall::Respond(Response::Transacted { steps: steps.clone().into() }));
     }
     let wants_values = own_outcomes.is_none();
     let finished =
@@ -258,7 +258,7 @@ async fn recall(
         let phase = Phase::Recall(part.steps.clone(), decision);
         let mut write = TransactionWrite::new(part.log, attempt.plan.status, phase);
         write.repeated = true;
-        calls.push(Call::Write(write, bounds));
+        calls.push(TransactionCall::Write(write, bounds));
     }
     let replies = cx.call_all(calls).await;
     for (part, reply) in parts.into_iter().zip(replies) {

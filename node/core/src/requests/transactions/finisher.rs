@@ -16,7 +16,7 @@ use starling_clock::{HybridTime, Stamp};
 use starling_storage::{Committed, KeyspaceId, LogId, Phase};
 use starling_wire::StepOutcome;
 
-use super::calls::{Call, Context};
+use super::calls::{Context, TransactionCall};
 use super::status::{Commit, NamedLock, Status, StatusKey};
 use crate::base::error::Refusal;
 use crate::peer::TransactionAnswer;
@@ -50,7 +50,7 @@ pub(super) async fn finish(
         });
         let decided = commit.decided(key, decision);
         let phase = Phase::Finish { locks: locks.collect(), decision: decided, wants_values };
-        calls.push(Call::unlock(*log, key.transaction, phase, decision.time));
+        calls.push(TransactionCall::unlock(*log, key.transaction, phase, decision.time));
     }
     let replies = cx.call_all(calls).await;
 

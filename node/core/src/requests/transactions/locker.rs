@@ -31,7 +31,7 @@ use starling_wire::codec::WireStamp;
 use starling_wire::{StepOutcome, TRANSACTION_ID_PARTLY_USED};
 
 use super::attempt::Attempt;
-use super::calls::{Call, Context, Reply, undecided};
+use super::calls::{Context, TransactionCall, TransactionReply, undecided};
 use super::plan::{Part, RefusedStep};
 use super::status::NamedLock;
 use crate::base::error::Refusal;
@@ -104,9 +104,9 @@ fn is_among(lock: &Lock, part: &Part, first: Stamp) -> bool {
 }
 
 /// Builds the call that releases the locks of `part` that begin at the stamp `first`.
-fn release_part(attempt: &Attempt, part: &Part, first: Stamp) -> Call {
+fn release_part(attempt: &Attempt, part: &Part, first: Stamp) -> TransactionCall {
     let locks = (0..).zip(&part.steps).map(|(at, it)| (it.key.clone(), sibling(first, at)));
-    Call::release(part.log, attempt.plan.status, locks.collect())
+    TransactionCall::release(part.log, attempt.plan.status, locks.collect())
 }
 
 /// Locks all keys of the attempt, with stamps after `floor`. If that fails, it releases the locks that
@@ -155,8 +155,9 @@ pub(super) fn release(cx: &Context, attempt: &Attempt) {
 pub(super) async fn release_and_wait(cx: &mut Context, attempt: &Attempt) -> bool {
     attempt.locker().restarts += 1;
     let releases = attempt.locker().release_from(0, attempt);
-    let was_held =
-        |reply: Reply| reply.into_answer() == Ok(TransactionAnswer::Released { were_held: true });
+    let was_held = |reply: TransactionReply| {
+        reply.into_answer() == Ok(TransactionAnswer::Released { were_held: true })
+    };
     cx.call_all(releases).await.into_iter().all(was_held)
 }
 
@@ -203,7 +204,13 @@ impl Locker {
         failure.or((!found.is_empty()).then_some(partly_used)).or(refused)
     }
 
-    fn lock_part(&self, at: usize, waits: bool, attempt: &Attempt, kernel: &Kernel) -> Call {
+    fn lock_part(
+        &self,
+        at: usize,
+        waits: bool,
+        attempt: &Attempt,
+        kernel: &Kernel,
+    ) -> TransactionCall {
         let hold_ms = if attempt.plan.is_format_6 { HOLD_MS } else { HOLD_MS_IN_FORMAT_5 };
         let terms = LockTerms {
             hold_ms: hold_ms << self.restarts.min(DOUBLINGS_MAX),
@@ -222,11 +229,13 @@ impl Locker {
         &self,
         lock: &Lock,
         attempt: &Attempt,
-        replies: &[Option<Reply>],
+        replies: &[Option<TransactionReply>],
     ) -> Option<(usize, Stamp)> {
         let place = self.asked.iter().position(|at| attempt.plan.parts[*at].log == lock.log)?;
-        let Some(Reply::Write(Ok(Settled::Transacted(TransactionAnswer::Done { first, .. })))) =
-            replies.get(place)?
+        let Some(TransactionReply::Write(Ok(Settled::Transacted(TransactionAnswer::Done {
+            first,
+            ..
+        })))) = replies.get(place)?
         else {
             return None;
         };
@@ -238,7 +247,7 @@ impl Locker {
         &self,
         lock: &Lock,
         attempt: &Attempt,
-        replies: &[Option<Reply>],
+        replies: &[Option<TransactionReply>],
     ) -> bool {
         let held = self.answers.iter().map(|answer| match answer {
             Answer::Held(first, _) => Some(*first),
@@ -259,9 +268,9 @@ impl Locker {
         &mut self,
         lock: &Lock,
         attempt: &Attempt,
-        replies: &[Option<Reply>],
+        replies: &[Option<TransactionReply>],
         kernel: &Kernel,
-    ) -> Option<(usize, Call, Call)> {
+    ) -> Option<(usize, TransactionCall, TransactionCall)> {
         if replies.iter().all(Option::is_some) || mutation::is(Mutation::NeverGiveWay) {
             return None;
         }
@@ -274,7 +283,7 @@ impl Locker {
 
     /// Builds a call that releases `lock` again if the attempt has already given it up, because the
     /// first release may have failed.
-    pub(super) fn release_again(&self, lock: &Lock, attempt: &Attempt) -> Option<Call> {
+    pub(super) fn release_again(&self, lock: &Lock, attempt: &Attempt) -> Option<TransactionCall> {
         let mut parts = attempt.plan.parts.iter().zip(&self.given_up);
         parts.find_map(|(part, first)| {
             let first = first.filter(|first| is_among(lock, part, *first))?;
@@ -283,7 +292,7 @@ impl Locker {
     }
 
     /// Builds the calls that release the locks of the parts from this index on.
-    fn release_from(&mut self, from: usize, attempt: &Attempt) -> Vec<Call> {
+    fn release_from(&mut self, from: usize, attempt: &Attempt) -> Vec<TransactionCall> {
         let mut calls = Vec::new();
         for (at, answer) in self.answers.iter_mut().enumerate().skip(from) {
             if let Answer::Held(first, _) = std::mem::take(answer) {
@@ -321,7 +330,7 @@ impl Locker {
     }
 }
 
-fn answer_of(part: &Part, reply: Reply, was_waiting: bool) -> Answer {
+fn answer_of(part: &Part, reply: TransactionReply, was_waiting: bool) -> Answer {
     match reply.into_answer() {
         Ok(TransactionAnswer::Done { first, steps }) if steps.len() == part.steps.len() => {
             Answer::Held(first.0, steps.0)

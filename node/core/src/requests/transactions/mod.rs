@@ -70,7 +70,7 @@ use crate::runtime::kernel::Kernel;
 use crate::runtime::task::{PendingCall, Task};
 use ages::Ages;
 use attempt::Attempt;
-use calls::{Answer, Call, Reply};
+use calls::{Answer, TransactionCall, TransactionReply};
 use cleanup::Cleanup;
 use past::PastRead;
 use plan::Plan;
@@ -102,7 +102,7 @@ enum Ended {
 
 #[derive(Debug)]
 struct Running {
-    task: Task<Call, Reply, Ended>,
+    task: Task<TransactionCall, TransactionReply, Ended>,
     subject: Subject,
     /// The client and its deadline. `None` once the client has its response, or if there is none.
     client: Option<(Client, Instant)>,
@@ -335,11 +335,11 @@ impl Transactions {
                     self.resolve(key, Vec::new());
                 }
             }
-            recipient => self.deliver(recipient, Reply::Table(response)),
+            recipient => self.deliver(recipient, TransactionReply::Table(response)),
         }
     }
 
-    fn deliver(&mut self, recipient: Recipient, reply: Reply) {
+    fn deliver(&mut self, recipient: Recipient, reply: TransactionReply) {
         let Recipient::Task(id, place) = recipient else { return };
         let running = self.tasks.get_mut(&id).expect("a task waits for its whole round");
         if running.task.deliver(place, reply) {
@@ -355,7 +355,7 @@ impl Transactions {
             if mutation::is(Mutation::AnswerAtFirstFind) {
                 self.answer_at_first_find(recipient, &result, kernel);
             }
-            self.deliver(recipient, Reply::Write(result));
+            self.deliver(recipient, TransactionReply::Write(result));
         }
         self.follow_up_locks(kernel, writes);
         while let Some(id) = self.ready.pop_front() {
@@ -384,7 +384,7 @@ impl Transactions {
         let (calls, ended) =
             self.tasks.get_mut(&id).expect("a ready task is running").task.run(kernel);
         for PendingCall { call, place } in calls {
-            if let Call::Respond(response) = call {
+            if let TransactionCall::Respond(response) = call {
                 self.answer(id, Ok(response), kernel);
             } else {
                 let recipient = place.map_or(Recipient::Nobody, |place| Recipient::Task(id, place));
@@ -424,19 +424,25 @@ impl Transactions {
         }
     }
 
-    fn make(&mut self, call: Call, recipient: Recipient, kernel: &Kernel, writes: &mut Writes) {
+    fn make(
+        &mut self,
+        call: TransactionCall,
+        recipient: Recipient,
+        kernel: &Kernel,
+        writes: &mut Writes,
+    ) {
         match call {
-            Call::Write(write, bounds) => {
+            TransactionCall::Write(write, bounds) => {
                 self.last += 1;
                 self.writes.insert(self.last, recipient);
                 let write = OrderedWrite::Transaction(Box::new(write));
                 ordered::launch(writes, kernel, Origin::Transaction(self.last), write, bounds);
             }
-            Call::Table { request, seen, until } => {
+            TransactionCall::Table { request, seen, until } => {
                 let until = if until == HybridTime::MAX { 0 } else { until.packed() };
                 self.table.send(recipient, request, seen.packed(), until);
             }
-            Call::Respond(_) => unreachable!("`run` responds"),
+            TransactionCall::Respond(_) => unreachable!("`run` responds"),
         }
     }
 }

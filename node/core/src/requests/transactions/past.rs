@@ -21,7 +21,7 @@ use starling_wire::{
     Action, Cursor, Header, Level, PastScan, Request, Response, Row, ScanOrder, Version,
 };
 
-use super::calls::{Answer, Call, Context, Reply};
+use super::calls::{Answer, Context, TransactionCall, TransactionReply};
 use crate::base::error::Refusal;
 use crate::base::types::Instant;
 use crate::keyspaces::{Keyspace, settings};
@@ -160,7 +160,7 @@ impl PastRead {
             let mut calls = Vec::with_capacity(logs.len());
             for &log in logs {
                 let phase = Phase::Settle(key.clone(), self.at);
-                calls.push(Call::Write(
+                calls.push(TransactionCall::Write(
                     TransactionWrite::new(log, RequestId::default(), phase),
                     bounds,
                 ));
@@ -178,13 +178,19 @@ impl PastRead {
         cx: &mut Context,
         keys: &[Blob],
     ) -> Result<Vec<Option<Version>>, Failure> {
-        let calls = keys.iter().map(|key| Call::table(self.first_later_write(key))).collect();
+        let calls =
+            keys.iter().map(|key| TransactionCall::table(self.first_later_write(key))).collect();
         let histories = cx.call_all(calls).await;
         let mut gets = Vec::with_capacity(keys.len());
         for (key, history) in keys.iter().zip(histories) {
             let at = Some(self.stamp_to_read(history.into_response())?.into());
             let (keyspace, key) = (self.keyspace.clone(), key.clone());
-            gets.push(Call::table(Request::Get { keyspace, key, at, level: self.level }));
+            gets.push(TransactionCall::table(Request::Get {
+                keyspace,
+                key,
+                at,
+                level: self.level,
+            }));
         }
         let values = cx.call_all(gets).await.into_iter().map(|reply| match reply.into_response() {
             Response::Value { version } => Ok(version),
@@ -195,10 +201,11 @@ impl PastRead {
 
     async fn read_page(&self, cx: &mut Context, scan: &PastScan) -> Result<Response, Failure> {
         let request = scan_of_present(self.keyspace.clone(), scan);
-        let (present, mut cursor) = match cx.call(Call::table(request)).await.into_response() {
-            Response::Page { rows, cursor } => (rows.0, cursor),
-            other => return Err(Box::new(other)),
-        };
+        let (present, mut cursor) =
+            match cx.call(TransactionCall::table(request)).await.into_response() {
+                Response::Page { rows, cursor } => (rows.0, cursor),
+                other => return Err(Box::new(other)),
+            };
         let ends_at = cx.kernel(|kernel| kernel.now.mono.plus_ms(PAGE_MS));
         let changed = present.iter().filter(|row| has_changed(row, self.at));
         let changed: Vec<Blob> = changed.map(|row| row.key.clone()).collect();
@@ -265,7 +272,7 @@ impl PastRead {
 /// The response of a read that has failed.
 type Failure = Box<Response>;
 
-fn check_settled(reply: Reply, kernel: &Kernel) -> Result<(), Refusal> {
+fn check_settled(reply: TransactionReply, kernel: &Kernel) -> Result<(), Refusal> {
     match reply.into_answer() {
         // A full disk keeps logs from settling, but must not stop reads (G14 in `GUARANTEES.md`).
         // So read without settling.

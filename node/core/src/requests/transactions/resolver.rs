@@ -15,7 +15,7 @@ use starling_clock::HybridTime;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Lock, LogId};
 
-use super::calls::{Call, Context, Put, Stored};
+use super::calls::{Context, Put, Stored, TransactionCall};
 use super::finisher::finish;
 use super::status::{Commit, NamedLock, Status, StatusKey};
 
@@ -65,7 +65,9 @@ async fn release(cx: &mut Context, key: StatusKey, locks: &[Lock]) -> bool {
     for lock in locks {
         by_log.entry(lock.log).or_default().push((lock.key.clone(), lock.stamp));
     }
-    let calls = by_log.into_iter().map(|(log, locks)| Call::release(log, key.transaction, locks));
+    let calls = by_log
+        .into_iter()
+        .map(|(log, locks)| TransactionCall::release(log, key.transaction, locks));
     cx.call_all(calls.collect()).await.into_iter().all(|reply| reply.into_answer().is_ok())
 }
 

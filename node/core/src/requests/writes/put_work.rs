@@ -20,7 +20,7 @@ use crate::peer::{PeerMessage, WriteOutcome, encode_event};
 use crate::repair::handoff::Handoff;
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::Purpose;
+use crate::runtime::operations::RequestPurpose;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
@@ -96,7 +96,7 @@ impl PutWork {
                 }
                 PutOutput::Hint { to, event, wait: true } => {
                     let request = handoff.request(context.kernel, to, event, true);
-                    context.ask_storage(Purpose::Hint(to), request);
+                    context.ask_storage(RequestPurpose::Hint(to), request);
                 }
                 PutOutput::Hint { to, event, wait: false } => {
                     handoff.store(context.kernel, to, event);
@@ -125,7 +125,7 @@ impl PutWork {
         mode: Mode,
         attempt: u32,
     ) {
-        let purpose = Purpose::Write(attempt);
+        let purpose = RequestPurpose::Write(attempt);
         let provenance = Provenance::Write;
         let sync = self.job.sync;
         if to == context.kernel.node() {
@@ -167,11 +167,11 @@ impl Work for PutWork {
     fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let Replied { from, purpose, reply } = replied;
         match (purpose, reply) {
-            (Purpose::Write(attempt), Reply::Outcomes(outcomes)) => {
+            (RequestPurpose::Write(attempt), Reply::Outcomes(outcomes)) => {
                 let outcome = outcomes.first().copied().unwrap_or(WriteOutcome::Invalid);
                 self.put.handle_outcome(from, attempt, outcome);
             }
-            (Purpose::Hint(target), Reply::Storage(answer)) => {
+            (RequestPurpose::Hint(target), Reply::Storage(answer)) => {
                 self.put.handle_hinted(target, answer.is_done());
             }
             _ => return Err(Mismatch),

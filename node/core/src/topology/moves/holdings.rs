@@ -29,7 +29,7 @@ use crate::clock::instant::Instant;
 use crate::local::storage::StorageRequest;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::StorageCall;
 use crate::topology::cluster::Sides;
 
@@ -254,7 +254,7 @@ impl Holdings {
             (Some(false), _) => saving.stage = Stage::Due(now.plus_ms(RETRY_MS)),
             // A later epoch may have given back what this would drop.
             (Some(true), Stage::Recording(hold)) if saving.reviews == self.reviews => {
-                context.ask_storage(Purpose::Local, hold);
+                context.ask_storage(RequestPurpose::Local, hold);
             }
             (Some(true), _) => {
                 if saving.reviews == self.reviews {
@@ -270,7 +270,7 @@ impl Holdings {
             _ if !self.is_saving => Next::Done,
             Stage::Due(at) if at <= now => {
                 *saving = self.plan(context.kernel);
-                context.ask_storage(Purpose::Local, self.store());
+                context.ask_storage(RequestPurpose::Local, self.store());
                 Next::Wait(None)
             }
             Stage::Due(at) => Next::Wait(Some(at)),

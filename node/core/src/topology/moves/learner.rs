@@ -19,7 +19,7 @@ use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, OperationIds, Operations, Purpose};
+use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Work};
 
 /// Most logs that are copied at a time.
@@ -208,7 +208,7 @@ impl Learner {
                 self.drive_transfer(context, transfer, holdings, comparisons)
             }
             Task::Check(None) => {
-                context.ask_storage(Purpose::Local, StorageRequest::Status);
+                context.ask_storage(RequestPurpose::Local, StorageRequest::Status);
                 Next::Wait(None)
             }
             Task::Check(Some(answer)) => {

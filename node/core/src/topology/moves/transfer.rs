@@ -40,7 +40,7 @@ use crate::peer::{ReadQuery, WriteOutcome};
 use crate::runtime::context::OperationContext;
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::Purpose;
+use crate::runtime::operations::RequestPurpose;
 use crate::runtime::work::Reply;
 
 /// Delay after a failure, in milliseconds.
@@ -284,7 +284,7 @@ impl Transfer {
                     mode: Mode::Copy,
                     sync: false,
                 };
-                return context.ask_storage(Purpose::Write(0), request);
+                return context.ask_storage(RequestPurpose::Write(0), request);
             }
         };
         if to == context.kernel.node() {
@@ -295,9 +295,10 @@ impl Transfer {
         log_link::ask_peer(context, to, false, &[], vec![LogQuery::new(&request)]);
     }
 
-    pub(super) fn handle_reply(&mut self, kernel: &Kernel, purpose: Purpose, reply: Reply) {
+    pub(super) fn handle_reply(&mut self, kernel: &Kernel, purpose: RequestPurpose, reply: Reply) {
         // Storage takes no page whose events could not be applied.
-        let is_of_copies = matches!((&self.step, purpose), (Step::Store(_), Purpose::Write(_)));
+        let is_of_copies =
+            matches!((&self.step, purpose), (Step::Store(_), RequestPurpose::Write(_)));
         let Some(from) = self.asked.filter(|_| !is_of_copies) else { return };
         let step = match reply {
             Reply::Logs(replies) => {

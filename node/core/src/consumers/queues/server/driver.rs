@@ -30,7 +30,7 @@ use starling_wire::{
     Version, WireError,
 };
 
-use super::io::{Context, Purpose, ReadKind, Waiter};
+use super::io::{Context, ReadKind, TablePurpose, Waiter};
 use super::letters::{Letters, SweepId};
 use super::reopening::Reopener;
 use crate::base::error::Refusal;
@@ -525,7 +525,10 @@ impl PartitionDriver {
         let condition = self.stamp.map_or(Condition::Absent, |it| Condition::Version(it.into()));
         let value = state.encode(layout);
         let write = state_table::write(key, Some(value), Bytes::new(), Some(condition));
-        context.ask(Purpose::WriteState { partition: self.number, version: state.version }, write);
+        context.ask(
+            TablePurpose::WriteState { partition: self.number, version: state.version },
+            write,
+        );
     }
 
     /// Sends the responses that are ready. Returns whether it has started a sweep for one of the
@@ -645,7 +648,8 @@ impl PartitionDriver {
         };
         let erasures = context.io.erasures;
         self.is_reading = true;
-        context.ask(Purpose::ReadRevived { partition: self.number, offset, erasures }, request);
+        context
+            .ask(TablePurpose::ReadRevived { partition: self.number, offset, erasures }, request);
     }
 
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {

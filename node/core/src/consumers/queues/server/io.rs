@@ -42,7 +42,7 @@ pub(crate) struct ServerId {
 
 /// Why a server has sent a request to the database.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Purpose {
+pub(crate) enum TablePurpose {
     ReadSettings,
     /// Reading a partition's state. `known` is the version that the server had when it sent the
     /// request.
@@ -152,7 +152,7 @@ impl Context<'_> {
         ServerId { name: self.name.clone(), serial: self.serial }
     }
 
-    pub(super) fn ask(&mut self, purpose: Purpose, request: Request) {
+    pub(super) fn ask(&mut self, purpose: TablePurpose, request: Request) {
         let context = TableRequester::Server(self.server(), purpose);
         self.io.table.ask(context, request);
     }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_wire::{Condition, DeadJob, Response};
 
-use super::io::{Context, Purpose};
+use super::io::{Context, TablePurpose};
 use crate::clock::instant::Instant;
 use crate::consumers::queues::partition::{Partition, Ranges, State, Step};
 use crate::consumers::queues::{PAUSE_MS, cleanup, records};
@@ -175,7 +175,7 @@ impl Letters {
                 let condition = Some(Condition::Version(letter.stamp));
                 let request =
                     state_table::write(self.key(context, offset), None, Bytes::new(), condition);
-                context.ask(Purpose::WriteLetter { partition: self.number, write }, request);
+                context.ask(TablePurpose::WriteLetter { partition: self.number, write }, request);
             }
         }
     }
@@ -208,7 +208,7 @@ impl Letters {
                 (self.key(context, offset), records::encode(&letter), Some(Condition::Absent))
             };
             let request = state_table::write(key, Some(value), Bytes::new(), condition);
-            context.ask(Purpose::WriteLetter { partition: self.number, write }, request);
+            context.ask(TablePurpose::WriteLetter { partition: self.number, write }, request);
         }
     }
 
@@ -233,7 +233,7 @@ impl Letters {
             let after =
                 from.checked_sub(1).map(|at| records::dead_key(keyspace, queue, (number, at)));
             let request = state_table::range(&prefix, after.as_deref(), SWEEP_ROWS);
-            context.ask(Purpose::ListLetters { partition: number, sweep: id }, request);
+            context.ask(TablePurpose::ListLetters { partition: number, sweep: id }, request);
             sweep.is_listing = true;
             true
         });

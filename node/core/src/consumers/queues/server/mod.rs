@@ -45,7 +45,7 @@ use checks::Checks;
 use driver::PartitionDriver;
 use handouts::{Handouts, JobRequest, LOADING_MS};
 use io::Context;
-pub(crate) use io::{Io, LogRead, Purpose, ServerId, Waiter};
+pub(crate) use io::{Io, LogRead, ServerId, TablePurpose, Waiter};
 
 /// An idle partition is dropped from memory this long after the last request for it, in
 /// milliseconds.
@@ -258,36 +258,36 @@ impl Server {
         &mut self,
         kernel: &Kernel,
         io: &mut Io,
-        purpose: Purpose,
+        purpose: TablePurpose,
         answer: Response,
     ) {
         let now = kernel.now.mono;
         let result = match (purpose, answer) {
-            (Purpose::WriteState { partition, version }, answer) => {
+            (TablePurpose::WriteState { partition, version }, answer) => {
                 return self.with_driver(kernel, io, partition, |context, driver| {
                     driver.handle_write(context, version, &answer);
                 });
             }
-            (Purpose::WriteLetter { partition, write }, answer) => {
+            (TablePurpose::WriteLetter { partition, write }, answer) => {
                 return self.with_driver(kernel, io, partition, |_, driver| {
                     driver.letters.handle_write(now, &mut driver.partition, write, &answer);
                 });
             }
-            (Purpose::ListLetters { partition, sweep }, answer) => {
+            (TablePurpose::ListLetters { partition, sweep }, answer) => {
                 return self.with_driver(kernel, io, partition, |context, driver| {
                     driver.letters.handle_page(context, &mut driver.partition, sweep, answer);
                 });
             }
-            (Purpose::ReadRevived { partition, offset, erasures }, answer) => {
+            (TablePurpose::ReadRevived { partition, offset, erasures }, answer) => {
                 let answer = (erasures == io.erasures).then_some(answer);
                 return self.with_driver(kernel, io, partition, |context, driver| {
                     driver.handle_revived(context, offset, answer);
                 });
             }
-            (Purpose::ReadSettings, Response::Value { version }) => {
+            (TablePurpose::ReadSettings, Response::Value { version }) => {
                 self.handle_settings(version.as_ref().map(|it| &it.payload[..]))
             }
-            (Purpose::ReadState { partition, known }, Response::Value { version }) => {
+            (TablePurpose::ReadState { partition, known }, Response::Value { version }) => {
                 self.handle_state(kernel, partition, known, version.as_ref())
             }
             (_, Response::Error(error)) => Err(error),
@@ -435,12 +435,12 @@ impl Server {
         let mut get = |purpose, key| {
             io.table.ask(TableRequester::Server(self.id.clone(), purpose), state_table::get(key));
         };
-        get(Purpose::ReadSettings, records::queue_key(&self.id.name));
+        get(TablePurpose::ReadSettings, records::queue_key(&self.id.name));
         let Some(record) = self.record else { return };
         for partition in partitions {
             let known = self.drivers.get(&partition).map_or(0, |it| it.partition.stored().version);
             let key = records::jobs_key(self.id.name.keyspace, record.id, partition);
-            get(Purpose::ReadState { partition, known }, key);
+            get(TablePurpose::ReadState { partition, known }, key);
         }
     }
 

@@ -29,7 +29,7 @@ use crate::requests::batch::Placed;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::operations::{Next, Purpose};
+use crate::runtime::operations::{Next, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
 pub(super) use admission::{admit, handle};
@@ -208,7 +208,7 @@ fn drive(
             let epoch = context.kernel.epoch();
             let seen = machine.seen.packed();
             let until = until.packed();
-            context.ask_peer(to, Purpose::Logs, |op| {
+            context.ask_peer(to, RequestPurpose::Logs, |op| {
                 encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
             });
         } else if machine
