@@ -84,7 +84,7 @@ impl Workload {
     /// # Panics
     /// If there are no keys or no clients; the command line checks both.
     pub(crate) fn new(config: &WorkloadConfig, client: u64) -> Self {
-        assert!(0 < config.keys && 0 < config.clients);
+        assert!(config.keys > 0 && config.clients > 0);
         #[expect(clippy::cast_precision_loss, reason = "a count of keys, far below 2^52")]
         let zipf = Zipf::new(config.keys as f64, 0.99).expect("at least one key");
         Self {

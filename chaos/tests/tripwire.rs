@@ -70,7 +70,7 @@ fn whoever_asks_for_chance_is_noticed() {
     let (noticed, _) = trips(|| {
         RandomState::new().hash_one(1);
     });
-    assert!(0 < noticed);
+    assert!(noticed > 0);
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl KeyspaceDefinition {
     pub fn topic(mut self) -> Self {
         let count = self.partitions();
         self.layout.topic.get_or_insert(Topic::new(count));
-        if 0 < count {
+        if count > 0 {
             self.settings.partitions = count.checked_next_power_of_two().unwrap_or(count);
         }
         self

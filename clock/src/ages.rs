@@ -85,7 +85,7 @@ impl AgeClock {
         let jumps: Vec<Jump> =
             jumps.iter().map(|&[size_ms, stood_ms]| Jump { size_ms, stood_ms }).collect();
         // Each jump must be from another day.
-        let is_sound = jumps.iter().all(|jump| 0 < jump.size_ms && jump.stood_ms < STANDS_MS)
+        let is_sound = jumps.iter().all(|jump| jump.size_ms > 0 && jump.stood_ms < STANDS_MS)
             && jumps.is_sorted_by(|before, after| after.stood_ms + DAY_MS <= before.stood_ms);
         (rest.is_empty() && odd.is_empty() && is_sound).then_some(Self { now_ms, jumps })
     }
@@ -99,7 +99,7 @@ impl AgeClock {
             jump.size_ms -= taken_ms;
             rest_ms -= taken_ms;
         }
-        self.jumps.retain(|jump| 0 < jump.size_ms);
+        self.jumps.retain(|jump| jump.size_ms > 0);
     }
 
     /// Records a jump of the wall clocks, or the end of one.
@@ -109,7 +109,7 @@ impl AgeClock {
         let known_ms = self.now_ms.saturating_add(jumped_ms);
         let Some(ahead_ms) = walls_ms.checked_sub(known_ms) else {
             let mut undone_ms = known_ms - walls_ms;
-            while let Some(last) = self.jumps.last_mut().filter(|_| 0 < undone_ms) {
+            while let Some(last) = self.jumps.last_mut().filter(|_| undone_ms > 0) {
                 let taken_ms = last.size_ms.min(undone_ms);
                 last.size_ms -= taken_ms;
                 undone_ms -= taken_ms;

@@ -84,7 +84,7 @@ impl Clock {
     /// # Panics
     /// If the bound window is zero or above the skew bound.
     pub fn new(node: NodeId, config: ClockConfig, durable_bound: HybridTime) -> Self {
-        assert!(0 < config.bound_window_ms);
+        assert!(config.bound_window_ms > 0);
         assert!(config.bound_window_ms <= config.skew_ms_max);
         Self { node, config, last: durable_bound.into(), bound: durable_bound }
     }

@@ -146,7 +146,7 @@ impl ClusterTime {
     /// is heard.
     pub fn recover(&mut self, kept: HybridTime, mono_us: u64, wall_ms: u64) {
         let kept_us = us(kept.physical_ms());
-        if 0 < kept_us && self.time.is_none_or(|time| time.at(mono_us) < kept_us) {
+        if kept_us > 0 && self.time.is_none_or(|time| time.at(mono_us) < kept_us) {
             self.time = Some(Carried::new(mono_us, kept_us, us(wall_ms)));
         }
         self.reckon(mono_us, wall_ms);
@@ -234,7 +234,7 @@ impl ClusterTime {
 
     /// Handles the time by which such a node expires values, 0 if unknown: it sets deadlines by that.
     pub fn follow_ttl(&mut self, ttl_ms: u64, mono_us: u64) {
-        if let Some(time) = self.time.filter(|_| 0 < ttl_ms && self.knows_ttl()) {
+        if let Some(time) = self.time.filter(|_| ttl_ms > 0 && self.knows_ttl()) {
             self.ttl.pass(mono_us, time.at(mono_us), self.is_settled, Some(us(ttl_ms)));
         }
     }
@@ -276,7 +276,7 @@ impl ClusterTime {
             medians(&mut walls).0
         });
         walls.resize(counted, 0);
-        let agreed_us = Some(medians(&mut walls).0).filter(|&us| 0 < us);
+        let agreed_us = Some(medians(&mut walls).0).filter(|&us| us > 0);
         if !self.is_confirmed {
             (self.is_confirmed, self.confirmed_us) = (agreed_us.is_some(), mono_us);
         }
@@ -284,7 +284,7 @@ impl ClusterTime {
         let limit_us = time_us.unwrap_or(smaller_us).saturating_add(AHEAD_US_MAX);
 
         let walls_us = self.walls.map_or(own_us, |walls| walls.at(mono_us));
-        let others = self.heard.values().filter(|heard| 0 < heard.told.time_ms).map(|heard| {
+        let others = self.heard.values().filter(|heard| heard.told.time_ms > 0).map(|heard| {
             let walls_us = walls_us.saturating_sub(mono_us.saturating_sub(heard.at_us));
             Carried::new(heard.at_us, us(heard.told.time_ms), walls_us).at(mono_us)
         });
@@ -301,7 +301,7 @@ impl ClusterTime {
 
     fn pass_ttl(&mut self, mono_us: u64) {
         let Some(time) = self.time else { return };
-        let others = self.heard.values().filter(|heard| 0 < heard.told.ttl_ms);
+        let others = self.heard.values().filter(|heard| heard.told.ttl_ms > 0);
         let told = others.map(|heard| us(heard.told.ttl_ms) + mono_us.saturating_sub(heard.at_us));
         self.ttl.pass(mono_us, time.at(mono_us), self.is_settled, told.max());
     }
@@ -311,7 +311,7 @@ impl ClusterTime {
         let passed_ms = mono_us.saturating_sub(self.reckoned_us) / 1000;
         self.reckoned_us += passed_ms * 1000;
         let others = self.heard.values().map(|heard| heard.told.age_ms);
-        let mut others: Vec<u64> = others.filter(|&age_ms| 0 < age_ms).collect();
+        let mut others: Vec<u64> = others.filter(|&age_ms| age_ms > 0).collect();
         let others_ms = (!others.is_empty()).then(|| medians(&mut others).0);
         self.ages.pass(passed_ms, walls_ms, others_ms);
     }

@@ -18,7 +18,7 @@ const LOG10_OF_2: u64 = 19_728;
 /// # Panics
 /// If `value` is 0.
 fn log2(value: u64) -> u64 {
-    assert!(0 < value);
+    assert!(value > 0);
     let whole = value.ilog2();
     // The mantissa, in [1, 2) with 62 fractional bits.
     let mut mantissa = u128::from(value) << (62 - whole.min(62)) >> whole.saturating_sub(62);

@@ -107,7 +107,7 @@ impl Order {
             Self::Reads => rates.reads,
             Self::Writes => rates.writes,
         };
-        let mut top: Vec<_> = all.into_iter().filter(|(_, rates)| 0.0 < rate(rates)).collect();
+        let mut top: Vec<_> = all.into_iter().filter(|(_, rates)| rate(rates) > 0.0).collect();
         top.sort_by(|(_, one), (_, other)| rate(other).total_cmp(&rate(one)));
         top.truncate(limit);
         top

@@ -215,7 +215,7 @@ fn read_size(text: &str) -> Option<u64> {
         return None;
     }
     let is_zero = !text.contains(|digit| matches!(digit, '1'..='9'));
-    text.parse::<ByteSize>().ok().map(|size| size.0).filter(|size| 0 < *size || is_zero)
+    text.parse::<ByteSize>().ok().map(|size| size.0).filter(|size| *size > 0 || is_zero)
 }
 
 #[cfg(test)]

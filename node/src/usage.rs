@@ -56,7 +56,7 @@ pub fn may_be_backfilling(disk: &DiskStatus) -> bool {
 /// Whether a node has all its keys, and fetches records that its logs lack.
 pub fn is_backfilling(disk: &DiskStatus, usage: Option<&NodeUsage>) -> bool {
     may_be_backfilling(disk)
-        && usage.is_some_and(|usage| usage.keyspaces.iter().any(|it| 0 < it.lacking_logs))
+        && usage.is_some_and(|usage| usage.keyspaces.iter().any(|it| it.lacking_logs > 0))
 }
 
 /// What the cluster keeps of one keyspace.

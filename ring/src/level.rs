@@ -100,7 +100,7 @@ impl Levelling<'_> {
         let (mut first, mut second) = (Vec::new(), Vec::new());
         for (&Claim { member, quota, holding }, first_quota) in claims.iter().zip(quotas) {
             let (first_holding, second_holding) = holding.split_at(middle);
-            if 0 < first_quota {
+            if first_quota > 0 {
                 first.push(Claim { member, quota: first_quota, holding: first_holding });
             }
             if first_quota < quota {
@@ -166,7 +166,7 @@ impl Levelling<'_> {
         let zone_bounds: [fn((u32, u32)) -> u32; 2] = [|(least, _)| least, |(_, most)| most];
         for bound in zone_bounds {
             offers.retain(|&(_, _, index, zone)| {
-                let is_taken = 0 < missing && zone_quotas[zone] < bound(zones[zone]);
+                let is_taken = missing > 0 && zone_quotas[zone] < bound(zones[zone]);
                 if is_taken {
                     quotas[index] += 1;
                     zone_quotas[zone] += 1;

@@ -101,10 +101,10 @@ impl Config {
     pub(crate) fn check(&self) {
         assert!(self.payload_size_max <= PAYLOAD_SIZE_LIMIT);
         assert!(0 < self.memtable_bytes_max && self.memtable_bytes_max <= MEMTABLE_BYTES_LIMIT);
-        assert!(0 < self.wal_segment_bytes_max);
-        assert!(0 < self.change_segment_bytes_max);
-        assert!(0 < self.hint_segment_bytes_max);
-        assert!(0 < self.log_buffer_bytes_max);
+        assert!(self.wal_segment_bytes_max > 0);
+        assert!(self.change_segment_bytes_max > 0);
+        assert!(self.hint_segment_bytes_max > 0);
+        assert!(self.log_buffer_bytes_max > 0);
         assert!(self.logs.saved_min <= CUT_EVENTS_MAX);
         assert!((1..=CUT_EVENTS_MAX).contains(&self.logs.run_events_max));
     }

@@ -64,7 +64,7 @@ impl Reserve {
     /// # Errors
     /// Failed IO: nothing was lent.
     pub(crate) fn lend(&mut self, bytes: u64) -> Result<bool, Error> {
-        let Some(file) = self.file.as_ref().filter(|_| 0 < self.len) else { return Ok(false) };
+        let Some(file) = self.file.as_ref().filter(|_| self.len > 0) else { return Ok(false) };
         let len = self.len.saturating_sub(bytes);
         file.truncate(len).map_err(Error::io("truncate", PATH))?;
         self.len = len;

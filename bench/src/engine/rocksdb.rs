@@ -43,9 +43,10 @@ impl RocksDb {
             let value = self.db.property_int_value(name).map_err(failed)?;
             value.ok_or_else(|| failed("a property of compactions is missing"))
         };
-        while 0 < count(properties::COMPACTION_PENDING)?
+        while count(properties::COMPACTION_PENDING)?
             + count(properties::NUM_RUNNING_COMPACTIONS)?
             + count(properties::NUM_RUNNING_FLUSHES)?
+            > 0
         {
             pause();
         }

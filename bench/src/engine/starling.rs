@@ -267,7 +267,7 @@ impl Shared {
     fn commit(&self, batch: Vec<(Ticket, StorageRequest)>) -> Vec<(Ticket, StorageAnswer)> {
         let bytes: usize = batch.iter().map(|(_, request)| size_of(request)).sum();
         let mut driven = lock(&self.driven);
-        if 0 < driven.writer.storage().pressure() {
+        if driven.writer.storage().pressure() > 0 {
             driven = self.pause(driven);
         }
         // A node would refuse writes now, and its clients would retry.
@@ -413,7 +413,7 @@ impl Reader for StarlingReader<'_> {
             Range::Prefix(prefix) => (prefix, None),
         };
         let mut left = limit;
-        while 0 < left {
+        while left > 0 {
             let answer = self.0.execute(StorageRequest::Scan {
                 first: PARTITION,
                 last: PARTITION,

@@ -211,7 +211,7 @@ fn ratio(medians: &BTreeMap<Kind, Row>, peer: Kind) -> Option<f64> {
 
 /// The same by processor time per operation, which is more reliable on a busy machine.
 fn to_the_better_by_cpu(medians: &BTreeMap<Kind, Row>) -> Option<f64> {
-    let cpu_us = |kind: &Kind| medians.get(kind)?.cpu_us.filter(|cpu_us| 0.0 < *cpu_us);
+    let cpu_us = |kind: &Kind| medians.get(kind)?.cpu_us.filter(|cpu_us| *cpu_us > 0.0);
     let ours = cpu_us(&Kind::Starling)?;
     let peers = medians.keys().filter(|kind| **kind != Kind::Starling);
     peers.filter_map(cpu_us).reduce(f64::min).map(|peer| peer / ours)

@@ -268,7 +268,7 @@ mod tests {
                     .run(stage, Kind::Starling, &dir, sizes, |report| report)
                     .unwrap_or_else(|error| panic!("{group:?} {stage}: {error}"));
                 for row in report.rows {
-                    assert!(row.value.is_finite() && 0.0 < row.value, "{row:?}");
+                    assert!(row.value.is_finite() && row.value > 0.0, "{row:?}");
                     assert!(seen.insert(row.workload));
                 }
             }

@@ -203,7 +203,7 @@ impl Run<'_> {
         let copied = self.copied(&after).await?;
         let more = |(node, bytes): (&NodeId, &f64)| bytes - copied_before.get(node).unwrap_or(&0.0);
         let gain = |(node, share): (&NodeId, &f64)| share - before.get(node).unwrap_or(&0.0);
-        let gained: f64 = after.iter().map(gain).filter(|gain| 0.0 < *gain).sum();
+        let gained: f64 = after.iter().map(gain).filter(|gain| *gain > 0.0).sum();
         let losers = after.iter().filter(|it| gain(*it) < 0.0).map(|(node, share)| (*node, *share));
         let freed = self.freed(&losers.collect::<Vec<_>>()).await?;
         Ok(Moved {

@@ -61,7 +61,7 @@ struct Look {
 async fn look(address: &str) -> Result<Look, RingError> {
     let metrics = metrics(address).await?;
     let is = |phase| metric(&metrics, &format!("starling_ring_phase{{phase=\"{phase}\"}}"));
-    let phase = match (0.0 < is("copying")?, 0.0 < is("joint")?) {
+    let phase = match (is("copying")? > 0.0, is("joint")? > 0.0) {
         (true, _) => Phase::Copying,
         (_, true) => Phase::Joint,
         _ => Phase::Stable,

@@ -23,7 +23,7 @@ impl World {
         let Command::Write { key, condition, .. } = &asked.command else { return };
         // A cut of an earlier epoch may have decided it, or of one that this node has not heard of.
         let install = self.history.installs.iter().rfind(|it| it.node == asked.coordinator);
-        let is_older = 0 < asked.attempt || install.is_some_and(|it| asked.from_us <= it.at_us);
+        let is_older = asked.attempt > 0 || install.is_some_and(|it| asked.from_us <= it.at_us);
         if condition.is_some() && (is_older || epoch < self.epoch()) && 1 < epoch {
             return;
         }

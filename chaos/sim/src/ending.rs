@@ -104,7 +104,7 @@ impl World {
     fn let_requests_end(&mut self) {
         let until_us = self.now_us + u64::from(TIMEOUT_MS_MAX) * 1000;
         let has_request =
-            |node: &Node| node.running.as_ref().is_some_and(|running| 0 < running.core.in_flight());
+            |node: &Node| node.running.as_ref().is_some_and(|running| running.core.in_flight() > 0);
         while self.now_us < until_us && self.nodes.iter().any(has_request) {
             self.run_until(self.now_us + 200_000);
         }

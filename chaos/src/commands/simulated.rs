@@ -203,7 +203,7 @@ fn print_tally(tally: &Tally) {
     println!("{tally}\n");
     let [changes, joint, switches] =
         ["changes", "joint epochs", "switches"].map(|subject| tally.judged("ring", subject));
-    if 0 < changes {
+    if changes > 0 {
         println!(
             "judged {changes} changes of the ring, {joint} joint epochs and {switches} switches\n"
         );

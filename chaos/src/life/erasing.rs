@@ -46,7 +46,7 @@ impl Space {
             insist(&what, async || Ok(keyspace.changes().prefix(key.clone()).await?)).await?;
         let keys = insist(&what, async || Ok(erase.clone().await?.keys)).await?;
         let told = async {
-            while 0 < keys
+            while keys > 0
                 && let Some(event) = changes.next().await?
             {
                 match event {

@@ -84,7 +84,7 @@ impl Space {
             }
             let info = insist("its queue", async || Ok(queue.describe().await?)).await?;
             let is_behind = |it: &&starling_client::QueuePartition| {
-                0 < it.backlog || end(it.partition).is_some_and(|end| it.offset < end)
+                it.backlog > 0 || end(it.partition).is_some_and(|end| it.offset < end)
             };
             let Some(behind) = info.partitions.iter().find(is_behind) else { return Ok(info) };
             let idle = Duration::from_millis(access.clock.now_ms() - idle_since_ms);

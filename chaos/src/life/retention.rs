@@ -107,7 +107,7 @@ impl Space {
     /// were trimmed stay due.
     pub(super) fn restart_grace(&mut self) {
         for record in &mut self.records {
-            record.due_ms.take_if(|due_ms| 0 < *due_ms);
+            record.due_ms.take_if(|due_ms| *due_ms > 0);
         }
     }
 

@@ -37,7 +37,7 @@ pub(super) async fn update(keyspace: &Keyspace, record: &mut Record) -> Outcome 
     let value: Value =
         serde_json::from_slice(record.value.as_deref().unwrap_or_default()).expect("it was drawn");
     let patch = json!({ "serial": value["serial"], "text": value["text"] }).to_string();
-    let count_before = value["count"].as_u64().map(|count| count - 1).filter(|count| 0 < *count);
+    let count_before = value["count"].as_u64().map(|count| count - 1).filter(|count| *count > 0);
     let (removed, included) = tag_changes(record.serial);
     let update = keyspace
         .update(record.key.clone().unwrap_or_default())

@@ -53,7 +53,7 @@ impl Space {
         sizes: Range<usize>,
     ) -> Outcome {
         let size = |wave: &[Record]| wave.iter().map(Record::bytes).sum::<usize>();
-        while 0 < bytes {
+        while bytes > 0 {
             let (mut keys, mut wave) = (BTreeSet::new(), Vec::new());
             for _ in 0..WAVE_DRAWS {
                 let key = self.draw_key();

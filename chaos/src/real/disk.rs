@@ -79,7 +79,7 @@ impl Disk {
         let space = rustix::fs::statvfs(&self.at).map_err(|error| failed()(error.into()))?;
         let mut size = (space.f_bavail * space.f_frsize).saturating_sub(ROOM);
         let file = File::create(&filling).map_err(failed())?;
-        while 0 < size {
+        while size > 0 {
             match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, size) {
                 // The node has just taken some of it.
                 Err(Errno::NOSPC) => size = size.saturating_sub(ROOM),

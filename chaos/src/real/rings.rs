@@ -165,7 +165,7 @@ fn facts(recorder: &Recorder, status: &RingStatus) -> RingFacts {
         members.map(|member| member.node).collect::<Vec<_>>()
     };
     // A node that has handed over its data is still leaving.
-    let layout = nodes(|role, partitions| role == RingRole::Storing || 0 < partitions);
+    let layout = nodes(|role, partitions| role == RingRole::Storing || partitions > 0);
     let target = nodes(|role, _| matches!(role, RingRole::Storing | RingRole::Joining));
     let (phase, target) = match status.phase {
         RingPhase::Copying => (starling_wire::RingPhase::Copying, target),

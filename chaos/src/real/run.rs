@@ -302,7 +302,7 @@ impl Run {
                 self.statuses.borrow_mut().fill(None);
                 self.mirror.borrow_mut().ask_anew();
             }
-            if 0 < std::mem::take(&mut self.cluster.vanished) {
+            if std::mem::take(&mut self.cluster.vanished) > 0 {
                 self.load.vanish.notify_waiters();
             }
             self.load.crowd(std::mem::take(&mut self.cluster.crowd));

@@ -26,7 +26,7 @@ impl Client {
         timeout: Duration,
     ) -> Vec<RangeCount> {
         let mut counts: Vec<_> = ranges.iter().copied().map(RangeCount::unexamined).collect();
-        let mut open: Vec<usize> = (0..ranges.len()).filter(|at| 0 < counts[*at].events).collect();
+        let mut open: Vec<usize> = (0..ranges.len()).filter(|at| counts[*at].events > 0).collect();
         let mut failed = Vec::new();
         let timeout = timeout / u32::try_from(REPLICAS_ASKED_MAX).expect("it is small");
         for _ in 0..REPLICAS_ASKED_MAX {

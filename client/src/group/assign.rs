@@ -54,7 +54,7 @@ pub(super) fn assign(
         for (place, &index) in takers.iter().enumerate() {
             let left = u32::try_from(takers.len() - place).expect("groups are bounded");
             let size = (count - next).div_ceil(left);
-            if 0 < size {
+            if size > 0 {
                 let range = (next..next + size).collect();
                 assigned[index].1.insert(keyspace.clone(), range);
             }

@@ -135,7 +135,7 @@ impl Queue {
     /// A [`ClientError`] if the request is refused or times out.
     pub async fn remove(&self) -> Result<bool, ClientError> {
         match self.exchange(QueueRequest::Drop).await? {
-            QueueResponse::Changed(count) => Ok(0 < count),
+            QueueResponse::Changed(count) => Ok(count > 0),
             QueueResponse::Missing => Ok(false),
             _ => Err(ClientError::unexpected()),
         }

@@ -35,7 +35,7 @@ pub(super) async fn send_all(queue: &Queue, mut unsent: mpsc::Receiver<Unsent>) 
         }
         let has_room = is_open && requests.len() < REQUESTS_MAX;
         tokio::select! {
-            count = unsent.recv_many(&mut batch, BATCH_MAX), if has_room => is_open = 0 < count,
+            count = unsent.recv_many(&mut batch, BATCH_MAX), if has_room => is_open = count > 0,
             Some(count) = requests.next() => unconfirmed += count,
             else => return unconfirmed,
         }

@@ -182,7 +182,7 @@ impl Worker {
     ) -> Result<(), ClientError> {
         let mut stop = pin!(stop);
         let mut left = self.limit;
-        while 0 < left {
+        while left > 0 {
             let room = tokio::select! {
                 biased;
                 () = &mut stop => break,

@@ -238,7 +238,7 @@ impl Transaction {
         let steps = checked(self.steps)?;
         let keyspace = Handle::new(self.client, steps[0].keyspace.0.clone());
         let key = steps[0].key.clone();
-        let writes = steps.iter().any(|step| 0 < step.events());
+        let writes = steps.iter().any(|step| step.events() > 0);
         let request = match self.label {
             Some(label) => Request::LabeledTransaction { steps: steps.clone().into(), label },
             None => Request::Transaction { steps: steps.clone().into() },

@@ -48,7 +48,7 @@ impl RingStatus {
 
     /// Estimates the remaining copy time at the current rate; `None` while nothing is being copied.
     pub fn time_left(&self) -> Option<Duration> {
-        let is_copying = self.phase == RingPhase::Copying && 0 < self.bytes_per_second;
+        let is_copying = self.phase == RingPhase::Copying && self.bytes_per_second > 0;
         is_copying.then(|| Duration::from_secs(self.bytes_left.div_ceil(self.bytes_per_second)))
     }
 }

@@ -249,7 +249,7 @@ impl Outbox {
 
     /// Whether the peer has yet to receive part of a large frame.
     pub fn is_uploading(&self) -> bool {
-        0 < self.shared.uploads.load(Ordering::Relaxed)
+        self.shared.uploads.load(Ordering::Relaxed) > 0
     }
 
     /// Accepts no more frames. Queued ones are still written, then the stream is finished.

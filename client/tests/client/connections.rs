@@ -302,7 +302,7 @@ async fn strangers_stay_outside() {
         });
         let error = client(address).await;
         let is_foreign = matches!(error, ClientError::Tls(TlsError::NotTrusted { .. }));
-        assert!(is_foreign || 0 < index && matches!(error, ClientError::NoNode(_)), "{error}");
+        assert!(is_foreign || index > 0 && matches!(error, ClientError::NoNode(_)), "{error}");
     }
     assert_eq!(node_name(NodeId(7)), names[1]);
 }

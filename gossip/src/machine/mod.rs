@@ -400,7 +400,7 @@ impl Gossip {
     /// If `after_us` is 0: with a timer that is due at once [`Self::handle_timeout`] would never
     /// end.
     fn arm(&mut self, timer: Timer, after_us: u64) -> Instant {
-        assert!(0 < after_us);
+        assert!(after_us > 0);
         let due = self.now.plus(after_us);
         self.timers.insert((due, timer));
         due

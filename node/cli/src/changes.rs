@@ -212,7 +212,7 @@ async fn consume(client: &Client, group: &str, mut printer: Printer<'_>) -> Resu
     };
     let mut member = member.join().await?;
     let run = async {
-        while 0 < printer.left {
+        while printer.left > 0 {
             let event = member.next().await?;
             printer.print(event, member.info(), None)?;
         }
@@ -252,7 +252,7 @@ impl<'a> Printer<'a> {
     }
 
     async fn run(&mut self, changes: &mut ChangeStream) -> Result<(), Failure> {
-        while 0 < self.left {
+        while self.left > 0 {
             match changes.next().await {
                 Ok(None) => break,
                 Ok(Some(event)) => {

@@ -131,7 +131,7 @@ impl<R: BufRead> Read for Frames<R> {
                     return Ok(0);
                 }
                 self.begin_frame()?;
-            } else if 0 < self.decoder.can_collect() {
+            } else if self.decoder.can_collect() > 0 {
                 return self.decoder.read(buffer);
             } else if self.decoder.is_finished() {
                 let stored = self.decoder.get_checksum_from_data();

@@ -64,5 +64,5 @@ pub fn import(data: &[u8]) -> bool {
             Err(error) => drop(error.to_string()),
         }
     }
-    0 < count && is_valid
+    count > 0 && is_valid
 }

@@ -179,7 +179,7 @@ impl Read for Decoded {
                 DecoderResult::InputEmpty if is_last => self.decoder = None,
                 DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
             }
-            if 0 < written {
+            if written > 0 {
                 return Ok(written);
             }
         }

@@ -550,11 +550,11 @@ fn kept_text(kept: &Kept) -> String {
         let oldest = usage.oldest_ms.map(|ms| format!(" since {}", utc(ms))).unwrap_or_default();
         let bounds = bounds_text(usage);
         text += &format!("  node {node}: tables {tables}, log {log}{oldest}, keeps {bounds}\n");
-        if 0 < usage.lacking_logs {
+        if usage.lacking_logs > 0 {
             let logs = count(usage.lacking_logs, "log");
             text += &format!("    it lacks records of {logs}, and is fetching them\n");
         }
-        if 0 < usage.files_given_up {
+        if usage.files_given_up > 0 {
             let files = count(usage.files_given_up, "file");
             text += &format!("    it has removed {files} early, because its disk was full\n");
         }
@@ -590,7 +590,7 @@ fn age_text(ms: u64) -> String {
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
     match (ms / DAY_MS, ms % DAY_MS) {
         // As it is set; months have no fixed length.
-        (days, 0) if 0 < days => count(days, "day"),
+        (days, 0) if days > 0 => count(days, "day"),
         _ => units::duration_text(Duration::from_millis(ms)),
     }
 }

@@ -77,8 +77,8 @@ pub fn users_trouble(partitions: u32, unread: u32, stale: u32, age_ms: u64) -> O
         _ if count == partitions => "the users".to_owned(),
         count => format!("the users in {count} of {partitions} partitions"),
     };
-    let unread = (0 < unread).then(|| format!("has not read {} yet", part(unread)));
-    let stale = (0 < stale).then(|| {
+    let unread = (unread > 0).then(|| format!("has not read {} yet", part(unread)));
+    let stale = (stale > 0).then(|| {
         let seconds = age_ms / 1000;
         format!(
             "has not been able to read {} for {seconds} s: their rights may be stale",

@@ -108,7 +108,7 @@ fn log_act(who: &Principal, origin: Origin, act: &Act, outcome: Outcome) {
         Outcome::Refused(outcome) => {
             let source = (origin.host(), &user, act.name);
             let Some(omitted) = REFUSALS.admit(&source) else { return };
-            let omitted = (0 < omitted).then_some(omitted);
+            let omitted = (omitted > 0).then_some(omitted);
             // Without the detail, which a client without any right could make long.
             tracing::warn!(target: AUDIT, user, node, via, from, keyspace, subject, outcome, omitted, "{}", act.name);
         }
@@ -152,7 +152,7 @@ fn log_failed_login(
 ) {
     let user = user.map(|name| bounded(name, NAME_BYTES_MAX));
     let Some(omitted) = FAILED_LOGINS.admit(&(origin.host(), &user, method)) else { return };
-    let omitted = (0 < omitted).then_some(omitted);
+    let omitted = (omitted > 0).then_some(omitted);
     let via = origin.listener.name();
     let from = origin.address.map(tracing::field::display);
     let reason = reason.map(|text| bounded(text, NAME_BYTES_MAX));

@@ -38,7 +38,7 @@ fn parse(root: &Path, text: &str) -> Result<(u32, toml::Table), DataDirError> {
 }
 
 fn number(value: &toml::Value) -> Option<u32> {
-    u32::try_from(value.as_integer()?).ok().filter(|format| 0 < *format)
+    u32::try_from(value.as_integer()?).ok().filter(|format| *format > 0)
 }
 
 fn damaged(root: &Path, reason: &dyn std::fmt::Display) -> DataDirError {

@@ -212,7 +212,7 @@ fn kind_of(request: &Request) -> Option<Kind> {
         | Request::AppendWithAliases { .. }
         | Request::Update { .. } => Some(Kind::Write),
         Request::Transaction { steps } | Request::LabeledTransaction { steps, .. } => {
-            Some(if steps.iter().any(|step| 0 < step.events()) { Kind::Write } else { Kind::Read })
+            Some(if steps.iter().any(|step| step.events() > 0) { Kind::Write } else { Kind::Read })
         }
         Request::Get { .. }
         | Request::History { .. }

@@ -306,7 +306,7 @@ impl WriteLane {
             }
             self.answer();
             laps.end(Stage::Sync);
-            while 0 < steps && self.work_due <= self.clock.mono() {
+            while steps > 0 && self.work_due <= self.clock.mono() {
                 self.work();
                 // It may have synced, or failed to.
                 self.answer();
@@ -315,8 +315,8 @@ impl WriteLane {
             self.retry_after_trim();
             laps.end(Stage::Upkeep);
             let pressure = u32::from(self.writer.storage().pressure());
-            self.jobs.throttle.set_behind(0 < pressure);
-            if taken == Taken::Items && 0 < pressure {
+            self.jobs.throttle.set_behind(pressure > 0);
+            if taken == Taken::Items && pressure > 0 {
                 self.exchange_jobs(PAUSE_MAX * pressure / 100);
                 laps.end(Stage::Jobs);
             }

@@ -49,7 +49,7 @@ impl Throttle {
 
     /// How long limited work must pause now; `None` if it may take its next step.
     pub(super) fn pause(&self, now: Instant) -> Option<Duration> {
-        (0 < self.bytes_per_second).then(|| self.pause_after(limited_bytes(), now))?
+        (self.bytes_per_second > 0).then(|| self.pause_after(limited_bytes(), now))?
     }
 
     /// As [`Self::pause`], when limited work has read and written `total` bytes so far.

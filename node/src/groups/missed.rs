@@ -51,5 +51,5 @@ pub(super) async fn search(
             bytes += row.version.payload.len();
         }
     }
-    Ok((0 < missed.keys).then_some(missed))
+    Ok((missed.keys > 0).then_some(missed))
 }

@@ -164,7 +164,7 @@ impl RequestMetrics {
             Some(Rejected::Refused(refusal)) => outcome(&Response::Error(refusal.clone().into())),
             Some(Rejected::OutOfOrder | Rejected::Early | Rejected::Fenced) => "conflict",
         };
-        for (kind, count) in [("put", puts), ("delete", deletes)].into_iter().filter(|it| 0 < it.1)
+        for (kind, count) in [("put", puts), ("delete", deletes)].into_iter().filter(|it| it.1 > 0)
         {
             self.count(Asked { kind, level: level_name(Level::Quorum) }, outcome, took_us, count);
         }

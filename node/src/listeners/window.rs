@@ -50,7 +50,7 @@ impl Window {
         loop {
             let opened = self.opened.notified();
             let free = self.state().free();
-            if 0 < free {
+            if free > 0 {
                 return free;
             }
             opened.await;
@@ -72,7 +72,7 @@ impl Window {
         let was_full = state.free() == 0;
         state.in_flight -= 1;
         state.answer_size = size.max(state.answer_size / 2);
-        let has_opened = was_full && 0 < state.free();
+        let has_opened = was_full && state.free() > 0;
         drop(state);
         if has_opened {
             self.opened.notify_waiters();

@@ -63,7 +63,7 @@ impl Crowding {
         let at = (hash >> 32) as usize % SLOTS;
         let slot = &mut self.slots[at];
         if slot.hash != hash {
-            if 0 < slot.in_flight {
+            if slot.in_flight > 0 {
                 return Some(Ticket::default());
             }
             *slot = Slot { hash, ..Slot::default() };

@@ -59,7 +59,7 @@ impl Summary {
     pub(super) fn count(&mut self, hash: u64, item: Item<'_>, is_refused: bool) {
         let at = (hash >> 32) as usize & (self.buckets.len() - 1);
         let Bucket { hashes, counts } = &mut self.buckets[at];
-        if let Some(way) = (0..WAYS).find(|&way| hashes[way] == hash && 0 < counts[way]) {
+        if let Some(way) = (0..WAYS).find(|&way| hashes[way] == hash && counts[way] > 0) {
             counts[way] = counts[way].saturating_add(1);
             if is_refused {
                 let refused = &mut self.slots[at * WAYS + way].refused;
@@ -83,7 +83,7 @@ impl Summary {
         let at = (hash >> 32) as usize & (self.buckets.len() - 1);
         for left in (1..=times).rev() {
             let Bucket { hashes, counts } = &mut self.buckets[at];
-            if let Some(way) = (0..WAYS).find(|&way| hashes[way] == hash && 0 < counts[way]) {
+            if let Some(way) = (0..WAYS).find(|&way| hashes[way] == hash && counts[way] > 0) {
                 counts[way] = counts[way].saturating_add(left);
                 return;
             }
@@ -94,7 +94,7 @@ impl Summary {
     /// The items that have a slot.
     pub(super) fn items(&self) -> impl Iterator<Item = (Item<'_>, Tally)> {
         let counts = self.buckets.iter().flat_map(|bucket| bucket.counts);
-        counts.zip(&self.slots).filter(|(count, _)| 0 < *count).map(|(count, slot)| {
+        counts.zip(&self.slots).filter(|(count, _)| *count > 0).map(|(count, slot)| {
             let item = Item { keyspace: slot.keyspace, partition: slot.partition, key: &slot.key };
             (item, Tally { count: count.into(), refused: slot.refused.min(count).into() })
         })

@@ -70,7 +70,7 @@ pub(super) fn recover(
     core.observe_recovered(greatest);
     let sync_interval = Duration::from_millis(config.storage.interval_ms);
     let scrub_bytes = config.storage.scrub_mib_per_second << 20;
-    let scrub = (0 < scrub_bytes).then(|| (Scrub::resuming(disk), scrub_bytes));
+    let scrub = (scrub_bytes > 0).then(|| (Scrub::resuming(disk), scrub_bytes));
     let background_rate = config.storage.background_mib_per_second << 20;
     let storage = StorageThreads::start(writer, clock, sync_interval, scrub, background_rate)
         .map_err(NodeError::System)?;

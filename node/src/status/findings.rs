@@ -88,7 +88,7 @@ impl Seen {
 
     /// The state of a node's disk, as the words after "is".
     pub fn disk_text(&self, status: &NodeStatus) -> String {
-        match self.keyspaces_where(status.node.0, |it| 0 < it.lacking_logs) {
+        match self.keyspaces_where(status.node.0, |it| it.lacking_logs > 0) {
             Some(names) if self.is_backfilling(status) => {
                 format!("fetching records that the logs of {names} lack")
             }
@@ -107,7 +107,7 @@ impl Seen {
                 "To enforce it, set it again in that format: `starling keyspace alter` with --log-age or --log-size.",
             ));
         }
-        if let Some(names) = self.keyspaces_where(node, |it| 0 < it.files_given_up) {
+        if let Some(names) = self.keyspaces_where(node, |it| it.files_given_up > 0) {
             found.push((
                 format!("has removed old records of {names} early, because its disk was full"),
                 "Add disk space, or keep less.",
@@ -156,7 +156,7 @@ impl Seen {
             let advice = "Free some space: the node then takes writes again.";
             found.push((format!("the disk of node {node} is full"), advice));
         }
-        if 0 < status.damage.places {
+        if status.damage.places > 0 {
             let advice = "Stop the node, and run `starling storage verify`.";
             found.push((format!("the disk of node {node} is damaged"), advice));
         }
@@ -186,7 +186,7 @@ fn warnings(status: &NodeStatus, now_s: u64) -> Found {
         let problem = format!("the change stream of node {node} is {delay_s} s behind");
         found.push((problem, "Start the nodes that are down, or write less."));
     }
-    if 0 < status.storage.pressure {
+    if status.storage.pressure > 0 {
         let problem = format!("node {node} slows writes down until compaction has caught up");
         found.push((problem, "If this lasts, write less, or add nodes."));
     }
@@ -220,6 +220,6 @@ pub fn disk_text(disk: &DiskStatus) -> String {
 pub(super) fn names_text(all: &[Text]) -> String {
     let named: Vec<&str> = all.iter().take(NAMED_MAX).map(|name| &*name.0).collect();
     let others = all.len() - named.len();
-    let others = if 0 < others { format!(" and {others} more") } else { String::new() };
+    let others = if others > 0 { format!(" and {others} more") } else { String::new() };
     format!("{}{others}", named.join(", "))
 }

@@ -122,7 +122,7 @@ impl Seen {
 
     /// Whether a node's sizes and hints are not current, because its disk does not answer.
     pub fn is_overdue(&self, node: NodeId) -> bool {
-        self.health.get(&node).is_some_and(|health| 0 < health.status_overdue_ms)
+        self.health.get(&node).is_some_and(|health| health.status_overdue_ms > 0)
     }
 
     /// Adds the users, the ring, its imbalances, the health of spares, and the usage.

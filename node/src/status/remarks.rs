@@ -107,7 +107,7 @@ impl Seen {
 
 fn of_syncs(health: &NodeHealth) -> Vec<Remark> {
     let mut remarks = Vec::new();
-    if 0 < health.status_overdue_ms {
+    if health.status_overdue_ms > 0 {
         let clause = "shows the sizes and hints that its disk reported last, if any";
         let advice = if health.lacks_files {
             "They are current again once it can open files."

@@ -196,7 +196,7 @@ impl Cut {
         }
         let count = number(from, CUT_EVENTS_MAX, BAD_EVENT)?;
         let mut conditional: Vec<Event> = Vec::new();
-        if 0 < count {
+        if count > 0 {
             let mut rest = keep(from.0);
             for _ in 0..count {
                 let (event, size) = Event::decode(&rest)?;

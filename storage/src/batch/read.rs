@@ -202,7 +202,7 @@ impl Batch {
         let (mut rest, mut left) = (&self.body[..], self.head.count);
         std::iter::from_fn(move || {
             left = left.checked_sub(1)?;
-            let is_whole = |rest: &[u8]| 0 < left || rest.is_empty();
+            let is_whole = |rest: &[u8]| left > 0 || rest.is_empty();
             let read = record(&mut rest, self.head.first_ms);
             let read =
                 read.and_then(|it| if is_whole(rest) { Ok(it) } else { Err(BatchError::Invalid) });

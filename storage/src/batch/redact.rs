@@ -27,7 +27,7 @@ pub(crate) fn redact(event: &mut Event, erased_before: impl Fn(&[u8]) -> Stamp) 
     };
     let records = || batch.records().map_while(Result::ok);
     let count = records().filter(has_to_go).count();
-    let Some(time_ms) = records().next().map(|it| it.time_ms).filter(|_| 0 < count) else {
+    let Some(time_ms) = records().next().map(|it| it.time_ms).filter(|_| count > 0) else {
         return false;
     };
     // No reader would open a larger one.

@@ -189,7 +189,7 @@ impl Writer {
     }
 
     fn seal(mut self, attributes: i16) -> Bytes {
-        assert!(0 < self.count, "clients stop at an empty batch");
+        assert!(self.count > 0, "clients stop at an empty batch");
         let size = i32::try_from(self.out.len() - 12).expect("answers are bounded");
         let span = i32::try_from(self.last.0 - self.first.0).expect("answers are bounded");
         let mut head = Vec::with_capacity(HEADER_SIZE);

@@ -36,7 +36,7 @@ impl ChangeLog {
     /// Whether the shared segment has to end, by its age or the number of its changes.
     pub(crate) fn is_sharing_over(&mut self, now_ms: u64) -> bool {
         let count = unlocked(&mut self.open).len();
-        self.is_sharing() && 0 < count && (self.is_aged(now_ms) || SHARED_CHANGES_MAX <= count)
+        self.is_sharing() && count > 0 && (self.is_aged(now_ms) || SHARED_CHANGES_MAX <= count)
     }
 
     /// Seals the newest segment unless it is shared; returns whether the next one can be. All changes

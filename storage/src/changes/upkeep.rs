@@ -27,7 +27,7 @@ impl ChangeLog {
         // later segment. There may never be a later one, so the last sealed segment gets the
         // current time.
         if let Some((&first, _)) =
-            self.sealed.last_key_value().filter(|(_, it)| it.head.sealed_ms == 0 && 0 < now_ms)
+            self.sealed.last_key_value().filter(|(_, it)| it.head.sealed_ms == 0 && now_ms > 0)
             && self.unindexed.is_empty()
         {
             self.sealed.entry(first).and_modify(|it| it.head.sealed_ms = now_ms);
@@ -69,7 +69,7 @@ impl ChangeLog {
     fn is_segment_over(&mut self, now_ms: u64) -> bool {
         if !self.log.has_open_segment() {
             // A few buffered changes are waiting for more, which may never come, so they age too.
-            return 0 < self.log.pending_bytes() && self.is_aged(now_ms);
+            return self.log.pending_bytes() > 0 && self.is_aged(now_ms);
         }
         let many = unlocked(&mut self.open).len() >= SEGMENT_CHANGES_MAX;
         self.is_aged(now_ms) || many || self.log.is_segment_full()
@@ -129,7 +129,7 @@ impl ChangeLog {
         let (first, next) = self.log.oldest_sealed().filter(|_| 1 < self.log.segments())?;
         // A rebuilt index has no time of sealing. Use that of a later segment, which is an upper
         // bound.
-        let sealed_ms = self.sealed.values().map(|sealed| sealed.head.sealed_ms).find(|&ms| 0 < ms);
+        let sealed_ms = self.sealed.values().map(|sealed| sealed.head.sealed_ms).find(|&ms| ms > 0);
         self.sealed.contains_key(&first).then_some((next, sealed_ms.unwrap_or(u64::MAX)))
     }
 
@@ -156,7 +156,7 @@ impl ChangeLog {
         // A rebuilt index has no time of sealing, and the time may be unknown now.
         let mut later = self.sealed.range(first..).map(|(_, it)| it.head.sealed_ms);
         let latest_ms = now_ms.max(head.bounds.greatest.time.physical_ms());
-        Some((first..head.next, later.find(|&ms| 0 < ms).unwrap_or(latest_ms)))
+        Some((first..head.next, later.find(|&ms| ms > 0).unwrap_or(latest_ms)))
     }
 
     /// Removes the segment of [`Self::oldest`].

@@ -40,7 +40,7 @@ impl CutBuilder<'_> {
         let mut new = Vec::new();
         let mut conflicting = None;
         for (event, &expected) in events.iter().zip(expected) {
-            if 0 < part(event).key_before {
+            if part(event).key_before > 0 {
                 new.push((event.clone(), None));
                 continue;
             }

@@ -121,7 +121,7 @@ impl Storage {
     pub(super) fn serve_floors(&mut self, request: &FloorRequest) -> Result<LogAnswer, Error> {
         Ok(match request {
             FloorRequest::Hinted { .. } => {
-                let hinted = self.hints.targets().into_iter().filter(|(_, count, _)| 0 < *count);
+                let hinted = self.hints.targets().into_iter().filter(|(_, count, _)| *count > 0);
                 LogAnswer::Hinted(hinted.map(|(target, ..)| target).collect())
             }
             FloorRequest::Settle { up_to, partitions, compared } => {

@@ -125,7 +125,7 @@ impl Storage {
                 && end.pending.is_sorted_by(|one, next| one < next)
         };
         let changes_end = |end: &LogEnd| {
-            end.position != position || self.logs.is_following(log) || 0 < votes_from
+            end.position != position || self.logs.is_following(log) || votes_from > 0
         };
         if !end.map_or(!new.is_empty(), |end| fits(end) && changes_end(end)) {
             return Ok(None);

@@ -218,7 +218,7 @@ impl Storage {
             }
             LogRequest::Offer { log, ballot, number, ref cut, ref newest, has_predecessor } => {
                 let slot = Slot { log, ballot, number };
-                let may_vote = !has_predecessor || 0 < self.logs.votes_from(log);
+                let may_vote = !has_predecessor || self.logs.votes_from(log) > 0;
                 Ok(if may_vote && CutBuilder::new(self, log).adds_nothing(cut, newest)? {
                     self.accept(slot, cut, records)
                 } else {

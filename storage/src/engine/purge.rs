@@ -345,7 +345,7 @@ impl Storage {
         // Damaged files must be removed too, but they may hold the last copy of events that a log
         // lacks.
         let must_wait = self.change_range().0 < changes
-            || 0 < self.space.damaged(&*self.disk).bytes() && !self.lacking_logs().is_empty();
+            || self.space.damaged(&*self.disk).bytes() > 0 && !self.lacking_logs().is_empty();
         if !must_wait && !self.space.remove_damaged(&*self.disk)? {
             self.note_purged(count);
         }

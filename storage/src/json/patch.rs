@@ -355,7 +355,7 @@ impl<'a> Object<'a> {
         members.sort_unstable_by_key(|(_, (rank, _))| *rank);
         out.push('{');
         for (at, (name, (_, node))) in members.into_iter().enumerate() {
-            out.extend((0 < at).then_some(','));
+            out.extend((at > 0).then_some(','));
             out.push_str(&serde_json::to_string(name).expect("a string"));
             out.push(':');
             match node {

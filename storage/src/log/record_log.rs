@@ -294,7 +294,7 @@ impl RecordLog {
             return;
         }
         // Behind pending records they would be copied once more.
-        if PASSED_ON_FROM <= self.aside.len() && 0 < self.pending_bytes {
+        if PASSED_ON_FROM <= self.aside.len() && self.pending_bytes > 0 {
             self.pass_on();
         }
         let mut state = write_lock(&self.shared);

@@ -147,7 +147,7 @@ impl Archive {
     }
 
     pub(crate) fn set_trims(&mut self, trims: BTreeMap<LogId, LogTrim>) {
-        for (&log, trim) in trims.iter().filter(|(_, trim)| 0 < trim.start) {
+        for (&log, trim) in trims.iter().filter(|(_, trim)| trim.start > 0) {
             self.store.change(log, |holding| holding.set_deleted(trim.start));
         }
         // This is called whenever any keyspace changes, and what follows looks at every log.

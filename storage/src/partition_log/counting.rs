@@ -108,7 +108,7 @@ impl Span {
 impl Counter {
     /// Moves on to `until`, past so many events. None of them is before `first_event`.
     fn pass(&mut self, until: u64, events: u64, first_event: u64) {
-        if 0 < events {
+        if events > 0 {
             self.next.get_or_insert(first_event);
         }
         self.events += events;

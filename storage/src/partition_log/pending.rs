@@ -41,7 +41,7 @@ pub(crate) type Load<'a> = &'a dyn Fn(&WaitingRun) -> Result<Vec<Waiting>, Error
 
 /// The first of these changes, among which 0 is not known.
 fn first_change(changes: impl Iterator<Item = u64>) -> Option<u64> {
-    changes.filter(|&change| 0 < change).min()
+    changes.filter(|&change| change > 0).min()
 }
 
 /// See the module documentation.

@@ -242,7 +242,7 @@ impl LogsReader {
             let gone = places.iter().take_while(is_gone).count();
             let offset = base + offsets(&places[..gone]);
             let first = first.max(offset);
-            if 0 < gone && gone == places.len() {
+            if gone > 0 && gone == places.len() {
                 (from, count) = (first, usize::MAX);
                 continue;
             }

@@ -110,7 +110,7 @@ impl Replica {
     /// The log goes on as another replica's.
     pub(super) fn follow(&mut self, page: Followed, load: Load<'_>) -> Entered {
         let Followed { first, events, end, votes_from } = page;
-        if 0 < votes_from {
+        if votes_from > 0 {
             self.votes.from = votes_from;
         }
         let mut following = self.following.unwrap_or(Following::Whole);

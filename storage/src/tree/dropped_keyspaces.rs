@@ -61,7 +61,7 @@ impl Tree {
     pub(crate) fn is_much_of_memtable(&self, retentions: &Retentions) -> bool {
         let is_dropped = |keyspace| retentions.is_dropped(keyspace);
         let (dropped, all) = self.snapshot.active.count_of(is_dropped);
-        0 < dropped && all * MUCH_PERCENT <= dropped * 100
+        dropped > 0 && all * MUCH_PERCENT <= dropped * 100
     }
 
     /// Number of events in the active memtable.
@@ -101,7 +101,7 @@ impl Tree {
             // Merges and reads report damage.
             if !self.unmergeable.contains(&table.run())
                 && let Ok((dropped, all)) = dropped_bytes(table, retentions)
-                && 0 < dropped
+                && dropped > 0
                 && all * MUCH_PERCENT <= dropped * 100
             {
                 let left = portion(table.size(), all - dropped, all);
@@ -133,5 +133,5 @@ fn dropped_bytes(table: &Arc<Table>, retentions: &Retentions) -> Result<(u64, u6
     }
     // It is cheap to rewrite, and a few large values may keep whole segments on the disk.
     let has_mostly_places = table.size() < table.values().bytes();
-    Ok((if has_mostly_places && 0 < dropped { dropped.max(all / 2) } else { dropped }, all))
+    Ok((if has_mostly_places && dropped > 0 { dropped.max(all / 2) } else { dropped }, all))
 }

@@ -220,7 +220,7 @@ impl Edit {
             self.hidden.insert((from.u64()?, from.log()?));
         }
         let are_distinct = self.dropped.len() == dropped && self.hidden.len() == hidden;
-        if are_distinct && (0 < dropped || 0 < hidden) { Ok(()) } else { Err(BAD_COUNTS) }
+        if are_distinct && (dropped > 0 || hidden > 0) { Ok(()) } else { Err(BAD_COUNTS) }
     }
 
     /// Decodes the payload of a record with a valid checksum.

@@ -61,7 +61,7 @@ impl Merge {
         let inputs = tables.iter().map(|table| table.number()).collect();
         let deletes: u64 = tables.iter().map(|table| table.bounds().deletes).sum();
         // The snapshot keeps memtables in memory until the merge ends, so take it only if needed.
-        let asks = 0 < deletes && rules.tombstones_may_go();
+        let asks = deletes > 0 && rules.tombstones_may_go();
         let elsewhere = asks.then(|| Arc::clone(snapshot));
         let evaluates = plan.pick.table().is_some() && rules.retentions.has_limits();
         let evaluator =

@@ -109,7 +109,7 @@ impl Tree {
         }
         if tables.iter().any(|table| purge.doomed.contains(&table.number()))
             || !self.obsolete.is_empty()
-            || 0 < self.removals
+            || self.removals > 0
         {
             return Ok(false);
         }

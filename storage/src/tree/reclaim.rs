@@ -137,7 +137,7 @@ impl Tree {
         let version = &self.snapshot.version;
         if let Some(tries) = pick.table().and_then(|table| reclaim.pending.get_mut(&table)) {
             *tries -= 1;
-            reclaim.pending.retain(|_, tries| 0 < *tries);
+            reclaim.pending.retain(|_, tries| *tries > 0);
             // The next survey tries again.
             reclaim.seen = None;
         } else if is_full && reclaim.pressed.replace(next) != Some(next) {

@@ -208,8 +208,8 @@ impl<'a> Walk<'a> {
         let ScanBudget { live: live_enough, bytes: bytes_enough } = self.scan.budget;
         self.limits.reached(events, bytes)
             || (live_enough <= live && bytes_enough <= bytes)
-            || (self.scan.steps_max <= self.steps && 0 < self.steps)
-            || (0 < events
+            || (self.scan.steps_max <= self.steps && self.steps > 0)
+            || (events > 0
                 && events.is_multiple_of(EVENTS_PER_CHECK)
                 && self.scan.deadline.is_some_and(Deadline::has_passed))
     }

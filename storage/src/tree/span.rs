@@ -35,7 +35,7 @@ impl TreeView {
         partitions: RangeInclusive<u32>,
         step: u32,
     ) -> Result<SpanPage, Error> {
-        assert!(0 < step);
+        assert!(step > 0);
         assert!(scan.order == Order::Ascending);
         assert_eq!(scan.partition, *partitions.start());
         let cursor = MergeCursor::new(self.sources_of(&partitions));

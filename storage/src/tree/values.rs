@@ -114,7 +114,7 @@ impl ValueFiles {
         let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
         let opened = Arc::new(Segment::of_file(file, path, LogKind::Shared, segment)?);
         if open.len().is_power_of_two() {
-            open.retain(|_, file| 0 < file.strong_count());
+            open.retain(|_, file| file.strong_count() > 0);
         }
         open.insert(segment, Arc::downgrade(&opened));
         Ok(opened)

@@ -53,7 +53,7 @@ pub(crate) struct Limits {
 
 impl Limits {
     pub(super) fn reached(self, events: usize, bytes: usize) -> bool {
-        self.events <= events || (0 < events && self.bytes <= bytes)
+        self.events <= events || (events > 0 && self.bytes <= bytes)
     }
 }
 

@@ -115,7 +115,7 @@ fn a_limited_history_loses_no_previous_stamp_by_default() {
     let disk = SimDisk::new(1);
     let mut storage = filled(&disk, NEWEST, true);
     for ms in [5000, 6000] {
-        assert!(0 < overwrite(&disk, &mut storage, 7, ms));
+        assert!(overwrite(&disk, &mut storage, 7, ms) > 0);
         settle(&mut storage);
     }
     storage.request_full_merge();

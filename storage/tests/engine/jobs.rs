@@ -16,7 +16,7 @@ fn put(storage: &mut Storage, n: u64) -> bool {
     match storage.commit(vec![apply(&event)], Sync::Later, 1) {
         Ok(_) => true,
         Err(Error::Busy { waiting }) => {
-            assert!(0 < waiting);
+            assert!(waiting > 0);
             false
         }
         Err(error) => panic!("{error}"),
@@ -88,7 +88,7 @@ fn without_a_helper_a_commit_makes_room_itself() {
         assert!(put(&mut storage, n));
     }
     assert_eq!(count(&storage), 2000);
-    assert!(0 < storage.status().tables);
+    assert!(storage.status().tables > 0);
 }
 
 #[test]

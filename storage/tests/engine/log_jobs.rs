@@ -213,7 +213,7 @@ fn jobs_sync_the_change_log_now_and_then_and_a_failure_stops_the_writer() {
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(0 < storage.change_range().1 && storage.status().poisoned);
+    assert!(storage.change_range().1 > 0 && storage.status().poisoned);
     assert!(matches!(put(&mut storage, n, Sync::Now), Err(Error::Poisoned)));
     drop(storage);
     disk.restart(CrashMode::LoseUnsynced);
@@ -270,5 +270,5 @@ fn a_failed_sync_of_a_new_segment_stops_the_writer() {
             finish(&mut storage, job);
         }
     }
-    assert!(0 < poisoned);
+    assert!(poisoned > 0);
 }

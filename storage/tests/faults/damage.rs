@@ -217,7 +217,7 @@ fn a_flip_in_the_hints_loses_what_is_in_its_frame_and_holds_up_nothing() {
             copy.flip_bit(path, offset as u64, u32::try_from(offset % 8).unwrap());
             let lost = check_hints(&copy, &hints, path, offset as u64);
             assert!(lost < 15, "{path} {offset}: {lost}, but the other segments are read");
-            reported += usize::from(0 < lost);
+            reported += usize::from(lost > 0);
         }
     }
     assert!(reported > 300, "{reported}");
@@ -269,7 +269,7 @@ fn a_start_past_damaged_hints_may_be_cut_short_anywhere() {
                 copy.inject(copy.calls() + call, Fault::Crash);
                 let _ = open_with(&copy, config());
                 copy.restart(CrashMode::LoseUnsynced);
-                assert!(0 < check_hints(&copy, &hints, path, u64::MAX), "{path}, crash at {call}");
+                assert!(check_hints(&copy, &hints, path, u64::MAX) > 0, "{path}, crash at {call}");
             }
         }
     }

@@ -99,7 +99,7 @@ fn everywhere(disk: &SimDisk) -> Storage {
     fill_all(&mut storage, 95, 5);
     storage.rotate().unwrap();
     fill_all(&mut storage, 100, 5);
-    assert!(0 < storage.status().tables);
+    assert!(storage.status().tables > 0);
     assert_eq!(events(&storage, GONE), expected(GONE, 0..105));
     storage
 }

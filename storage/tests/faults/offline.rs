@@ -486,7 +486,7 @@ fn an_event_that_a_repair_has_lost_does_not_wait_for_the_log_again() {
     mend(&disk, &RepairOptions { write: true, ..RepairOptions::default() });
     let mut storage = open(&disk);
     let pending = storage.status().pending_events;
-    assert!(0 < events.iter().filter(|event| copy(&mut storage, event)).count());
+    assert!(events.iter().filter(|event| copy(&mut storage, event)).count() > 0);
     assert_eq!(storage.status().pending_events, pending);
     drop(storage);
     assert_eq!(open(&disk).status().pending_events, pending);

@@ -28,7 +28,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             ("operations", sample.operations, operations_max),
             ("requests that wait for storage", sample.storage_waiting, waiting_max),
         ];
-        if sample.at_us == facts.history.ended_us && 0 < sample.in_flight {
+        if sample.at_us == facts.history.ended_us && sample.in_flight > 0 {
             let count = sample.in_flight;
             violations
                 .push(violation(sample, &format!("has {count} requests in flight at the end")));

@@ -221,7 +221,7 @@ fn too_far_ahead(
     let events = facts.history.replicas.values().flat_map(|replica| &replica.events);
     let held = events.map(|event| (over_ms(event.stamp, ended_us), event.stamp, ended_us, None));
     let (over, stamp, at_us, index) =
-        answered.chain(held).filter(|(over, ..)| 0 < *over).max_by_key(|(over, ..)| *over)?;
+        answered.chain(held).filter(|(over, ..)| *over > 0).max_by_key(|(over, ..)| *over)?;
     let mut evidence: Vec<String> = index.map(|index| facts.line(index)).into_iter().collect();
     evidence.extend(clock_lines(facts, at_us));
     Some(Violation {

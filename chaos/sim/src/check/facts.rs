@@ -350,7 +350,7 @@ impl<'a> Facts<'a> {
 
     /// Counts several subjects as judged or excused.
     pub(super) fn count(&self, subject: &'static str, excuse: Option<Excuse>, count: usize) {
-        if 0 < count {
+        if count > 0 {
             self.counts.borrow_mut().entry(subject).or_default().add(excuse, count as u64);
         }
     }

@@ -214,7 +214,7 @@ fn is_recognized(facts: &Facts<'_>, node: NodeId, before: &Change, change: &Chan
         _ => it.may_have_happened(),
     };
     let first = operations().find(|it| it.attempt == 0 && is_of_first(it));
-    let repeated = operations().find(|it| 0 < it.attempt);
+    let repeated = operations().find(|it| it.attempt > 0);
     let (Some(first), Some(repeated)) = (first, repeated) else { return true };
     let between = repeated.from_us..=first.to_us.unwrap_or(u64::MAX);
     let mut incidents = facts.history.incidents_of(node);

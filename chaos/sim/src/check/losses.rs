@@ -126,7 +126,7 @@ impl Losses {
     fn by(&self, homes: &Homes, loss: &Loss, causes: impl Fn(&Cause) -> bool) -> Lost {
         let synced_us = if loss.interval { INTERVAL_US } else { 0 };
         let counts = |equal: &&Equal| {
-            0 < loss.required
+            loss.required > 0
                 && loss.acked_us.saturating_add(synced_us) <= equal.at_us
                 && equal.at_us <= loss.until_us
                 && loss.stamp <= equal.up_to

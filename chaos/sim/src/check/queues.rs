@@ -277,12 +277,12 @@ impl Judge<'_, '_> {
         self.facts.count("jobs that end", excuse, known.len());
         excuse.is_none().then_some(())?;
         if let QueueEnding::Stuck(answer) = ending {
-            let waiting = progress.iter().filter(|it| 0 < it.backlog);
+            let waiting = progress.iter().filter(|it| it.backlog > 0);
             let oldest: Vec<_> = waiting.map(|it| (it.partition, it.offset)).collect();
             return Some(self.violation(at_us, &format!("does not drain: {answer}"), &oldest));
         }
         let lost: u64 = progress.iter().map(|it| it.lost).sum();
-        if 0 < lost && !self.has_retention() {
+        if lost > 0 && !self.has_retention() {
             let what = format!("counts {lost} offsets as lost, though the log is kept for ever");
             return Some(self.violation(at_us, &what, &[]));
         }

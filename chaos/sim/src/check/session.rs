@@ -16,8 +16,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         else {
             continue;
         };
-        let is_judged = 0 < operation.observed
-            && facts.judges("writes of sessions", Excuse::NotPromised.when(0 < operation.attempt));
+        let is_judged = operation.observed > 0
+            && facts.judges("writes of sessions", Excuse::NotPromised.when(operation.attempt > 0));
         if !is_judged || stamp.time.packed() > operation.observed {
             continue;
         }

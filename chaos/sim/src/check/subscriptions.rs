@@ -89,7 +89,7 @@ impl Judge<'_> {
             let may_be_gap = |gap: &Delivery| {
                 let is_expired = facts.may_expire(id, facts.history.wall_ms, gap.at_us);
                 // "If a log was lost, the gap is empty, and leads back to the first new event."
-                let leads_back = 0 < losses && gap.offsets.is_empty();
+                let leads_back = losses > 0 && gap.offsets.is_empty();
                 let is_damaged = facts.has_only_copy_damaged(id);
                 facts.count(
                     "gaps",

@@ -158,7 +158,7 @@ impl World {
             (_, wanted) => wanted,
         };
         let missing = usize::from(replication).saturating_sub(self.ring().target.len());
-        if 0 < missing {
+        if missing > 0 {
             self.add(missing, None);
         }
         if self.random.random() {

@@ -86,7 +86,7 @@ impl<'a> Data<'a> {
         Self {
             from,
             to,
-            healing: (0 < history.healing_from_us).then_some(history.healing_from_us),
+            healing: (history.healing_from_us > 0).then_some(history.healing_from_us),
             healed: history.healed_at_us,
             resolutions,
             faults: faults(run.faults),

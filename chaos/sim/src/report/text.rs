@@ -105,7 +105,7 @@ fn write_numbers(page: &mut String, run: &Run<'_>, totals: &Totals) -> fmt::Resu
         ("worst", worst, String::new()),
         ("faults", thousands(run.faults.len() as u64), String::new()),
     ];
-    if 0 < run.history.healing_from_us {
+    if run.history.healing_from_us > 0 {
         let healed = healing_us(run).map_or("never".to_owned(), span);
         numbers.push(("healed in", healed, "until all replicas held the same".to_owned()));
     }
@@ -191,7 +191,7 @@ fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
-        if 0 < index && (digits.len() - index).is_multiple_of(3) {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);

@@ -236,7 +236,7 @@ pub(super) fn decided_alone(seed: u64) -> History {
     script.call(behind, put("k", Level::One));
     script.run_ms(NOTICED_MS);
     script.send_recorded(proposer, put("k", Level::Quorum), HybridTime::ZERO);
-    script.run_until(|script| script.replica(proposer).logs.values().any(|log| 0 < log.end.next));
+    script.run_until(|script| script.replica(proposer).logs.values().any(|log| log.end.next > 0));
     script.crash(voter);
     script.heal();
     script.isolate(proposer);

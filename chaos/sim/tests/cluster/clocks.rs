@@ -91,7 +91,7 @@ fn when_all_clocks_were_ahead_writing_goes_on_at_once() {
                 world.run_ms(500);
             }
         }
-        for id in world.nodes().filter(|_| 0 < round) {
+        for id in world.nodes().filter(|_| round > 0) {
             world.start(id);
         }
         world.run_ms(500);

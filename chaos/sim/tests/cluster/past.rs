@@ -159,5 +159,5 @@ fn an_erasure_by_prefix_leaves_a_transaction_whole_that_it_finds_in_its_locks() 
         assert_eq!(value.is_some(), before.0 < stamp.0, "{after_ms}");
         tried += usize::from(value.is_some());
     }
-    assert!(0 < tried);
+    assert!(tried > 0);
 }

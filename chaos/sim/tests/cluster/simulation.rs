@@ -110,7 +110,7 @@ fn every_checker_has_work_while_disks_are_replaced() {
     }
     assert_eq!(tally.idle(), [""; 0], "{tally}");
     assert!(1_000 < tally.judged("one log", "held events in the log"), "{tally}");
-    assert!(0 < tally.judged("convergence", "altered keyspaces"), "{tally}");
+    assert!(tally.judged("convergence", "altered keyspaces") > 0, "{tally}");
 }
 
 #[test]
@@ -133,12 +133,12 @@ fn topics_keep_their_records_and_no_read_shows_a_part_of_a_transfer() {
         let run = passes(&settings(seed, Profile::Topics, 4, 10, 200));
         tally.add(&check::judge(&run.history).tally);
         // Few runs judge a deletion, and every change of the core's timing changes which do.
-        if 5 <= seed && subjects.iter().all(|(checker, it)| 0 < tally.judged(checker, it)) {
+        if 5 <= seed && subjects.iter().all(|(checker, it)| tally.judged(checker, it) > 0) {
             break;
         }
     }
     for (checker, subject) in subjects {
-        assert!(0 < tally.judged(checker, subject), "{subject}\n{tally}");
+        assert!(tally.judged(checker, subject) > 0, "{subject}\n{tally}");
     }
 }
 
@@ -159,7 +159,7 @@ fn values_expire_on_time() {
         "ends of logs",
         "keys after a merge",
     ] {
-        assert!(0 < tally.judged("expiry", subject), "{subject}\n{tally}");
+        assert!(tally.judged("expiry", subject) > 0, "{subject}\n{tally}");
     }
 }
 
@@ -177,7 +177,7 @@ fn erased_values_are_gone_and_sinks_equal_their_tables() {
     for (checker, subject) in
         [("erasure", "erased values"), ("erasure", "other values"), ("sink", "keys of sinks")]
     {
-        assert!(0 < tally.judged(checker, subject), "{subject}\n{tally}");
+        assert!(tally.judged(checker, subject) > 0, "{subject}\n{tally}");
     }
 }
 
@@ -212,6 +212,6 @@ fn jobs_end_as_done_or_dead_and_have_no_erased_values() {
         "dead letters",
         "jobs that end",
     ] {
-        assert!(0 < tally.judged("queues", subject), "{subject}\n{tally}");
+        assert!(tally.judged("queues", subject) > 0, "{subject}\n{tally}");
     }
 }

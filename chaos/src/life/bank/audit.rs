@@ -140,7 +140,7 @@ impl Bank {
     /// The transfer is one of the present cluster, whose backups begin when its keyspaces were restored.
     pub(in crate::life) fn draw_moment(&mut self) -> Option<u64> {
         let recent = self.done.range(self.inherited + 1..).rev().take(RECENT);
-        recent.map(|(_, ms)| *ms).filter(|ms| 0 < *ms).choose(&mut self.random)
+        recent.map(|(_, ms)| *ms).filter(|ms| *ms > 0).choose(&mut self.random)
     }
 
     /// Restores the bank under other names, to a time or from the newest backup, and checks its books.
@@ -162,7 +162,7 @@ impl Bank {
         let [accounts, receipts] = DRILLED.map(|name| client.keyspace(name));
         let place = format!("the bank as of {}", at.as_deref().unwrap_or("its newest backup"));
         let (_, serials) = check_books(&accounts, &receipts).await.map_err(|it| it.at(&place))?;
-        let is_due = |ms: u64| 0 < ms && at_ms.is_some_and(|at_ms| ms <= at_ms);
+        let is_due = |ms: u64| ms > 0 && at_ms.is_some_and(|at_ms| ms <= at_ms);
         let lost = self.done.iter().find(|(serial, ms)| is_due(**ms) && !serials.contains(serial));
         ensure(lost.is_none(), || format!("{place} lacks {lost:?} (transfer, time)"))?;
         for name in DRILLED {

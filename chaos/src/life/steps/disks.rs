@@ -126,7 +126,7 @@ impl Life<'_> {
         let id = self.cluster.node(index).id;
         let usage = insist("its usage", async || Ok(self.access.client.usage(id).await?)).await?;
         for told in
-            usage.iter().flat_map(|it| it.keyspaces.iter()).filter(|it| 0 < it.files_given_up)
+            usage.iter().flat_map(|it| it.keyspaces.iter()).filter(|it| it.files_given_up > 0)
         {
             self.spaces
                 .iter_mut()

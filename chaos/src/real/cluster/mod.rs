@@ -284,7 +284,7 @@ impl Cluster {
         }
         let size = |path: &PathBuf| fs::metadata(path).map_or(0, |it| it.len());
         let last = files.iter().rfind(|path| path.starts_with(storage.join("wal"))).cloned();
-        files.retain(|path| 0 < size(path));
+        files.retain(|path| size(path) > 0);
         if files.is_empty() {
             return Ok(());
         }

@@ -54,10 +54,10 @@ impl Fault for Weather {
             0 => parts.push(format!("delayed by {least_ms} ms")),
             _ => parts.push(format!("delayed by {least_ms} to {most_ms} ms")),
         }
-        if 0 < lost + repeated {
+        if lost + repeated > 0 {
             parts.push(format!("{lost} ‰ lost, {repeated} ‰ duplicated"));
         }
-        if 0 < bytes_per_second {
+        if bytes_per_second > 0 {
             parts.push(format!("limited to {} kB/s", bytes_per_second / 1000));
         }
         let whose =

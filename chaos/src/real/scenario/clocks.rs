@@ -27,7 +27,7 @@ pub(super) async fn one_is_fast(stage: &mut Stage) -> Played {
         keyspace.delete(key.clone()).coordinator(stage.nodes[1]).await?;
         left += usize::from(keyspace.get(key).await?.is_some());
     }
-    if 0 < left {
+    if left > 0 {
         return wrong(format!("{left} of {KEYS} keys cannot be deleted"));
     }
     Ok(format!("all {KEYS} keys are deleted"))

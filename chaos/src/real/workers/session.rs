@@ -102,7 +102,7 @@ impl Session {
 
     /// Pauses, and begins a round unless the load has ended.
     pub(super) async fn next_round(&mut self) -> bool {
-        if 0 < self.round {
+        if self.round > 0 {
             tokio::time::sleep(self.workload.pause()).await;
         }
         self.round += 1;

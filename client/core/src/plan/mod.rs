@@ -289,7 +289,7 @@ impl Plan {
     /// Whether a node has said that the keyspace does not exist, and all home replicas of some
     /// partition have failed. The caller can then list the keyspaces to see whether it was dropped.
     pub fn is_denied(&self) -> bool {
-        let is_out = |part: &Part| part.stream.is_none() && 0 < part.rounds;
+        let is_out = |part: &Part| part.stream.is_none() && part.rounds > 0;
         self.denied.is_some() && self.parts.values().any(is_out)
     }
 

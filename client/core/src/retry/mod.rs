@@ -422,7 +422,7 @@ impl Retry {
         let Context { now, nodes, .. } = context;
         self.tried.push(failed);
         if nodes.is_closed() {
-            return if 0 < self.unknown {
+            return if self.unknown > 0 {
                 self.give_up()
             } else {
                 Action::Done(Err(Failure::Closed))
@@ -460,7 +460,7 @@ impl Retry {
 
     fn give_up(&mut self) -> Action {
         let cause = std::mem::take(&mut self.cause);
-        let is_unknown = 0 < self.unknown && !mutation::is(Mutation::DenyUnanswered);
+        let is_unknown = self.unknown > 0 && !mutation::is(Mutation::DenyUnanswered);
         Action::Done(Err(if is_unknown {
             Failure::Unknown(cause)
         } else {

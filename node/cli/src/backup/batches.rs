@@ -26,7 +26,7 @@ pub(super) fn rest(mut event: LogEvent, first: u64) -> Result<LogEvent, BatchErr
     let Ok(skipped @ 1..) = u32::try_from(first.saturating_sub(event.offset)) else {
         return Ok(event);
     };
-    let span = span.checked_sub(skipped).filter(|span| 0 < *span).ok_or(BatchError::Invalid)?;
+    let span = span.checked_sub(skipped).filter(|span| *span > 0).ok_or(BatchError::Invalid)?;
     let mut writer = None;
     if !event.version.payload.is_empty() {
         let batch = Batch::open(&event.version.payload, SIZE_LIMIT)?;

@@ -58,7 +58,7 @@ impl Builder {
     pub(super) fn take(&mut self) -> Option<(Block, Vec<u8>)> {
         let Self { bytes, events, first, offsets } = std::mem::take(self);
         let size = |bytes: &[u8]| u32::try_from(bytes.len()).expect("blocks are bounded");
-        (0 < events).then(|| {
+        (events > 0).then(|| {
             let stored = lz4_flex::block::compress(&bytes);
             let (length, size, checksum) = (size(&stored), size(&bytes), Hex(xxh3_64(&stored)));
             let offsets = (offsets != u64::from(events)).then_some(offsets);

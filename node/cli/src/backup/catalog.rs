@@ -67,7 +67,7 @@ async fn append(catalog: &mut Vec<Backup>, series: Series<'_>) -> Result<(), Fai
             if step.anew && step.tip.first == 0 && logs.remove(&log) {
                 lost.insert(step.keyspace);
             }
-            logs.extend((0 < step.tip.next).then_some(log));
+            logs.extend((step.tip.next > 0).then_some(log));
         }
         let Some(until_ms) = until_ms else { continue };
         let written = logs.iter().map(|(id, _)| *id).collect();

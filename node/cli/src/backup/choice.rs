@@ -93,7 +93,7 @@ impl Choice {
 
     /// Whether a series may begin or end with a keyspace that is neither picked nor named.
     async fn may_miss_some_of(&self, series: Series<'_>, names: &[String]) -> bool {
-        let ends = [1, series.last].into_iter().filter(|_| 0 < series.last);
+        let ends = [1, series.last].into_iter().filter(|_| series.last > 0);
         let Ok(manifests) = series.read(ends).try_collect::<Vec<_>>().await else { return true };
         let picked = self.picked();
         manifests.iter().flat_map(|it| &it.keyspaces).any(|it| self.misses(it, &picked, names))

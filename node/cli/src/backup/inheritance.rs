@@ -134,7 +134,7 @@ impl Inheritance {
                 erasures.iter().filter(|it| missing.contains(&effect(it))).count()
             };
             let best = candidates.iter().map(|it| (gain(it.1), *it)).max_by_key(|it| it.0);
-            let best = best.filter(|it| 0 < it.0 && missing.len() <= 2 * it.0);
+            let best = best.filter(|it| it.0 > 0 && missing.len() <= 2 * it.0);
             let Some((_, (donor, erasures))) = best else { return donors };
             for erasure in erasures {
                 missing.remove(&effect(erasure));

@@ -108,8 +108,8 @@ impl<'a> Partition<'a> {
             }
             LogPart::Gap(first) => {
                 // Nobody knows until when a log that is lost had its events.
-                let since_ms = if first == 0 && 0 < self.tip.next { until_ms } else { 0 };
-                let older = (0 < first).then(Older::default);
+                let since_ms = if first == 0 && self.tip.next > 0 { until_ms } else { 0 };
+                let older = (first > 0).then(Older::default);
                 self.tip = Tip { first, next: first, older, since_ms, ..Tip::default() };
                 (self.anew, self.is_broken, self.block) = (true, true, Builder::default());
             }
@@ -192,7 +192,7 @@ impl Tip {
         let ms = event.version.stamp.0.time.physical_ms();
         self.next = event.offset + batches::span(&event.version);
         let is_open =
-            0 < self.first && (self.older.is_some() || self.watermark_ms <= self.since_ms);
+            self.first > 0 && (self.older.is_some() || self.watermark_ms <= self.since_ms);
         if !event.marks.0.has(Marks::LATE) {
             self.oldest_ms.get_or_insert(ms);
             self.watermark_ms = self.watermark_ms.max(ms);

@@ -75,7 +75,7 @@ impl Replay<'_> {
                         break 'blocks;
                     }
                     Some(offset) => next = offset + span,
-                    None if 0 < reached || is_stale_put(row.version.action, marks) => continue,
+                    None if reached > 0 || is_stale_put(row.version.action, marks) => continue,
                     None if Annotation::of(&row.version.attributes).role.is_log_only() => {
                         for row in batches::versions(point.keyspace.id.0, row) {
                             self.add(&mut page, None, (row, marks)).await?;

@@ -278,7 +278,7 @@ async fn first_lack(client: &Client, names: &[&str]) -> Option<String> {
         let Some(answer) = answers.get(node) else {
             return Some(format!("node {node} does not say whether its logs are whole"));
         };
-        let mut lacking = answer.keyspaces.iter().filter(|it| 0 < it.lacking_logs);
+        let mut lacking = answer.keyspaces.iter().filter(|it| it.lacking_logs > 0);
         let name = lacking.find(|it| names.contains(&it.name.as_str()))?.name.as_str();
         Some(format!("node {node} still lacks records of keyspace {name}"))
     })

@@ -179,7 +179,7 @@ impl<'a> Round<'a> {
                 }
             }
             drop(taken);
-            for (name, partitions) in broken.into_iter().filter(|(_, partitions)| 0 < *partitions) {
+            for (name, partitions) in broken.into_iter().filter(|(_, partitions)| *partitions > 0) {
                 let text = format!(
                     "keyspace {name}: the log no longer continues the last backup in {}, now taken whole. Times in between may not be restorable: back up more often, or keep the log longer",
                     count(partitions, "partition")

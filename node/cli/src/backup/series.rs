@@ -38,7 +38,7 @@ impl<'a> Series<'a> {
             if let Some(mut series) = series.filter(|series| series.folder() == folder) {
                 series.last = series.manifest_numbers().await?.into_iter().max().unwrap_or(0);
                 // A stray file keeps the folder of a series that was deleted.
-                if 0 < series.last || !series.packs().await?.is_empty() {
+                if series.last > 0 || !series.packs().await?.is_empty() {
                     all.push(series);
                 }
             }

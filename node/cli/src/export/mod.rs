@@ -148,7 +148,7 @@ pub(super) async fn run(client: &Client, out: Out, args: ExportArgs) -> Result<(
         Format::Jsonl => (lines(client, out, &args, &progress).await?, 0),
     };
     progress.finish_and_clear();
-    if 0 < formulas {
+    if formulas > 0 {
         out.complain(&format!(
             "{} got an apostrophe, so that a spreadsheet runs no formula; --verbatim turns that off",
             count(formulas, "cell")
@@ -228,7 +228,7 @@ async fn lines(
     let ended = ended.and_then(|()| target.write(&export_format::last_line(rows)));
     let Err(failure) = ended.and_then(|()| target.finish()) else { return Ok(rows) };
     progress.finish_and_clear();
-    if 0 < rows && target.keep() {
+    if rows > 0 && target.keep() {
         let command = resume::command_line("--resume", "");
         out.complain(&format!("{} so far. To continue, run\n{command}", count(rows, "row")));
     }

@@ -92,7 +92,7 @@ fn sort(rows: SourceRows, topology: &Topology) -> Result<(Sorted, u64), Failure>
         let row = row?;
         // 0: the node does not know the time yet, and the import will wait for that.
         let now_ms =
-            Some(topology.time_ms).filter(|ms| 0 < *ms).map(|ms| ms + clock.mono().0 / 1000);
+            Some(topology.time_ms).filter(|ms| *ms > 0).map(|ms| ms + clock.mono().0 / 1000);
         let number = row.number;
         let event = event(row, now_ms, topology.payload_size_max);
         let event = event.map_err(|reason| unstamped(number, reason))?;

@@ -287,7 +287,7 @@ fn conclude(
     bad: Bad,
     interrupted: bool,
 ) -> Result<(), Failure> {
-    if args.keep_going && 0 < tally.failed {
+    if args.keep_going && tally.failed > 0 {
         // A failed row would replace the later rows of its key, unless they are written again too.
         place.run = draw_run()?;
     }
@@ -298,9 +298,9 @@ fn conclude(
     if interrupted {
         return Err(Failure::Interrupted(format!("interrupted; {go_on}")));
     }
-    let may_go_on = (0 < tally.failed && !args.keep_going)
+    let may_go_on = (tally.failed > 0 && !args.keep_going)
         || bad.stopped.as_ref().is_some_and(RowError::can_resume);
-    if may_go_on && 0 < tally.taken {
+    if may_go_on && tally.taken > 0 {
         out.complain(&format!("the import stopped. Once the cause is fixed, {go_on}"));
     }
     if let Some((row, error)) = tally.first_failure {

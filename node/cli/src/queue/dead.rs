@@ -79,7 +79,7 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
 
 async fn list(queue: &Queue, out: Out, mut left: u64) -> Result<(), Failure> {
     let mut after = None;
-    while 0 < left {
+    while left > 0 {
         let limit = u32::try_from(left).unwrap_or(u32::MAX).min(QUEUE_BATCH_MAX);
         let page = queue.dead_letters(after, limit).await?;
         for letter in &page.letters {

@@ -43,7 +43,7 @@ pub(super) fn settings_line(title: &str, settings: &QueueSettings) -> String {
 /// The totals, and a line for each partition that has something to show.
 fn progress_text(partitions: &[QueuePartition]) -> String {
     let mut text = counts_text(partitions);
-    for it in partitions.iter().filter(|it| 0 < it.backlog || 0 < it.dead) {
+    for it in partitions.iter().filter(|it| it.backlog > 0 || it.dead > 0) {
         let counts = counts_text(std::slice::from_ref(it));
         text += &format!("  partition {} at {} of {}: {counts}", it.partition, it.offset, it.end);
     }
@@ -73,7 +73,7 @@ fn warnings(partitions: &[QueuePartition]) -> String {
         );
     }
     let lost: u64 = partitions.iter().map(|it| it.lost).sum();
-    if 0 < lost {
+    if lost > 0 {
         text += &format!(
             "Retention or compaction has removed {} from the log. Add workers, or keep the log longer: see `starling keyspace alter`.\n",
             count(lost, "unfinished job")

@@ -21,7 +21,7 @@ pub(super) fn plan(plan: &RingPlan) -> String {
     let mut text = String::new();
     for node in &plan.nodes {
         let part = |verb: &str, partitions: u64, bytes: u64| {
-            (0 < partitions)
+            (partitions > 0)
                 .then(|| format!("{verb} {} ({})", count(partitions, "partition"), size(bytes)))
         };
         let gains = part("gains", node.gains, node.gains_bytes);
@@ -117,13 +117,13 @@ fn member(member: &RingMember) -> String {
     if member.liveness != Liveness::Alive && member.role != RingRole::Dead {
         text += &format!(", does not answer ({})", liveness(member.liveness));
     }
-    if 0 < member.partitions {
+    if member.partitions > 0 {
         text += &format!(", {} ({})", count(member.partitions, "partition"), size(member.bytes));
     }
     if member.target_partitions != member.partitions {
         text += &format!(", will have {}", count(member.target_partitions, "partition"));
     }
-    if 0 < member.bytes_left {
+    if member.bytes_left > 0 {
         text += &format!(", {} to copy", size(member.bytes_left));
     }
     text + "\n"

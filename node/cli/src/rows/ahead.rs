@@ -76,7 +76,7 @@ impl<R: BufRead> Ahead<R> {
         let size = more.len().min(SLACK);
         self.bytes.extend_from_slice(&more[..size]);
         self.input.consume(size);
-        Ok(0 < size)
+        Ok(size > 0)
     }
 }
 

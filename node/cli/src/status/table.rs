@@ -84,7 +84,7 @@ fn state(seen: &Seen, status: &NodeStatus) -> &'static str {
         _ if seen.is_stalled(status.node.0) => "STALLED",
         _ if health.is_some_and(|health| health.refusal.is_some()) => "NO LOGINS",
         _ if status.storage.full => "DISK FULL",
-        _ if 0 < status.damage.places => "DAMAGED",
+        _ if status.damage.places > 0 => "DAMAGED",
         _ if !status.disk.lost.is_empty() => "LOST DATA",
         DiskStage::Asking => "starting",
         DiskStage::New => "new",

@@ -135,14 +135,14 @@ impl Figures {
 /// A node's warnings and the expiry of its certificate, a clause each.
 pub(super) fn remarks(status: &NodeStatus) -> Vec<String> {
     let (storage, mut remarks) = (&status.storage, Vec::new());
-    if 0 < storage.pressure {
+    if storage.pressure > 0 {
         remarks.push("slows writes down until compaction has caught up".to_owned());
     }
     let hints = pending_hints(status);
     if hints > 0 {
         remarks.push(format!("holds {}", count(hints, "hint")));
     }
-    if 0 < status.hints_lost {
+    if status.hints_lost > 0 {
         remarks.push(format!("had no room for {}", count(status.hints_lost, "hint")));
     }
     remarks.push(clock_text(status.wall_ahead_ms));
@@ -188,7 +188,7 @@ fn clock_text(ahead_ms: i64) -> String {
     if off_ms < CLOCK_OFF_MS_MAX {
         return String::new();
     }
-    let side = if 0 < ahead_ms { "ahead of" } else { "behind" };
+    let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
     // Tenths matter only for a few seconds.
     let off = if off_ms < 10_000 {
         format!("{}.{}", off_ms / 1000, off_ms % 1000 / 100)

@@ -83,7 +83,7 @@ fn report_text(report: &Report) -> String {
     for damage in &report.damage {
         text += &format!("damaged: {}\n", printable(damage.to_string().as_bytes()));
     }
-    if 0 < report.damage_more {
+    if report.damage_more > 0 {
         text += &format!("and {} more\n", report.damage_more);
     }
     if report.is_clean() {

@@ -174,7 +174,7 @@ fn an_interrupted_import_goes_on_where_it_was() {
     node.file("the rows.jsonl", (0..4000).map(row).collect::<String>());
     let import = ["import", "--key", "id", "-d", "interval", "--rate", "200", "the rows.jsonl"];
     let written = || node.run(&["changes", "--node", "1", "--ids"]).succeeds().lines().count();
-    let done = interrupt(node.command(&import), || 0 < written());
+    let done = interrupt(node.command(&import), || written() > 0);
     let before = written();
     assert!((1..4000).contains(&before), "{before}");
     let stderr = done.stderr.clone();

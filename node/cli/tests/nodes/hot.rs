@@ -93,5 +93,5 @@ async fn only_the_key_that_floods_a_node_is_refused() {
     .await;
     let hot: Value = serde_json::from_str(&ask(&node, "GET /v1/hot", &[], "").await.1).unwrap();
     assert_eq!(hot["keys"][0]["key"], "hot");
-    assert!(0.0 < hot["keys"][0]["refused_per_second"].as_f64().unwrap());
+    assert!(hot["keys"][0]["refused_per_second"].as_f64().unwrap() > 0.0);
 }

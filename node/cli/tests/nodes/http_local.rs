@@ -83,7 +83,7 @@ async fn a_node_coordinates_its_own_requests_and_follows_logs_that_only_others_h
     assert_eq!(status, 200);
     assert!((0..KEYS).all(|key| changes.contains(&format!("\"key\":\"{key}\""))), "{changes}");
     assert_eq!(count(node, QUIC_CLIENTS).await, 0);
-    assert!(0 < count(&nodes[1], QUIC_CLIENTS).await + count(&nodes[2], QUIC_CLIENTS).await);
+    assert!(count(&nodes[1], QUIC_CLIENTS).await + count(&nodes[2], QUIC_CLIENTS).await > 0);
 }
 
 #[tokio::test]

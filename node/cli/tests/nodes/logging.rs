@@ -38,7 +38,7 @@ fn count(dir: &Path, fields: &Value) -> usize {
 }
 
 async fn until_logged(dir: &Path, fields: Value) {
-    until(async || 0 < count(dir, &fields)).await;
+    until(async || count(dir, &fields) > 0).await;
 }
 
 /// Adds `ann`, an admin of the keyspace `people`, and returns the header with her token.
@@ -107,7 +107,7 @@ async fn the_audit_trail_says_who_did_what_and_keeps_secrets() {
         json!({ "message": "login failed", "user": "ann", "via": "kafka" }),
         json!({ "message": "login failed", "user": null, "via": "kafka" }),
     ] {
-        assert!(0 < count(dir, &fields), "{fields}");
+        assert!(count(dir, &fields) > 0, "{fields}");
     }
     assert!((10..=30).contains(&count(dir, &json!({ "method": "token" }))));
     let log = fs::read_to_string(dir.join("log")).unwrap();
@@ -175,7 +175,7 @@ async fn sighup_applies_the_settings_of_the_log_unless_the_file_is_bad() {
     let slow = json!({ "message": "slow request", "kind": "put", "keyspace": "default" });
     until(async || {
         in_time(keyspace.put("key", vec![7_u8; 4 << 20])).await.unwrap();
-        0 < count(dir, &slow)
+        count(dir, &slow) > 0
     })
     .await;
 }
@@ -184,7 +184,7 @@ async fn sighup_applies_the_settings_of_the_log_unless_the_file_is_bad() {
 async fn a_node_starts_serves_and_stops_while_nobody_reads_its_output() {
     let (_reader, mut output) = UnixStream::pair().unwrap();
     output.set_nonblocking(true).unwrap();
-    while output.write(b"full").is_ok_and(|written| 0 < written) {}
+    while output.write(b"full").is_ok_and(|written| written > 0) {}
     output.set_nonblocking(false).unwrap();
 
     let dir = tempfile::tempdir().unwrap();

@@ -32,7 +32,7 @@ async fn every_interface_shows_bytes_the_oldest_record_and_the_bounds() {
     cluster.succeeds("put -k orders a paid");
     until(async || usage(&cluster, "orders")["oldest"].is_string()).await;
     let shown = usage(&cluster, "orders");
-    assert!(0 < shown["bytes"].as_u64().unwrap(), "{shown}");
+    assert!(shown["bytes"].as_u64().unwrap() > 0, "{shown}");
     assert_eq!(bounds(&shown), json!([2_592_000_000_u64, 1_048_576, null]));
     assert_eq!(bounds(&usage(&cluster, "clicks")), json!([604_800_000, null, null]));
     assert_eq!(bounds(&usage(&cluster, "default")), json!([604_800_000, null, 4_u64 << 30]));
@@ -43,7 +43,7 @@ async fn every_interface_shows_bytes_the_oldest_record_and_the_bounds() {
     assert_eq!(ask(&cluster.nodes[&1], "GET /v1/keyspaces/none/usage", &[], "").await.0, 404);
     let samples = metrics(&cluster.nodes[&1]).await;
     assert!(
-        0.0 < samples[r#"starling_keyspace_oldest_record_timestamp_seconds{keyspace="orders"}"#]
+        samples[r#"starling_keyspace_oldest_record_timestamp_seconds{keyspace="orders"}"#] > 0.0
     );
 }
 

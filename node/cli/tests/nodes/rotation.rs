@@ -184,7 +184,7 @@ async fn an_authority_is_replaced_while_the_cluster_serves() {
     client.keyspace("default").put("last", "value").level(Level::All).await.unwrap();
     follower.shows("last").await;
     stop.store(true, Ordering::Relaxed);
-    assert!(0 < in_time(writing).await.unwrap());
+    assert!(in_time(writing).await.unwrap() > 0);
     for id in 1..=3 {
         let status = client.status(NodeId(id)).await.unwrap();
         assert_eq!(status.certificate.authorities, 1);

@@ -283,7 +283,7 @@ fn answer_status(
         subscriptions: subsystems.subscriptions as u64,
         log_delay_ms: subsystems.log_delay_ms,
         certificate: profile.certificate,
-        disk: disk_status(kernel, profile, subsystems, 0 < served(kernel, &report.lacking)),
+        disk: disk_status(kernel, profile, subsystems, served(kernel, &report.lacking) > 0),
         damage: report.damage.clone(),
     };
     kernel.answer(client, Response::Status(Box::new(status)));

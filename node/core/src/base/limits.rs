@@ -251,17 +251,17 @@ impl Limits {
     /// If a limit is invalid: configuration is checked where it is read.
     pub fn check(&self) {
         assert!(self.payload_size_max <= PAYLOAD_SIZE_LIMIT);
-        assert!(0 < self.in_flight_max);
-        assert!(0 < self.write_bytes_max);
+        assert!(self.in_flight_max > 0);
+        assert!(self.write_bytes_max > 0);
         assert!(self.log_reads_max > 0);
-        assert!(0 < self.move_poll_ms);
-        assert!(0 < self.served_per_peer_max);
-        assert!(0 < self.request_timeout_ms_max);
-        assert!(0 < self.hint_batch_timeout_ms);
-        assert!(0 < self.retry_ms.0);
+        assert!(self.move_poll_ms > 0);
+        assert!(self.served_per_peer_max > 0);
+        assert!(self.request_timeout_ms_max > 0);
+        assert!(self.hint_batch_timeout_ms > 0);
+        assert!(self.retry_ms.0 > 0);
         assert!(self.retry_ms.0 <= self.retry_ms.1);
-        assert!(0 < self.anti_entropy_interval_ms);
-        assert!(0 < self.anti_entropy_timeout_ms);
+        assert!(self.anti_entropy_interval_ms > 0);
+        assert!(self.anti_entropy_timeout_ms > 0);
         assert!(self.floor_interval_ms.is_none_or(|it| 0 < it && it <= self.floor_age_ms));
     }
 }

@@ -42,7 +42,7 @@ impl PendingRequests {
 
     /// Forgets all requests to this node; returns whether there were any.
     pub(crate) fn forget(&mut self, node: NodeId) -> bool {
-        let is_asked = 0 < self.count(node);
+        let is_asked = self.count(node) > 0;
         self.open.retain(|_, &mut asked| asked != node);
         is_asked
     }

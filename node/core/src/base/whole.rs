@@ -16,12 +16,12 @@ use starling_storage::{Annotation, Event, sibling};
 
 /// The stamp of the preceding event with the same key in the same append, if there is one.
 pub(crate) fn previous(event: &Event) -> Option<Stamp> {
-    (0 < Annotation::of(&event.attributes).part.key_before).then(|| sibling(event.stamp, -1))
+    (Annotation::of(&event.attributes).part.key_before > 0).then(|| sibling(event.stamp, -1))
 }
 
 /// The stamp of the following event with the same key in the same append, if there is one.
 fn next(event: &Event) -> Option<Stamp> {
-    (0 < Annotation::of(&event.attributes).part.key_after).then(|| sibling(event.stamp, 1))
+    (Annotation::of(&event.attributes).part.key_after > 0).then(|| sibling(event.stamp, 1))
 }
 
 /// The stamp of a missing event, if the append of `newest` has a later event of the same key at or

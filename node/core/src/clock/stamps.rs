@@ -172,7 +172,7 @@ impl Stamps {
     /// Stores a new bound for the clock, unless one is already being stored.
     pub(crate) fn renew_bound(&mut self, kernel: &mut Kernel) {
         let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else { return };
-        if 0 < self.operations.len() || kernel.storage_health.is_poisoned() {
+        if self.operations.len() > 0 || kernel.storage_health.is_poisoned() {
             return;
         }
         self.keep_at = kernel.now.mono.plus_ms(KEEP_INTERVAL_MS);

@@ -217,7 +217,7 @@ impl Writer {
                             refused += 1;
                         }
                     }
-                    assert!(0 < refused, "hints are full for one that is hinted");
+                    assert!(refused > 0, "hints are full for one that is hinted");
                 }
                 Err(error) if affects_whole_commit(&error) => {
                     let failure = self.failure(&error);
@@ -291,7 +291,7 @@ impl Writer {
             StorageRequest::Hints { target, after, bytes_max } => {
                 self.answer(self.storage.hints(target, after, bytes_max), |page| {
                     let HintPage { hints, up_to, lost, held } = page;
-                    if 0 < lost {
+                    if lost > 0 {
                         tracing::error!(target: LOG_TARGET, %target, up_to, lost, "damaged hints are passed over");
                     }
                     StorageAnswer::Hints { hints, up_to, held }
@@ -483,7 +483,7 @@ fn damage_on_the_wire(damage: DamageStatus) -> wire::DamageStatus {
 
 impl Pending {
     fn is_open(&self) -> bool {
-        self.answer.is_none() && 0 < self.writes
+        self.answer.is_none() && self.writes > 0
     }
 
     /// Whether this request needs the batch's writes to be committed before the requests about logs

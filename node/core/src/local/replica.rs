@@ -208,7 +208,7 @@ fn is_in_bounds(query: &ReadQuery) -> bool {
         }
         ReadQuery::Scan { first, last, step, prefix, after, rows, .. } => {
             first <= last
-                && 0 < *step
+                && *step > 0
                 && limit_fits(*rows)
                 && prefix.len() <= KEY_SIZE_MAX
                 && after.as_ref().is_none_or(|key| key.len() <= KEY_SIZE_MAX)

@@ -240,7 +240,7 @@ impl WirePage {
             (position_to_wire(position), encode_stamps(position.up_to, pending))
         });
         let events = page.events.iter().map(event).collect();
-        Self { first: page.first, events, end, is_voter: 0 < page.votes_from }
+        Self { first: page.first, events, end, is_voter: page.votes_from > 0 }
     }
 
     fn decode(

@@ -597,7 +597,7 @@ impl Kernel {
 
     pub(crate) fn invariants(&self) {
         assert!(self.in_flight <= self.limits.in_flight_max);
-        assert!(self.served.values().all(|&count| 0 < count));
+        assert!(self.served.values().all(|&count| count > 0));
         assert!(self.served.values().all(|&count| count <= self.limits.served_per_peer_max));
     }
 }

@@ -29,7 +29,7 @@ fn the_status_is_answered_while_the_disk_is_stalled() {
     rig.pass(2500);
     assert!(matches!(rig.answer(id), Some(Response::Status(it)) if it.storage == before.storage));
     let stalled = health(&mut rig);
-    assert!(stalled.stalled.contains(&NodeId(1)) && 0 < stalled.status_overdue_ms, "{stalled:?}");
+    assert!(stalled.stalled.contains(&NodeId(1)) && stalled.status_overdue_ms > 0, "{stalled:?}");
     let held = rig.held.len();
     assert!(matches!(rig.ask(Request::Status), Response::Status(_)));
     assert_eq!(rig.held.len(), held, "no more requests pile up in front of the disk");

@@ -253,7 +253,7 @@ impl Membership {
         if self.connected.is_empty() {
             // The network is back. The first peer sends this node work at once, and that work needs
             // the other members, so the dials that have backed off must not wait.
-            for dial in self.dials.values_mut().filter(|it| it.dialled.is_none() && 0 < it.failures)
+            for dial in self.dials.values_mut().filter(|it| it.dialled.is_none() && it.failures > 0)
             {
                 dial.at = dial.at.min(now);
             }

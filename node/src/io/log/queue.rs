@@ -108,7 +108,7 @@ impl Queue {
         // A broken output would drop the report too, which would call for another one.
         if is_sound {
             let dropped = take(&mut self.state().unreported);
-            if 0 < dropped.lines {
+            if dropped.lines > 0 {
                 report(dropped);
             }
         }

@@ -186,7 +186,7 @@ async fn look(
             continue;
         };
         let is_committed = |partition| commits.contains_key(&(end.keyspace, partition));
-        if end.offsets.iter().any(|(partition, end)| 0 < *end && !is_committed(*partition)) {
+        if end.offsets.iter().any(|(partition, end)| *end > 0 && !is_committed(*partition)) {
             let start = place_of(&client, topic, Start::Stamp(Stamp::ZERO)).await;
             starts.extend(start.map(|start| (topic.clone(), start)));
         }

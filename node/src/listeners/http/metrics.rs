@@ -262,7 +262,7 @@ fn health(out: &mut Exposition, status: &NodeStatus, health: &NodeHealth) {
     for (kind, until_s) in &health.certificates {
         metric.sample(&[("certificate", kind)], until_s);
     }
-    let own = Some(status.certificate.until_s).filter(|until_s| 0 < *until_s);
+    let own = Some(status.certificate.until_s).filter(|until_s| *until_s > 0);
     if let Some(until_s) = health.certificates.values().copied().chain(own).min() {
         let help = "When the first certificate in use expires, in seconds since the Unix epoch.";
         out.single("starling_certificate_expiry_timestamp_seconds", Gauge, help, until_s);

@@ -97,7 +97,7 @@ impl Observed {
         // A few stale partitions are stale at every node: they must not take them all out of service.
         let UsersStatus { partitions, unread, stale, .. } = self.metrics.users;
         match self.users_trouble() {
-            Some(trouble) if 0 < unread || partitions < 2 * stale => Err(trouble),
+            Some(trouble) if unread > 0 || partitions < 2 * stale => Err(trouble),
             _ => Ok(()),
         }
     }
@@ -180,7 +180,7 @@ impl Observer {
         let (inquiries, mut asked) = mpsc::channel::<Inquiry>(most);
         tokio::spawn(async move {
             let mut waiting: Vec<Inquiry> = Vec::new();
-            while 0 < asked.recv_many(&mut waiting, most).await {
+            while asked.recv_many(&mut waiting, most).await > 0 {
                 let wants_usage = waiting.iter().any(|(wants, _)| *wants);
                 let Some(observed) = Observed::now(&handle, wants_usage).await.map(Arc::new) else {
                     return;

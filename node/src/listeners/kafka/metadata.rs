@@ -139,7 +139,7 @@ pub(super) fn topics(
     let is_shown = |name: &str| may(Right::Read, name) || may(Right::Write, name);
     let draw = xxh3_64(&kafka.handle.mono().since_ms(Instant::default()).to_le_bytes());
     let topics = match request.topics {
-        Some(names) if 0 < version || !names.is_empty() => {
+        Some(names) if version > 0 || !names.is_empty() => {
             let find = |name: String| {
                 let table = kafka.table_of(&name).unwrap_or(&name);
                 let exists = |it: &Keyspace| table == name || it.settings.kind.has_key_index();
@@ -210,7 +210,7 @@ pub(super) fn cluster(
         rights: RIGHTS_UNKNOWN,
         ..DescribeClusterResponse::default()
     };
-    if 0 < version && request.endpoint_type != BROKERS {
+    if version > 0 && request.endpoint_type != BROKERS {
         let error = match request.endpoint_type {
             CONTROLLERS => Code::MismatchedEndpointType,
             _ => Code::UnsupportedEndpointType,

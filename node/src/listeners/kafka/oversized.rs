@@ -29,7 +29,7 @@ impl<S: AsyncRead + Unpin> Skimmer<S> {
         if KEPT_MAX < self.kept.bytes.len() {
             return Err(Malformed("it has too many items").into());
         }
-        if self.reader.bytes.len() < FIELD_SIZE_MAX && 0 < self.stream.limit() {
+        if self.reader.bytes.len() < FIELD_SIZE_MAX && self.stream.limit() > 0 {
             let mut bytes = self.reader.bytes.to_vec();
             (&mut self.stream).take(FIELD_SIZE_MAX as u64).read_to_end(&mut bytes).await?;
             self.reader.bytes = bytes.into();

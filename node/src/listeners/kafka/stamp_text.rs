@@ -19,7 +19,7 @@ impl StampText {
     /// The stamp as it is displayed. Quick for the one after the last.
     pub(super) fn of(&mut self, stamp: Stamp) -> &[u8] {
         let follows = self.last.replace(stamp).is_some_and(|last| sibling(last, 1) == stamp);
-        if !(follows && 0 < stamp.time.logical() && self.count_up()) {
+        if !(follows && stamp.time.logical() > 0 && self.count_up()) {
             self.text.clear();
             write!(self.text, "{stamp}").expect("memory takes any text");
             self.end = self.text.iter().position(|it| *it == b'@').unwrap_or(0);

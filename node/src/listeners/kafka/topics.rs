@@ -243,7 +243,7 @@ fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Ou
     // Until the data format has topics, they are keyspaces that place records by their keys.
     if snapshot.features().has_key_layouts() {
         spec.kind = Kind::topic(settings::key_index(&own).unwrap_or(kafka.config.key_index));
-    } else if 0 < spec.partitions {
+    } else if spec.partitions > 0 {
         spec.partitions = spec.partitions.next_power_of_two();
     }
     settings::apply(&own, &mut spec);

@@ -113,7 +113,7 @@ impl Link {
         // The client does not read as fast as it asks.
         let mut body = Vec::new();
         let backlog_bytes = self.backlog_bytes.load(Ordering::Relaxed);
-        if 0 < size && BACKLOG_BYTES_MAX < backlog_bytes + size {
+        if size > 0 && BACKLOG_BYTES_MAX < backlog_bytes + size {
             let text = "answers to this client wait to be read: ask for less at a time";
             let error = WireError::new(ErrorCode::Overloaded, text);
             codec::encode(&Response::Error(error), &mut body);

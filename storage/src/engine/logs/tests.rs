@@ -378,7 +378,7 @@ fn logs_that_are_read_side_by_side_share_reads_within_the_cache_size() {
             assert!(changes.iter().map(|it| it.event.stamp).eq(numbers.into_iter().map(stamp)));
             disk.calls() - before
         };
-        assert!(0 < pick(1));
+        assert!(pick(1) > 0);
         assert_eq!(pick(2) == 0, is_shared);
         assert!(storage.changes.cache_bytes() <= block_cache_bytes / 4);
     }

@@ -156,7 +156,7 @@ impl TraceFiles {
 
     /// Takes the file of a segment or of a merge. A file without traces does not exist on disk.
     pub(super) fn insert(&mut self, origin: Origin, file: TraceFile) {
-        if 0 < file.count {
+        if file.count > 0 {
             self.files.insert(origin, file);
         }
         // The largest filter spares the fewest searches for its memory.
@@ -204,7 +204,7 @@ impl TraceFiles {
 
     /// The smallest file that lacks a filter, if there is memory for one.
     pub(super) fn unfiltered(&self) -> Option<Counted> {
-        let lacking = self.files.iter().filter(|(_, file)| file.filter.is_none() && 0 < file.count);
+        let lacking = self.files.iter().filter(|(_, file)| file.filter.is_none() && file.count > 0);
         let smallest = lacking.map(|(at, file)| (*at, file.count)).min_by_key(|it| it.1)?;
         self.has_room_to_filter(&[smallest]).then_some(smallest)
     }

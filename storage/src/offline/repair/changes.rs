@@ -96,7 +96,7 @@ impl Plan {
             self.changes.lost.extend(lost.0);
         }
         let changes = self.changes.restored.count();
-        if 0 < changes {
+        if changes > 0 {
             self.repair.steps.push(Step::RestoreChanges { changes });
         }
         for lost in self.changes.lost.clone() {

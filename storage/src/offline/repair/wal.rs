@@ -38,7 +38,7 @@ impl Plan {
                 events += u64::from(after < number && number <= until);
             }
         })?;
-        if 0 < events {
+        if events > 0 {
             self.repair.steps.push(Step::SalvageLog { events });
             self.salvage = Some((after, until));
         }
@@ -68,7 +68,7 @@ impl Plan {
                 loss.records = Some((from, to.max(from)));
             });
         }
-        if 0 < events {
+        if events > 0 {
             self.repair.steps.push(Step::SalvageLog { events });
         }
         self.salvage = Some((after, u64::MAX));

@@ -100,7 +100,7 @@ pub(super) fn is_worthwhile(holding: &Holding, ripe: AgeCutoffs, cheap: u64) -> 
     let dirty = holding.segments_from(holding.compacted).iter();
     let clean = holding.archived_bytes() - dirty.clone().map(|it| it.bytes).sum::<u64>();
     let ripe = dirty.clone().take_while(|it| it.greatest.time.physical_ms() < ripe.before_ms);
-    0 < dirty.len() && clean <= ripe.map(|it| it.bytes).sum::<u64>().max(cheap)
+    dirty.len() > 0 && clean <= ripe.map(|it| it.bytes).sum::<u64>().max(cheap)
 }
 
 /// Calls `visit` with the key and the offset of each record of a batch that has a key.

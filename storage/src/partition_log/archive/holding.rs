@@ -133,7 +133,7 @@ impl Holding {
             let least = place.sequence();
             match self.chunks.back_mut() {
                 _ if is_gone(least) => is_whole = false,
-                Some(last) if 0 < last.room && last.offsets.end == offsets.start => {
+                Some(last) if last.room > 0 && last.offsets.end == offsets.start => {
                     last.offsets.end = offsets.end;
                     last.least = last.least.min(least);
                     last.room -= 1;

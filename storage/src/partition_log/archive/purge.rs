@@ -126,7 +126,7 @@ impl Archive {
                 .get(&log.keyspace)
                 .map_or(Ok(0), |before| reader.seek(log, *before))?;
             self.store.change(log, |holding| holding.expire(obsolete));
-            if 0 < obsolete || Stamp::ZERO < extent.before(log) {
+            if obsolete > 0 || Stamp::ZERO < extent.before(log) {
                 self.purges.insert(log, Progress { obsolete, ..Progress::default() });
             }
         }

@@ -300,7 +300,7 @@ impl SegmentWriter {
 
     fn end_frame(&mut self) {
         let count = std::mem::take(&mut self.count);
-        if 0 < count {
+        if count > 0 {
             let number = self.next() + 1 - count;
             self.stored.mark(number, self.stored.bytes + self.frames.len() as u64);
             let head =

@@ -28,7 +28,7 @@ impl Sightings {
     /// Advances the elapsed time. An advance of more than `step_ms` since the last call may be a
     /// jump of the clock, and is ignored.
     pub(super) fn pass(&mut self, now_ms: u64, step_ms: u64) {
-        let before_ms = self.told_ms.replace(now_ms).filter(|ms| 0 < *ms).unwrap_or(now_ms);
+        let before_ms = self.told_ms.replace(now_ms).filter(|ms| *ms > 0).unwrap_or(now_ms);
         self.elapsed_ms +=
             Some(now_ms.saturating_sub(before_ms)).filter(|ms| *ms <= step_ms).unwrap_or(0);
     }

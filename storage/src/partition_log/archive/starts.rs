@@ -30,7 +30,7 @@ pub(super) fn changed(
     metas: &BTreeMap<String, Bytes>,
 ) -> Vec<(String, Bytes)> {
     let mut values: BTreeMap<u64, Vec<u8>> = (0..VALUES).map(|it| (it, Vec::new())).collect();
-    for (log, holding) in holdings.iter().filter(|(_, it)| 0 < it.expired || !it.lost.is_empty()) {
+    for (log, holding) in holdings.iter().filter(|(_, it)| it.expired > 0 || !it.lost.is_empty()) {
         let value = values.entry(log.keyspace.0 % VALUES).or_default();
         if value.len() + ENTRY_SIZE_MAX <= META_VALUE_SIZE_MAX / 4 {
             let lost = &holding.lost[..holding.lost.len().min(LOST_MAX)];

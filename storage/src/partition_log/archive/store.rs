@@ -325,7 +325,7 @@ impl Files<'_> {
             self.drops.gone.insert(log);
             self.drops.during_job.insert(log);
             *holding = Holding { deleted: holding.deleted, ..Holding::default() };
-            0 < holding.deleted
+            holding.deleted > 0
         });
     }
 

@@ -45,7 +45,7 @@ impl Archive {
     /// The logs that have an offset or a file.
     pub(crate) fn logs(&self) -> Vec<LogId> {
         let holdings = self.store.holdings();
-        let used = holdings.iter().filter(|(_, it)| 0 < it.next || !it.segments.is_empty());
+        let used = holdings.iter().filter(|(_, it)| it.next > 0 || !it.segments.is_empty());
         used.map(|(log, _)| *log).collect()
     }
 

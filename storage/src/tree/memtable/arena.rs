@@ -472,7 +472,7 @@ impl MappedBlock {
             let whole = whole.ok()?;
             let before = whole.align_offset(BLOCK_SIZE);
             let start = whole.byte_add(before);
-            if 0 < before {
+            if before > 0 {
                 let _ = munmap(whole, before);
             }
             let _ = munmap(start.byte_add(BLOCK_SIZE), BLOCK_SIZE - before);

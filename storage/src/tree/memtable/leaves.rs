@@ -99,7 +99,7 @@ impl Leaf {
     fn find(&self, arena: &Arena, target: &Target<'_>) -> usize {
         let wanted = target.bits(self.shared.load(Ordering::Relaxed) as usize);
         let (mut low, mut size) = (0, self.count());
-        while 0 < size {
+        while size > 0 {
             let half = size / 2;
             let slot = self.slots[low + half].load(Ordering::Acquire);
             let is_before = match bits_in(slot).cmp(&wanted) {

@@ -48,7 +48,7 @@ pub(super) fn search<L: List>(list: &L, before: impl Fn(L::Node) -> bool, path: 
                 break;
             }
             if let Some(at) = at
-                && 0 < level
+                && level > 0
             {
                 // Half of the time the search continues one level down, and then does not wait for
                 // memory.
@@ -81,7 +81,7 @@ pub(super) fn search_from<L: List>(
             if next == 0 || next == beyond {
                 break;
             }
-            if 0 < level {
+            if level > 0 {
                 list.prefetch(list.link(Some(at), level - 1).load(Ordering::Acquire));
             }
             let node = list.node(next);

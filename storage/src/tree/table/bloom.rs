@@ -48,7 +48,7 @@ impl Bloom {
     #[inline]
     pub(crate) fn add(&mut self, hash: u64) {
         let count = self.bits.len() as u64 * 8;
-        if 0 < count {
+        if count > 0 {
             for bit in probes(hash, count) {
                 self.bits[bit / 8] |= 1 << (bit % 8);
             }

@@ -168,7 +168,7 @@ impl TableBuilder {
     /// # Panics
     /// If no event was added.
     pub(crate) fn finish(&mut self) -> Result<u64, Error> {
-        assert!(0 < self.bounds.events);
+        assert!(self.bounds.events > 0);
         self.end_block()?;
         self.end_section();
         self.end_partition();

@@ -44,7 +44,7 @@ pub(crate) struct EntriesBuilder {
 impl EntriesBuilder {
     /// A builder that writes every `interval`-th key whole.
     pub(crate) fn new(interval: usize) -> Self {
-        assert!(0 < interval);
+        assert!(interval > 0);
         let (bytes, restarts, last_key) = (Vec::new(), Vec::new(), Vec::new());
         Self { interval, bytes, restarts, last_key, count: 0 }
     }
@@ -340,7 +340,7 @@ impl EntriesCursor {
 
     /// Switches to other entries, without a position.
     pub(crate) fn reset(&mut self, entries: Entries) {
-        self.entries = Some(entries).filter(|entries| 0 < entries.restarts);
+        self.entries = Some(entries).filter(|entries| entries.restarts > 0);
         self.valid = false;
         self.passed.clear();
     }

@@ -73,7 +73,7 @@ fn torn(
     let differs = |offset: u64, place| {
         log.entries.get(&offset).is_some_and(|it| it.seen.request != write.request_at(place))
     };
-    let lacks_previous = 0 < place && (offset == 0 || differs(offset - 1, place - 1));
+    let lacks_previous = place > 0 && (offset == 0 || differs(offset - 1, place - 1));
     let lacks_next = place + 1 < write.records.len() as u64 && differs(offset + 1, place + 1);
     let what = if marks != Marks::NONE {
         format!("the record at offset {offset} is marked {marks:?}")

@@ -23,7 +23,7 @@ pub(super) fn put(root: &Path, object: &str, bytes: &[u8]) -> io::Result<bool> {
         .permissions(Permissions::from_mode(0o666))
         .tempfile_in(parent)?;
     for (number, slice) in bytes.chunks(SLICE_BYTES).enumerate() {
-        if 0 < number {
+        if number > 0 {
             file.as_file().sync_data()?;
         }
         file.write_all(slice)?;

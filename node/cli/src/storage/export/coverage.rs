@@ -82,7 +82,7 @@ impl<'a> Coverage<'a> {
     /// Why writes may be missing, in words.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if 0 < self.missing_count {
+        if self.missing_count > 0 {
             let nodes: Vec<String> =
                 self.missing.iter().map(|node| format!("node {node}")).collect();
             let nodes =

@@ -118,7 +118,7 @@ fn tell_damage(cluster: &Cluster, replicas: &[Replica], out: Out) {
             out.complain(&format!("damaged: {dir}/storage/{damage}"));
         }
         let more = gaps.damage.len().saturating_sub(DAMAGE_TOLD_MAX) as u64 + gaps.damage_more;
-        if 0 < more {
+        if more > 0 {
             out.complain(&format!("damaged: {} of {dir}", count(more, "more place")));
         }
     }

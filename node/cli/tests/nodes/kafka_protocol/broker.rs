@@ -165,7 +165,7 @@ impl Broker {
 
     /// Waits for the beginning of an answer, and leaves it unread.
     pub(super) async fn is_answered(&self) -> bool {
-        0 < in_time(self.0.peek(&mut [0])).await.unwrap()
+        in_time(self.0.peek(&mut [0])).await.unwrap() > 0
     }
 
     /// `None` if the connection has ended.

@@ -62,7 +62,7 @@ async fn a_small_size_holds_and_a_group_at_the_start_is_warned() {
     );
     until(async || 32 <= start(&mut broker, "small").await).await;
     assert_eq!(read(&mut broker, "small", 0, 58).await.len(), 6);
-    until(async || metrics(&rig.node).await.get(name).is_some_and(|events| 0.0 < *events)).await;
+    until(async || metrics(&rig.node).await.get(name).is_some_and(|events| *events > 0.0)).await;
 }
 
 #[tokio::test]

@@ -153,7 +153,7 @@ impl Load {
         let (Some(LogAnswer::At(position)), Some((next, ends))) = (answer, self.goal) else {
             return Err(self.lost());
         };
-        let has_ended = 0 < position.cuts;
+        let has_ended = position.cuts > 0;
         if position.next < next || (ends && !has_ended) {
             return Err(self.lost());
         }
@@ -181,7 +181,7 @@ impl Load {
     }
 
     fn invariants(&self) {
-        assert!(0 < self.replicas && self.waiting.len() <= self.replicas);
+        assert!(self.replicas > 0 && self.waiting.len() <= self.replicas);
         assert!(
             self.unsent.is_none() || self.waiting.len() == self.replicas,
             "no ack before it is sent"

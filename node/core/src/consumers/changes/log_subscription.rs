@@ -346,7 +346,7 @@ impl LogSubscription {
     /// When to call [`Self::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
         let tell_at = self.tell_at.filter(|_| !self.sending);
-        let give_up_at = self.give_up_at.filter(|_| 0 < self.open);
+        let give_up_at = self.give_up_at.filter(|_| self.open > 0);
         tell_at.into_iter().chain(give_up_at).min()
     }
 

@@ -87,7 +87,7 @@ impl Groups {
                         // An earlier release has counted past the numbers of this term.
                         return self.read_term(group);
                     }
-                } else if 0 < term && known.term < term + TERMS_SEARCHED {
+                } else if term > 0 && known.term < term + TERMS_SEARCHED {
                     // That coordinator has not lasted long enough to write them.
                     return self.read_members(group, term - 1);
                 }

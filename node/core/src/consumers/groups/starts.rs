@@ -39,7 +39,7 @@ impl Groups {
         };
         let survey = self.starts.surveys.entry(id).or_default();
         survey.groups.push(group.to_owned());
-        if 0 < survey.open {
+        if survey.open > 0 {
             return;
         }
         let partitioning = kernel.cluster.partitioning(keyspace);
@@ -70,10 +70,10 @@ impl Groups {
                 None => kernel.time.known_ms(kernel.now),
             };
             survey.oldest_ms.insert(partition, oldest_ms);
-            survey.has_lost_events |= 0 < page.first;
+            survey.has_lost_events |= page.first > 0;
         }
         survey.open -= 1;
-        if 0 < survey.open {
+        if survey.open > 0 {
             return;
         }
         let survey = self.starts.surveys.remove(&log.keyspace).expect("it was found above");

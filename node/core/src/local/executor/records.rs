@@ -19,7 +19,7 @@ pub(super) fn of_log(view: &View, log: LogId, from: u64) -> Result<StorageAnswer
     let hole = |from: u64, to: u64| {
         u32::try_from(to.checked_sub(from)?)
             .ok()
-            .filter(|span| 0 < *span)
+            .filter(|span| *span > 0)
             .map(|span| Logged::hole(log, from, span))
     };
     for logged in stored {

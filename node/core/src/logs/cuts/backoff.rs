@@ -213,7 +213,7 @@ impl Backoff {
     /// A node is back. Attempts may have failed for lack of it, so the next ones need not wait. Nor
     /// do those failures count any more: the node may take a moment before it votes.
     pub(super) fn handle_reachable(&mut self) {
-        if 0 < self.failures {
+        if self.failures > 0 {
             (self.since, self.failures) = (None, 0);
         }
     }

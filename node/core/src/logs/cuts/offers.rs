@@ -77,7 +77,7 @@ impl Cuts {
         };
         let own = kernel.node();
         if self.logs.get(&log).is_some_and(|state| !state.is_idle())
-            || 0 < replicas.turn
+            || replicas.turn > 0
             || !OfferPlan::suits(own, &replicas.quorum)
             || !replicas.quorum.is_met(|node| node == own || replicas.others.contains(&node))
         {

@@ -92,7 +92,7 @@ impl Pace {
             }
         }
         self.lag.note(now, applied, late);
-        if 0 < applied + late {
+        if applied + late > 0 {
             self.note_news(now);
         }
     }

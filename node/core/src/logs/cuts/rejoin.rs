@@ -69,7 +69,7 @@ impl Rejoin {
     /// Asks the other home replicas of a log. `report` is what this node has of the log.
     pub fn new(own: NodeId, report: &LogReport, quorum: Quorum, deadline: Instant) -> Self {
         let end = LogEnd { position: report.position, pending: report.pending.clone() };
-        let (log, is_admitted) = (report.log, 0 < report.votes_from);
+        let (log, is_admitted) = (report.log, report.votes_from > 0);
         Self { own, log, end, is_admitted, quorum, told: BTreeMap::new(), deadline }
     }
 
@@ -94,7 +94,7 @@ impl Rejoin {
         let Some(LogAnswer::Page(page)) = answer else {
             return if from == self.own { Next::End } else { Next::Wait };
         };
-        let may_vote = 0 < page.votes_from;
+        let may_vote = page.votes_from > 0;
         let own = self.end.position;
         let cuts = match &page.end {
             Some(end) if page.events.is_empty() => end.position.cuts,

@@ -19,7 +19,7 @@ impl Cuts {
     /// Takes the next step towards a vote on an idle log.
     pub(super) fn regain_vote(&mut self, kernel: &Kernel, replicas: Replicas, report: &LogReport) {
         let LogReport { log, position, votes_from, .. } = *report;
-        if 0 < votes_from {
+        if votes_from > 0 {
             for &to in &replicas.others {
                 let request = LogRequest::Advance { log, number: votes_from - 1 };
                 self.ask(Requester::Nobody, ReplicaRequest::new(to, request));

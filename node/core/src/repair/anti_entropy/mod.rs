@@ -275,8 +275,8 @@ impl AntiEntropy {
     /// # Panics
     /// If the interval or the timeout is zero.
     pub fn new(now: Instant, config: AntiEntropyConfig, own: NodeId) -> Self {
-        assert!(0 < config.interval_ms);
-        assert!(0 < config.timeout_ms);
+        assert!(config.interval_ms > 0);
+        assert!(config.timeout_ms > 0);
         Self {
             config,
             own,
@@ -407,7 +407,7 @@ impl AntiEntropy {
             }
             // After a restart, storage needs several requests to read a large partition.
             (Step::Keyspaces { .. }, ReplicaAnswer::Declined(Declined::Overloaded)) => {
-                session.walk.as_ref().is_some_and(|walk| 0 < walk.digest_retries)
+                session.walk.as_ref().is_some_and(|walk| walk.digest_retries > 0)
             }
             (Step::Pages, ReplicaAnswer::Events { events, more, .. }) => {
                 session.walk.as_mut().is_some_and(|walk| walk.take_page(side, events, more))
@@ -448,7 +448,7 @@ impl AntiEntropy {
             Side::Peer => session.pushed += applied,
         }
         let walk = session.walk.as_mut().expect("a copy belongs to a walk");
-        if 0 < applied {
+        if applied > 0 {
             walk.unsettled = true;
             walk.differences.clear();
         }

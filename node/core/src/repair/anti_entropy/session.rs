@@ -229,7 +229,7 @@ impl AntiEntropy {
             let mut needs_walk = false;
             match placement.sharing(keyspace, walk.partition, own_node, session.peer) {
                 Sharing::Both(retention) => {
-                    walk.unsettled |= 0 < own.2 + peer.2;
+                    walk.unsettled |= own.2 + peer.2 > 0;
                     let floor_start = placement.floor_start(keyspace);
                     let difference = Difference::of(own, peer, retention, floor_start);
                     let is_equal = difference.is_none();

@@ -483,7 +483,7 @@ fn the_digests_of_a_large_partition_are_requested_again_a_few_times() {
                         ReadQuery::Digests { .. } => {
                             ReplicaAnswer::Digests(vec![(1, 2 * DIGEST_STEP_EVENTS + 1, to.0)])
                         }
-                        ReadQuery::KeyspaceDigests { .. } if to == PEER && 0 < left => {
+                        ReadQuery::KeyspaceDigests { .. } if to == PEER && left > 0 => {
                             left -= 1;
                             ReplicaAnswer::Declined(Declined::Overloaded)
                         }

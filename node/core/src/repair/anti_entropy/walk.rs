@@ -104,7 +104,7 @@ impl Walk {
         let ((own, _), (peer, _)) = digests;
         let digest_retries = (own.max(peer) / DIGEST_STEP_EVENTS).min(DIGEST_RETRIES_MAX);
         // If one side is empty, the digests of a large partition would hardly save what they cost.
-        let needs_digests = digest_retries == 0 || 0 < own.min(peer);
+        let needs_digests = digest_retries == 0 || own.min(peer) > 0;
         Self { partition, digests, needs_digests, digest_retries, ..Self::default() }
     }
 

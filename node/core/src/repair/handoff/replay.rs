@@ -250,7 +250,7 @@ impl Replay {
     fn delivered(&mut self, up_to: u64, events: u64) {
         self.after = up_to;
         self.state = State::Reading;
-        if 0 < up_to {
+        if up_to > 0 {
             self.outputs.push_back(ReplayOutput::Delivered { up_to, events });
         }
         self.outputs.push_back(ReplayOutput::Read { after: up_to });

@@ -157,7 +157,7 @@ impl ErasurePlan {
                 key: name.clone(),
                 stamp: Stamp::ZERO,
                 request: self.keys.id_of_delete(key, partition),
-                repeated: 0 < self.header.attempt,
+                repeated: self.header.attempt > 0,
                 action: Action::Delete,
                 attributes: Bytes::new(),
                 payload: Bytes::new(),

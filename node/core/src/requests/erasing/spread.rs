@@ -88,7 +88,7 @@ impl Spread {
     /// Whether a peer that wants its disk confirmed still lacks erasures that this node had when
     /// the peer first asked.
     pub(crate) fn is_behind(&mut self, peer: NodeId) -> bool {
-        let Some(peer) = self.peers.get_mut(&peer) else { return 0 < self.own.count };
+        let Some(peer) = self.peers.get_mut(&peer) else { return self.own.count > 0 };
         let needed = peer.needed.unwrap_or(self.own.count);
         peer.needed = (peer.taken < needed).then_some(needed);
         peer.needed.is_some() && !mutation::is(Mutation::VouchBeforeErasures)

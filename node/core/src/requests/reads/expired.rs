@@ -41,7 +41,7 @@ pub(super) fn apply(kernel: &Kernel, subject: &Subject, value: &mut ReadValue) {
         ReadValue::NotKept { .. } => return,
     };
     let jumped_ms = kernel.time.cluster.jumped_ms();
-    for event in events.iter_mut().filter(|_| 0 < jumped_ms) {
+    for event in events.iter_mut().filter(|_| jumped_ms > 0) {
         let mut annotation = Annotation::of(&event.attributes);
         if let Some(deadline_ms) = &mut annotation.deadline_ms {
             *deadline_ms = deadline_ms.saturating_add(jumped_ms);

@@ -288,7 +288,7 @@ impl<P: Plan> Gather<P> {
 
     /// Replicas that have not answered although others were asked for them.
     pub fn late(&self) -> impl Iterator<Item = NodeId> {
-        let replicas = self.replicas.iter().filter(|_| 0 < self.spare);
+        let replicas = self.replicas.iter().filter(|_| self.spare > 0);
         let late = replicas.filter(|(_, replica)| replica.state == ReplicaState::Asked);
         late.map(|(&node, _)| node)
     }

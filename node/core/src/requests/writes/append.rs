@@ -133,7 +133,7 @@ fn add_events(
             key: of_key.key.0.clone(),
             stamp: Stamp::ZERO,
             request: header.request.of_part(before),
-            repeated: 0 < header.attempt,
+            repeated: header.attempt > 0,
             action: event.action,
             attributes: attributes.expect("there is room"),
             payload: event.payload.0.clone(),

@@ -181,7 +181,7 @@ pub(super) fn continue_retry(
                     move_to(kernel, &job, &mut plan, partition);
                     let content = plan.event.content_hash();
                     job.differs = writes.dedup.note_found(job.request, job.token, content);
-                    Start::Found { superseded: 0 < at }
+                    Start::Found { superseded: at > 0 }
                 }
                 None => Start::Fresh,
             }

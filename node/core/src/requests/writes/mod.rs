@@ -221,7 +221,7 @@ impl Writes {
         let subject = Subject::of(keyspace.id.0, &write.key);
         let content = plan.event.content_hash();
         // A browser may send a first attempt twice, without the knowledge of its program.
-        if (0 < header.attempt || self.dedup.has_begun(header.request, subject, content))
+        if (header.attempt > 0 || self.dedup.has_begun(header.request, subject, content))
             && self.join_earlier(kernel, Repeater { client, content }, subject, &plan)
         {
             return Ok(());

@@ -199,7 +199,7 @@ impl Put {
     /// If no stamp was requested.
     pub fn handle_skewed(&mut self) {
         assert!(self.stamping);
-        assert!(0 < self.attempt);
+        assert!(self.attempt > 0);
         self.stamping = false;
         self.superseded = true;
         self.mode = Mode::Copy;
@@ -232,7 +232,7 @@ impl Put {
     /// If no stamp was requested.
     pub fn handle_no_stamp(&mut self, refusal: Refusal) {
         assert!(self.stamping);
-        if 0 < self.attempt {
+        if self.attempt > 0 {
             return self.handle_skewed();
         }
         self.stamping = false;
@@ -531,7 +531,7 @@ impl Put {
             return;
         }
         if !self.answered {
-            let has_acks = 0 < self.acks();
+            let has_acks = self.acks() > 0;
             match &self.needed {
                 Needed::Quorum(quorum) | Needed::Any(quorum)
                     if quorum.is_met(|node| self.has_acked(node)) =>

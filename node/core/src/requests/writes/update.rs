@@ -42,7 +42,7 @@ pub(crate) fn handle(
         key,
         stamp: Stamp::ZERO,
         request: header.request,
-        repeated: 0 < header.attempt,
+        repeated: header.attempt > 0,
         action: Action::Put,
         payload,
         attributes: update.attributes.0,

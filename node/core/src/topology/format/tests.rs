@@ -166,5 +166,5 @@ fn no_format_is_used_while_a_member_can_go_back() {
         (0..NODES).for_each(|node| cluster.restart(node, NEWEST));
         assert_eq!(cluster.settle(), [(NEWEST, NEWEST); NODES], "seed {seed}");
     }
-    assert!(0 < half_raised, "no run rolled a node back between the two steps");
+    assert!(half_raised > 0, "no run rolled a node back between the two steps");
 }

@@ -70,7 +70,7 @@ impl Round {
     }
 
     fn is_confirmed(&self, kernel: &Kernel) -> bool {
-        let open = kernel.cluster.members().filter(|&node| 0 < self.left(node)).count();
+        let open = kernel.cluster.members().filter(|&node| self.left(node) > 0).count();
         match self.duty {
             Duty::Drain(_) if mutation::is(Mutation::NoDrain) => true,
             Duty::Drain(_) if mutation::is(Mutation::DrainMajority) => {

@@ -167,7 +167,7 @@ impl Learner {
         if !self.left.is_empty() && self.check_at <= now && self.operations.len() == self.running {
             self.check_at = now.plus_ms(CHECK_MS);
             self.operations.launch(Task::Check(None));
-            if 0 < self.throttle.rate() {
+            if self.throttle.rate() > 0 {
                 holdings.save();
             }
         }

@@ -205,7 +205,7 @@ impl Moves {
         answered: Answered,
     ) {
         let Some(sweep) =
-            self.sweep.as_mut().filter(|sweep| sweep.number == number && 0 < sweep.left())
+            self.sweep.as_mut().filter(|sweep| sweep.number == number && sweep.left() > 0)
         else {
             return;
         };
@@ -215,7 +215,7 @@ impl Moves {
             goals.retain(|(goal, _)| *goal != discriminant(&sweep.goal));
         }
         match sweep.goal {
-            _ if 0 < sweep.left() => {}
+            _ if sweep.left() > 0 => {}
             Goal::Follow => {
                 // One that is no faster than last time will not get closer.
                 let ms = kernel.now.mono.since_ms(sweep.began);
@@ -305,7 +305,7 @@ impl Moves {
             (!self.has_compared(kernel, others), "it is comparing its data with the other nodes"),
             (is_changing && others.handoff.is_readdressing(), "it is delivering hints"),
             (
-                self.sweep.as_ref().is_some_and(|it| it.goal != Goal::Follow && 0 < it.left()),
+                self.sweep.as_ref().is_some_and(|it| it.goal != Goal::Follow && it.left() > 0),
                 "it is handing over logs",
             ),
         ];

@@ -93,7 +93,7 @@ impl Sweep {
     pub(super) fn ask(&mut self, kernel: &Kernel, link: &mut LogLink) {
         let (now, requester) = (kernel.now.mono, Requester::Sweep(self.number));
         for (&log, open) in &mut self.open {
-            if (0 < open.asked && now < open.until) || kernel.transition.learning().contains(&log) {
+            if (open.asked > 0 && now < open.until) || kernel.transition.learning().contains(&log) {
                 continue;
             }
             (open.asked, open.until) = (1, now.plus_ms(ANSWER_TIMEOUT_MS));

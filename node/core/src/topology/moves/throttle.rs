@@ -54,7 +54,7 @@ impl Throttle {
     pub(super) fn charge(&mut self, now: Instant, limit: Option<u64>, bytes: u64) {
         self.bytes += bytes;
         self.copied += bytes;
-        if let Some(rate) = limit.into_iter().chain(self.ceiling).min().filter(|rate| 0 < *rate) {
+        if let Some(rate) = limit.into_iter().chain(self.ceiling).min().filter(|rate| *rate > 0) {
             // Time in which nothing was copied buys no burst, but a page's round trip counts.
             let from = self.paid_at.0.max(now.0.saturating_sub(WINDOW_MS * 1000 / 10));
             self.paid_at = Instant(from.saturating_add(bytes.saturating_mul(1_000_000) / rate));

@@ -336,7 +336,7 @@ impl Transfer {
     fn handle_log(&mut self, kernel: &Kernel, from: NodeId, answer: LogAnswer) -> Option<Step> {
         Some(match (&self.step, answer) {
             (Step::Locate, LogAnswer::Report(report)) => {
-                self.has_vote = 0 < report.votes_from;
+                self.has_vote = report.votes_from > 0;
                 self.follower.go_on_at(report.position.next);
                 Step::Read
             }

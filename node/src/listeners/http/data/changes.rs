@@ -189,7 +189,7 @@ fn format(headers: &HeaderMap) -> Format {
         content::elements(headers, header::ACCEPT).find_map(weight_in).unwrap_or(0.0)
     };
     let events = weight(EVENT_STREAM);
-    if 0.0 < events && weight(JSON_LINES) <= events {
+    if events > 0.0 && weight(JSON_LINES) <= events {
         Format::ServerSentEvents
     } else {
         Format::JsonLines

@@ -47,7 +47,7 @@ pub(super) async fn load(State(data): State<Data>, query: Parameters) -> Result<
             load.samples.iter().map(value).collect::<Value>()
         };
         let served = |of: fn(&LoadSample) -> Served| {
-            let latency = |served: Served, us: u64| (0 < served.count).then_some(us).into();
+            let latency = |served: Served, us: u64| (served.count > 0).then_some(us).into();
             json!({
                 "per_second": series(&|it| per_second(of(it).count, load.interval_ms).into()),
                 "p50_us": series(&|it| latency(of(it), of(it).p50_us)),

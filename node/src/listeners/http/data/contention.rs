@@ -46,7 +46,7 @@ pub(super) struct Queue {
 impl Queues {
     pub(super) fn of(&self, target: &Target) -> Arc<Queue> {
         let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        queues.retain(|_, queue| 0 < queue.strong_count());
+        queues.retain(|_, queue| queue.strong_count() > 0);
         let name = (target.keyspace.name().to_owned(), target.key.clone());
         let entry = queues.entry(name).or_default();
         let queue = entry.upgrade().unwrap_or_default();

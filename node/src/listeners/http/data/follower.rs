@@ -169,7 +169,7 @@ impl Follower {
                         return Err(if sending.await { Stop::Pause } else { Stop::End });
                     }
                 }
-            } else if 0 < size {
+            } else if size > 0 {
                 place.send(chunk.text.into());
             }
             filled?;

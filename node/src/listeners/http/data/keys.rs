@@ -256,7 +256,7 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
     }
     let mut at = query.take::<When>("at")?.map(When::last);
     if let Some(ListCursor(cursor, at_first_page)) = query.take("cursor")? {
-        let has_begun = 0 < cursor.partition || cursor.after.is_some();
+        let has_begun = cursor.partition > 0 || cursor.after.is_some();
         if has_begun && at.is_some() && at_first_page.is_none() {
             return Err(Problem::malformed(
                 "the cursor is of a list without `at`: begin a new list",

@@ -155,7 +155,7 @@ impl Pace {
         tokio::select! {
             biased;
             done = timeout(HOLD_MAX, done) => done.map_err(|_| Pause),
-            _ = waiting.wait_for(|waiting| 0 < *waiting) => Err(Pause),
+            _ = waiting.wait_for(|waiting| *waiting > 0) => Err(Pause),
         }
     }
 
@@ -184,7 +184,7 @@ impl Pace {
         self.turn_chunks = self.turn_chunks.saturating_add(u32::from(is_full && self.has_turn()));
         let slice = if self.turn_chunks < TURN_CHUNKS_MIN { SLOW_SLICE } else { SLICE };
         match &self.turn {
-            Some((_, since)) if has_passed(slice, *since) && 0 < *self.turns.waiting.borrow() => {
+            Some((_, since)) if has_passed(slice, *since) && *self.turns.waiting.borrow() > 0 => {
                 Err(Pause)
             }
             None if FULL_CHUNKS_BEHIND <= self.full_chunks => self.try_turn(),

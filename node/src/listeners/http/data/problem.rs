@@ -155,7 +155,7 @@ impl Problem {
         if let Some(request) = &self.unknown {
             json["unknown"] = crate::json::request(**request).into();
         }
-        if 0 < self.erased {
+        if self.erased > 0 {
             json["keys"] = self.erased.into();
         }
         json

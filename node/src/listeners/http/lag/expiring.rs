@@ -40,7 +40,7 @@ impl GroupLags {
         ends: &Places,
     ) -> Lags {
         let behind: BTreeSet<&String> =
-            lags.iter().filter(|(_, lag)| 0 < **lag).map(|((_, topic), _)| topic).collect();
+            lags.iter().filter(|(_, lag)| **lag > 0).map(|((_, topic), _)| topic).collect();
         let mut asked = Vec::new();
         for topic in behind {
             asked.push(async move {
@@ -101,7 +101,7 @@ fn by_size(kept: &KeyspaceUsage, bytes: u64, mut logs: Ranges) -> Ranges {
         let events = log.end - log.start;
         let share = u128::from(bytes) * u128::from(events) / all.max(1);
         // A node without a replica can only tell that the log has begun to lose events.
-        let has_lost = bytes == 0 && 0 < log.start;
+        let has_lost = bytes == 0 && log.start > 0;
         let is_full = kept
             .partition_bytes_max
             .is_some_and(|most| has_lost || u128::from(nearly(most)) <= share);

@@ -44,7 +44,7 @@ impl Topic {
                 partitioning = Some(found.partitioning(kafka.handle.snapshot().partitions));
                 is_stored = found.is_topic() && kafka.table_of(&name).is_none();
                 if kafka.known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
-                    let ahead = parts.iter_mut().filter(|part| 0 < part.from);
+                    let ahead = parts.iter_mut().filter(|part| part.from > 0);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
                 }
                 let unknown = parts

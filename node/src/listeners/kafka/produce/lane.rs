@@ -65,7 +65,7 @@ impl Lanes {
     ) -> impl Future<Output = Result<i64, Code>> + use<'a> {
         let mut lanes = self.by_partition.borrow_mut();
         if self.most.get() <= lanes.len() {
-            lanes.retain(|_, lane| 0 < lane.strong_count());
+            lanes.retain(|_, lane| lane.strong_count() > 0);
             self.most.set(LANES_MIN.max(2 * lanes.len()));
         }
         let known = lanes.entry((target.keyspace.id, target.partition)).or_default();

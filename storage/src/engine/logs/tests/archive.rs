@@ -350,7 +350,7 @@ fn what_a_new_disk_got_below_the_floor_expires_by_its_age_alone() {
         let disk = SimDisk::new(2);
         let mut new = open_small(&disk, &[]);
         follow_from_floor(&mut new, 400);
-        assert!(0 < archived(&disk));
+        assert!(archived(&disk) > 0);
         if !is_idle {
             fill(&mut new, 401..801);
             work_all(&mut new, HOUR_MS);

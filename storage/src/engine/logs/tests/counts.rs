@@ -49,7 +49,7 @@ fn count(storage: &Storage, offsets: Range<u64>, is_plain: bool) -> (u64, u64, u
 fn only_events_count_in_the_archive_and_in_the_change_log() {
     let mut storage = open_for_an_hour(&SimDisk::new(1));
     write(&mut storage, 1, &"--p=-p".repeat(100));
-    assert!(0 < storage.logs.archive.bytes());
+    assert!(storage.logs.archive.bytes() > 0);
     assert_eq!(count(&storage, 0..u64::MAX, false), (0, 2, 200));
     assert_eq!(count(&storage, 3..599, false), (0, 5, 198));
     assert_eq!(count(&storage, 6..8, false), (0, 8, 0));

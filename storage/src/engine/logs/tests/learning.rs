@@ -249,7 +249,7 @@ fn a_dropped_log_leaves_no_vote_and_no_archive() {
     let mut storage = open_small(&disk, &KEPT);
     fill(&mut storage, 1..206);
     join(&mut storage, 5);
-    assert!(0 < archived(&disk));
+    assert!(archived(&disk) > 0);
     storage.retain_logs(|log| log != LOG, 1).unwrap();
     for _ in 0..2 {
         let LogReport { position, promised, pending, .. } = storage.logs.report(LOG, 9);

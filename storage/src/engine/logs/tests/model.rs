@@ -412,7 +412,7 @@ impl Run {
         };
         let first = model.position.next + gone;
         let cut = if pages { kept.len() / 2 } else { 0 };
-        if 0 < cut {
+        if cut > 0 {
             self.take_page(
                 partition,
                 LogPage { first, events: kept[..cut].to_vec(), ..LogPage::default() },

@@ -107,7 +107,7 @@ fn versions_before_and_after_every_stamp_are_found() {
     for ms in 0..=300 {
         let expected = (ms / 2 * 2).min(200);
         let found = get(&memtable, &of, stamp(ms)).map(|event| event.stamp);
-        assert_eq!(found, (0 < expected).then(|| stamp(expected)));
+        assert_eq!(found, (expected > 0).then(|| stamp(expected)));
     }
 }
 

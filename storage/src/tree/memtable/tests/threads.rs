@@ -47,7 +47,7 @@ fn readers_see_whole_events_and_all_that_was_inserted() {
                 let (mut probe, mut events) = (reader, 0);
                 loop {
                     let done = done.load(Ordering::Acquire);
-                    if 0 < done {
+                    if done > 0 {
                         check(memtable, done, probe);
                         probe = probe
                             .wrapping_mul(6_364_136_223_846_793_005)

@@ -115,7 +115,7 @@ impl Part {
     /// The log here has reached `end`. A replica that catches up has events beyond its last whole cut, and so
     /// beyond that cut's watermark. Reads tell that by a watermark of zero.
     pub(super) fn grow(&mut self, end: &LogPosition) {
-        let is_catching_up = 0 < end.next && end.up_to == Stamp::ZERO;
+        let is_catching_up = end.next > 0 && end.up_to == Stamp::ZERO;
         if is_catching_up && self.end <= end.next {
             self.end_up_to = Stamp::ZERO;
         }

@@ -145,7 +145,7 @@ impl Partition {
 
     /// Whether the partition has a stored state. No jobs are handed out until it has one.
     pub(super) fn has_begun(&self) -> bool {
-        0 < self.stored.version
+        self.stored.version > 0
     }
 
     /// Adopts a state that was just read or written, unless the current one is at least as new.

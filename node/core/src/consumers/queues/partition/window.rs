@@ -155,7 +155,7 @@ impl Window {
         };
         let out = self.out.remove(&key).unwrap_or(0) + usize::from(stage.is_out());
         let out = out - usize::from(before.is_out());
-        self.out.extend((0 < out).then_some((key, out)));
+        self.out.extend((out > 0).then_some((key, out)));
         self.review(key);
     }
 

@@ -227,7 +227,7 @@ impl Handouts {
         let ready: usize = drivers.values().map(|driver| driver.partition.ready()).sum();
         self.watches.retain(|watch| {
             let has_ready =
-                |it: &u32| drivers.get(it).is_some_and(|driver| 0 < driver.partition.ready());
+                |it: &u32| drivers.get(it).is_some_and(|driver| driver.partition.ready() > 0);
             // Wake a watcher whose wait is ending, even if the jobs are reserved for others.
             let is_free = self.reserved < ready || watch.until <= now;
             if hands_out && is_free && watch.partitions.iter().any(has_ready) {
@@ -253,7 +253,7 @@ impl Handouts {
         let watched =
             |it: &JobRequest| if now < it.until { it.until } else { it.until.plus_ms(LOADING_MS) };
         let ends = self.watches.iter().map(watched).chain(self.takes.iter().map(|it| it.until));
-        let reservation = (0 < self.reserved && self.is_watched()).then_some(self.reserved_until);
+        let reservation = (self.reserved > 0 && self.is_watched()).then_some(self.reserved_until);
         earlier(ends.chain(self.chosen.iter().map(|it| it.until)).min(), reservation)
     }
 }

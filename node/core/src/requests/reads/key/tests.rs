@@ -493,7 +493,7 @@ proptest! {
         }
         for (model, gone) in models.iter_mut().zip(gone) {
             let newest = model.versions(KEY).first().map(|event| event.stamp);
-            if 0 < gone && newest.is_some_and(|newest| stamp(gone) < newest) {
+            if gone > 0 && newest.is_some_and(|newest| stamp(gone) < newest) {
                 model.let_go(stamp(gone));
             }
         }

@@ -320,7 +320,7 @@ impl Coordinator {
             Verdict::Settled(settled) => self.finish(settled),
             Verdict::Locked(_) => {
                 // The cut would have recognized an earlier try, and none can enter a later cut.
-                self.may_happen = 0 < self.queued;
+                self.may_happen = self.queued > 0;
                 self.handle_locked(now);
             }
             Verdict::Passed => {

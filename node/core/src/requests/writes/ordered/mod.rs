@@ -241,7 +241,7 @@ fn drive(
     }
     stamps.forget(context.id);
     writes.bytes -= machine.write.size();
-    if 0 < machine.queued {
+    if machine.queued > 0 {
         cuts.withdraw(context.kernel, log, context.id);
     }
     match work.probes_for.take() {
