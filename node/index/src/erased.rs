@@ -53,7 +53,7 @@ impl ErasedEntries {
     /// The writer's state is the stored one.
     pub(crate) fn note_stored(&mut self, now: Instant, writer: &mut Writer) {
         if writer.state.unerased == Some(Unerased::ThisAppend) {
-            writer.state.unerased = writer.version.map(|it| Unerased::Time(it.time.packed()));
+            writer.state.unerased = writer.version.map(|stamp| Unerased::Time(stamp.time.packed()));
             self.due = now.plus_ms(DELAY_MS);
         }
     }

@@ -32,8 +32,8 @@ impl Events {
         old: Option<&Bytes>,
         new: Option<&Bytes>,
     ) -> Result<Self, Error> {
-        let before = layout::sort_keys_in(old.map_or(&[], |it| it))?;
-        let after = layout::sort_keys_in(new.map_or(&[], |it| it))?;
+        let before = layout::sort_keys_in(old.map_or(&[], |entries| entries))?;
+        let after = layout::sort_keys_in(new.map_or(&[], |entries| entries))?;
         let entry = |sort_key: &[u8]| keys.entry(&layout::position(sort_key, key));
         let mut events = Self::default();
         for sort_key in before.difference(&after) {
@@ -42,7 +42,8 @@ impl Events {
         for sort_key in after.difference(&before) {
             events.push(entry(sort_key), Some((key.clone(), Attributes::default())));
         }
-        events.push(keys.reverse(key), new.map(|it| (it.clone(), layout::attributes(key))));
+        events
+            .push(keys.reverse(key), new.map(|entries| (entries.clone(), layout::attributes(key))));
         Ok(events)
     }
 

@@ -78,8 +78,8 @@ pub(crate) fn has_reached(
         Freshness::Offsets(ends) if !mutation::is(Mutation::QueryWithoutWaiting) => &ends[..],
         _ => &[],
     };
-    progress.iter().all(|it| it.is_some_and(|it| stage <= it.stage))
-        && progress.iter().flatten().zip(ends).all(|(it, end)| *end <= it.next)
+    progress.iter().all(|progress| progress.is_some_and(|progress| stage <= progress.stage))
+        && progress.iter().flatten().zip(ends).all(|(progress, end)| *end <= progress.next)
 }
 
 /// Replaces `Freshness::Now` by the current ends of the logs, so that a retry waits for the same
@@ -103,12 +103,14 @@ pub(crate) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
 /// Where each log ends, once it has all writes that were acknowledged before.
 async fn ends(index: &Index) -> Result<BTreeMap<u32, u64>, Error> {
     let snapshot = index.host.snapshot();
-    let is_here = |it: &u32| snapshot.homes(&index.source_info, *it).contains(&snapshot.node);
+    let is_here =
+        |partition: &u32| snapshot.homes(&index.source_info, *partition).contains(&snapshot.node);
     let (here, elsewhere): (Vec<u32>, Vec<u32>) =
         (0..index.source_info.partitions()).partition(is_here);
     let of_here = async {
         let mut ends = ends_here(index, &here).await;
-        let left: Vec<u32> = here.iter().copied().filter(|it| !ends.contains_key(it)).collect();
+        let left: Vec<u32> =
+            here.iter().copied().filter(|partition| !ends.contains_key(partition)).collect();
         ends.extend(index.ends(Start::Stamp(END), left).await?);
         Ok::<_, Error>(ends)
     };
@@ -126,7 +128,10 @@ async fn ends_here(index: &Index, partitions: &[u32]) -> BTreeMap<u32, u64> {
     }
     let request = LogRequest {
         keyspace: index.source_info.id.0,
-        partitions: partitions.iter().map(|it| (*it, LogFrom::Stamp(END.into()))).collect(),
+        partitions: partitions
+            .iter()
+            .map(|partition| (*partition, LogFrom::Stamp(END.into())))
+            .collect(),
         prefix: Blob::default(),
         action: None,
         hidden: false,
@@ -138,7 +143,7 @@ async fn ends_here(index: &Index, partitions: &[u32]) -> BTreeMap<u32, u64> {
     while let Some(item) = subscription.next().await {
         match item {
             LogItem::Batches(batches) => {
-                ends.extend(batches.iter().map(|it| (it.partition, it.next)));
+                ends.extend(batches.iter().map(|batch| (batch.partition, batch.next)));
             }
             LogItem::Gap { partition, .. } | LogItem::Refused { partition, .. } => {
                 refused.insert(partition);

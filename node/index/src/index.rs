@@ -87,7 +87,11 @@ impl Index {
         ends: &[u64],
     ) -> Vec<Option<(LogRange, RangeCount)>> {
         let range = |(progress, &to): (&Option<Progress>, &u64)| {
-            progress.map(|it| LogRange { partition: it.partition, from: it.next, to })
+            progress.map(|progress| LogRange {
+                partition: progress.partition,
+                from: progress.next,
+                to,
+            })
         };
         let ranges: Vec<_> = progress.iter().zip(ends).map(range).collect();
         let begun: Vec<LogRange> = ranges.iter().flatten().copied().collect();

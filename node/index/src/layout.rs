@@ -166,7 +166,7 @@ impl Values {
     /// The concatenated sort keys of the fields.
     pub(crate) fn sort_key(&self, bytes_max: usize) -> Vec<u8> {
         let of_field = |value: &Option<Value>| {
-            value.as_ref().map_or(vec![NO_VALUE], |it| it.sort_key(bytes_max))
+            value.as_ref().map_or(vec![NO_VALUE], |value| value.sort_key(bytes_max))
         };
         self.0.iter().flat_map(of_field).collect()
     }

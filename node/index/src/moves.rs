@@ -72,9 +72,9 @@ impl Moves {
         let mut forgotten = BTreeSet::new();
         let take = |lookup: &Lookup, answer: Response| {
             if let Response::Value { version } = answer {
-                let put = version.filter(|it| it.action == Action::Put);
-                let position = put.and_then(|it| range.position_of(&lookup.key, &it.payload.0));
-                positions.extend(position.map(|it| (lookup.key.clone(), it)));
+                let put = version.filter(|version| version.action == Action::Put);
+                let position = put.and_then(|put| range.position_of(&lookup.key, &put.payload.0));
+                positions.extend(position.map(|position| (lookup.key.clone(), position)));
             } else {
                 forgotten.insert(lookup.key.clone());
             }
@@ -88,7 +88,7 @@ impl Moves {
         let mut moved: BTreeMap<Bytes, Stamp> = stream::iter(doubtful)
             .map(|&(stamp, put)| unless_in_place(index, span.began, *stamp, put))
             .buffered(SMALL_READS)
-            .try_filter_map(|it| std::future::ready(Ok(it)))
+            .try_filter_map(|found| std::future::ready(Ok(found)))
             .try_collect()
             .await?;
         for (stamp, put) in puts.range(..=reached) {
@@ -152,5 +152,5 @@ async fn unless_in_place(
 ) -> Result<Option<(Bytes, Stamp)>, Error> {
     let key = Keys(put.partition).entry(&put.position);
     let entry = index.entries.get(key).await?;
-    Ok(entry.is_none_or(|it| began < it.stamp.0).then(|| (put.key.clone(), stamp)))
+    Ok(entry.is_none_or(|entry| began < entry.stamp.0).then(|| (put.key.clone(), stamp)))
 }

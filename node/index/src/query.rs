@@ -37,7 +37,7 @@ pub(crate) async fn answer(
     mut query: IndexQuery,
     wait_ms: u64,
 ) -> Result<IndexResponse, Error> {
-    let cursor = query.cursor.as_ref().map(|it| Cursor::decode(&it.0)).transpose()?;
+    let cursor = query.cursor.as_ref().map(|cursor| Cursor::decode(&cursor.0)).transpose()?;
     let after = match &cursor {
         Some(Cursor::Entries { after, .. }) => Some(&after[..]),
         Some(Cursor::Moves(_)) | None => None,
@@ -84,8 +84,9 @@ pub(crate) async fn answer(
         _ => freshness::stamp_of(index, &query.freshness),
     };
     let is_one_view = cursor.is_none() && entries.is_one_view;
-    let done =
-        page.add(entries.found.iter().map(|it| (it.key.clone(), Some(&it.position[..])))).await?;
+    let done = page
+        .add(entries.found.iter().map(|entry| (entry.key.clone(), Some(&entry.position[..]))))
+        .await?;
     let next = if entries.has_more || done < entries.found.len() {
         Some(Cursor::Entries { after: entries.found[done - 1].position.clone(), began })
     } else if let Some(began) = began.filter(|_| !is_one_view) {
@@ -175,6 +176,6 @@ impl Page<'_> {
         self.rows.sort_by(|one, other| self.range.order(&one.0, &other.0));
         self.rows.dedup_by(|one, other| one.0 == other.0);
         let rows = self.rows.into_iter().map(|(_, row)| row).collect();
-        IndexResponse::Page { rows, cursor: next.map(|it| it.encode().into()) }
+        IndexResponse::Page { rows, cursor: next.map(|cursor| cursor.encode().into()) }
     }
 }

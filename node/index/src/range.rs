@@ -72,11 +72,15 @@ impl<'a> Range<'a> {
     }
 
     fn matches(&self, values: &Values) -> bool {
-        let sort_key = |value: &Option<Value>| value.as_ref().map(|it| it.sort_key(usize::MAX));
+        let sort_key =
+            |value: &Option<Value>| value.as_ref().map(|value| value.sort_key(usize::MAX));
         let mut sort_keys = values.0.iter().map(sort_key);
         self.fixed.iter().all(|fixed| sort_keys.next().flatten().as_ref() == Some(fixed))
             && (self.bounds == (Bound::Unbounded, Bound::Unbounded)
-                || sort_keys.next().flatten().is_some_and(|it| self.bounds.contains(&it)))
+                || sort_keys
+                    .next()
+                    .flatten()
+                    .is_some_and(|sort_key| self.bounds.contains(&sort_key)))
     }
 
     /// The positions of a row's entries that match, in the order of the query. The cursor does not count.
@@ -114,7 +118,7 @@ fn bounds_of(query: &IndexQuery, bytes_max: usize) -> Result<Bounds, Error> {
     let lower = query.lower.as_ref().map(sort_keys).transpose()?;
     let upper = query.upper.as_ref().map(sort_keys).transpose()?;
     // A range with only one bound stays within the JSON type of that bound.
-    let kind = match [&lower, &upper].map(|it| it.as_ref().map(|(short, _)| short[0])) {
+    let kind = match [&lower, &upper].map(|bound| bound.as_ref().map(|(short, _)| short[0])) {
         [None, None] => return Ok(((Bound::Unbounded, Bound::Unbounded), vec![]..vec![u8::MAX])),
         [Some(one), Some(other)] if one != other => {
             return Err(malformed("the bounds of the query have different types"));

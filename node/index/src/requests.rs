@@ -64,7 +64,7 @@ pub async fn answer(
     }
     let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
     let specs: Vec<_> = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec).collect();
-    let named = |name: &str| specs.iter().find(|it| it.name == name);
+    let named = |name: &str| specs.iter().find(|spec| spec.name == name);
     let find = async |fixed: &[Scalar], wanted: IndexQuery| {
         let spec = named(&wanted.name).ok_or_else(|| unknown("index", &wanted.name))?;
         query::answer(&Index::open(host, source, spec)?, fixed, wanted, wait_ms).await
@@ -129,7 +129,7 @@ async fn forget(
     for dropped in snapshot
         .keyspaces
         .stored()
-        .filter(|it| !it.is_live() && it.settings.name == source.settings.name)
+        .filter(|keyspace| !keyspace.is_live() && keyspace.settings.name == source.settings.name)
     {
         for (spec, _) in snapshot.keyspaces.indexes(dropped.id) {
             let entries = Store::new(host, &spec.keyspace());

@@ -60,7 +60,9 @@ impl Store {
     /// The key's newest version, unless that is a delete.
     pub(crate) async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Version>, Error> {
         match self.host.request(self.get_request(key.into(), None)).await? {
-            Response::Value { version } => Ok(version.filter(|it| it.action == Action::Put)),
+            Response::Value { version } => {
+                Ok(version.filter(|version| version.action == Action::Put))
+            }
             _ => Err(Error::unexpected_response()),
         }
     }

@@ -228,7 +228,7 @@ impl Queues {
         );
         let response = match response {
             Response::Value { version } if !is_job => {
-                Response::Value { version: version.filter(|it| it.action == Action::Put) }
+                Response::Value { version: version.filter(|version| version.action == Action::Put) }
             }
             other => other,
         };
@@ -239,7 +239,9 @@ impl Queues {
                 }
             }
             TableRequester::Server(id, purpose) => {
-                if let Some(server) = self.servers.get_mut(&id.name).filter(|it| it.id == id) {
+                if let Some(server) =
+                    self.servers.get_mut(&id.name).filter(|server| server.id == id)
+                {
                     server.handle_answer(kernel, &mut self.io, purpose, response);
                     self.due.insert(id.name);
                 }
@@ -266,11 +268,12 @@ impl Queues {
     pub(crate) fn handle_log_grew(&mut self, kernel: &Kernel, log: LogId, end: u64) {
         let first = QueueName { keyspace: log.keyspace.0, name: "".into() };
         for (name, server) in
-            self.servers.range_mut(first..).take_while(|it| it.0.keyspace == log.keyspace.0)
+            self.servers.range_mut(first..).take_while(|(name, _)| name.keyspace == log.keyspace.0)
         {
             let keyspace = kernel.keyspaces.get_id(log.keyspace);
-            let partition =
-                keyspace.and_then(|it| kernel.cluster.partitioning(it).partition_at(log.partition));
+            let partition = keyspace.and_then(|keyspace| {
+                kernel.cluster.partitioning(keyspace).partition_at(log.partition)
+            });
             if partition.is_some_and(|partition| server.handle_grew(kernel, partition, end)) {
                 self.due.insert(name.clone());
             }
@@ -294,7 +297,8 @@ impl Queues {
     /// its clients. `None` means that the node is stopping, and ends all such requests.
     pub(crate) fn end_waits(&mut self, connection: Option<ConnectionId>) {
         self.receives.tell_all(|operation| {
-            let ends = connection.is_none_or(|it| it == operation.work.client.connection);
+            let ends =
+                connection.is_none_or(|connection| connection == operation.work.client.connection);
             if ends {
                 operation.work.end(Refusal::Stopping);
             }
@@ -384,7 +388,7 @@ impl Queues {
             }
         }
         let id = &call.state.server;
-        if let Some(server) = self.servers.get_mut(&id.name).filter(|it| it.id == *id) {
+        if let Some(server) = self.servers.get_mut(&id.name).filter(|server| server.id == *id) {
             let before = server.event_bytes();
             server.handle_read(context.kernel, &mut self.io, &call.state, answer);
             self.event_bytes += server.event_bytes().saturating_sub(before);

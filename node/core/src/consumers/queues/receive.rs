@@ -152,7 +152,7 @@ impl Receive {
             let replicas = keyspace.settings.replication.into();
             return Err(Refusal::Unavailable { reachable: 0, needed: 1, replicas });
         }
-        if placed.iter().eq(self.sources.iter().map(|(node, it)| (node, &it.partitions))) {
+        if placed.iter().eq(self.sources.iter().map(|(node, source)| (node, &source.partitions))) {
             return Ok(());
         }
         self.cancel(context, link);
@@ -178,7 +178,7 @@ impl Receive {
         let is_taking = |source: &Source| matches!(source.stage, Stage::Taking { .. });
         if !self.sources.values().any(is_taking)
             && let Some((&node, source)) =
-                self.sources.iter_mut().find(|it| it.1.stage == Stage::Ready)
+                self.sources.iter_mut().find(|(_, source)| source.stage == Stage::Ready)
         {
             let partitions = source.partitions.clone().into();
             link.ask(context, node, 0, &self.queue, ServerRequest::Take { partitions, max });

@@ -55,7 +55,7 @@ impl Queues {
             let id = (!keyspace.is_empty() || request == QueueRequest::Count)
                 .then(|| kernel.keyspace(keyspace))
                 .transpose()?;
-            QueueName { keyspace: id.map_or(0, |it| it.id.0), name: keyspace.into() }
+            QueueName { keyspace: id.map_or(0, |keyspace| keyspace.id.0), name: keyspace.into() }
         } else {
             let keyspace = kernel.keyspace(keyspace)?;
             let queue = QueueName { keyspace: keyspace.id.0, name: name.into() };
@@ -135,7 +135,7 @@ fn check(
     )?;
     match request {
         QueueRequest::Create(settings) | QueueRequest::Alter(settings) => {
-            settings.iter().try_for_each(|it| it.check()).map_err(Refusal::OutOfBounds)
+            settings.iter().try_for_each(|setting| setting.check()).map_err(Refusal::OutOfBounds)
         }
         QueueRequest::Receive { max, wait_ms } => {
             require((1..=QUEUE_BATCH_MAX).contains(max), "a request gets 1 to 1,000 jobs")?;

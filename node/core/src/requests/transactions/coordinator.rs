@@ -283,7 +283,7 @@ fn unanswered() -> Refusal {
 
 /// The times of the earliest and the latest lock that a decision commits.
 fn lock_times(commit: &Commit) -> (HybridTime, HybridTime) {
-    let times = commit.locks.iter().map(|it| it.stamp.0.time);
+    let times = commit.locks.iter().map(|lock| lock.stamp.0.time);
     times.clone().min().zip(times.max()).expect("a transaction has a step")
 }
 
@@ -292,8 +292,8 @@ fn lock_times(commit: &Commit) -> (HybridTime, HybridTime) {
 fn last_lock_of(status: &Status, attempt: &Attempt) -> Option<Stamp> {
     let Status::Committed(commit) = status else { return None };
     let is_own =
-        commit.locks.iter().all(|it| attempt.plan.place_of(it.keyspace, &it.key).is_some());
-    commit.locks.iter().map(|it| it.stamp.0).max().filter(|_| is_own)
+        commit.locks.iter().all(|lock| attempt.plan.place_of(lock.keyspace, &lock.key).is_some());
+    commit.locks.iter().map(|lock| lock.stamp.0).max().filter(|_| is_own)
 }
 
 /// The status that must be stored before the client is told that a step was refused. `floor` is the

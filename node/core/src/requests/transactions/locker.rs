@@ -105,7 +105,7 @@ fn is_among(lock: &Lock, part: &Part, first: Stamp) -> bool {
 
 /// Builds the call that releases the locks of `part` that begin at the stamp `first`.
 fn release_part(attempt: &Attempt, part: &Part, first: Stamp) -> TransactionCall {
-    let locks = (0..).zip(&part.steps).map(|(at, it)| (it.key.clone(), sibling(first, at)));
+    let locks = (0..).zip(&part.steps).map(|(at, step)| (step.key.clone(), sibling(first, at)));
     TransactionCall::release(part.log, attempt.plan.status, locks.collect())
 }
 
@@ -255,7 +255,8 @@ impl Locker {
         });
         let firsts = held.zip(&self.given_up).map(|(held, given_up)| [held, *given_up]);
         let mut parts = attempt.plan.parts.iter().zip(firsts);
-        parts.any(|(part, firsts)| firsts.iter().flatten().any(|it| is_among(lock, part, *it)))
+        parts
+            .any(|(part, firsts)| firsts.iter().flatten().any(|first| is_among(lock, part, *first)))
             || self.find_reply(lock, attempt, replies).is_some()
     }
 
@@ -338,7 +339,7 @@ fn answer_of(part: &Part, reply: TransactionReply, was_waiting: bool) -> Answer 
         Ok(TransactionAnswer::Refused { place, reason }) => {
             Answer::Refused(part.refused_step(place, reason))
         }
-        Ok(TransactionAnswer::Found { decision }) => Answer::Found(decision.map(|it| it.0)),
+        Ok(TransactionAnswer::Found { decision }) => Answer::Found(decision.map(|stamp| stamp.0)),
         Ok(_) => Answer::Failed(undecided(LOST)),
         Err(Refusal::KeyLocked) if !was_waiting => Answer::Pending,
         Err(refusal @ Refusal::Malformed(_)) => Answer::Reused(refusal),

@@ -36,7 +36,7 @@ type Suspects = BTreeMap<(StatusKey, Option<NodeId>), Vec<Lock>>;
 /// gone, or if a peer has sent a lock whose key does not belong to the lock's partition.
 fn status_of(kernel: &Kernel, lock: &Lock) -> Option<StatusKey> {
     let keyspace = kernel.keyspaces.get_id(lock.log.keyspace)?;
-    kernel.place(keyspace.id, &lock.key).filter(|it| *it == lock.log.partition)?;
+    kernel.place(keyspace.id, &lock.key).filter(|partition| *partition == lock.log.partition)?;
     let restored = (lock.stamp < keyspace.created).then_some(keyspace.id);
     Some(StatusKey { transaction: lock.transaction, restored })
 }
@@ -60,7 +60,8 @@ impl Transactions {
     /// Notifies their holders, and resolves the overdue locks whose holders cannot be asked.
     pub(super) fn follow_up_locks(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         for lock in std::mem::take(&mut writes.contested) {
-            let node = status_of(kernel, &lock).and_then(|it| node_to_ask(kernel, &lock, it));
+            let node =
+                status_of(kernel, &lock).and_then(|status| node_to_ask(kernel, &lock, status));
             if let Some((node, lock)) = node.zip(WireLock::of(&lock)) {
                 self.notify(kernel, writes, node, LockNotice::GiveWay(lock));
             }
@@ -90,7 +91,7 @@ impl Transactions {
     /// Those nodes are the replicas of the transaction's first key, because client libraries send
     /// it there.
     pub(super) fn announce_age(&mut self, id: u64, kernel: &mut Kernel) {
-        let Some(attempt) = self.tasks.get(&id).and_then(|it| it.attempt()) else { return };
+        let Some(attempt) = self.tasks.get(&id).and_then(|task| task.attempt()) else { return };
         let status = attempt.plan.status;
         let began_ms = attempt.holder.began_ms;
         self.ages.keep(status, began_ms);
@@ -124,7 +125,7 @@ impl Transactions {
             LockNotice::Overdue(locks) => {
                 let locks = locks.0.into_iter().take(TRANSACTION_STEPS_MAX);
                 let abandoned: Vec<_> = locks
-                    .filter(|it| !self.will_end_lock(&it.clone().into(), kernel, writes))
+                    .filter(|lock| !self.will_end_lock(&lock.clone().into(), kernel, writes))
                     .collect();
                 if !abandoned.is_empty() {
                     self.notify(kernel, writes, from, LockNotice::Abandoned(abandoned.into()));
@@ -132,7 +133,7 @@ impl Transactions {
             }
             LockNotice::Abandoned(locks) => {
                 let mut locks: Vec<Lock> = locks.0.into_iter().map(Lock::from).collect();
-                let Some(status) = locks.first().and_then(|it| status_of(kernel, it)) else {
+                let Some(status) = locks.first().and_then(|lock| status_of(kernel, lock)) else {
                     return;
                 };
                 locks.retain(|lock| status_of(kernel, lock) == Some(status));

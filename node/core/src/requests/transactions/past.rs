@@ -85,7 +85,7 @@ impl PastRead {
     pub(super) fn is_needed(kernel: &Kernel, request: &Request) -> bool {
         let Request::Get { keyspace, at: Some(at), .. } = request else { return false };
         !is_future(kernel, at.0)
-            && kernel.keyspace(keyspace).is_ok_and(|it| takes_transactions(kernel, &it))
+            && kernel.keyspace(keyspace).is_ok_and(|keyspace| takes_transactions(kernel, &keyspace))
     }
 
     /// Validates a get at a past time, or a [`Request::ScanAt`].
@@ -129,7 +129,10 @@ impl PastRead {
                 (None, ScanOrder::ByPartition(None) | ScanOrder::ByKey { .. }) => all_from(0),
             },
         };
-        let log = |it| LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(it) };
+        let log = |number| LogId {
+            keyspace: keyspace.id,
+            partition: partitioning.ring_partition(number),
+        };
         let unsettled = partitions.map(log).collect();
         let deadline = kernel.deadline(header);
         Ok(Self { keyspace: name, at, level, subject, unsettled, deadline })

@@ -145,7 +145,9 @@ impl Plan {
     /// The index in the client's request of the step with this keyspace and key.
     pub(super) fn place_of(&self, keyspace: u64, key: &Blob) -> Option<usize> {
         let mut steps = self.steps();
-        steps.find(|(log, step, _)| log.keyspace.0 == keyspace && step.key == key.0).map(|it| it.2)
+        steps
+            .find(|(log, step, _)| log.keyspace.0 == keyspace && step.key == key.0)
+            .map(|(.., place)| place)
     }
 
     /// Puts the outcomes of all parts into the order of the client's request. If their total size
@@ -305,7 +307,7 @@ impl EventMaker<'_> {
             }
             StepOperation::Write(events) => {
                 let events =
-                    (0..).zip(events.iter()).map(|(at, it)| self.event(asked, at, it, None));
+                    (0..).zip(events.iter()).map(|(at, new)| self.event(asked, at, new, None));
                 Operation::Write(events.collect::<Result<_, _>>()?)
             }
             StepOperation::Update(update) if update.version.is_some() => {
@@ -343,8 +345,10 @@ impl EventMaker<'_> {
         let attributes = attributes
             .encode()
             .ok()
-            .filter(|it| it.len() + Annotation::SIZE_MAX <= ATTRIBUTES_SIZE_MAX)
-            .and_then(|it| Annotation { patch_hash, ..Annotation::default() }.attach(&it))
+            .filter(|attributes| attributes.len() + Annotation::SIZE_MAX <= ATTRIBUTES_SIZE_MAX)
+            .and_then(|attributes| {
+                Annotation { patch_hash, ..Annotation::default() }.attach(&attributes)
+            })
             .ok_or(Refusal::OutOfBounds(
                 "the headers of an event in a transaction may take 65,400 bytes: shorten them",
             ))?;

@@ -149,7 +149,7 @@ impl Status {
     /// The decision to commit, if some of its locks may still be held.
     pub fn unfinished(&self) -> Option<&Commit> {
         match self {
-            Self::Committed(commit) => Some(commit).filter(|it| !it.is_finished),
+            Self::Committed(commit) => Some(commit).filter(|commit| !commit.is_finished),
             Self::Open { .. } | Self::Refused { .. } | Self::Barred { .. } => None,
         }
     }

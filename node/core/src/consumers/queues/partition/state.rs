@@ -276,7 +276,8 @@ impl State {
     /// The number of the current attempt at a job; `None` if the job is finished or dying.
     pub(crate) fn attempt(&self, offset: u64) -> Option<u32> {
         let is_open = !self.finished.contains(offset) && !self.dying.contains_key(&offset);
-        is_open.then(|| self.failed.get(&offset).map_or(1, |it| it.attempts.saturating_add(1)))
+        is_open
+            .then(|| self.failed.get(&offset).map_or(1, |failed| failed.attempts.saturating_add(1)))
     }
 
     /// Whether this attempt is the job's current one, and no other lease is stored for it.
@@ -334,7 +335,7 @@ impl State {
                     && self.run_out(attempt, settings, now_ms);
             }
             Step::DeadLetterWritten { offset, died_ms } => {
-                if self.dying.get(&offset).is_none_or(|it| it.died_ms != died_ms) {
+                if self.dying.get(&offset).is_none_or(|dying| dying.died_ms != died_ms) {
                     return false;
                 }
                 self.counts.dead += self.finish(offset..offset + 1);
@@ -342,7 +343,7 @@ impl State {
             Step::Remove { offset, stamp, retry } => return self.remove(offset, stamp, retry),
             Step::Revive { offset, stamp, ref event } => return self.revive(offset, stamp, event),
             Step::Removed { offset, stamp } => {
-                let leaving = self.leaving.get(&offset).filter(|it| it.stamp.0 == stamp);
+                let leaving = self.leaving.get(&offset).filter(|leaving| leaving.stamp.0 == stamp);
                 let Some(&Leaving { retry, .. }) = leaving else { return false };
                 self.leaving.remove(&offset);
                 self.removed.push((now_ms, offset, stamp.into()));
@@ -441,7 +442,7 @@ impl State {
         if let Some(leaving) = self.leaving.get(&offset) {
             return leaving.stamp.0 == stamp;
         }
-        if self.removed.iter().any(|&(_, at, it)| (at, it.0) == (offset, stamp)) {
+        if self.removed.iter().any(|&(_, at, removed)| (at, removed.0) == (offset, stamp)) {
             return true;
         }
         let may_leave = self.leaving.len() < LEAVING_MAX && self.finished.contains(offset);

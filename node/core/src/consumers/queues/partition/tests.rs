@@ -56,7 +56,7 @@ impl Rig {
     fn take(&mut self) -> Option<(u64, u32)> {
         while let Some(from) = self.partition.wanted_page(&self.settings) {
             let (first, end) = (from.max(self.first), self.log.len() as u64);
-            let events = (first..end.min(first + 3)).map(|it| self.logged(it)).collect();
+            let events = (first..end.min(first + 3)).map(|offset| self.logged(offset)).collect();
             self.partition.handle_page(
                 Page { from, first, lost_before: self.lost_before(), events, end },
                 &self.settings,
@@ -89,7 +89,8 @@ impl Rig {
 
     /// Writes the dead letters, and returns their offsets.
     fn write_dead_letters(&mut self) -> Vec<u64> {
-        let dying: Vec<_> = self.stored.dying.iter().map(|(at, it)| (*at, it.died_ms)).collect();
+        let dying: Vec<_> =
+            self.stored.dying.iter().map(|(at, dying)| (*at, dying.died_ms)).collect();
         for &(offset, died_ms) in &dying {
             self.partition.push(Step::DeadLetterWritten { offset, died_ms });
         }
@@ -98,7 +99,9 @@ impl Rig {
 
     /// The offset after the last event that retention has removed.
     fn lost_before(&self) -> u64 {
-        (0..self.first).rfind(|it| self.logged(*it).change.event.is_shown()).map_or(0, |it| it + 1)
+        (0..self.first)
+            .rfind(|offset| self.logged(*offset).change.event.is_shown())
+            .map_or(0, |offset| offset + 1)
     }
 
     /// Counts as storage does.
@@ -106,7 +109,8 @@ impl Rig {
         let end = self.log.len() as u64;
         let first = offsets.start.max(self.first);
         let to = offsets.end.min(end).max(first);
-        let mut jobs = (first..to).filter(|it| audience(&self.settings).gets(&self.logged(*it)));
+        let mut jobs =
+            (first..to).filter(|offset| audience(&self.settings).gets(&self.logged(*offset)));
         let events = jobs.clone().count() as u64;
         let lost = self.lost_before().saturating_sub(offsets.start);
         EventCount { first, lost, next: jobs.next().unwrap_or(to), events, end }
@@ -170,7 +174,8 @@ fn the_backlog_has_only_jobs_whatever_the_server_has_read() {
     let mut rig = Rig::new(b"--a--b-bc--", &[QueueSetting::UnfinishedMax(2)]);
     rig.marks = [(7, Marks::AGAIN.with(Marks::HIDDEN))].into();
     for (backlog, offset) in [(3, 2), (2, 5), (1, 8)] {
-        let is_expected = |it: QueueProgress| (it.backlog, it.offset) == (backlog, offset);
+        let is_expected =
+            |progress: QueueProgress| (progress.backlog, progress.offset) == (backlog, offset);
         assert!(is_expected(rig.progress()));
         let job = rig.take().unwrap();
         assert!(is_expected(rig.progress()));
@@ -360,13 +365,13 @@ proptest! {
         let rest = [7, 5, 9, 5, 0, 10, 5].into_iter().cycle().take(14 * (log.len() + 2));
         let moves = moves.into_iter().map(|(kind, index)| (kind, Some(index)));
         for (kind, index) in moves.chain(rest.map(|kind| (kind, None))) {
-            let job = index.filter(|_| !handed.is_empty()).map(|it| *it.get(&handed)).or(handed.last().copied());
+            let job = index.filter(|_| !handed.is_empty()).map(|index| *index.get(&handed)).or(handed.last().copied());
             match (kind, job) {
                 (0 | 1, _) => if let Some((offset, attempt)) = rig.take() {
                     prop_assert!(!rig.stored.finished.contains(offset));
                     let key = |offset: u64| log[usize::try_from(offset).unwrap()];
-                    let mut earlier = (0..offset).filter(|it| key(*it) == key(offset));
-                    prop_assert!(earlier.all(|it| rig.stored.finished.contains(it)));
+                    let mut earlier = (0..offset).filter(|other| key(*other) == key(offset));
+                    prop_assert!(earlier.all(|other| rig.stored.finished.contains(other)));
                     prop_assert!(attempts.insert(offset, attempt) <= Some(attempt) && attempt <= 3);
                     handed.push((offset, attempt));
                 },

@@ -157,7 +157,7 @@ impl PartitionDriver {
     }
 
     fn waiting(&self) -> usize {
-        let counted = self.counted.as_ref().map_or(0, |it| it.waiters.len());
+        let counted = self.counted.as_ref().map_or(0, |counted| counted.waiters.len());
         self.unserved.len()
             + self.describing.len()
             + counted
@@ -166,7 +166,7 @@ impl PartitionDriver {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        let size = |it: &Unserved| match &it.request {
+        let size = |unserved: &Unserved| match &unserved.request {
             ServerRequest::Settle(verdicts) => verdicts.len(),
             ServerRequest::Remove { letters, .. } => letters.len(),
             ServerRequest::Revive { letters, .. } => letters.len(),
@@ -185,10 +185,10 @@ impl PartitionDriver {
 
     /// Returns the senders of all requests that have not been answered.
     pub(super) fn into_waiters(self) -> impl Iterator<Item = Waiter> {
-        let unserved = self.unserved.into_iter().map(|it| it.waiter);
+        let unserved = self.unserved.into_iter().map(|unserved| unserved.waiter);
         let storing = self.storing.into_values().map(|(waiter, _)| waiter);
         let stored = self.awaiting_dead_letters.into_iter().map(|answer| answer.waiter);
-        let counted = self.counted.into_iter().flat_map(|it| it.waiters);
+        let counted = self.counted.into_iter().flat_map(|counted| counted.waiters);
         unserved
             .chain(self.describing)
             .chain(counted)
@@ -328,7 +328,10 @@ impl PartitionDriver {
             }
             ReadKind::Look => {
                 self.partition.pass_without_jobs(from..first, lost_before);
-                let oldest = events.first().map(|it| &it.change.event).filter(|it| it.is_shown());
+                let oldest = events
+                    .first()
+                    .map(|logged| &logged.change.event)
+                    .filter(|event| event.is_shown());
                 let oldest_ms = oldest.map(|event| event.stamp.time.physical_ms());
                 self.describe(oldest_ms);
             }
@@ -387,8 +390,10 @@ impl PartitionDriver {
         }
         if self.partition.has_begun() && !self.unserved.is_empty() {
             let ended = context.checks.ended();
-            for it in self.unserved.extract_if(.., |it| it.check <= ended).collect::<Vec<_>>() {
-                self.serve(context, it.waiter, it.request);
+            for unserved in
+                self.unserved.extract_if(.., |unserved| unserved.check <= ended).collect::<Vec<_>>()
+            {
+                self.serve(context, unserved.waiter, unserved.request);
             }
         }
         if context.expects_successor(self.number) {
@@ -522,7 +527,8 @@ impl PartitionDriver {
             return;
         };
         let key = records::jobs_key(context.name.keyspace, context.record.id, self.number);
-        let condition = self.stamp.map_or(Condition::Absent, |it| Condition::Version(it.into()));
+        let condition =
+            self.stamp.map_or(Condition::Absent, |stamp| Condition::Version(stamp.into()));
         let value = state.encode(layout);
         let write = state_table::write(key, Some(value), Bytes::new(), Some(condition));
         context.ask(

@@ -117,12 +117,12 @@ impl Handouts {
     }
 
     pub(super) fn cancel(&mut self, node: NodeId, op: u64) {
-        self.watches.retain(|it| (it.waiter.node, it.waiter.op) != (node, op));
+        self.watches.retain(|watch| (watch.waiter.node, watch.waiter.op) != (node, op));
     }
 
     pub(super) fn into_waiters(self) -> impl Iterator<Item = Waiter> {
-        let requests = self.takes.into_iter().chain(self.watches).map(|it| it.waiter);
-        requests.chain(self.chosen.into_iter().map(|it| it.waiter))
+        let requests = self.takes.into_iter().chain(self.watches).map(|request| request.waiter);
+        requests.chain(self.chosen.into_iter().map(|chosen| chosen.waiter))
     }
 
     /// Responds to all takes and watches that can be answered now.
@@ -226,8 +226,9 @@ impl Handouts {
         let hands_out = context.hands_out();
         let ready: usize = drivers.values().map(|driver| driver.partition.ready()).sum();
         self.watches.retain(|watch| {
-            let has_ready =
-                |it: &u32| drivers.get(it).is_some_and(|driver| driver.partition.ready() > 0);
+            let has_ready = |partition: &u32| {
+                drivers.get(partition).is_some_and(|driver| driver.partition.ready() > 0)
+            };
             // Wake a watcher whose wait is ending, even if the jobs are reserved for others.
             let is_free = self.reserved < ready || watch.until <= now;
             if hands_out && is_free && watch.partitions.iter().any(has_ready) {
@@ -250,19 +251,19 @@ impl Handouts {
     }
 
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
-        let watched =
-            |it: &JobRequest| if now < it.until { it.until } else { it.until.plus_ms(LOADING_MS) };
-        let ends = self.watches.iter().map(watched).chain(self.takes.iter().map(|it| it.until));
+        let watched = |watch: &JobRequest| {
+            if now < watch.until { watch.until } else { watch.until.plus_ms(LOADING_MS) }
+        };
+        let ends = self.watches.iter().map(watched).chain(self.takes.iter().map(|take| take.until));
         let reservation = (self.reserved > 0 && self.is_watched()).then_some(self.reserved_until);
-        earlier(ends.chain(self.chosen.iter().map(|it| it.until)).min(), reservation)
+        earlier(ends.chain(self.chosen.iter().map(|chosen| chosen.until)).min(), reservation)
     }
 }
 
 fn is_loading(context: &Context<'_>, drivers: &mut Drivers, request: &JobRequest) -> bool {
-    request
-        .partitions
-        .iter()
-        .any(|it| drivers.get_mut(it).is_some_and(|driver| driver.is_loading(context)))
+    request.partitions.iter().any(|partition| {
+        drivers.get_mut(partition).is_some_and(|driver| driver.is_loading(context))
+    })
 }
 
 fn send(context: &mut Context<'_>, waiter: Waiter, mut jobs: Vec<LeasedJob>, is_lone: bool) {

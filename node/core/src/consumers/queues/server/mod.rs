@@ -129,7 +129,7 @@ impl Server {
                 return Ok(());
             }
             ServerRequest::Settle(ref verdicts) => {
-                verdicts.first().map_or(0, |(it, _)| it.partition)
+                verdicts.first().map_or(0, |(receipt, _)| receipt.partition)
             }
             ServerRequest::Remove { partition, .. }
             | ServerRequest::Revive { partition, .. }
@@ -163,7 +163,7 @@ impl Server {
         }
         let keyspace = serving(kernel, &self.id.name)?;
         let until = kernel.now.mono.plus_ms(wait_ms.min(WATCH_MS));
-        let is_paused = self.record.is_some_and(|it| it.settings.is_paused);
+        let is_paused = self.record.is_some_and(|record| record.settings.is_paused);
         let recheck_ms = if is_paused { PAUSED_RECHECK_MS } else { RECHECK_MS };
         for &number in &partitions {
             let driver = self.open(kernel, &keyspace, number)?;
@@ -285,7 +285,7 @@ impl Server {
                 });
             }
             (TablePurpose::ReadSettings, Response::Value { version }) => {
-                self.handle_settings(version.as_ref().map(|it| &it.payload[..]))
+                self.handle_settings(version.as_ref().map(|version| &version.payload[..]))
             }
             (TablePurpose::ReadState { partition, known }, Response::Value { version }) => {
                 self.handle_state(kernel, partition, known, version.as_ref())
@@ -438,7 +438,8 @@ impl Server {
         get(TablePurpose::ReadSettings, records::queue_key(&self.id.name));
         let Some(record) = self.record else { return };
         for partition in partitions {
-            let known = self.drivers.get(&partition).map_or(0, |it| it.partition.stored().version);
+            let known =
+                self.drivers.get(&partition).map_or(0, |driver| driver.partition.stored().version);
             let key = records::jobs_key(self.id.name.keyspace, record.id, partition);
             get(TablePurpose::ReadState { partition, known }, key);
         }
