@@ -29,10 +29,12 @@ mod driver;
 pub mod keyspaces;
 mod local;
 mod logs;
+mod moves;
 pub mod peer;
 mod repair;
 mod requests;
 mod runtime;
+mod serving;
 mod topology;
 
 use bytes::Bytes;
@@ -51,6 +53,7 @@ pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
 pub use local::storage::{META_CLOCK, META_DISKS};
 pub use local::{executor, replica, storage};
 pub use logs::{cuts, log_link, tombstones};
+pub use moves::{RingProgress, Standstill};
 use peer::PeerMessage;
 pub use repair::{anti_entropy, bootstrap, handoff};
 pub use requests::{producers, reads, transactions, writes};
@@ -60,7 +63,6 @@ use runtime::operations::OperationIds;
 pub use topology::cluster::Cluster;
 use topology::disks::Disks;
 use topology::format::NodeFormats;
-pub use topology::moves::{RingProgress, Standstill};
 pub use topology::{cluster, disks, format, membership, outage, process, ring};
 
 impl Core {

@@ -17,6 +17,7 @@ use starling_wire::{
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
 use crate::local::storage::{StorageAnswer, StorageReport, StorageRequest};
+use crate::moves::Moves;
 use crate::repair::bootstrap::Progress;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
@@ -24,7 +25,6 @@ use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose}
 use crate::runtime::work::StorageCall;
 use crate::topology::disks::DiskState;
 use crate::topology::format;
-use crate::topology::moves::Moves;
 use links::CutLinks;
 
 /// How long a client waits for the report of a stalled disk, in milliseconds.

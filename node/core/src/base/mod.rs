@@ -1,5 +1,6 @@
 //! Values that all parts use: settings, limits, errors, quorums, and the core's inputs and outputs.
 
+pub(crate) mod batch;
 pub(crate) mod config;
 pub(crate) mod counters;
 pub mod error;

@@ -17,10 +17,10 @@ use starling_wire::{
     CertificateStatus, ChangesItem, ChangesRequest, Header, LogItem, LogRequest, Request, Response,
 };
 
+use crate::base::batch::{Batch, Produced};
 pub use crate::clock::instant::{Instant, Now, Times};
 use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::PeerMessage;
-use crate::requests::batch::{Batch, Produced};
 use crate::topology::format::NodeFormats;
 
 /// A client connection, numbered by io; never reused in one run of the node.

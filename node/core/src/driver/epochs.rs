@@ -9,11 +9,11 @@
 use starling_clock::NodeId;
 
 use crate::Core;
+use crate::moves::Others;
 use crate::peer::RingMessage;
 use crate::repair::bootstrap;
 use crate::runtime::work::Reply;
 use crate::topology::admission;
-use crate::topology::moves::Others;
 
 impl Core {
     /// Installs an epoch that is on disk now. Returns whether there was one.

@@ -20,12 +20,11 @@ use crate::consumers::changes::Subscriptions;
 use crate::consumers::changes::counts::Counts;
 use crate::consumers::groups::Groups;
 use crate::consumers::queues::Queues;
-use crate::local::serving::Serving;
-use crate::local::serving::logs::ServingLogs;
 use crate::logs::backfill::Backfill;
 use crate::logs::cuts::Cuts;
 use crate::logs::log_link::LogLink;
 use crate::logs::tombstones::Tombstones;
+use crate::moves::{Moves, Others};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::repair::bootstrap::{self, Bootstrap};
 use crate::repair::handoff::Handoff;
@@ -38,9 +37,10 @@ use crate::requests::writes::Writes;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{OperationIds, operation_of};
 use crate::runtime::work::Table;
+use crate::serving::Serving;
+use crate::serving::logs::ServingLogs;
 use crate::topology::admission::Admission;
 use crate::topology::fence::Fence;
-use crate::topology::moves::{Moves, Others};
 
 subsystems! {
     fn new(kernel: Kernel, ids: &mut OperationIds, metas: &[(String, Bytes)], profile: Profile, erasures: ErasureReport, seed: u64);

@@ -1,6 +1,5 @@
-//! This node's replica: requests to its storage, and what it serves to peers.
+//! This node's replica: the requests to its storage, and what runs on the storage threads.
 
 pub mod executor;
 pub mod replica;
-pub(crate) mod serving;
 pub mod storage;

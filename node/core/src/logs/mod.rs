@@ -4,5 +4,4 @@ pub(crate) mod backfill;
 pub mod cuts;
 pub(crate) mod follower;
 pub mod log_link;
-pub(crate) mod round_trip;
 pub mod tombstones;

@@ -1,6 +1,5 @@
 //! Coordinates reads and writes, including producers' batches, expiries, erasures and transactions.
 
-pub(crate) mod batch;
 pub(crate) mod erasing;
 pub(crate) mod expiries;
 pub mod producers;

@@ -21,6 +21,7 @@ use starling_storage::{Event, HistoryRetention, KeyspaceId, LogId};
 use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, Header, KEY_SIZE_MAX, Response, RingPhase, WireError};
 
+use crate::base::batch::Produced;
 use crate::base::config::CoreConfig;
 use crate::base::counters::Counters;
 use crate::base::error::{Refusal, StartError};
@@ -32,10 +33,9 @@ use crate::base::types::{
 use crate::clock::time::{KeptClock, Timekeeper, kept_jumped_ms, reached};
 use crate::keyspaces::{KEYSPACES, Keyspace, Keyspaces, split_stamp};
 use crate::local::storage::{Inherited, META_DISKS, StorageRequest};
-use crate::logs::round_trip::RoundTrip;
 use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
-use crate::requests::batch::Produced;
 use crate::runtime::health::{Degradation, Health, MemberHealth};
+use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::storage_health::{OUT_OF_FILES, StorageHealth};
 use crate::runtime::transition::Transition;
 use crate::topology::cluster::Cluster;

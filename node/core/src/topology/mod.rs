@@ -1,4 +1,4 @@
-//! The members, their disks and data formats, the ring, and how it changes.
+//! The members, their disks and data formats, and the ring.
 
 pub(crate) mod admission;
 pub mod cluster;
@@ -7,7 +7,6 @@ pub mod disks;
 pub(crate) mod fence;
 pub mod format;
 pub mod membership;
-pub(crate) mod moves;
 pub mod outage;
 pub mod process;
 pub mod ring;

@@ -22,13 +22,13 @@ use crate::clock::instant::Instant;
 use crate::clock::limit::Limit;
 use crate::keyspaces::{Fingerprint, RingChange};
 use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::moves::{Moves, Others};
 use crate::peer::{MemberReport, PeerMessage, RingMessage};
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
-use crate::topology::moves::{Moves, Others};
 use crate::topology::ring::Member;
 use recovery::Recovery;
 

@@ -13,9 +13,9 @@ use super::Reports;
 use crate::agreement::first_ring;
 use crate::keyspaces::Keyspaces;
 use crate::local::storage::StorageAnswer;
+use crate::moves::{Moves, Others};
 use crate::peer::MemberReport;
 use crate::runtime::kernel::Kernel;
-use crate::topology::moves::{Moves, Others};
 use crate::topology::ring::Ring;
 
 /// What this node says about itself; `sizes` is storage's answer.

@@ -27,13 +27,13 @@ use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Event, KeyspaceId, RequestId, sibling};
 
+pub use crate::base::batch::{Batch, Placed, Produced, Record, Rejected, Source};
 use crate::base::error::Refusal;
 use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::base::quorum::{Count, Quorum};
 use crate::base::types::{Instant, Output};
 use crate::keyspaces::Keyspace;
 use crate::local::replica::ReplicaAnswer;
-pub use crate::requests::batch::{Batch, Placed, Produced, Record, Rejected, Source};
 use crate::requests::writes::ordered::{self, LOST, Origin, PieceId};
 use crate::requests::writes::{Writes, check_payload, deadlines};
 use crate::runtime::context::{OperationContext, drive_ready};

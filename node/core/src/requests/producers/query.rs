@@ -8,9 +8,9 @@ use starling_storage::batch::SEQUENCES;
 use starling_storage::{KeyspaceId, RequestId};
 
 use super::sequences::{RECENT_MS, Turn};
+use crate::base::batch::Rejected;
 use crate::base::types::Instant;
 use crate::peer::ReadQuery;
-use crate::requests::batch::Rejected;
 use crate::runtime::context::OperationContext;
 use crate::runtime::kernel::Kernel;
 

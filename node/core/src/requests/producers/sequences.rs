@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use starling_storage::batch::SEQUENCES;
 
+use crate::base::batch::Source;
 use crate::clock::instant::Instant;
-use crate::requests::batch::Source;
 
 /// Producers whose numbers are known, by partition.
 const PRODUCERS_MAX: usize = 16 << 10;

@@ -11,7 +11,7 @@ use starling_wire::{KeyspaceSettings, Layout, Request, Topic};
 
 use super::{KEY, Network};
 use crate::Input;
-use crate::requests::batch::{Batch, Produced, Record, Source};
+use crate::base::batch::{Batch, Produced, Record, Source};
 
 const TOPIC: &str = "topic";
 

@@ -18,6 +18,7 @@ use starling_wire::codec::WireStamp;
 use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
 use super::{Writes, across};
+use crate::base::batch::Placed;
 use crate::base::error::Refusal;
 use crate::base::quorum::{Homes, Quorum};
 use crate::base::types::{Client, Instant};
@@ -25,7 +26,6 @@ use crate::clock::stamps::Stamps;
 use crate::logs::cuts::{Cuts, Settled, Verdict};
 use crate::peer::ordered::{Envelope, encode, needs_append};
 use crate::peer::{ConditionAnswer, PeerMessage, TransactionAnswer};
-use crate::requests::batch::Placed;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
