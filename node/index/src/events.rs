@@ -32,8 +32,8 @@ impl Events {
         old: Option<&Bytes>,
         new: Option<&Bytes>,
     ) -> Result<Self, Error> {
-        let before = layout::sort_keys_in(old.map_or(&[], |entries| entries))?;
-        let after = layout::sort_keys_in(new.map_or(&[], |entries| entries))?;
+        let before = layout::sort_keys_in(old.map_or(&[], |reverse| reverse))?;
+        let after = layout::sort_keys_in(new.map_or(&[], |reverse| reverse))?;
         let entry = |sort_key: &[u8]| keys.entry(&layout::position(sort_key, key));
         let mut events = Self::default();
         for sort_key in before.difference(&after) {

@@ -329,7 +329,7 @@ fn a_node_is_given_up_only_if_nothing_moves_and_another_is_there() {
 fn the_silence_of_a_node_counts_from_its_last_answer() {
     let request =
         Request::Group { group: "g".into(), request: starling_wire::GroupRequest::Offsets };
-    let mut rig = Rig::new(&request, |call| call.scope = Scope::Any);
+    let mut rig = Rig::new(&request, |options| options.scope = Scope::Any);
     rig.round();
     assert_eq!(rig.at(1_000, moved(990)), "wait until 1010");
     assert_eq!(rig.at(1_010, moved(1_000)), "pause; avoid 1; refresh");
@@ -472,7 +472,10 @@ fn a_write_that_did_not_happen_is_not_made_unknown_at_the_end() {
 fn a_request_that_cannot_go_on_says_whether_it_may_have_happened() {
     let aborted = || Event::Aborted("no".to_owned());
     assert_eq!(Rig::new(&put(None), |_| ()).tell(aborted()), "nothing: no");
-    assert_eq!(Rig::new(&put(None), |call| call.is_repeated = true).tell(aborted()), "unknown: no");
+    assert_eq!(
+        Rig::new(&put(None), |options| options.is_repeated = true).tell(aborted()),
+        "unknown: no"
+    );
     assert_eq!(Rig::hedged(None, 5_000).tell(aborted()), "unknown: no");
     for (sent, result) in [(false, "Closed"), (true, "unknown: node 1 stopped responding")] {
         let mut rig = Rig::new(&put(None), |_| ());
@@ -552,7 +555,7 @@ fn a_request_does_not_wait_for_a_refresh_that_stays_away() {
 #[test]
 fn a_conditional_write_is_retried_after_one_slow_refusal_if_as_much_time_is_left() {
     for (refused_ms, next) in [(230, "pause"), (270, "nothing: ")] {
-        let mut rig = Rig::new(&put(Some(Condition::Absent)), |call| call.deadline = at(500));
+        let mut rig = Rig::new(&put(Some(Condition::Absent)), |options| options.deadline = at(500));
         rig.round();
         let step = rig.at(refused_ms, error(Role::First, ErrorCode::Overloaded));
         assert!(step.starts_with(next), "{step}");
@@ -566,7 +569,8 @@ fn an_erasure_gets_time_for_each_of_its_keys() {
         let keys = (0..keys).map(|key: u32| key.to_be_bytes().to_vec().into()).collect();
         let request = starling_wire::EraseRequest::CountedKeys(keys);
         let erasure = Request::Erase { keyspace: "default".into(), request };
-        let mut rig = Rig::new(&erasure, |call| (call.scope, call.is_write) = (Scope::Any, true));
+        let mut rig =
+            Rig::new(&erasure, |options| (options.scope, options.is_write) = (Scope::Any, true));
         let until = wanted_ms + 1;
         let sent = format!("send attempt 0, stamped 0 to {until}; wake at {wanted_ms}");
         assert_eq!(rig.round(), format!("connect 1, {sent}"));

@@ -451,7 +451,7 @@ impl Proposal {
         let (number, ballot) = (self.number, self.ballot);
         let ask = |&to| ProposalOutput::Ask { to, number, ballot, value: value.cloned() };
         let voters = self.reachable.iter().filter(|node| self.quorum.homes().contains(**node));
-        self.outputs.extend(voters.map(number));
+        self.outputs.extend(voters.map(ask));
     }
 
     fn tell(&mut self, now: Instant, waiting: &BTreeSet<NodeId>, value: &Bytes) {

@@ -157,7 +157,7 @@ async fn settle(cx: &mut Context, verdicts: Vec<(JobReceipt, Verdict)>) -> Handl
     for (receipt, verdict) in verdicts {
         by_partition.entry(receipt.partition).or_default().push((receipt, verdict));
     }
-    let ask =
+    let request =
         |(partition, verdicts): (u32, Vec<_>)| (partition, ServerRequest::Settle(verdicts.into()));
     let requests = by_partition.into_iter().map(request).collect();
     let Some(outcomes) = cx.change_jobs(requests).await? else { return Ok(None) };
@@ -197,7 +197,7 @@ fn for_all_partitions(
     request: impl Fn(u32) -> ServerRequest,
 ) -> Result<Vec<(u32, ServerRequest)>, Refusal> {
     let partitions = 0..cx.keyspace_of(queue)?.partitions();
-    Ok(partitions.map(|partition| (partition, ask(partition))).collect())
+    Ok(partitions.map(|partition| (partition, request(partition))).collect())
 }
 
 /// Checks that an existing queue has the settings that a request to create it asks for.

@@ -231,7 +231,7 @@ impl Round {
         let requests = match step {
             _ if self.homes.is_empty() => Vec::new(),
             Step::Hints => {
-                let ask = |&to: &NodeId| {
+                let request = |&to: &NodeId| {
                     ReplicaRequest::new(
                         to,
                         LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }),
