@@ -44,6 +44,7 @@ pub mod plan;
 mod protocol;
 mod queues;
 pub mod report;
+mod requests;
 pub mod scale;
 mod script;
 pub mod shrink;

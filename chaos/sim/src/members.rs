@@ -12,14 +12,15 @@ use starling_core::keyspaces::DEFAULT_KEYSPACE;
 use starling_core::types::{ConnectionId, Input};
 use starling_wire::codec::{Blob, Text};
 use starling_wire::{
-    GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Header,
-    Request, RequestId, Response,
+    GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Request,
+    RequestId, Response,
 };
 
 use super::consumers::TICK_US;
 use super::event::Event;
 use super::world::{NOBODY, World, any_of};
 use crate::history::{Subscriber, Tenure};
+use crate::requests::plain_header;
 
 /// The connection of all members.
 pub(super) const MEMBERS: ConnectionId = ConnectionId(1 << 50);
@@ -162,14 +163,8 @@ impl World {
             self.consumed_at_us = self.now_us;
         }
         member.asked = Some((id, self.now_us, request.clone()));
-        let header = Header {
-            request: RequestId { client: MEMBERS.0, sequence: id },
-            attempt: 0,
-            timeout_ms: 2 * SESSION_MS,
-            epoch: 0,
-            observed: 0,
-            until: 0,
-        };
+        let name = RequestId { client: MEMBERS.0, sequence: id };
+        let header = plain_header(name, 0, 2 * SESSION_MS);
         let request = Request::Group { group: "members".into(), request };
         let input = Box::new(Input::Request { connection: MEMBERS, id, header, request });
         let way_us = self.network.way(0);

@@ -10,12 +10,13 @@
 use rand::RngExt;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
 use starling_core::types::{ConnectionId, Input};
-use starling_wire::{Durability, Header, KeyspaceSetting, Level, Request, RequestId, Response};
+use starling_wire::{Durability, KeyspaceSetting, Level, Request, RequestId, Response};
 
 use super::event::Event;
 use super::keyspaces::{draw_log_retention, is_made};
 use super::world::{NOBODY, World};
 use crate::history::{KeyspaceFacts, LogPromise};
+use crate::requests::plain_header;
 
 /// The operator's connection.
 pub(super) const OPERATOR: ConnectionId = ConnectionId(1 << 51);
@@ -89,14 +90,8 @@ impl World {
                 name: alteration.keyspace.as_str().into(),
                 settings: alteration.settings.clone().into(),
             };
-            let header = Header {
-                request: RequestId { client: OPERATOR.0, sequence: self.next_number() },
-                attempt: 0,
-                timeout_ms: REPEAT_MS,
-                epoch: 0,
-                observed: 0,
-                until: 0,
-            };
+            let name = RequestId { client: OPERATOR.0, sequence: self.next_number() };
+            let header = plain_header(name, 0, REPEAT_MS);
             let input = Input::Request { connection: OPERATOR, id: index as u64, header, request };
             let way_us = self.network.way(0);
             self.at_life(way_us, node, Event::Input(Box::new(input)));

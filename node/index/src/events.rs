@@ -43,7 +43,7 @@ impl Events {
             events.push(entry(sort_key), Some((key.clone(), Attributes::default())));
         }
         events
-            .push(keys.reverse(key), new.map(|entries| (entries.clone(), layout::attributes(key))));
+            .push(keys.reverse(key), new.map(|reverse| (reverse.clone(), layout::attributes(key))));
         Ok(events)
     }
 

@@ -232,7 +232,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    fn take_request(&mut self, index: usize, operation: &'an Operation) {
+    fn take_request(&mut self, index: usize, operation: &'a Operation) {
         let Some(key) = operation.key() else { return };
         let (keyspace, from_us) = (operation.keyspace.as_str(), operation.from_us);
         for (id, action, payload) in operation.events() {
@@ -243,7 +243,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    fn take_operation(&mut self, index: usize, operation: &'an Operation) {
+    fn take_operation(&mut self, index: usize, operation: &'a Operation) {
         let Some(keyspace) = self.history.keyspaces.get(&operation.keyspace) else { return };
         let Some(key) = operation.key() else { return };
         let of_key = self.keys.entry((operation.keyspace.as_str(), key)).or_default();

@@ -7,12 +7,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use starling_core::types::Input;
-use starling_wire::{EraseResponse, Header, Request, Response, codec};
+use starling_wire::{EraseResponse, Request, Response, codec};
 
 use super::{ERASURES, TOPIC};
 use crate::clients::reply_of;
-use crate::event::Event;
 use crate::history::{Look, Reply};
+use crate::requests::plain_header;
 use crate::world::World;
 
 /// How long nodes may take for a request, in milliseconds.
@@ -39,22 +39,13 @@ impl World {
         input: impl FnOnce(u64) -> Input,
     ) {
         let id = ERASURES.0 + self.next_number();
-        let way_us = self.network.way(0);
-        if self.nodes[node].running.is_some() {
+        if self.post(node, input(id)) {
             self.erasures.awaited.insert(id, awaited);
-            self.at_life(way_us, node, Event::Input(Box::new(input(id))));
         }
     }
 
     pub(super) fn ask_erasing(&mut self, node: usize, request: Request, awaited: Awaited) {
-        let header = Header {
-            request: self.new_request(),
-            attempt: 0,
-            timeout_ms: TIMEOUT_MS,
-            epoch: 0,
-            observed: 0,
-            until: 0,
-        };
+        let header = plain_header(self.new_request(), 0, TIMEOUT_MS);
         let input = |id| Input::Request { connection: ERASURES, id, header, request };
         self.post_erasing(node, awaited, input);
     }

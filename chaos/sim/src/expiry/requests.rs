@@ -11,13 +11,13 @@ use starling_storage::batch::{Head, NewRecord, Writer};
 use starling_storage::{Action, Attributes, RequestId, TTL_HEADER, Ttl, sibling};
 use starling_wire::codec::{Blob, WireAttributes};
 use starling_wire::{
-    Condition, ErrorKind, Expectation, Header, KeyEvents, Level, NewEvent, Request, Response,
+    Condition, ErrorKind, Expectation, KeyEvents, Level, NewEvent, Request, Response,
 };
 
 use super::{EXPIRY, KEYS};
 use crate::clients::reply_of;
-use crate::event::Event;
 use crate::history::{Attempt, Outcome, Reply, TimedRead, TimedWrite};
+use crate::requests::plain_header;
 use crate::topics::outcome;
 use crate::workload::key_of;
 use crate::world::{WALL_MS, World};
@@ -62,11 +62,9 @@ impl World {
         awaited: Awaited,
         input: impl FnOnce(u64) -> Input,
     ) -> u64 {
-        let (id, way_us) = (EXPIRY.0 + self.next_number(), self.network.way(0));
+        let id = EXPIRY.0 + self.next_number();
         self.expiry.awaited.insert(id, awaited);
-        if self.nodes[node].running.is_some() {
-            self.at_life(way_us, node, Event::Input(Box::new(input(id))));
-        }
+        self.post(node, input(id));
         id
     }
 
@@ -77,14 +75,7 @@ impl World {
         request: Request,
         awaited: Awaited,
     ) -> u64 {
-        let header = Header {
-            request: name,
-            attempt,
-            timeout_ms: TIMEOUT_MS,
-            epoch: 0,
-            observed: 0,
-            until: 0,
-        };
+        let header = plain_header(name, attempt, TIMEOUT_MS);
         self.post_timed(node, awaited, |id| Input::Request {
             connection: EXPIRY,
             id,

@@ -11,12 +11,13 @@ use futures_util::future::LocalBoxFuture;
 use starling_client_core::{Health, Session};
 use starling_clock::{NodeId, Stamp};
 use starling_core::types::ConnectionId;
-use starling_core::{Health, Instant, Snapshot};
+use starling_core::{Health as _, Instant, Snapshot};
 use starling_index::{ClockReading, Error};
 use starling_storage::KeyspaceId;
 use starling_wire::{Header, IndexResponse, LogItem, LogRequest, Request, RequestId, Response};
 
 use super::queries::Asked;
+use crate::requests::plain_header;
 
 /// See the module documentation.
 pub(super) struct Link {
@@ -58,14 +59,7 @@ pub(super) enum Command {
 
 /// The header of a request without an id.
 pub(super) fn header(timeout_ms: u32) -> Header {
-    Header {
-        request: RequestId::default(),
-        attempt: 0,
-        timeout_ms,
-        epoch: 0,
-        observed: 0,
-        until: 0,
-    }
+    plain_header(RequestId::default(), 0, timeout_ms)
 }
 
 impl Link {

@@ -25,9 +25,10 @@ use std::collections::BTreeMap;
 use futures_channel::oneshot;
 use rand::RngExt;
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
-use starling_wire::{Header, KeyspaceSettings, Layout, LogRetention, Request, Response};
+use starling_wire::{KeyspaceSettings, Layout, LogRetention, Request, Response};
 
 use crate::event::Event;
+use crate::requests::plain_header;
 use crate::world::{NOBODY, World};
 use queries::OpenQuery;
 use service::{Process, Service, Subscriber};
@@ -145,13 +146,10 @@ impl World {
         if self.nodes[node].running.is_none() {
             return false;
         }
-        let header = Header { request: self.new_request(), ..link::header(TIMEOUT_MS) };
+        let header = plain_header(self.new_request(), 0, TIMEOUT_MS);
         let id = self.next_number();
         self.indexes.awaited.insert(id, awaited);
-        let input = Input::Request { connection: INDEXES, id, header, request };
-        let way_us = self.network.way(0);
-        self.at_life(way_us, node, Event::Input(Box::new(input)));
-        true
+        self.post(node, Input::Request { connection: INDEXES, id, header, request })
     }
 
     /// Passes the response to request `id` to the simulated client or index task that waits for it.

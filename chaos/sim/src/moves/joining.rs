@@ -10,11 +10,12 @@ use rand::{Rng, RngExt};
 use starling_clock::NodeId;
 use starling_core::types::{ConnectionId, Input};
 use starling_storage::{CrashMode, SimDisk};
-use starling_wire::{Header, Request, RequestId, Response, RingRequest, RingResponse};
+use starling_wire::{Request, RequestId, Response, RingRequest, RingResponse};
 
 use crate::event::Event;
 use crate::history::IncidentKind;
 use crate::node::{Entry, Node, address_of};
+use crate::requests::plain_header;
 use crate::world::World;
 
 /// The connection of all nodes that ask to join.
@@ -73,14 +74,8 @@ impl World {
         request: Request,
     ) {
         let node = node.unwrap_or_else(|| self.any_node());
-        let header = Header {
-            request: RequestId { client: connection.0, sequence: self.next_number() },
-            attempt: 0,
-            timeout_ms: TIMEOUT_MS,
-            epoch: 0,
-            observed: 0,
-            until: 0,
-        };
+        let name = RequestId { client: connection.0, sequence: self.next_number() };
+        let header = plain_header(name, 0, TIMEOUT_MS);
         let way_us = self.network.way(0);
         let input = Input::Request { connection, id, header, request };
         self.at_life(way_us, node, Event::Input(Box::new(input)));

@@ -5,12 +5,12 @@
 use starling_core::types::Input;
 use starling_storage::RequestId;
 use starling_wire::{
-    Header, JobReceipt, LeasedJob, QueueRequest, QueueResponse, Request, Response, Verdict, codec,
+    JobReceipt, LeasedJob, QueueRequest, QueueResponse, Request, Response, Verdict, codec,
 };
 
 use super::{ORDERS, QUEUES};
-use crate::event::Event;
 use crate::history::{Handout, JobHistory, JobPlace, Look, SentVerdict};
+use crate::requests::plain_header;
 use crate::world::World;
 
 /// How long nodes may take for a request, in milliseconds.
@@ -50,19 +50,9 @@ impl World {
         awaited: Awaited,
     ) -> u64 {
         let id = self.next_number();
-        let header = Header {
-            request: name,
-            attempt,
-            timeout_ms: TIMEOUT_MS,
-            epoch: 0,
-            observed: 0,
-            until: 0,
-        };
-        let way_us = self.network.way(0);
-        if self.nodes[node].running.is_some() {
+        let header = plain_header(name, attempt, TIMEOUT_MS);
+        if self.post(node, Input::Request { connection: QUEUES, id, header, request }) {
             self.queues.awaited.insert(id, awaited);
-            let input = Input::Request { connection: QUEUES, id, header, request };
-            self.at_life(way_us, node, Event::Input(Box::new(input)));
         }
         id
     }

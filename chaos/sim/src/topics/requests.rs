@@ -12,17 +12,17 @@ use starling_storage::batch::{Head, NewRecord, Writer};
 use starling_storage::{Action, RequestId};
 use starling_wire::codec::{Blob, WireAttributes};
 use starling_wire::{
-    Condition, ErrorKind, Header, KeyEvents, KeyspaceStep, Level, NewEvent, Request, Response,
+    Condition, ErrorKind, KeyEvents, KeyspaceStep, Level, NewEvent, Request, Response,
 };
 
 use super::TOPICS;
 use super::tellers::Page;
 use crate::clients::reply_of;
-use crate::event::Event;
 use crate::history::{
     Attempt, Deletion, KeyRead, Outcome, Place, Posting, Reply, SentRecord, Statement, TopicWrite,
     Transfer, WriteKind,
 };
+use crate::requests::plain_header;
 use crate::world::{WALL_MS, World};
 
 /// How long nodes may take for a request, in milliseconds.
@@ -89,12 +89,15 @@ impl World {
         RequestId { client: TOPICS.0 + self.next_number(), sequence: 0 }
     }
 
-    fn post(&mut self, node: usize, awaited: Awaited, input: impl FnOnce(u64) -> Input) -> u64 {
-        let (id, way_us) = (TOPICS.0 + self.next_number(), self.network.way(0));
+    fn post_for_topics(
+        &mut self,
+        node: usize,
+        awaited: Awaited,
+        input: impl FnOnce(u64) -> Input,
+    ) -> u64 {
+        let id = TOPICS.0 + self.next_number();
         self.topics.awaited.insert(id, awaited);
-        if self.nodes[node].running.is_some() {
-            self.at_life(way_us, node, Event::Input(Box::new(input(id))));
-        }
+        self.post(node, input(id));
         id
     }
 
@@ -105,15 +108,13 @@ impl World {
         request: Request,
         awaited: Awaited,
     ) -> u64 {
-        let header = Header {
-            request: name,
-            attempt,
-            timeout_ms: TIMEOUT_MS,
-            epoch: 0,
-            observed: 0,
-            until: 0,
-        };
-        self.post(node, awaited, |id| Input::Request { connection: TOPICS, id, header, request })
+        let header = plain_header(name, attempt, TIMEOUT_MS);
+        self.post_for_topics(node, awaited, |id| Input::Request {
+            connection: TOPICS,
+            id,
+            header,
+            request,
+        })
     }
 
     pub(super) fn send_new(&mut self, node: usize, request: Request, awaited: Awaited) -> u64 {
@@ -161,7 +162,10 @@ impl World {
         }
         let (keyspace, timeout_ms) = (self.history.keyspaces[topic].id, TIMEOUT_MS.into());
         let batch = Box::new(Batch { keyspace, partition, source, records, timeout_ms });
-        self.post(node, Awaited::Writes(topic, attempts), |id| Input::Produce { id, batch })
+        self.post_for_topics(node, Awaited::Writes(topic, attempts), |id| Input::Produce {
+            id,
+            batch,
+        })
     }
 
     /// Sends a put, or without a value a delete.

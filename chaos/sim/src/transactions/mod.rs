@@ -21,9 +21,10 @@ use rand::RngExt;
 use starling_clock::Stamp;
 use starling_core::types::{ConnectionId, Input};
 use starling_storage::RequestId;
-use starling_wire::{Header, KeyspaceSettings, Layout, Request};
+use starling_wire::{KeyspaceSettings, Layout, Request};
 
 use crate::event::Event;
+use crate::requests::plain_header;
 use crate::world::{NOBODY, World};
 
 /// The connection of all these clients.
@@ -198,19 +199,9 @@ impl World {
     ) {
         let node = self.any_node();
         let id = self.next_number();
-        let header = Header {
-            request: name,
-            attempt,
-            timeout_ms: TIMEOUT_MS,
-            epoch: 0,
-            observed: 0,
-            until: 0,
-        };
-        let way_us = self.network.way(0);
-        if self.nodes[node].running.is_some() {
+        let header = plain_header(name, attempt, TIMEOUT_MS);
+        if self.post(node, Input::Request { connection: TRANSACTIONS, id, header, request }) {
             self.transactions.awaited.insert(id, awaited);
-            let input = Input::Request { connection: TRANSACTIONS, id, header, request };
-            self.at_life(way_us, node, Event::Input(Box::new(input)));
         }
     }
 

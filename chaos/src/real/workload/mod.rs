@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn one_seed_asks_the_same_and_payloads_are_unique() {
         for kind in WorkloadKind::value_variants() {
-            let asks = |seed| {
+            let draw = |seed| {
                 let mut random = ChaCha8Rng::seed_from_u64(seed);
                 let mut workload = kind.client();
                 let one = |number| {
@@ -203,8 +203,8 @@ mod tests {
                 let commands: Vec<Command> = (0..3_000).map(one).collect();
                 (commands, workload.keys())
             };
-            assert_eq!(asks(1), asks(1));
-            let (commands, keys) = asks(2);
+            assert_eq!(draw(1), draw(1));
+            let (commands, keys) = draw(2);
             let mut payloads = BTreeSet::new();
             for command in commands {
                 let (key, events) = match command {

@@ -203,8 +203,8 @@ fn events_of_a_keyspace_that_is_not_known_are_refused_until_it_is() {
     unknown.keyspace = KeyspaceId(7);
     let write = write(1, false, vec![encode_event(&unknown)]);
     assert_eq!(outcomes(&mut rig, write), [WriteOutcome::NoKeyspace]);
-    let asks = |output: &Output| matches!(output, Output::PushPull { to: NodeId(2), .. });
-    assert!(rig.outputs.iter().any(requests), "it compares what both know");
+    let is_push_pull = |output: &Output| matches!(output, Output::PushPull { to: NodeId(2), .. });
+    assert!(rig.outputs.iter().any(is_push_pull), "it compares what both know");
 }
 
 proptest! {

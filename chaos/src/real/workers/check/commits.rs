@@ -4,11 +4,9 @@
 //! Commits whose outcome is unknown need no record, and neither do the client's automatic ones: they
 //! can only name offsets that the member has reached.
 
-use std::fmt;
-
 use starling_sim::check::{Guarantee, Violation};
 
-use super::{evidence, seconds};
+use super::timeline;
 
 /// What a session has learned.
 #[derive(Clone, Copy, Debug)]
@@ -21,45 +19,30 @@ pub(in crate::real::workers) enum Fact {
     Stored(u64),
 }
 
-/// A fact, and when it was learned.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::real::workers) struct Step {
-    pub(in crate::real::workers) fact: Fact,
-    pub(in crate::real::workers) at_us: u64,
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {}: {:?}", seconds(self.at_us), self.fact)
-    }
-}
+pub(in crate::real::workers) type Step = timeline::Step<Fact>;
 
 /// Judges the steps of a group.
 pub(in crate::real::workers) fn check(group: &str, steps: &[Step]) -> Option<Violation> {
     let mut committed = 0_u64;
     let mut reached = 0_u64;
-    for (index, step) in steps.iter().enumerate() {
-        let what = match step.fact {
+    timeline::first_violation(Guarantee::Groups, steps, |fact| {
+        match fact {
             Fact::Received(offset) | Fact::Stored(offset) if offset < committed => {
-                format!("the group {group} went back to {offset} after {committed} was committed")
+                return Err(format!(
+                    "the group {group} went back to {offset} after {committed} was committed"
+                ));
             }
             Fact::Received(offset) | Fact::Stored(offset) if reached < offset => {
-                format!("the group {group} is at {offset}, and has never received {reached}")
+                return Err(format!(
+                    "the group {group} is at {offset}, and has never received {reached}"
+                ));
             }
-            Fact::Received(offset) => {
-                reached = reached.max(offset + 1);
-                continue;
-            }
-            Fact::Committed(offset) => {
-                committed = committed.max(offset);
-                continue;
-            }
-            Fact::Stored(_) => continue,
-        };
-        let evidence = evidence(&steps[..=index]);
-        return Some(Violation { guarantee: Guarantee::Groups, at_us: step.at_us, what, evidence });
-    }
-    None
+            Fact::Received(offset) => reached = reached.max(offset + 1),
+            Fact::Committed(offset) => committed = committed.max(offset),
+            Fact::Stored(_) => {}
+        }
+        Ok(())
+    })
 }
 
 #[cfg(test)]

@@ -1,11 +1,9 @@
 //! G28: a job never comes after its acknowledgement was answered, and none is passed over. All jobs
 //! have the same key and are in one log, so they must come in the order of their offsets.
 
-use std::fmt;
-
 use starling_sim::check::{Guarantee, Violation};
 
-use super::{evidence, seconds};
+use super::timeline;
 
 /// What a session has done or learned.
 #[derive(Clone, Copy, Debug)]
@@ -20,49 +18,29 @@ pub(in crate::real::workers) enum Fact {
     Oldest(u64),
 }
 
-/// A fact, and when it was learned.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::real::workers) struct Step {
-    pub(in crate::real::workers) fact: Fact,
-    pub(in crate::real::workers) at_us: u64,
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {}: {:?}", seconds(self.at_us), self.fact)
-    }
-}
+pub(in crate::real::workers) type Step = timeline::Step<Fact>;
 
 /// Judges the steps of a queue.
 pub(in crate::real::workers) fn check(queue: &str, steps: &[Step]) -> Option<Violation> {
     // The jobs below the first offset are done, and those below the second one may be.
     let mut done = 0_u64;
     let mut perhaps_done = 0_u64;
-    for (index, step) in steps.iter().enumerate() {
-        let what = match step.fact {
+    timeline::first_violation(Guarantee::Queues, steps, |fact| {
+        match fact {
             Fact::Received(offset) | Fact::Oldest(offset) if offset < done => {
-                format!("the queue {queue} went back to the finished job {offset}")
+                return Err(format!("the queue {queue} went back to the finished job {offset}"));
             }
             Fact::Received(offset) | Fact::Oldest(offset) if perhaps_done < offset => {
-                format!("the queue {queue} is at {offset}, and job {perhaps_done} is unfinished")
+                return Err(format!(
+                    "the queue {queue} is at {offset}, and job {perhaps_done} is unfinished"
+                ));
             }
-            Fact::Received(offset) | Fact::Oldest(offset) => {
-                done = offset;
-                continue;
-            }
-            Fact::Acknowledging(offset) => {
-                perhaps_done = perhaps_done.max(offset + 1);
-                continue;
-            }
-            Fact::Acknowledged(offset) => {
-                done = done.max(offset + 1);
-                continue;
-            }
-        };
-        let evidence = evidence(&steps[..=index]);
-        return Some(Violation { guarantee: Guarantee::Queues, at_us: step.at_us, what, evidence });
-    }
-    None
+            Fact::Received(offset) | Fact::Oldest(offset) => done = offset,
+            Fact::Acknowledging(offset) => perhaps_done = perhaps_done.max(offset + 1),
+            Fact::Acknowledged(offset) => done = done.max(offset + 1),
+        }
+        Ok(())
+    })
 }
 
 #[cfg(test)]

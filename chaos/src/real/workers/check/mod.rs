@@ -3,6 +3,7 @@
 
 pub(super) mod commits;
 pub(super) mod jobs;
+mod timeline;
 pub(super) mod values;
 
 /// Steps that a violation shows, up to the one that breaks the guarantee.
