@@ -40,11 +40,6 @@ impl<P> StateTable<P> {
         Self { connection, client, last: 0, asked: BTreeMap::new(), unsent: VecDeque::new() }
     }
 
-    /// The number of the latest request. All later requests have greater numbers.
-    pub(crate) fn last(&self) -> u64 {
-        self.last
-    }
-
     /// An id that no request of any node has.
     pub(crate) fn draw_id(&mut self) -> RequestId {
         self.last += 1;

@@ -1,5 +1,5 @@
 //! How a node becomes the coordinator of a group: it raises the term, then reads what earlier
-//! coordinators have left.
+//! coordinators have left. Meanwhile the group's requests wait.
 
 use starling_clock::NodeId;
 use starling_wire::codec::List;
@@ -10,13 +10,25 @@ use starling_wire::{
 use super::members::Members;
 use super::numbering::next_term;
 use super::records::{self, GROUPS};
-use super::{Asked, Group, Groups, Purpose};
-use crate::consumers::state_table;
+use super::tasks::{Call, Context, Failure, Outcome, version_in};
+use super::{Asked, Group, Groups};
+use crate::consumers::state_table::{self, get, scan};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
+use crate::runtime::task::Task;
 
-/// Coordinators before this one whose members are looked for.
+/// How many earlier terms are searched for the group's members.
 const TERMS_SEARCHED: u64 = 4;
+
+/// The result of an election.
+#[derive(Debug)]
+pub(super) enum Election {
+    /// This node has raised the term, and has read this state of the group.
+    Won(Box<Group>),
+    /// The group does not exist, and the requests that waited at the start would not create it.
+    NoSuchGroup,
+}
+
 /// The node that should coordinate a group now: the first home replica of its term that can. This
 /// node if nobody has had a group yet, and no node if this one is cut off from those replicas. Nodes
 /// may disagree for a while; the term decides.
@@ -30,126 +42,194 @@ pub(crate) fn coordinator(kernel: &Kernel, group: &str) -> Option<NodeId> {
     kernel.server_among(kernel.cluster.homes_of(keyspace, partition).iter().copied())
 }
 
+/// Makes this node the coordinator. Only with `may_create` does that create a missing group.
+async fn elect(cx: &mut Context, name: &str, may_create: bool) -> Result<Election, Failure> {
+    let mut group = Group::default();
+    if !raise_term(cx, name, &mut group, may_create).await? {
+        return Ok(Election::NoSuchGroup);
+    }
+    let has_members = resume_members(cx, name, &mut group).await?;
+    // An earlier release may have counted generations past the numbers of the new term.
+    let needs_higher_term = has_members && !group.members.can_rebalance();
+    if needs_higher_term && !raise_term(cx, name, &mut group, may_create).await? {
+        return Ok(Election::NoSuchGroup);
+    }
+    read_offsets(cx, name, &mut group).await?;
+    Ok(Election::Won(Box::new(group)))
+}
+
+/// Takes the next term by a conditional write. Returns `false` if the group does not exist and
+/// must not be created.
+async fn raise_term(
+    cx: &mut Context,
+    name: &str,
+    group: &mut Group,
+    may_create: bool,
+) -> Result<bool, Failure> {
+    let version = read_term(cx, name, may_create).await?;
+    let stored = version.as_ref().and_then(|version| records::decode_term(&version.payload));
+    // A deleted group keeps its term, but not its name.
+    let exists = stored.as_ref().is_some_and(|(_, stored_name)| !stored_name.is_empty());
+    if !exists && !may_create {
+        return Ok(false);
+    }
+    let last_term = stored.map_or(0, |(term, _)| term);
+    if group.term != 0 && group.term != last_term {
+        // Another node has been elected since this one read the members.
+        return Err(Failure::Deposed);
+    }
+    let term = next_term(last_term, group.members.generation());
+    let condition = version.map_or(Condition::Absent, |version| Condition::Version(version.stamp));
+    match cx
+        .request(records::write_term(name, records::encode_term(name, term), Some(condition)))
+        .await
+    {
+        Response::Written { .. } => {}
+        other => return Err(other.into()),
+    }
+    group.term = term;
+    group.members.enter_term(term);
+    Ok(true)
+}
+
+/// Reads the record of the term. The first group of a cluster also creates the keyspace of groups.
+async fn read_term(
+    cx: &mut Context,
+    name: &str,
+    may_create: bool,
+) -> Result<Option<Version>, Failure> {
+    let lacks_keyspace = |response: &Response| matches!(response, Response::Error(error) if error.code == ErrorCode::KeyspaceUnknown);
+    loop {
+        let response = cx.request(get(records::term_key(name))).await;
+        if !lacks_keyspace(&response) {
+            return version_in(response);
+        }
+        let request = if may_create { state_table::create() } else { state_table::find() };
+        match cx.request(request).await {
+            Response::KeyspaceCreated { .. } | Response::KeyspaceAltered { .. } => {}
+            response if !may_create && lacks_keyspace(&response) => return Ok(None),
+            other => return Err(other.into()),
+        }
+        // Only the keyspace's settings tell where the group belongs.
+        if !cx.kernel(|kernel| coordinator(kernel, name) == Some(kernel.node())) {
+            return Err(Failure::Misplaced);
+        }
+    }
+}
+
+/// Takes over the members of the latest earlier term that has stored any. Returns whether one has.
+async fn resume_members(cx: &mut Context, name: &str, group: &mut Group) -> Result<bool, Failure> {
+    // A coordinator may not have lasted long enough to write its members.
+    for term in (group.term.saturating_sub(TERMS_SEARCHED)..group.term).rev() {
+        let version = version_in(cx.request(get(records::members_key(name, term))).await)?;
+        group.used_ms = version.as_ref().map_or(0, records::used_ms);
+        let Some(generation) = version.and_then(|found| records::decode_members(&found.payload))
+        else {
+            continue;
+        };
+        cx.kernel(|kernel| {
+            group.members.resume(kernel.now.mono, generation);
+            if !group.members.is_empty() {
+                group.note_used(kernel);
+            }
+        });
+        // The members of `term` stay until the next coordinator has found newer ones.
+        let older = records::members_key(name, term.saturating_sub(1));
+        cx.send(Call::Request(records::write(older, None)));
+        return Ok(true);
+    }
+    Ok(false)
+}
+
+async fn read_offsets(cx: &mut Context, name: &str, group: &mut Group) -> Result<(), Failure> {
+    let mut cursor = None;
+    loop {
+        let prefix = records::offsets_prefix(name).into_bytes().into();
+        match cx.request(scan(prefix, cursor)).await {
+            Response::Page { rows, cursor: next } => {
+                group.note_stored(name, rows.0);
+                cursor = next;
+            }
+            other => return Err(other.into()),
+        }
+        if cursor.is_none() {
+            return Ok(());
+        }
+    }
+}
+
 impl Groups {
-    /// Takes the next step towards coordinating an open group.
-    pub(super) fn handle_election(
+    /// Starts an election for the requests that wait for an open group.
+    pub(super) fn begin_election(&mut self, kernel: &mut Kernel, group: &str) {
+        let known = self.open.get_mut(group).expect("the caller has opened it");
+        known.waiting_at_election = known.waiting.len();
+        let may_create = known.waiting.iter().any(|asked| creates_group(&asked.request));
+        let name = group.to_owned();
+        let task = Task::new(|mut cx| async move {
+            Outcome::Election(elect(&mut cx, &name, may_create).await)
+        });
+        self.spawn(kernel, Some(group), task);
+    }
+
+    /// Serves or refuses the requests that have waited for the election.
+    pub(super) fn end_election(
         &mut self,
         kernel: &mut Kernel,
         group: &str,
-        purpose: &Purpose,
-        response: Response,
+        result: Result<Election, Failure>,
     ) {
-        let known = self.open.get_mut(group).expect("the caller has checked it");
-        match (purpose, response) {
-            // Nobody has had a group yet.
-            (Purpose::Find, Response::Error(error)) if error.code == ErrorCode::KeyspaceUnknown => {
-                self.answer_unknown(kernel, group);
-            }
-            (Purpose::Read, Response::Error(error)) if error.code == ErrorCode::KeyspaceUnknown => {
-                if known.is_asked_only() {
-                    return self.ask(group, Purpose::Find, state_table::find());
-                }
-                self.ask(group, Purpose::Create, state_table::create());
-            }
-            (Purpose::Create, Response::KeyspaceCreated { .. })
-            | (Purpose::Find, Response::KeyspaceAltered { .. }) => {
-                // Now it is known where the group belongs.
-                match coordinator(kernel, group) {
-                    Some(node) if node == kernel.node() => self.read_term(group),
-                    other => self.give_up(kernel, group, other),
-                }
-            }
-            (Purpose::Read, Response::Value { version }) => {
-                self.raise_term(kernel, group, version);
-            }
-            (&Purpose::Raise(term), Response::Written { .. }) => {
-                let has_members = std::mem::replace(&mut known.term, term) != 0;
-                known.members.enter_term(term);
-                if has_members {
-                    self.read_offsets(group, None);
-                } else {
-                    self.read_members(group, term - 1);
-                }
-            }
-            (&Purpose::Members(term), Response::Value { version }) => {
-                known.used_ms = version.as_ref().map_or(0, records::used_ms);
-                let generation = version.and_then(|it| records::decode_members(&it.payload));
-                if let Some(generation) = generation {
-                    known.members.resume(kernel.now.mono, generation);
-                    if !known.members.is_empty() {
-                        known.note_used(kernel);
-                    }
-                    let can_rebalance = known.members.can_rebalance();
-                    // Those of `term` stay until the next coordinator has found newer ones.
-                    let before = records::members_key(group, term.saturating_sub(1));
-                    self.write(group, Purpose::Unawaited, (before, None), None);
-                    if !can_rebalance {
-                        // An earlier release has counted past the numbers of this term.
-                        return self.read_term(group);
-                    }
-                } else if term > 0 && known.term < term + TERMS_SEARCHED {
-                    // That coordinator has not lasted long enough to write them.
-                    return self.read_members(group, term - 1);
-                }
-                self.read_offsets(group, None);
-            }
-            (Purpose::Offsets, Response::Page { rows, cursor }) => {
-                known.note_stored(group, rows.0);
-                if cursor.is_some() {
-                    self.read_offsets(group, cursor);
-                    return;
-                }
-                known.is_ready = true;
-                known.ready_at = kernel.now.mono;
-                for asked in std::mem::take(&mut known.waiting) {
+        let known = self.open.get_mut(group).expect("its task was not cancelled");
+        match result {
+            Ok(Election::Won(elected)) => {
+                let waiting = std::mem::take(&mut known.waiting);
+                *known = Group { is_ready: true, ready_at: kernel.now.mono, ..*elected };
+                for asked in waiting {
                     self.serve(kernel, group, asked);
                 }
             }
-            // Another node was faster, or the database does not answer.
-            (_, Response::Error(error)) => self.fail(kernel, group, &error),
-            _ => self.give_up(kernel, group, None),
+            Ok(Election::NoSuchGroup) => {
+                // The group may have been created before the later requests came.
+                for Asked { client, request, .. } in
+                    known.waiting.drain(..known.waiting_at_election)
+                {
+                    kernel.answer(client, Response::Group(answer_without_group(&request)));
+                }
+                if known.waiting.is_empty() {
+                    self.open.remove(group);
+                } else {
+                    self.begin_election(kernel, group);
+                }
+            }
+            Err(Failure::Database(error)) => {
+                for Asked { client, .. } in known.waiting.drain(..) {
+                    kernel.answer(client, Response::Error(error.clone()));
+                }
+                self.give_up(kernel, group, None);
+            }
+            Err(Failure::Deposed) => self.give_up(kernel, group, None),
+            Err(Failure::Misplaced) => self.give_up(kernel, group, coordinator(kernel, group)),
         }
     }
+}
 
-    /// Asks to raise the term, whose stored record has been read.
-    fn raise_term(&mut self, kernel: &mut Kernel, group: &str, version: Option<Version>) {
-        let known = self.open.get(group).expect("the caller has it");
-        let known_term = version.as_ref().and_then(|it| records::decode_term(&it.payload));
-        let exists = known_term.as_ref().is_some_and(|(_, name)| !name.is_empty());
-        if !exists && known.is_asked_only() {
-            return self.answer_unknown(kernel, group);
-        }
-        let last_term = known_term.map_or(0, |(term, _)| term);
-        if known.term != 0 && known.term != last_term {
-            // Another node has been elected since this one read the members.
-            return self.give_up(kernel, group, None);
-        }
-        let term = next_term(last_term, known.members.generation());
-        let condition =
-            version.map_or(Condition::Absent, |version| Condition::Version(version.stamp));
-        let value = Some(records::encode_term(group, term));
-        let write = (records::term_key(group), value);
-        self.write(group, Purpose::Raise(term), write, Some(condition));
-    }
+/// Whether a request creates its group if that does not exist.
+fn creates_group(request: &GroupRequest) -> bool {
+    matches!(
+        request,
+        GroupRequest::Introduce { .. }
+            | GroupRequest::Join { .. }
+            | GroupRequest::Commit { member: None, .. }
+    )
+}
 
-    /// The group did not exist when the term was asked for. It is asked for again for those who came later.
-    fn answer_unknown(&mut self, kernel: &mut Kernel, group: &str) {
-        let known = self.open.get_mut(group).expect("the caller has it");
-        for Asked { client, request, .. } in known.waiting.drain(..known.askers) {
-            let response = match request {
-                GroupRequest::Describe => Members::default().described(),
-                GroupRequest::Offsets => GroupResponse::Offsets(List::default()),
-                GroupRequest::Delete => GroupResponse::Refused(GroupRefusal::UnknownGroup),
-                GroupRequest::Commit { .. } => GroupResponse::Refused(GroupRefusal::OldGeneration),
-                _ => GroupResponse::Refused(GroupRefusal::UnknownMember),
-            };
-            kernel.answer(client, Response::Group(response));
-        }
-        if known.waiting.is_empty() {
-            self.open.remove(group);
-        } else {
-            self.read_term(group);
-        }
+/// The answer to any other request, if its group does not exist.
+fn answer_without_group(request: &GroupRequest) -> GroupResponse {
+    match request {
+        GroupRequest::Describe => Members::default().described(),
+        GroupRequest::Offsets => GroupResponse::Offsets(List::default()),
+        GroupRequest::Delete => GroupResponse::Refused(GroupRefusal::UnknownGroup),
+        GroupRequest::Commit { .. } => GroupResponse::Refused(GroupRefusal::OldGeneration),
+        _ => GroupResponse::Refused(GroupRefusal::UnknownMember),
     }
 }
 

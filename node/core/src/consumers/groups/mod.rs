@@ -12,41 +12,41 @@
 //! - A coordinator that has lost its term answers nothing but [`GroupRefusal::Moved`].
 //! - A client is told that a group does not exist only if a majority has said so since it asked.
 
-mod commits;
 mod election;
 mod expiry;
+mod fenced;
 mod instances;
 mod introductions;
+mod listing;
 mod members;
 mod numbering;
 pub mod records;
-mod requests;
 mod serve;
 mod starts;
 mod subscriptions;
+mod tasks;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use starling_clock::NodeId;
-use starling_wire::codec::{List, Text};
+use starling_wire::codec::Text;
 use starling_wire::{
-    ErrorCode, GROUP_SIZE_MAX, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Response,
-    WireError,
+    GROUP_SIZE_MAX, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Response,
 };
 
 use crate::base::error::Refusal;
-use crate::base::types::{Client, ConnectionId, Instant, OWN};
+use crate::base::types::{Client, Instant, OWN};
 use crate::clock::instant::earlier;
 use crate::clock::limit::Limit;
-use crate::consumers::state_table::{self, StateTable};
+use crate::consumers::state_table::StateTable;
 use crate::runtime::kernel::Kernel;
-use commits::Check;
 pub(crate) use election::coordinator;
-use expiry::Sweep;
+use fenced::Fenced;
 use members::{Members, OVERHEAD};
 use records::NO_OFFSET;
 use starts::Starts;
 pub use subscriptions::CONSUMER;
+use tasks::{GroupTask, TaskId};
 
 /// Most groups that a node coordinates.
 const GROUPS_MAX: usize = 10_000;
@@ -55,38 +55,7 @@ const PROTOCOLS_MAX: usize = 32;
 /// Most requests that wait until a group is read.
 const WAITING_MAX: usize = 2 * members::MEMBERS_MAX;
 
-/// What a request of the node's own is for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// Creating the keyspace of groups.
-    Create,
-    /// Asking a majority whether that keyspace exists.
-    Find,
-    /// Reading the term.
-    Read,
-    /// Raising the term.
-    Raise(u64),
-    /// Reading the members that the coordinator of this term has left.
-    Members(u64),
-    /// Reading the offsets.
-    Offsets,
-    /// For this [`Check`].
-    Check(u64),
-    /// Something that nobody waits for.
-    Unawaited,
-    /// Listing all groups.
-    List(Client),
-    /// Reading where the logs began when the group started.
-    Start(Client),
-    /// Taking the name of a deleted group from its term.
-    Forget(Client),
-    /// Listing all groups, to find those that have expired.
-    SweepList,
-    /// Having a group read, to see whether it has expired.
-    SweepDescribe,
-    /// Deleting a group that has expired.
-    SweepDelete,
-}
+const DONE: Response = Response::Group(GroupResponse::Done);
 
 /// A client's request about a group.
 #[derive(Debug)]
@@ -102,13 +71,11 @@ type Place = (Text, u32);
 /// A group that this node coordinates.
 #[derive(Debug, Default)]
 struct Group {
-    /// The last request of the node's own before the group was opened.
-    opened: u64,
-    /// How many requests waited when the term was asked for. The answer may be too old for others.
-    askers: usize,
+    /// How many requests waited when the election began. Its reads may be too old for later ones.
+    waiting_at_election: usize,
     /// 0 until it was raised.
     term: u64,
-    /// The offsets were read.
+    /// Whether the election has ended, so that requests are served.
     is_ready: bool,
     /// When that happened.
     ready_at: Instant,
@@ -117,16 +84,18 @@ struct Group {
     members: Members,
     /// By keyspace and partition, with the term that wrote them.
     offsets: BTreeMap<Place, (u64, GroupOffset)>,
-    /// The last commit of each partition that has not ended.
+    /// For each partition, the number of its latest commit that has not ended.
     committing: BTreeMap<Place, u64>,
+    /// The requests that wait for the election.
     waiting: VecDeque<Asked>,
-    checks: BTreeMap<u64, Check>,
+    /// By their numbers, which follow the order of arrival.
+    fenced: BTreeMap<u64, Fenced>,
 }
 
 impl Group {
     /// Whether nobody is in it or waits for it.
     fn is_idle(&self) -> bool {
-        self.is_ready && self.members.is_empty() && self.checks.is_empty()
+        self.is_ready && self.members.is_empty() && self.fenced.is_empty()
     }
 
     fn note_used(&mut self, kernel: &Kernel) {
@@ -138,19 +107,6 @@ impl Group {
         let offsets = self.offsets.values().map(|(_, offset)| OVERHEAD + offset.note.len());
         let waiting = self.waiting.iter().map(|asked| size_of(&asked.request));
         self.members.size() + offsets.sum::<usize>() + waiting.sum::<usize>()
-    }
-
-    /// Whether none of the requests that wait makes a group.
-    fn is_asked_only(&self) -> bool {
-        let makes = |request: &GroupRequest| {
-            matches!(
-                request,
-                GroupRequest::Introduce { .. }
-                    | GroupRequest::Join { .. }
-                    | GroupRequest::Commit { member: None, .. }
-            )
-        };
-        !self.waiting.iter().any(|asked| makes(&asked.request))
     }
 
     /// The offsets that were committed, and not taken back.
@@ -189,14 +145,15 @@ pub(crate) struct Groups {
     open: BTreeMap<String, Group>,
     /// At least as many bytes as all groups take up, about.
     held: usize,
-    /// The requests for stored state, each with its group.
-    pub(crate) table: StateTable<(String, Purpose)>,
+    tasks: BTreeMap<TaskId, GroupTask>,
+    tasks_started: u64,
+    /// The requests for stored state. If a task awaits one, the task and the place of its reply.
+    pub(crate) table: StateTable<Option<(TaskId, usize)>>,
     starts: Starts,
     /// When a member may fall silent; it may be later.
     wake_at: Option<Instant>,
-    /// Groups that were found so far for clients who want all.
-    listed: BTreeMap<(ConnectionId, u64), Vec<Text>>,
-    sweep: Sweep,
+    /// When the next sweep for expired groups begins; `None` during a sweep.
+    sweep_due: Option<Instant>,
 }
 
 impl Groups {
@@ -204,11 +161,12 @@ impl Groups {
         Self {
             open: BTreeMap::new(),
             held: 0,
+            tasks: BTreeMap::new(),
+            tasks_started: 0,
             table: StateTable::new(OWN, seed),
             starts: Starts::default(),
             wake_at: None,
-            listed: BTreeMap::new(),
-            sweep: Sweep::new(),
+            sweep_due: Some(Instant::default()),
         }
     }
 
@@ -227,16 +185,14 @@ impl Groups {
     ) -> Result<(), Refusal> {
         let Asked { client, ref request, .. } = asked;
         if *request == GroupRequest::List {
-            self.listed.insert((client.connection, client.id), Vec::new());
-            self.read_groups(Purpose::List(client), None);
+            self.answer_with(kernel, client, listing::list);
             return Ok(());
         }
         if !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
             return Err(Refusal::OutOfBounds("the name of a group has 1 to 255 bytes"));
         }
         if let GroupRequest::Start { keyspace } = *request {
-            let key = records::start_key(group, keyspace);
-            self.ask(group, Purpose::Start(client), state_table::get(key));
+            self.answer_with(kernel, client, |cx| starts::read(cx, group.to_owned(), keyspace));
             return Ok(());
         }
         if matches!(request, GroupRequest::Join { protocols, .. } if PROTOCOLS_MAX < protocols.len())
@@ -259,10 +215,9 @@ impl Groups {
             if !self.has_room() {
                 return Err(Refusal::OutOfBounds("the node coordinates too many groups"));
             }
-            let opened = self.table.last();
             let waiting = VecDeque::from([asked]);
-            self.open.insert(group.to_owned(), Group { opened, waiting, ..Group::default() });
-            self.read_term(group);
+            self.open.insert(group.to_owned(), Group { waiting, ..Group::default() });
+            self.begin_election(kernel, group);
             return Ok(());
         }
         let known = self.open.get_mut(group).expect("it is open");
@@ -304,82 +259,23 @@ impl Groups {
         idle.is_some_and(|name| self.open.remove(&name).is_some())
     }
 
-    /// A request of the node's own was answered.
-    pub(crate) fn handle_answer(&mut self, kernel: &mut Kernel, id: u64, response: Response) {
-        let (group, purpose) = self.table.answered(id);
-        match purpose {
-            Purpose::List(client) => return self.handle_listed(kernel, client, response),
-            Purpose::Start(client) => return kernel.answer(client, starts::answer(response)),
-            Purpose::SweepList => return self.handle_sweep_list(kernel, response),
-            Purpose::SweepDescribe => return self.handle_sweep_described(kernel, &group),
-            Purpose::SweepDelete => return self.sweep_next(kernel),
-            _ => {}
-        }
-        if let Purpose::Forget(client) = purpose {
-            // If the term was raised meanwhile, a new group has the name.
-            let is_done = !matches!(response, Response::Error(_));
-            let response = if is_done { Response::Group(GroupResponse::Done) } else { response };
-            return kernel.answer(client, response);
-        }
-        if self.open.get(&group).is_none_or(|known| id <= known.opened) {
-            return;
-        }
-        match (purpose, response) {
-            (Purpose::Unawaited, _) => {}
-            (Purpose::Check(number), response) => {
-                self.handle_checked(kernel, &group, number, response);
-            }
-            (purpose, response) => self.handle_election(kernel, &group, &purpose, response),
-        }
-    }
-
-    fn handle_listed(&mut self, kernel: &mut Kernel, client: Client, response: Response) {
-        let place = (client.connection, client.id);
-        let groups = self.listed.get_mut(&place).expect("it was begun");
-        let response = match response {
-            Response::Page { rows, cursor } => {
-                groups.extend(records::group_names(&rows).map(Text));
-                if cursor.is_some() {
-                    return self.read_groups(Purpose::List(client), cursor);
-                }
-                groups.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-                Response::Group(GroupResponse::Groups(std::mem::take(groups).into()))
-            }
-            // Nobody has had a group yet.
-            Response::Error(error) if error.code == ErrorCode::KeyspaceUnknown => {
-                Response::Group(GroupResponse::Groups(List::default()))
-            }
-            other => other,
-        };
-        self.listed.remove(&place);
-        kernel.answer(client, response);
-    }
-
     /// Refuses everybody who waits for the group: it is not coordinated here.
     fn give_up(&mut self, kernel: &mut Kernel, group: &str, by: Option<NodeId>) {
         let Some(mut known) = self.open.remove(group) else { return };
+        self.cancel_tasks(group);
         let moved = GroupRefusal::Moved(by.map(Into::into));
         known.members.abandon(moved);
         while let Some((client, response)) = known.members.poll_answer() {
             kernel.answer(client, Response::Group(response));
         }
         let waiting = known.waiting.into_iter().map(|asked| asked.client);
-        let checks = known.checks.into_values().map(|check| check.client);
-        waiting.chain(checks).for_each(|client| refuse(kernel, client, moved));
-    }
-
-    /// Tells everybody who waits for the group that the database does not answer.
-    fn fail(&mut self, kernel: &mut Kernel, group: &str, error: &WireError) {
-        let waiting = self.open.get_mut(group).map(|known| std::mem::take(&mut known.waiting));
-        for Asked { client, .. } in waiting.into_iter().flatten() {
-            kernel.answer(client, Response::Error(error.clone()));
-        }
-        self.give_up(kernel, group, None);
+        let fenced = known.fenced.into_values().map(|fenced| fenced.client);
+        waiting.chain(fenced).for_each(|client| refuse(kernel, client, moved));
     }
 
     /// When to call [`Self::handle_timeout`].
     pub(crate) fn poll_timeout(&self, kernel: &Kernel) -> Option<Instant> {
-        earlier(self.wake_at, self.sweep.poll_timeout(kernel))
+        earlier(self.wake_at, self.next_sweep(kernel))
     }
 
     /// Removes members that have fallen silent, and groups that have expired.

@@ -18,11 +18,12 @@
 use bytes::Bytes;
 use starling_event::{Attributes, Reader};
 use starling_wire::codec::{self, Text};
-use starling_wire::{GroupOffset, Row, Version};
+use starling_wire::{Condition, GroupOffset, Request, Row, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::members::Generation;
 use crate::base::fields::Writer;
+use crate::consumers::state_table;
 
 pub use crate::consumers::state_table::keyspace;
 pub use crate::keyspaces::GROUPS;
@@ -112,6 +113,16 @@ pub(super) fn used_ms(members: &Version) -> u64 {
 pub(super) fn group_names(terms: &[Row]) -> impl Iterator<Item = String> {
     let decoded = terms.iter().filter_map(|row| decode_term(&row.version.payload));
     decoded.map(|(_, group)| group).filter(|group| !group.is_empty())
+}
+
+/// The request that stores a record, or deletes it if there is no value.
+pub(super) fn write(key: Bytes, value: Option<Bytes>) -> Request {
+    state_table::write(key, value, Bytes::new(), None)
+}
+
+/// The request that replaces the record of a group's term.
+pub(super) fn write_term(group: &str, value: Bytes, condition: Option<Condition>) -> Request {
+    state_table::write(term_key(group), Some(value), Bytes::new(), condition)
 }
 
 /// What the keys of a group's offsets begin with.

@@ -1,14 +1,13 @@
 //! Carries out the requests of clients, once this node coordinates their group.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Response};
+use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Request, Response};
 
-use super::commits::Then;
+use super::fenced::{Action, Fenced};
 use super::instances::Arrival;
 use super::members::Join;
-use super::{Asked, Group, Groups, Purpose, records, refuse};
+use super::{Asked, Group, Groups, records, refuse};
 use crate::clock::instant::earlier;
 use crate::consumers::state_table::write;
 use crate::runtime::kernel::Kernel;
@@ -65,21 +64,24 @@ impl Groups {
                 if !is_spare && let Err(refusal) = members.may_commit(now, member.as_ref()) {
                     Some(Err(refusal))
                 } else {
-                    let writes = records_of(group, known.term, &offsets);
-                    self.check(group, number, client, writes, Then::Commit(offsets));
+                    let writes = writes_of(group, known.term, &offsets);
+                    let fenced = Fenced::new(client, Action::Commit(offsets), writes);
+                    self.add_fenced(kernel, group, number, fenced);
                     None
                 }
             }
             GroupRequest::Offsets => {
-                self.check(group, number, client, VecDeque::new(), Then::Tell);
+                let fenced = Fenced::new(client, Action::ReadOffsets, Vec::new());
+                self.add_fenced(kernel, group, number, fenced);
                 None
             }
             GroupRequest::List | GroupRequest::Start { .. } => unreachable!("any node answers it"),
             GroupRequest::Describe => Some(Ok(members.described())),
             GroupRequest::Delete if !members.is_empty() => Some(Err(GroupRefusal::NotEmpty)),
             GroupRequest::Delete => {
-                let keys = known.stored_keys(group, kernel.features().has_group_starts());
-                self.check(group, number, client, keys, Then::Delete);
+                let deletes = known.deletes(group, kernel.features().has_group_starts());
+                let fenced = Fenced::new(client, Action::DeleteGroup, deletes);
+                self.add_fenced(kernel, group, number, fenced);
                 None
             }
         };
@@ -105,19 +107,20 @@ impl Groups {
             let key = records::members_key(group, known.term);
             let attributes = records::attributes_of_members(known.used_ms);
             let value = Some(records::encode_members(&generation));
-            self.ask(group, Purpose::Unawaited, write(key, value, attributes, None));
+            self.send(write(key, value, attributes, None));
         }
     }
 }
 
 impl Group {
     /// The deletes of the group's offsets, and of the records of where it started.
-    fn stored_keys(&self, name: &str, has_starts: bool) -> VecDeque<(Bytes, Option<Bytes>)> {
+    fn deletes(&self, name: &str, has_starts: bool) -> Vec<Request> {
         let offsets = self.offsets.values();
         let keyspaces: BTreeSet<u64> = offsets.clone().map(|(_, it)| it.id).collect();
         let starts = keyspaces.into_iter().filter(|_| has_starts);
         let keys = offsets.map(|(term, it)| records::offset_key(name, *term, it));
-        keys.chain(starts.map(|id| records::start_key(name, id))).map(|key| (key, None)).collect()
+        let keys = keys.chain(starts.map(|id| records::start_key(name, id)));
+        keys.map(|key| records::write(key, None)).collect()
     }
 }
 
@@ -141,11 +144,11 @@ fn join_of(request: GroupRequest) -> Join {
     Join { member, instance, client, kind, protocols, session_ms, rebalance_ms }
 }
 
-/// The keys and values that store these offsets.
-fn records_of(group: &str, term: u64, offsets: &[GroupOffset]) -> VecDeque<(Bytes, Option<Bytes>)> {
+/// The writes that store these offsets.
+fn writes_of(group: &str, term: u64, offsets: &[GroupOffset]) -> Vec<Request> {
     let record = |offset| {
         let value = records::encode_offset(group, term, offset);
-        (records::offset_key(group, term, offset), Some(value))
+        records::write(records::offset_key(group, term, offset), Some(value))
     };
     offsets.iter().map(record).collect()
 }

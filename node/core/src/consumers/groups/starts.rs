@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use starling_storage::{KeyspaceId, LogAnswer, LogId, LogRequest};
 use starling_wire::{ErrorCode, GroupResponse, Response};
 
-use super::{Groups, Purpose, records};
+use super::tasks::Context;
+use super::{Groups, records};
+use crate::consumers::state_table::get;
 use crate::logs::log_link::{Answered, ReplicaRequest};
 use crate::runtime::health::Health;
 use crate::runtime::kernel::Kernel;
@@ -83,14 +85,14 @@ impl Groups {
         for group in &survey.groups {
             let key = records::start_key(group, log.keyspace.0);
             let value = records::encode_start(&oldest_ms);
-            self.write(group, Purpose::Unawaited, (key, Some(value)), None);
+            self.send(records::write(key, Some(value)));
         }
     }
 }
 
-/// What a client is told, given the answer to the read of the record.
-pub(super) fn answer(read: Response) -> Response {
-    let oldest_ms = match read {
+/// Answers a client's request for the record of a group's start in a keyspace.
+pub(super) async fn read(mut cx: Context, group: String, keyspace: u64) -> Response {
+    let oldest_ms = match cx.request(get(records::start_key(&group, keyspace))).await {
         Response::Value { version } => version.map(|it| records::decode_start(&it.payload)),
         Response::Error(error) if error.code == ErrorCode::KeyspaceUnknown => None,
         other => return other,

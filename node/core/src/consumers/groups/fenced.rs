@@ -1,0 +1,211 @@
+//! [`Fenced`] operations: commits, and all else that only the coordinator of the current term may do.
+//!
+//! An operation first makes its writes, and then reads the term. If the term is still this node's,
+//! no later coordinator has begun to read yet, so each of them will find the writes.
+//!
+//! Invariant: commits of the same partition are written one after the other, in the order of arrival.
+
+use std::collections::BTreeSet;
+
+use starling_clock::Stamp;
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::KeyspaceId;
+use starling_wire::codec::List;
+use starling_wire::{Condition, GroupOffset, GroupResponse, Request, Response};
+
+use super::tasks::{Call, Context, Failure, Outcome, version_in};
+use super::{DONE, Groups, Place, records};
+use crate::base::types::Client;
+use crate::consumers::state_table::get;
+use crate::runtime::kernel::Kernel;
+use crate::runtime::task::Task;
+
+/// How many writes of one operation are in flight at a time.
+const WRITES_MAX: usize = 128;
+
+/// A client's request that is answered only if the term holds.
+#[derive(Debug)]
+pub(super) struct Fenced {
+    pub(super) client: Client,
+    action: Action,
+    /// The writes, until the operation starts.
+    writes: Vec<Request>,
+    /// The numbers of the earlier commits of the same partitions, which must end before it starts.
+    waits_for: BTreeSet<u64>,
+}
+
+impl Fenced {
+    pub(super) fn new(client: Client, action: Action, writes: Vec<Request>) -> Self {
+        Self { client, action, writes, waits_for: BTreeSet::new() }
+    }
+}
+
+/// What the client has asked for.
+#[derive(Debug)]
+pub(super) enum Action {
+    Commit(List<GroupOffset>),
+    DeleteGroup,
+    ReadOffsets,
+}
+
+/// Makes the writes, and then checks that the group is still in `term`. Returns the stamp of the
+/// term's record.
+async fn write_then_check(
+    cx: &mut Context,
+    group: &str,
+    term: u64,
+    writes: Vec<Request>,
+) -> Result<Option<Stamp>, Failure> {
+    let mut writes = writes.into_iter().map(Call::Request).peekable();
+    while writes.peek().is_some() {
+        for response in cx.call_all(writes.by_ref().take(WRITES_MAX).collect()).await {
+            if !matches!(response, Response::Written { .. }) {
+                return Err(response.into());
+            }
+        }
+    }
+    let version = version_in(cx.request(get(records::term_key(group))).await)?;
+    let stored = version.as_ref().and_then(|version| records::decode_term(&version.payload));
+    let holds = stored.is_some_and(|(stored_term, _)| stored_term == term);
+    if !holds && !mutation::is(Mutation::CommitWithoutTerm) {
+        return Err(Failure::Deposed);
+    }
+    Ok(version.map(|version| version.stamp.0))
+}
+
+/// Removes a deleted group's name from the record of its term, which has the stamp `checked`. The
+/// term itself stays, so that an earlier coordinator still finds that it was deposed.
+async fn remove_name(
+    mut cx: Context,
+    group: String,
+    term: u64,
+    checked: Option<Stamp>,
+) -> Response {
+    let condition = checked.map(|stamp| Condition::Version(stamp.into()));
+    match cx.request(records::write_term(&group, records::encode_term("", term), condition)).await {
+        Response::Error(error) => Response::Error(error),
+        // If the condition has failed, a new group has taken the name since the deletion.
+        _ => DONE,
+    }
+}
+
+impl Groups {
+    /// Adds an operation to an open group. Its `number` is greater than those of earlier ones.
+    pub(super) fn add_fenced(
+        &mut self,
+        kernel: &mut Kernel,
+        group: &str,
+        number: u64,
+        mut fenced: Fenced,
+    ) {
+        let known = self.open.get_mut(group).expect("it is served");
+        if let Action::Commit(offsets) = &fenced.action {
+            for offset in &offsets.0 {
+                fenced.waits_for.extend(known.committing.insert(place(offset), number));
+            }
+            // A commit may name a partition twice.
+            fenced.waits_for.remove(&number);
+        }
+        known.fenced.insert(number, fenced);
+        self.start_unless_waiting(kernel, group, number);
+    }
+
+    fn start_unless_waiting(&mut self, kernel: &mut Kernel, group: &str, number: u64) {
+        let known = self.open.get_mut(group).expect("it has an operation");
+        let fenced = known.fenced.get_mut(&number).expect("it has not ended");
+        if !fenced.waits_for.is_empty() {
+            return;
+        }
+        let (name, term) = (group.to_owned(), known.term);
+        let writes = std::mem::take(&mut fenced.writes);
+        let task = Task::new(|mut cx| async move {
+            Outcome::Fenced(number, write_then_check(&mut cx, &name, term, writes).await)
+        });
+        self.spawn(kernel, Some(group), task);
+    }
+
+    /// Answers the client of an operation whose task has ended.
+    pub(super) fn end_fenced(
+        &mut self,
+        kernel: &mut Kernel,
+        group: &str,
+        number: u64,
+        result: Result<Option<Stamp>, Failure>,
+    ) {
+        let checked = match result {
+            Ok(checked) => checked,
+            Err(Failure::Database(error)) => {
+                let Fenced { client, .. } = self.remove_fenced(kernel, group, number);
+                return kernel.answer(client, Response::Error(error));
+            }
+            Err(Failure::Deposed | Failure::Misplaced) => return self.give_up(kernel, group, None),
+        };
+        let Fenced { client, action, .. } = self.remove_fenced(kernel, group, number);
+        let known = &self.open[group];
+        match action {
+            Action::ReadOffsets => {
+                let offsets = known.committed().cloned().collect();
+                kernel.answer(client, Response::Group(GroupResponse::Offsets(offsets)));
+            }
+            Action::Commit(offsets) => {
+                self.note(kernel, group, offsets);
+                kernel.answer(client, DONE);
+            }
+            Action::DeleteGroup => {
+                let (name, term) = (group.to_owned(), known.term);
+                self.answer_with(kernel, client, |cx| remove_name(cx, name, term, checked));
+                // The next member or commit raises the term, which names the group again.
+                self.give_up(kernel, group, Some(kernel.node()));
+            }
+        }
+    }
+
+    /// Removes an operation that has ended, and starts the commits that waited only for it.
+    fn remove_fenced(&mut self, kernel: &mut Kernel, group: &str, number: u64) -> Fenced {
+        let known = self.open.get_mut(group).expect("it has an operation");
+        let ended = known.fenced.remove(&number).expect("it ends once");
+        let Action::Commit(offsets) = &ended.action else { return ended };
+        for offset in &offsets.0 {
+            if known.committing.get(&place(offset)) == Some(&number) {
+                known.committing.remove(&place(offset));
+            }
+        }
+        let mut released = Vec::new();
+        for (&later, fenced) in known.fenced.range_mut(number..) {
+            if fenced.waits_for.remove(&number) {
+                released.push(later);
+            }
+        }
+        for later in released {
+            self.start_unless_waiting(kernel, group, later);
+        }
+        ended
+    }
+
+    /// Notes committed offsets, and removes those of earlier terms.
+    fn note(&mut self, kernel: &Kernel, group: &str, offsets: List<GroupOffset>) {
+        let known = self.open.get_mut(group).expect("the caller has it");
+        let (own, mut replaced) = (known.term, Vec::new());
+        let mut begun = BTreeSet::new();
+        for offset in offsets.0 {
+            let first = (offset.keyspace.clone(), 0);
+            let mut same_name = known.offsets.range(first.clone()..=(first.0, u32::MAX));
+            if !same_name.any(|(_, (_, earlier))| earlier.id == offset.id) {
+                begun.insert(KeyspaceId(offset.id));
+            }
+            let before = known.offsets.insert(place(&offset), (own, offset));
+            replaced.extend(before.filter(|(term, _)| *term < own));
+        }
+        for (term, offset) in replaced {
+            let key = records::offset_key(group, term, &offset);
+            self.send(records::write(key, None));
+        }
+        for keyspace in begun {
+            self.survey_start(kernel, group, keyspace);
+        }
+    }
+}
+
+fn place(offset: &GroupOffset) -> Place {
+    (offset.keyspace.clone(), offset.partition)
+}
