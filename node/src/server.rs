@@ -298,6 +298,7 @@ impl Server {
         let kafka = kafka.map(|listener| spawn_local(listener.serve(context.clone())));
         let users = spawn_local(users::refresh_forever(context.handle.clone()));
         let logins = spawn_local(logins::watch(context.clone()));
+        spawn_local(Arc::clone(context.handle.memory()).watch());
         let timer = spawn_local(driver.clone().run_timer());
         let certificates = spawn_local(certificates.watch(driver.clone()));
         let storage = driver.clone().run_storage_answers();

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use starling_cli::Cli;
-use starling_node::io::allocator::Counting;
+use starling_node::io::allocator::{self, Counting};
 
 const _: () =
     assert!(!starling_mutation::ENABLED, "the product is never built with bugs put in on purpose");
@@ -13,6 +13,16 @@ const _: () =
 #[global_allocator]
 static ALLOCATOR: Counting<mimalloc::MiMalloc> = Counting(mimalloc::MiMalloc);
 
+/// By itself, mimalloc keeps freed memory for a second, and for good if the process then idles.
+#[expect(unsafe_code, reason = "the crate mimalloc does not wrap this function of its C library")]
+fn trim() {
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}
+
 fn main() -> ExitCode {
+    allocator::set_trim(trim);
     Cli::of_process().run()
 }

@@ -38,6 +38,7 @@ use super::storage_readers::Readers;
 use super::storage_throttle::Throttle;
 use crate::io::repeats::Repeats;
 use crate::io::time::Clock;
+use crate::memory::MemoryGauge;
 use starling_core::executor::{Reader, Writer};
 use starling_core::storage::{Lane, StorageAnswer, StorageRequest};
 use starling_core::types::{Instant, Ticket};
@@ -130,9 +131,12 @@ impl StorageThreads {
         sync_interval: Duration,
         scrub: Option<(Scrub, u64)>,
         background_rate: u64,
+        memory: MemoryGauge,
     ) -> std::io::Result<Self> {
         let writes = Arc::new(Mailbox::new());
-        let [points, ranges] = [(); 2].map(|()| Arc::new(Readers::new(are_reads_slow)));
+        let memory = Arc::new(memory);
+        let [points, ranges] =
+            [(); 2].map(|()| Arc::new(Readers::new(are_reads_slow, memory.clone())));
         let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
         let jobs = Arc::new(Jobs::new(writes.clone(), clock, Throttle::new(background_rate)));
         let (reader, damage) = (writer.reader(), writer.storage().damage_log());

@@ -3,19 +3,28 @@
 //! While the page cache answers, one thread takes all waiting reads, because waking another costs
 //! more than a read. While reads wait for the disk, each thread takes one, so that their waits overlap.
 //!
-//! Invariant: every read that is sent before [`Readers::close`] is carried out, in any order.
+//! Invariants:
+//!
+//! - Every read that is sent before [`Readers::close`] is answered, in any order.
+//! - While memory is short, large values are paced, and those that come too early are refused. Only a
+//!   read shows how large its answer is, so the listeners alone cannot bound what is in flight.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use starling_core::executor::{Lookup, Reader};
 use starling_core::limits::PAGE_MS;
+use starling_core::storage::{StorageAnswer, StorageFailure};
 use starling_core::types::Instant;
 use starling_storage::{Deadline, Storage};
 
 use super::storage::{StorageEvent, Ticketed};
 use crate::io::time::Clock;
+use crate::memory::MemoryGauge;
+
+/// Values up to this many bytes are never refused for lack of memory.
+const SMALL_VALUE_MAX: usize = 64 << 10;
 
 /// What a reading thread does.
 #[derive(Debug)]
@@ -31,6 +40,7 @@ pub(super) struct Readers {
     queue: Mutex<Queue>,
     wake: Condvar,
     is_disk_slow: fn() -> bool,
+    memory: Arc<MemoryGauge>,
 }
 
 #[derive(Debug, Default)]
@@ -40,8 +50,8 @@ struct Queue {
 }
 
 impl Readers {
-    pub(super) fn new(is_disk_slow: fn() -> bool) -> Self {
-        Self { queue: Mutex::default(), wake: Condvar::new(), is_disk_slow }
+    pub(super) fn new(is_disk_slow: fn() -> bool, memory: Arc<MemoryGauge>) -> Self {
+        Self { queue: Mutex::default(), wake: Condvar::new(), is_disk_slow, memory }
     }
 
     /// Sends all of `requests`, and leaves the vector empty.
@@ -89,8 +99,16 @@ impl Readers {
                     Read::Prefetch(lookup, _) => reader.prefetch(&lookup),
                     Read::Request((ticket, request)) => {
                         let deadline = PageDeadline(Clock::start());
-                        let answer = reader.execute_by(request, Some(&deadline));
-                        events.push(StorageEvent::Done(ticket, answer));
+                        let mut result = reader.execute_by(request, Some(&deadline));
+                        let large_bytes = bytes_of_large_values(&result);
+                        if large_bytes > 0 && !self.memory.try_admit(large_bytes) {
+                            result = StorageAnswer::Failed(StorageFailure::Busy);
+                        }
+                        events.push(StorageEvent::Done(ticket, result));
+                        if large_bytes > 0 {
+                            // It must not stay in memory until the rest of the batch is read.
+                            answer(&mut events);
+                        }
                     }
                 }
             }
@@ -117,6 +135,18 @@ impl Readers {
     }
 }
 
+/// The total size of the large values in an answer about keys. Reads of logs have a bound of their own.
+fn bytes_of_large_values(answer: &StorageAnswer) -> usize {
+    let events = match answer {
+        StorageAnswer::Event { event, .. } => event.as_slice(),
+        StorageAnswer::Events { events, .. }
+        | StorageAnswer::Scanned { events, .. }
+        | StorageAnswer::Ranged { events, .. } => events,
+        _ => &[],
+    };
+    events.iter().map(|event| event.payload.len()).filter(|&size| size > SMALL_VALUE_MAX).sum()
+}
+
 /// The time at which a page that begins now should end.
 #[derive(Debug)]
 struct PageDeadline(Clock);
@@ -133,10 +163,13 @@ mod tests {
     use starling_core::types::Ticket;
 
     use super::*;
+    use crate::config::Config;
+    use crate::memory::MemoryPlan;
 
     /// How many of three waiting reads a thread takes, each time that it looks.
     fn shares(is_disk_slow: fn() -> bool) -> Vec<usize> {
-        let readers = Readers::new(is_disk_slow);
+        let memory = MemoryGauge::new(&MemoryPlan::on_machine(&Config::default(), None));
+        let readers = Readers::new(is_disk_slow, Arc::new(memory));
         readers.send(&mut (0..3).map(|number| (Ticket(number), StorageRequest::Status)).collect());
         readers.close();
         let take = || {

@@ -1,4 +1,5 @@
-//! [`Counting`]: an allocator that counts what another one hands out, for `/metrics`.
+//! [`Counting`]: an allocator that counts what another one hands out, for `/metrics`. The program
+//! also says here how that allocator gives freed memory back to the system.
 //!
 //! Each thread adds its counts to the totals now and then, so that threads rarely share a cache line.
 
@@ -6,6 +7,7 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A thread's counts are added once they reach this many bytes.
@@ -13,6 +15,7 @@ const UNREPORTED_BYTES_MAX: u64 = 32 << 10;
 
 static CALLS: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
+static TRIM: OnceLock<fn()> = OnceLock::new();
 
 thread_local! {
     static UNREPORTED: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
@@ -25,6 +28,19 @@ pub struct Counting<A>(pub A);
 /// The allocations of the process so far, and their bytes.
 pub(crate) fn totals() -> (u64, u64) {
     (CALLS.load(Ordering::Relaxed), BYTES.load(Ordering::Relaxed))
+}
+
+/// Sets the function that makes the allocator return its freed memory to the system. Only the first
+/// call counts.
+pub fn set_trim(trim: fn()) {
+    _ = TRIM.set(trim);
+}
+
+/// Returns freed memory to the system, if the program has said how.
+pub(crate) fn trim() {
+    if let Some(trim) = TRIM.get() {
+        trim();
+    }
 }
 
 #[inline]

@@ -5,19 +5,24 @@
 //!
 //! - Work goes on even if the memory is never freed: large values at [`FULL_BYTES_PER_US`], and a
 //!   few connections of each protocol.
-//! - It reads the size of the process only when it is asked, so an idle node does no work for it.
+//! - Memory that the allocator merely keeps for reuse causes no lasting shortage: it is given back.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
 
 use super::MemoryPlan;
-use crate::io::process;
 use crate::io::time::Clock;
+use crate::io::{allocator, process};
 
 /// How long a reading is used, in microseconds. A new one costs some system calls.
 const FRESH_US: u64 = 2000;
+/// While memory is short, the allocator gives freed memory back this often, in microseconds.
+const TRIM_INTERVAL_US: u64 = 50_000;
+/// How often the process is measured if nobody asks.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The rate of large values while memory is short: 32 MB a second.
 const SHORT_BYTES_PER_US: u64 = 32;
 /// The rate once the process has reached `full_from_bytes`.
@@ -36,6 +41,7 @@ pub(crate) struct MemoryGauge {
     /// The latest reading, and until when it is used.
     resident_bytes: AtomicU64,
     fresh_until_us: AtomicU64,
+    next_trim_us: AtomicU64,
     /// While memory is short, the next large value may come at this time.
     next_value_us: AtomicU64,
     /// Held by the first of those who wait.
@@ -50,6 +56,7 @@ impl MemoryGauge {
             clock: Clock::start(),
             resident_bytes: AtomicU64::new(0),
             fresh_until_us: AtomicU64::new(0),
+            next_trim_us: AtomicU64::new(0),
             next_value_us: AtomicU64::new(0),
             queue: Mutex::default(),
         }
@@ -60,9 +67,27 @@ impl MemoryGauge {
         let now_us = self.clock.mono().0;
         if now_us >= self.fresh_until_us.load(Ordering::Relaxed) {
             self.fresh_until_us.store(now_us + FRESH_US, Ordering::Relaxed);
-            self.resident_bytes.store(process::resident_bytes().unwrap_or(0), Ordering::Relaxed);
+            self.resident_bytes.store(self.measure(now_us), Ordering::Relaxed);
         }
         self.resident_bytes.load(Ordering::Relaxed)
+    }
+
+    fn measure(&self, now_us: u64) -> u64 {
+        let bytes = process::resident_bytes().unwrap_or(0);
+        if bytes < self.short_from_bytes || now_us < self.next_trim_us.load(Ordering::Relaxed) {
+            return bytes;
+        }
+        self.next_trim_us.store(now_us + TRIM_INTERVAL_US, Ordering::Relaxed);
+        allocator::trim();
+        process::resident_bytes().unwrap_or(0)
+    }
+
+    /// Measures the process regularly, so that it also shrinks after its clients have left.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            self.resident_bytes();
+        }
     }
 
     /// Whether large values are paced, and slow clients have to give theirs up.
@@ -100,6 +125,15 @@ impl MemoryGauge {
             let from_us = if is_short { next_us.max(now_us) } else { now_us };
             Some(from_us.saturating_add(cost_us))
         });
+    }
+
+    /// Counts a value of `size` bytes if it may come into memory now, and returns whether it may.
+    pub(crate) fn try_admit(&self, size: usize) -> bool {
+        let has_room = self.has_room();
+        if has_room {
+            self.count(size);
+        }
+        has_room
     }
 
     /// Waits until a value of `size` bytes may come into memory, and counts it.

@@ -15,7 +15,7 @@ use crate::data_dir::{DataDir, draw_seed, witness};
 use crate::driver::storage::StorageThreads;
 use crate::error::NodeError;
 use crate::io::time::Clock;
-use crate::memory::MemoryPlan;
+use crate::memory::{MemoryGauge, MemoryPlan};
 
 /// A core that has had no input yet, and its storage.
 pub(super) struct Recovered {
@@ -72,8 +72,11 @@ pub(super) fn recover(
     let scrub_bytes = config.storage.scrub_mib_per_second << 20;
     let scrub = (scrub_bytes > 0).then(|| (Scrub::resuming(disk), scrub_bytes));
     let background_rate = config.storage.background_mib_per_second << 20;
-    let storage = StorageThreads::start(writer, clock, sync_interval, scrub, background_rate)
-        .map_err(NodeError::System)?;
+    // The readers pace large values with a gauge of their own, because the listeners count them again.
+    let gauge = MemoryGauge::new(memory);
+    let storage =
+        StorageThreads::start(writer, clock, sync_interval, scrub, background_rate, gauge)
+            .map_err(NodeError::System)?;
     Ok(Recovered { core, storage, damage, clock })
 }
 

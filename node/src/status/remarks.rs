@@ -47,6 +47,12 @@ impl Seen {
         } else if self.is_stalled(node) {
             remarks.push(Remark::serious("has a stalled disk", CHECK_DISK));
         }
+        if self.memory(node).is_some_and(|(bytes, bytes_max)| bytes > bytes_max) {
+            remarks.push(Remark::warning(
+                "takes more memory than node.memory_bytes",
+                "Give it more memory, or lower limits.payload_size_max.",
+            ));
+        }
         let Some(health) = self.health.get(&node) else { return remarks };
         remarks.extend(of_syncs(health));
         for other in &health.cut_links {

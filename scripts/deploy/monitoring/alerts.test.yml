@@ -67,6 +67,19 @@ tests:
             exp_annotations: { summary: "Writes are slowed down, because compactions are behind." }
   - interval: 1m
     input_series:
+      - { series: 'process_resident_memory_bytes{job="starling", instance="bad"}', values: 513+0x20 }
+      - { series: 'process_resident_memory_bytes{job="starling", instance="good"}', values: 512+0x20 }
+      - { series: 'starling_memory_limit_bytes{job="starling", instance="bad"}', values: 512+0x20 }
+      - { series: 'starling_memory_limit_bytes{job="starling", instance="good"}', values: 512+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingMemoryExceeded, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingMemoryExceeded
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "The node takes more memory than node.memory_bytes: see docs/sizing.md." }
+  - interval: 1m
+    input_series:
       - { series: 'starling_log_delay_seconds{job="starling", instance="bad"}', values: 11+0x20 }
       - { series: 'starling_log_delay_seconds{job="starling", instance="good"}', values: 10+0x20 }
     alert_rule_test:

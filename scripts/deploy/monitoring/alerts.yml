@@ -25,6 +25,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "The disk has less than 2 GiB free." }
+      - alert: StarlingMemoryExceeded
+        expr: process_resident_memory_bytes > starling_memory_limit_bytes
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "The node takes more memory than node.memory_bytes: see docs/sizing.md." }
       - alert: StarlingCompactionBehind
         expr: starling_compaction_backlog_ratio > 0.5
         for: 5m

@@ -258,7 +258,9 @@ impl Segment {
             let end = offset.checked_add(size as u64).filter(|end| *end <= self.len);
             self.read_bytes(offset, end.ok_or_else(|| bad(DecodeError::Short))?)
         };
-        let stored = read(frame_size(&read(FRAME_HEADER_SIZE)?).map_err(bad)?)?;
+        let stored_size = frame_size(&read(FRAME_HEADER_SIZE)?).map_err(bad)?;
+        let _turn = crate::buffer::turn_to_fill(stored_size);
+        let stored = read(stored_size)?;
         let mut inflated = Vec::new();
         let (frame, size) = decode_frame_in(self.head.salt, &stored, &mut inflated).map_err(bad)?;
         let length = frame.records.len();

@@ -192,6 +192,38 @@ async fn ten_thousand_connections_are_served_in_bounded_memory() {
     assert!(each_kib <= 48, "{each_kib} KiB for each connection");
 }
 
+#[tokio::test]
+async fn gets_of_a_large_value_that_follow_small_answers_leave_the_node_within_its_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &["node.memory_bytes=512MiB"]);
+    let value = "v".repeat(15 << 20);
+    // The later puts push the first one out of the memtables, so that each get reads a copy of it.
+    for key in ["large", "a", "b", "c", "d"] {
+        until(async || ask(&node, &format!("PUT {DEFAULT}/keys/{key}"), &[], &value).await.0 < 300)
+            .await;
+    }
+    // After these, the node expects small answers.
+    for _ in 0..30 {
+        assert_eq!(ask(&node, &format!("GET {DEFAULT}/keys/none"), &[], "").await.0, 404);
+    }
+    let request = format!("GET {DEFAULT}/keys/large HTTP/1.1\r\nhost: localhost\r\n\r\n");
+    let mut streams = Vec::new();
+    for _ in 0..120 {
+        streams.push(in_time(TcpStream::connect(node.address)).await.unwrap());
+    }
+    for stream in &mut streams {
+        stream.write_all(request.as_bytes()).await.unwrap();
+    }
+    for stream in &mut streams {
+        // The value, a refusal, or the end of a connection that was too slow.
+        _ = tokio::time::timeout(3 * DEADLINE, stream.read(&mut [0; 12])).await.unwrap();
+    }
+    drop(streams);
+    until(async || ask(&node, &format!("GET {DEFAULT}/keys/large"), &[], "").await.1 == value)
+        .await;
+    assert!(peak_mib(&node) < 512 * 115 / 100, "{} MiB", peak_mib(&node));
+}
+
 /// Reads the head of an answer, in lower case, and skips its body.
 async fn read_head(stream: &mut TcpStream) -> String {
     let mut head = String::new();

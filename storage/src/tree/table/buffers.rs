@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
+use crate::buffer;
+
 /// Sizes are multiples of a block's size divided by this.
 const STEPS_PER_BLOCK: usize = 8;
 /// The largest reusable buffer, in steps: two blocks, as uncompressed ones have an envelope too.
@@ -62,6 +64,7 @@ impl Buffers {
         fill: impl FnOnce(&mut [u8]) -> Result<(), E>,
     ) -> Result<Bytes, E> {
         let Some(free) = self.free(size) else {
+            let _turn = buffer::turn_to_fill(size);
             let mut bytes = vec![0; size];
             fill(&mut bytes)?;
             return Ok(bytes.into());

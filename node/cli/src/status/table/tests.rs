@@ -232,3 +232,15 @@ fn the_health_is_told_also_of_a_silent_node_and_of_a_spare() {
         assert!(!text.contains('\u{1b}'), "{text:?}");
     }
 }
+
+#[test]
+fn a_node_that_exceeds_its_memory_gets_a_warning() {
+    let members = [member(1, "192.0.2.1:7400", "")];
+    let mut seen = seen("shop", &members, vec![healthy(&members[0])]);
+    for (bytes, is_warned) in [(512 << 20, false), (513 << 20, true)] {
+        let mut process = starling_wire::NodeProcess::default();
+        (process.memory_bytes, process.memory_bytes_max) = (Some(bytes), Some(512 << 20));
+        seen.processes.insert(NodeId(1), process);
+        assert_eq!(render(&seen).contains("more memory than node.memory_bytes"), is_warned);
+    }
+}
