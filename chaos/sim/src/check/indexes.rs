@@ -17,7 +17,7 @@ use starling_clock::Stamp;
 
 use super::evidence::seconds;
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{IndexedWrite, Indexing, RecordedQuery, WriteOutcome};
+use crate::history::{Incident, IncidentKind, IndexedWrite, Indexing, RecordedQuery, WriteOutcome};
 
 /// Judges one query. Writes are named by their numbers in the history.
 struct Judge<'a, 'b> {
@@ -139,7 +139,16 @@ impl Judge<'_, '_> {
             candidates.iter().any(|it| settled_stamp(self.write(*it), u64::MAX).is_none());
         self.lost
             .or(Excuse::NotPromised.when(is_range && may_be_late))
-            .or(Excuse::Expired.when(is_range && self.indexing.has_short_log))
+            .or(Excuse::Expired.when(is_range && self.may_outlast_log()))
+    }
+
+    /// Whether retention may have removed a change that was made during the query.
+    fn may_outlast_log(&self) -> bool {
+        let Some(age_ms) = self.indexing.log_age_ms else { return false };
+        let took_us = self.query.to_us.map_or(u64::MAX, |to_us| to_us - self.query.from_us);
+        // A wrong clock can make a change seem older than it is.
+        let is_of_clock = |incident: &Incident| matches!(incident.what, IncidentKind::Clock { .. });
+        took_us >= age_ms * 1000 || self.facts.history.incidents.iter().any(is_of_clock)
     }
 
     /// Once nothing is written any more, a query has exactly the matching values of a scan.
@@ -234,6 +243,15 @@ mod tests {
         let mut moved = history(&[(3, 10), (2, 150)], &[]);
         moved.fails(check, Guarantee::Index, "was rewritten");
         moved.history.indexing.writes[1].outcome = WriteOutcome::Unknown;
+        moved.passes(check);
+    }
+
+    #[test]
+    fn a_short_log_excuses_only_a_query_that_outlasts_it() {
+        let mut moved = history(&[(3, 10), (2, 150)], &[]);
+        moved.history.indexing.log_age_ms = Some(1);
+        moved.fails(check, Guarantee::Index, "was rewritten");
+        moved.history.indexing.queries[0].to_us = Some(1100);
         moved.passes(check);
     }
 

@@ -11,8 +11,8 @@ use starling_clock::Stamp;
 pub struct Indexing {
     /// The indexed keyspace, and then those that store its indexes. Empty in a run without indexes.
     pub keyspaces: Vec<String>,
-    /// Whether retention may remove changes while a query runs.
-    pub has_short_log: bool,
+    /// How long the keyspace's log keeps a change, in milliseconds; `None` if for ever.
+    pub log_age_ms: Option<u64>,
     /// Puts and deletes, in the order in which they began.
     pub writes: Vec<IndexedWrite>,
     /// In the order in which they began.

@@ -77,17 +77,13 @@ impl World {
     /// Declares the keyspace, and starts its clients. The first index exists before the faults begin,
     /// and the second one is created in the first half of `load_us`.
     pub(crate) fn start_indexes(&mut self, load_us: u64) {
-        let has_short_log = self.random.random_ratio(1, 4);
+        let log_age_ms = self.random.random_ratio(1, 4).then_some(1_000);
         let partitions = 1 << self.random.random_range(0..3);
         let settings = KeyspaceSettings {
             replication: u8::try_from(self.nodes.len().min(3)).expect("at most 3"),
             partitions,
             history_versions_max: self.random.random_ratio(1, 3).then_some(1),
-            log_retention: if has_short_log {
-                LogRetention::AgeMs(1_000)
-            } else {
-                LogRetention::Forever
-            },
+            log_retention: log_age_ms.map_or(LogRetention::Forever, LogRetention::AgeMs),
             ..KeyspaceSettings::default()
         };
         let request = self.declare_keyspace(PEOPLE, (settings, Layout::default()), partitions);
@@ -96,7 +92,7 @@ impl World {
         self.indexes.keyspace_request = Some(request);
         self.indexes.creations_due = [(0, 0), (1, second_us)].into();
         self.history.indexing.keyspaces = vec![PEOPLE.to_owned()];
-        self.history.indexing.has_short_log = has_short_log;
+        self.history.indexing.log_age_ms = log_age_ms;
         self.at(crate::SETTLE_US / 2, NOBODY, Event::IndexClientsAct);
     }
 
