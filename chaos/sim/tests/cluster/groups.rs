@@ -34,6 +34,37 @@ fn a_group_that_commits_after_it_was_deleted_keeps_its_offsets() {
 }
 
 #[test]
+fn an_offset_that_was_committed_during_a_delete_does_not_come_back_later() {
+    let of_group = |request| Request::Group { group: "readers".into(), request };
+    let commit = |partition| {
+        let keyspace = "default".into();
+        let offset = GroupOffset { keyspace, id: 0, partition, offset: 7, note: "".into() };
+        of_group(GroupRequest::Commit { member: None, offsets: List(vec![offset]) })
+    };
+    let has_offset = |world: &mut Script| match world.ask(1, of_group(GroupRequest::Offsets)) {
+        Response::Group(GroupResponse::Offsets(offsets)) => {
+            offsets.iter().any(|offset| offset.partition == 1)
+        }
+        other => panic!("{other:?}"),
+    };
+    let done = Response::Group(GroupResponse::Done);
+    for seed in 0..8 {
+        let mut world = Script::new(seed, 1);
+        assert_eq!(world.ask(1, commit(0)), done);
+        let mut racing = [commit(1), of_group(GroupRequest::Delete)];
+        racing.rotate_left(usize::from(seed % 2 == 0));
+        let pending = racing.map(|request| world.send(1, world.header(5000), request));
+        let answers = pending.map(|pending| world.wait(pending));
+        assert!(answers.contains(&done), "{answers:?}");
+        world.run_ms(200);
+        let has_survived = has_offset(&mut world);
+        // This creates the group again, and reads what is stored.
+        assert_eq!(world.ask(1, commit(2)), done);
+        assert_eq!(has_offset(&mut world), has_survived, "seed {seed}: {answers:?}");
+    }
+}
+
+#[test]
 fn a_node_that_has_missed_the_first_group_does_not_deny_its_offsets() {
     let mut world = Script::new(32, 3);
     let of_group = |request| Request::Group { group: "readers".into(), request };

@@ -8,7 +8,7 @@ use starling_wire::{
 };
 
 use crate::queues::{
-    KNOWN_MS, command, counted, create, jobs, of_queue, only_job, order, receive, settle,
+    KNOWN_MS, ask, counted, create, jobs, of_queue, only_job, order, receive, settle,
 };
 use crate::support::{code, settings, write, written};
 

@@ -3,7 +3,10 @@
 //! An operation first makes its writes, and then reads the term. If the term is still this node's,
 //! no later coordinator has begun to read yet, so each of them will find the writes.
 //!
-//! Invariant: commits of the same partition are written one after the other, in the order of arrival.
+//! Invariants:
+//!
+//! - Commits of the same partition are written one after the other, in the order of arrival.
+//! - No commit runs beside a deletion of its group, which could otherwise miss the commit's offsets.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +17,7 @@ use starling_wire::codec::List;
 use starling_wire::{Condition, GroupOffset, GroupResponse, Request, Response};
 
 use super::tasks::{Call, Context, Failure, Outcome, version_in};
-use super::{DONE, Groups, Place, records};
+use super::{DONE, Group, Groups, Place, records};
 use crate::base::types::Client;
 use crate::consumers::state_table::get;
 use crate::runtime::kernel::Kernel;
@@ -28,16 +31,8 @@ const WRITES_MAX: usize = 128;
 pub(super) struct Fenced {
     pub(super) client: Client,
     action: Action,
-    /// The writes, until the operation starts.
-    writes: Vec<Request>,
-    /// The numbers of the earlier commits of the same partitions, which must end before it starts.
+    /// The numbers of the earlier operations that must end before this one starts.
     waits_for: BTreeSet<u64>,
-}
-
-impl Fenced {
-    pub(super) fn new(client: Client, action: Action, writes: Vec<Request>) -> Self {
-        Self { client, action, writes, waits_for: BTreeSet::new() }
-    }
 }
 
 /// What the client has asked for.
@@ -96,28 +91,42 @@ impl Groups {
         kernel: &mut Kernel,
         group: &str,
         number: u64,
-        mut fenced: Fenced,
+        client: Client,
+        action: Action,
     ) {
         let known = self.open.get_mut(group).expect("it is served");
-        if let Action::Commit(offsets) = &fenced.action {
-            for offset in &offsets.0 {
-                fenced.waits_for.extend(known.committing.insert(place(offset), number));
+        let mut waits_for = BTreeSet::new();
+        match &action {
+            Action::Commit(offsets) => {
+                waits_for.extend(known.deleting);
+                for offset in &offsets.0 {
+                    waits_for.extend(known.committing.insert(place(offset), number));
+                }
+                // A commit may name a partition twice.
+                waits_for.remove(&number);
             }
-            // A commit may name a partition twice.
-            fenced.waits_for.remove(&number);
+            Action::DeleteGroup => {
+                waits_for.extend(known.fenced.keys());
+                known.deleting = Some(number);
+            }
+            Action::ReadOffsets => {}
         }
-        known.fenced.insert(number, fenced);
+        known.fenced.insert(number, Fenced { client, action, waits_for });
         self.start_unless_waiting(kernel, group, number);
     }
 
     fn start_unless_waiting(&mut self, kernel: &mut Kernel, group: &str, number: u64) {
-        let known = self.open.get_mut(group).expect("it has an operation");
-        let fenced = known.fenced.get_mut(&number).expect("it has not ended");
+        let known = &self.open[group];
+        let fenced = &known.fenced[&number];
         if !fenced.waits_for.is_empty() {
             return;
         }
         let (name, term) = (group.to_owned(), known.term);
-        let writes = std::mem::take(&mut fenced.writes);
+        let writes = match &fenced.action {
+            Action::Commit(offsets) => writes_of(group, term, offsets),
+            Action::DeleteGroup => known.deletes(group, kernel.features().has_group_starts()),
+            Action::ReadOffsets => Vec::new(),
+        };
         let task = Task::new(|mut cx| async move {
             Outcome::Fenced(number, write_then_check(&mut cx, &name, term, writes).await)
         });
@@ -133,43 +142,35 @@ impl Groups {
         result: Result<Option<Stamp>, Failure>,
     ) {
         let checked = match result {
-            Ok(checked) => checked,
-            Err(Failure::Database(error)) => {
-                let Fenced { client, .. } = self.remove_fenced(kernel, group, number);
-                return kernel.answer(client, Response::Error(error));
-            }
+            Ok(checked) => Ok(checked),
+            Err(Failure::Database(error)) => Err(error),
             Err(Failure::Deposed | Failure::Misplaced) => return self.give_up(kernel, group, None),
         };
-        let Fenced { client, action, .. } = self.remove_fenced(kernel, group, number);
-        let known = &self.open[group];
-        match action {
-            Action::ReadOffsets => {
+        let known = self.open.get_mut(group).expect("its task was not cancelled");
+        let Fenced { client, action, .. } = known.remove_fenced(number);
+        match (checked, action) {
+            (Err(error), _) => kernel.answer(client, Response::Error(error)),
+            (Ok(_), Action::ReadOffsets) => {
                 let offsets = known.committed().cloned().collect();
                 kernel.answer(client, Response::Group(GroupResponse::Offsets(offsets)));
             }
-            Action::Commit(offsets) => {
+            (Ok(_), Action::Commit(offsets)) => {
                 self.note(kernel, group, offsets);
                 kernel.answer(client, DONE);
             }
-            Action::DeleteGroup => {
+            (Ok(checked), Action::DeleteGroup) => {
                 let (name, term) = (group.to_owned(), known.term);
                 self.answer_with(kernel, client, |cx| remove_name(cx, name, term, checked));
                 // The next member or commit raises the term, which names the group again.
-                self.give_up(kernel, group, Some(kernel.node()));
+                return self.give_up(kernel, group, Some(kernel.node()));
             }
         }
+        self.release_waiters(kernel, group, number);
     }
 
-    /// Removes an operation that has ended, and starts the commits that waited only for it.
-    fn remove_fenced(&mut self, kernel: &mut Kernel, group: &str, number: u64) -> Fenced {
-        let known = self.open.get_mut(group).expect("it has an operation");
-        let ended = known.fenced.remove(&number).expect("it ends once");
-        let Action::Commit(offsets) = &ended.action else { return ended };
-        for offset in &offsets.0 {
-            if known.committing.get(&place(offset)) == Some(&number) {
-                known.committing.remove(&place(offset));
-            }
-        }
+    /// Starts the operations that waited only for the one with this number.
+    fn release_waiters(&mut self, kernel: &mut Kernel, group: &str, number: u64) {
+        let known = self.open.get_mut(group).expect("it had an operation");
         let mut released = Vec::new();
         for (&later, fenced) in known.fenced.range_mut(number..) {
             if fenced.waits_for.remove(&number) {
@@ -179,10 +180,10 @@ impl Groups {
         for later in released {
             self.start_unless_waiting(kernel, group, later);
         }
-        ended
     }
 
-    /// Notes committed offsets, and removes those of earlier terms.
+    /// Records committed offsets, and deletes those of earlier terms that they replace. For a keyspace
+    /// that is new to the group, it also looks up where the logs start.
     fn note(&mut self, kernel: &Kernel, group: &str, offsets: List<GroupOffset>) {
         let known = self.open.get_mut(group).expect("the caller has it");
         let (own, mut replaced) = (known.term, Vec::new());
@@ -204,6 +205,41 @@ impl Groups {
             self.survey_start(kernel, group, keyspace);
         }
     }
+}
+
+impl Group {
+    /// Removes an operation that has ended, so that new ones do not wait for it.
+    fn remove_fenced(&mut self, number: u64) -> Fenced {
+        let ended = self.fenced.remove(&number).expect("it ends once");
+        self.deleting.take_if(|deleting| *deleting == number);
+        if let Action::Commit(offsets) = &ended.action {
+            for offset in &offsets.0 {
+                if self.committing.get(&place(offset)) == Some(&number) {
+                    self.committing.remove(&place(offset));
+                }
+            }
+        }
+        ended
+    }
+
+    /// The deletes of the group's offsets, and of the records of where it started.
+    fn deletes(&self, name: &str, has_starts: bool) -> Vec<Request> {
+        let offsets = self.offsets.values();
+        let keyspaces: BTreeSet<u64> = offsets.clone().map(|(_, it)| it.id).collect();
+        let starts = keyspaces.into_iter().filter(|_| has_starts);
+        let keys = offsets.map(|(term, it)| records::offset_key(name, *term, it));
+        let keys = keys.chain(starts.map(|id| records::start_key(name, id)));
+        keys.map(|key| records::write(key, None)).collect()
+    }
+}
+
+/// The writes that store these offsets.
+fn writes_of(group: &str, term: u64, offsets: &[GroupOffset]) -> Vec<Request> {
+    let record = |offset| {
+        let value = records::encode_offset(group, term, offset);
+        records::write(records::offset_key(group, term, offset), Some(value))
+    };
+    offsets.iter().map(record).collect()
 }
 
 fn place(offset: &GroupOffset) -> Place {

@@ -1,4 +1,4 @@
-//! Consumer groups: `Members` share partitions, and the group remembers how far it is.
+//! Consumer groups: `Members` share partitions, and the group stores their committed offsets.
 //!
 //! The coordinator of a group is the first healthy home replica of its key. A node that becomes
 //! it raises the group's term by a conditional write, then reads the offsets, and the members of
@@ -8,8 +8,8 @@
 //!
 //! - A commit is answered only if the term has not changed after its offsets were written. So the
 //!   next coordinator, which reads them after it has raised the term, finds every answered commit.
-//! - No request is carried out after its limit, so a delayed commit or join cannot undo a later one.
-//! - A coordinator that has lost its term answers nothing but [`GroupRefusal::Moved`].
+//! - No request is carried out after its deadline, so a delayed commit or join cannot undo a later one.
+//! - A coordinator that has learned of a later term answers nothing but [`GroupRefusal::Moved`].
 //! - A client is told that a group does not exist only if a majority has said so since it asked.
 
 mod election;
@@ -71,7 +71,8 @@ type Place = (Text, u32);
 /// A group that this node coordinates.
 #[derive(Debug, Default)]
 struct Group {
-    /// How many requests waited when the election began. Its reads may be too old for later ones.
+    /// How many requests waited when the election began. Only these may be told that the group does
+    /// not exist.
     waiting_at_election: usize,
     /// 0 until it was raised.
     term: u64,
@@ -86,6 +87,8 @@ struct Group {
     offsets: BTreeMap<Place, (u64, GroupOffset)>,
     /// For each partition, the number of its latest commit that has not ended.
     committing: BTreeMap<Place, u64>,
+    /// The number of the latest deletion of the group that has not ended.
+    deleting: Option<u64>,
     /// The requests that wait for the election.
     waiting: VecDeque<Asked>,
     /// By their numbers, which follow the order of arrival.
@@ -143,14 +146,14 @@ fn size_of(request: &GroupRequest) -> usize {
 #[derive(Debug)]
 pub(crate) struct Groups {
     open: BTreeMap<String, Group>,
-    /// At least as many bytes as all groups take up, about.
+    /// An approximate upper bound on the bytes of all groups.
     held: usize,
     tasks: BTreeMap<TaskId, GroupTask>,
     tasks_started: u64,
     /// The requests for stored state. If a task awaits one, the task and the place of its reply.
     pub(crate) table: StateTable<Option<(TaskId, usize)>>,
     starts: Starts,
-    /// When a member may fall silent; it may be later.
+    /// No member's session expires before this time.
     wake_at: Option<Instant>,
     /// When the next sweep for expired groups begins; `None` during a sweep.
     sweep_due: Option<Instant>,

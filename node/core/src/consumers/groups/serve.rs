@@ -1,13 +1,11 @@
 //! Carries out the requests of clients, once this node coordinates their group.
 
-use std::collections::BTreeSet;
+use starling_wire::{GroupRefusal, GroupRequest, GroupResponse, Response};
 
-use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Request, Response};
-
-use super::fenced::{Action, Fenced};
+use super::fenced::Action;
 use super::instances::Arrival;
 use super::members::Join;
-use super::{Asked, Group, Groups, records, refuse};
+use super::{Asked, Groups, records, refuse};
 use crate::clock::instant::earlier;
 use crate::consumers::state_table::write;
 use crate::runtime::kernel::Kernel;
@@ -64,24 +62,19 @@ impl Groups {
                 if !is_spare && let Err(refusal) = members.may_commit(now, member.as_ref()) {
                     Some(Err(refusal))
                 } else {
-                    let writes = writes_of(group, known.term, &offsets);
-                    let fenced = Fenced::new(client, Action::Commit(offsets), writes);
-                    self.add_fenced(kernel, group, number, fenced);
+                    self.add_fenced(kernel, group, number, client, Action::Commit(offsets));
                     None
                 }
             }
             GroupRequest::Offsets => {
-                let fenced = Fenced::new(client, Action::ReadOffsets, Vec::new());
-                self.add_fenced(kernel, group, number, fenced);
+                self.add_fenced(kernel, group, number, client, Action::ReadOffsets);
                 None
             }
             GroupRequest::List | GroupRequest::Start { .. } => unreachable!("any node answers it"),
             GroupRequest::Describe => Some(Ok(members.described())),
             GroupRequest::Delete if !members.is_empty() => Some(Err(GroupRefusal::NotEmpty)),
             GroupRequest::Delete => {
-                let deletes = known.deletes(group, kernel.features().has_group_starts());
-                let fenced = Fenced::new(client, Action::DeleteGroup, deletes);
-                self.add_fenced(kernel, group, number, fenced);
+                self.add_fenced(kernel, group, number, client, Action::DeleteGroup);
                 None
             }
         };
@@ -112,18 +105,6 @@ impl Groups {
     }
 }
 
-impl Group {
-    /// The deletes of the group's offsets, and of the records of where it started.
-    fn deletes(&self, name: &str, has_starts: bool) -> Vec<Request> {
-        let offsets = self.offsets.values();
-        let keyspaces: BTreeSet<u64> = offsets.clone().map(|(_, it)| it.id).collect();
-        let starts = keyspaces.into_iter().filter(|_| has_starts);
-        let keys = offsets.map(|(term, it)| records::offset_key(name, *term, it));
-        let keys = keys.chain(starts.map(|id| records::start_key(name, id)));
-        keys.map(|key| records::write(key, None)).collect()
-    }
-}
-
 /// Whether a request shows that its group is in use, unlike the queries of operators.
 fn is_use(request: &GroupRequest) -> bool {
     !matches!(request, GroupRequest::Offsets | GroupRequest::Describe | GroupRequest::Delete)
@@ -142,13 +123,4 @@ fn join_of(request: GroupRequest) -> Join {
     };
     let (session_ms, rebalance_ms) = (bounded(session_ms), bounded(rebalance_ms));
     Join { member, instance, client, kind, protocols, session_ms, rebalance_ms }
-}
-
-/// The writes that store these offsets.
-fn writes_of(group: &str, term: u64, offsets: &[GroupOffset]) -> Vec<Request> {
-    let record = |offset| {
-        let value = records::encode_offset(group, term, offset);
-        records::write(records::offset_key(group, term, offset), Some(value))
-    };
-    offsets.iter().map(record).collect()
 }
