@@ -7,8 +7,8 @@ const CONCURRENT_BYTES_MAX: usize = 2 << 20;
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// As `bytes.resize(len, 0)`, which writes one byte at a time unless it is optimized. With large
-/// values, that is most of a node's work in the build of the demo and the tests.
+/// Like `bytes.resize(len, 0)`, but also fast in the unoptimized build of the demo and the tests, where
+/// that would write one byte at a time.
 pub(crate) fn resize(bytes: &mut Vec<u8>, len: usize) {
     bytes.truncate(len);
     bytes.reserve(len - bytes.len());

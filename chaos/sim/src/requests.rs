@@ -1,6 +1,4 @@
 //! How the simulated clients of all workloads get a request to a node.
-//!
-//! Each workload has its own connection and its own table of the requests that await an answer.
 
 use starling_core::types::Input;
 use starling_storage::RequestId;

@@ -71,9 +71,10 @@ pub enum StepResult {
     Written {
         /// The stamp of its last event.
         stamp: Stamp,
-        /// The revision of that event. A retry lacks it once the history has dropped the event.
+        /// The revision of that event. The answer to a retry lacks it once the history has dropped
+        /// the event.
         revision: Option<u64>,
-        /// The new value of an update. A retry lacks it likewise.
+        /// The new value of an update. The answer to a retry lacks it likewise.
         payload: Option<Bytes>,
     },
     /// The step has happened, but retention or an erasure has since removed its result.

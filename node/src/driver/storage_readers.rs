@@ -6,8 +6,8 @@
 //! Invariants:
 //!
 //! - Every read that is sent before [`Readers::close`] is answered, in any order.
-//! - While memory is short, large values are paced, and those that come too early are refused. Only a
-//!   read shows how large its answer is, so the listeners alone cannot bound what is in flight.
+//! - While memory is short, large values are paced, and those that come too early are refused. A value's
+//!   size is known only after the read, so the pacing of the listeners is not enough.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, SyncSender};
@@ -147,7 +147,7 @@ fn bytes_of_large_values(answer: &StorageAnswer) -> usize {
     events.iter().map(|event| event.payload.len()).filter(|&size| size > SMALL_VALUE_MAX).sum()
 }
 
-/// The time at which a page that begins now should end.
+/// Expires [`PAGE_MS`] after its clock was started.
 #[derive(Debug)]
 struct PageDeadline(Clock);
 

@@ -90,7 +90,7 @@ impl MemoryGauge {
         }
     }
 
-    /// Whether large values are paced, and slow clients have to give theirs up.
+    /// Whether large values are paced, and slow clients that hold some are disconnected.
     pub(crate) fn is_short(&self) -> bool {
         self.resident_bytes() >= self.short_from_bytes
     }
@@ -119,7 +119,7 @@ impl MemoryGauge {
         let rate = if is_full { FULL_BYTES_PER_US } else { SHORT_BYTES_PER_US };
         let (now_us, cost_us) = (self.clock.mono().0, size as u64 / rate);
         // Answers to reads are counted when they arrive, often many at once, so their times add up.
-        // Values that came while there was room leave no debt.
+        // While there is room, only the latest value counts.
         let is_short = self.is_short();
         _ = self.next_value_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| {
             let from_us = if is_short { next_us.max(now_us) } else { now_us };

@@ -1,6 +1,6 @@
 //! G12: nodes keep three rules of `docs/internals/ring-protocol.md`.
 //!
-//! - No node serves a request of an epoch that it has left.
+//! - No node serves a peer's request from an epoch that it has left.
 //! - A member confirms a drain only when each of its logs that move has a cut up to the fence.
 //! - No node proposes the switch when it knows of a disk that was replaced in the joint epoch.
 //!

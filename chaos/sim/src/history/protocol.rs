@@ -18,7 +18,7 @@ pub struct ProtocolFacts {
     pub switches: Vec<ProposedSwitch>,
 }
 
-/// A node serves a request of an epoch that it has left.
+/// A node serves a peer's request from an epoch that it has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutdatedAnswer {
     /// When it answers.

@@ -48,7 +48,7 @@ const RETRY_MS: u64 = 200;
 /// Delay before digests are requested again from a replica that is still reading, in milliseconds.
 const DIGEST_RETRY_MS: u64 = 5;
 
-/// What its owner must know. The last three end the transfer.
+/// What the caller must know. The last three end the transfer.
 #[derive(Debug)]
 pub(super) enum Event {
     /// This many bytes of events have arrived.

@@ -5,7 +5,7 @@
 //!
 //! - A request to this node goes to its storage, one to another node to its peer stream; a machine
 //!   does not see the difference.
-//! - A request that counts for a client's level names the disks that this node knows.
+//! - A request whose answer counts towards a client's consistency level names the disks that this node knows.
 
 use starling_clock::NodeId;
 use starling_storage::{Event, Mode, Provenance};

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //!
-//! - A request of an earlier epoch is not served. Its sender gets the ring, and asks again once it
+//! - A peer's request from an earlier epoch is not served. Its sender gets the ring, and asks again once it
 //!   has installed that.
 //! - A message of a later epoch waits for it, briefly and in bounded memory.
 

@@ -29,9 +29,9 @@ pub(super) enum Election {
     NoSuchGroup,
 }
 
-/// The node that should coordinate a group now: the first home replica of its term that can. This
-/// node if nobody has had a group yet, and no node if this one is cut off from those replicas. Nodes
-/// may disagree for a while; the term decides.
+/// The node that should coordinate a group now: the first healthy home replica of the record of its
+/// term. It is this node if the keyspace of groups is unknown, and `None` if this node is cut off from
+/// those replicas. Nodes may disagree for a while; the term decides.
 pub(crate) fn coordinator(kernel: &Kernel, group: &str) -> Option<NodeId> {
     let Some(keyspace) = kernel.keyspaces.get(GROUPS) else { return Some(kernel.node()) };
     let partition = keyspace.settings.partition_of(&records::term_key(group));
@@ -49,7 +49,7 @@ async fn elect(cx: &mut Context, name: &str, may_create: bool) -> Result<Electio
         return Ok(Election::NoSuchGroup);
     }
     let has_members = resume_members(cx, name, &mut group).await?;
-    // An earlier release may have counted generations past the numbers of the new term.
+    // An older release may have used generation numbers beyond the range of the new term.
     let needs_higher_term = has_members && !group.members.can_rebalance();
     if needs_higher_term && !raise_term(cx, name, &mut group, may_create).await? {
         return Ok(Election::NoSuchGroup);
@@ -133,7 +133,8 @@ async fn resume_members(cx: &mut Context, name: &str, group: &mut Group) -> Resu
                 group.note_used(kernel);
             }
         });
-        // The members of `term` stay until the next coordinator has found newer ones.
+        // Deletes the members of the term before. Those of `term` stay for the next coordinator, in case
+        // this one stores none.
         let older = records::members_key(name, term.saturating_sub(1));
         cx.send(Call::Request(records::write(older, None)));
         return Ok(true);

@@ -6,7 +6,7 @@
 //! Invariants:
 //!
 //! - A group with members never expires.
-//! - A group expires only once its coordinator has had it for the time between two sweeps. So members
+//! - A group expires only after this node has coordinated it for one interval of sweeps. So members
 //!   that the previous coordinator failed to store have time to come back.
 
 use starling_wire::{GroupRequest, Request};

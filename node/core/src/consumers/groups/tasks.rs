@@ -1,5 +1,7 @@
 //! Runs the [`Task`]s of consumer groups, and carries out their calls.
 //!
+//! A group is *open* while this node holds it in memory.
+//!
 //! Invariant: a task that belongs to a group is cancelled when this node gives the group up. So the
 //! outcome of such a task always finds its group open.
 
@@ -31,7 +33,7 @@ pub(super) enum Outcome {
     Answer(Client, Response),
     /// The end of the election for the task's group.
     Election(Result<Election, Failure>),
-    /// The end of the group's fenced operation with this number, and the stamp of the term's record.
+    /// A fenced operation has ended: its number, and on success the stamp of the term's record.
     Fenced(u64, Result<Option<Stamp>, Failure>),
     /// The end of a sweep for expired groups.
     Swept,

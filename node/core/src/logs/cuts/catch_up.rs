@@ -59,7 +59,7 @@ enum Step {
 }
 
 impl CatchUp {
-    /// Reads `log` from the replica `from`, starting at offset `next`. Returns the first request.
+    /// Reads `log` from the replica `from`, starting at offset `next`. Returns the first read to send.
     pub fn new(
         own: NodeId,
         log: LogId,

@@ -313,7 +313,7 @@ mod tests {
         floors.iter().map(|floor| floor.partition).collect()
     }
 
-    /// Each node's answers to the three requests, but for those of the last home replica.
+    /// Each node's answers to the three requests, except those of the last home replica.
     fn run(hinted: &[u64], first: Option<LogAnswer>, second: Option<LogAnswer>) -> Next {
         let (mut round, next) = begin();
         assert_eq!(next.requests.len(), 4);

@@ -1,4 +1,4 @@
-//! [`Request`]: a client's erasure, or its request to know how far all members are.
+//! [`Request`]: a client's erasure, or a query about its progress on all members.
 //!
 //! 1. A round finds a time after all that the members have seen. Meanwhile the keys are searched.
 //! 2. Each key gets a delete with a later stamp, through a cut. That tells consumers, and ends the updates that would

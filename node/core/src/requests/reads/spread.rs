@@ -171,7 +171,7 @@ impl Spread {
         Self { payloads, ..self }
     }
 
-    /// The reader that sent a request, and its own number of that.
+    /// The reader that sent a request, and the number that the reader gave the request.
     pub(super) fn reader_of(
         &mut self,
         number: RequestNumber,

@@ -168,7 +168,8 @@ impl Locker {
         self.floor = floor;
     }
 
-    /// The result of the lock phase, or else the first part whose log was busy.
+    /// `Break` with the result if the lock phase has ended. Otherwise `Continue` with the index of the
+    /// first part that is not locked yet, because its log was busy.
     fn progress(&self, attempt: &Attempt) -> ControlFlow<Locked, usize> {
         if let Some(obstacle) = self.obstacle(attempt) {
             return ControlFlow::Break(obstacle);

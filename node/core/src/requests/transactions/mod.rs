@@ -347,8 +347,8 @@ impl Transactions {
         }
     }
 
-    /// Delivers the results of completed writes, follows up on contested and overdue locks, and
-    /// runs the tasks that are ready.
+    /// Delivers the results of completed writes, handles the locks that another write wants or that
+    /// are overdue, and runs the tasks that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((number, result)) = writes.transacted.pop_front() {
             let recipient = self.writes.remove(&number).expect("a write is answered once");

@@ -5,9 +5,11 @@
 //! stamped later, at a different time in the *log* of each partition. So a read at the stamp `at`
 //! takes three steps:
 //!
-//! 1. It *settles* the logs: it waits until they have passed `at`, and hold no older lock.
+//! 1. It *settles* the logs: it waits until none of them can still get an event that is stamped at or
+//!    before `at`, and none holds a lock from before `at`.
 //! 2. For each key, it reads the first write after `at`. That write counts if its transaction was
-//!    decided by `at`. No later write can count, because the key was locked until the first one.
+//!    decided by `at`. No later write can count: its transaction could lock the key only after the
+//!    first write, so it was decided after `at`.
 //! 3. It gets the key at `at`, or at the stamp of that write if the write counts.
 //!
 //! A scan finds its keys by scanning the current state. Only the keys that have changed since `at`

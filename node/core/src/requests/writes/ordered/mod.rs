@@ -52,7 +52,7 @@ pub(crate) enum Origin {
     Erasure {
         operation: u64,
     },
-    /// The subsystem for transactions, which has given the write this number.
+    /// A transaction, whose subsystem has given the write this number.
     Transaction(u64),
 }
 
