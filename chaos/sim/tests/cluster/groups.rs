@@ -189,3 +189,50 @@ fn generations_keep_rising_after_a_release_that_made_many_in_one_term() {
     restart(&mut world);
     assert!(first > 50_000 && member.rebalance(&mut world) > first);
 }
+
+/// Joins the empty group `readers` through node `first`, leaves it again, and returns the generation.
+fn visit(world: &mut Script, first: u64) -> u32 {
+    let of_group = |request| Request::Group { group: "readers".into(), request };
+    let protocol = GroupProtocol { name: "range".into(), metadata: Blob::default() };
+    let join = of_group(GroupRequest::Join {
+        member: Text::default(),
+        instance: None,
+        client: Text::default(),
+        kind: "consumer".into(),
+        protocols: List(vec![protocol]),
+        session_ms: 60_000,
+        rebalance_ms: 60_000,
+    });
+    let mut node = first;
+    for _ in 0..10 {
+        match world.ask(node, join.clone()) {
+            Response::Group(GroupResponse::Joined { member, generation, .. }) => {
+                world.ask(node, of_group(GroupRequest::Leave { member, instance: None }));
+                world.run_ms(100);
+                return generation;
+            }
+            Response::Group(GroupResponse::Refused(GroupRefusal::Moved(to))) => {
+                node = to.map_or(node, |to| to.0.0);
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    panic!("nobody coordinates the group");
+}
+
+#[test]
+fn neither_a_resumed_coordinator_nor_its_stand_in_hands_out_an_old_generation() {
+    let mut world = Script::new(34, 3);
+    let mut generations = vec![visit(&mut world, 1)];
+    let usual = world.core(1).coordinator("readers").unwrap();
+    for _ in 0..2 {
+        let pause = world.begin(FaultKind::Pause(usual));
+        world.run_ms(2000);
+        generations.push(visit(&mut world, usual.0 % 3 + 1));
+        world.end(pause);
+        generations.push(visit(&mut world, usual.0));
+        world.run_ms(NOTICED_MS);
+        generations.push(visit(&mut world, usual.0));
+    }
+    assert!(generations.is_sorted_by(|earlier, later| earlier < later), "{generations:?}");
+}

@@ -26,6 +26,7 @@ impl Core {
         if now < kernel.check_health_at {
             return;
         }
+        self.groups.confirm_terms_after_pause(kernel);
         kernel.check_health_at = now.plus_ms(TICK_MS);
         kernel.storage_health.tick(kernel.round_trip.ms());
         kernel.membership.tick(now, kernel.storage_health.pace(), kernel.is_closed);
@@ -48,10 +49,8 @@ impl Core {
         let ends = members.filter(|&node| kernel.membership.has_cut_link(node)).collect();
         let ends_before = std::mem::replace(&mut kernel.cut_link_ends, ends);
         let have_links_changed = ends_before != kernel.cut_link_ends;
-        if have_links_changed {
-            self.groups.handle_new_coordinators(kernel);
-        }
         if have_links_changed || before != degraded {
+            self.groups.handle_new_coordinators(kernel);
             self.cuts.handle_new_order(now);
         }
         self.notice_cut_off();

@@ -43,8 +43,7 @@ pub(super) enum Action {
     ReadOffsets,
 }
 
-/// Makes the writes, and then checks that the group is still in `term`. Returns the stamp of the
-/// term's record.
+/// Makes the writes, and then does what [`check_term`] does.
 async fn write_then_check(
     cx: &mut Context,
     group: &str,
@@ -59,6 +58,15 @@ async fn write_then_check(
             }
         }
     }
+    check_term(cx, group, term).await
+}
+
+/// Checks that the group is still in `term`, and returns the stamp of the term's record.
+pub(super) async fn check_term(
+    cx: &mut Context,
+    group: &str,
+    term: u64,
+) -> Result<Option<Stamp>, Failure> {
     let version = version_in(cx.request(get(records::term_key(group))).await)?;
     let stored = version.as_ref().and_then(|version| records::decode_term(&version.payload));
     let holds = stored.is_some_and(|(stored_term, _)| stored_term == term);

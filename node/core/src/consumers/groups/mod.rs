@@ -21,6 +21,7 @@ mod listing;
 mod members;
 mod numbering;
 pub mod records;
+mod resumption;
 mod serve;
 mod starts;
 mod subscriptions;
@@ -76,10 +77,12 @@ struct Group {
     waiting_at_election: usize,
     /// 0 until it was raised.
     term: u64,
-    /// Whether the election has ended, so that requests are served.
+    /// Whether the election has ended.
     is_ready: bool,
     /// When that happened.
     ready_at: Instant,
+    /// Whether the term is being read because this node was paused.
+    is_confirming_term: bool,
     /// When a member was last heard of, or an offset committed, in milliseconds since the Unix epoch.
     used_ms: u64,
     members: Members,
@@ -89,16 +92,21 @@ struct Group {
     committing: BTreeMap<Place, u64>,
     /// The number of the latest deletion of the group that has not ended.
     deleting: Option<u64>,
-    /// The requests that wait for the election.
+    /// The requests that wait for the election, or for the confirmation of the term.
     waiting: VecDeque<Asked>,
     /// By their numbers, which follow the order of arrival.
     fenced: BTreeMap<u64, Fenced>,
 }
 
 impl Group {
+    /// Whether requests are carried out at once.
+    fn is_served(&self) -> bool {
+        self.is_ready && !self.is_confirming_term
+    }
+
     /// Whether nobody is in it or waits for it.
     fn is_idle(&self) -> bool {
-        self.is_ready && self.members.is_empty() && self.fenced.is_empty()
+        self.is_served() && self.members.is_empty() && self.fenced.is_empty()
     }
 
     fn note_used(&mut self, kernel: &Kernel) {
@@ -157,6 +165,8 @@ pub(crate) struct Groups {
     wake_at: Option<Instant>,
     /// When the next sweep for expired groups begins; `None` during a sweep.
     sweep_due: Option<Instant>,
+    /// When the latest pause of this node began, so that each pause is handled once.
+    paused_at: Option<Instant>,
 }
 
 impl Groups {
@@ -170,6 +180,7 @@ impl Groups {
             starts: Starts::default(),
             wake_at: None,
             sweep_due: Some(Instant::default()),
+            paused_at: None,
         }
     }
 
@@ -202,6 +213,7 @@ impl Groups {
         {
             return Err(Refusal::OutOfBounds("a member offers at most 32 protocols"));
         }
+        self.confirm_terms_after_pause(kernel);
         let coordinator = coordinator(kernel, group);
         if coordinator != Some(kernel.node()) {
             self.give_up(kernel, group, coordinator);
@@ -224,7 +236,7 @@ impl Groups {
             return Ok(());
         }
         let known = self.open.get_mut(group).expect("it is open");
-        if known.is_ready {
+        if known.is_served() {
             self.serve(kernel, group, asked);
         } else if known.waiting.len() < WAITING_MAX {
             known.waiting.push_back(asked);

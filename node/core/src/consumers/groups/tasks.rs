@@ -35,6 +35,8 @@ pub(super) enum Outcome {
     Election(Result<Election, Failure>),
     /// A fenced operation has ended: its number, and on success the stamp of the term's record.
     Fenced(u64, Result<Option<Stamp>, Failure>),
+    /// Whether the group's term has outlasted a pause of this node.
+    Confirmation(Result<(), Failure>),
     /// The end of a sweep for expired groups.
     Swept,
 }
@@ -155,6 +157,7 @@ impl Groups {
             Outcome::Answer(client, response) => kernel.answer(client, response),
             Outcome::Election(result) => self.end_election(kernel, group, result),
             Outcome::Fenced(number, result) => self.end_fenced(kernel, group, number, result),
+            Outcome::Confirmation(result) => self.end_confirmation(kernel, group, &result),
             Outcome::Swept => self.end_sweep(kernel),
         }
     }

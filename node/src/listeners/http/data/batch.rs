@@ -183,7 +183,7 @@ impl Batch<'_> {
     fn count(&self, size: usize) -> Result<(), Problem> {
         if BYTES_MAX < self.read.fetch_add(size, Ordering::Relaxed) + size {
             let detail = format!(
-                "the answer has {BYTES_MAX} bytes of values without this one: get it by itself"
+                "this value does not fit into the {BYTES_MAX} bytes of an answer: get it by itself"
             );
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail));
         }
