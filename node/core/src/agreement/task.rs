@@ -108,7 +108,7 @@ impl Work for Task {
                     work.handle_own_vote(now, from, number, answer.is_done());
                 }
                 (RequestPurpose::Keyspaces, Reply::KeyspacesKept) => {
-                    work.proposal.handle_told(from)
+                    work.proposal.handle_told(from);
                 }
                 (_, Reply::Unsent) => work.proposal.handle_unreachable(now, from),
                 _ => return Err(Mismatch),

@@ -116,7 +116,7 @@ impl Backups {
             let next = Next::new(outcome.is_some(), Some(page.deadline));
             match outcome {
                 Some(Ok(response)) => {
-                    context.kernel.answer(page.client, Response::Backup(response))
+                    context.kernel.answer(page.client, Response::Backup(response));
                 }
                 Some(Err(refusal)) => context.kernel.refuse(page.client, refusal),
                 None => {}

@@ -196,7 +196,7 @@ impl Subscriptions {
         while let Some(output) = work.machine.poll_output() {
             match output {
                 ChangesOutput::Storage(request) => {
-                    context.ask_storage(RequestPurpose::Local, request)
+                    context.ask_storage(RequestPurpose::Local, request);
                 }
                 ChangesOutput::Item(item) => {
                     let item = Output::SubscriptionItem { subscription, item };

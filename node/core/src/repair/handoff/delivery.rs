@@ -188,7 +188,7 @@ impl Work for Delivery {
         let now = kernel.now.mono;
         match (replied.purpose, replied.reply) {
             (RequestPurpose::Write(_), Reply::Outcomes(outcomes)) => {
-                self.batch.outcomes = Some(outcomes)
+                self.batch.outcomes = Some(outcomes);
             }
             (RequestPurpose::Hint(_), Reply::Storage(answer)) => {
                 if !answer.is_done() && !self.batch.is_refused {

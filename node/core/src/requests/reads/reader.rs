@@ -199,7 +199,7 @@ impl Reader {
             Self::Scan(scan) => scan.handle_degraded(node),
             Self::Range(range) => range.handle_degraded(node),
             Self::Spread(spread) => {
-                spread.readers().for_each(|reader| reader.handle_degraded(node))
+                spread.readers().for_each(|reader| reader.handle_degraded(node));
             }
         }
     }

@@ -410,7 +410,7 @@ fn run(models: &mut [Model], read: Read, steps: &[Step]) -> Result<ReadValue, Re
                     read.handle_answer(number, ReplicaAnswer::Declined(Declined::Overloaded));
                 }
                 ReadOutput::Repair { number, .. } => {
-                    read.handle_repaired(number, &[WriteOutcome::Full])
+                    read.handle_repaired(number, &[WriteOutcome::Full]);
                 }
                 ReadOutput::Answer(_) => unreachable!("taken above"),
             },
