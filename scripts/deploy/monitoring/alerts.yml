@@ -25,16 +25,16 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "The disk has less than 2 GiB free." }
-      - alert: StarlingMemoryExceeded
-        expr: process_resident_memory_bytes > starling_memory_limit_bytes
-        for: 1m
-        labels: { severity: warning }
-        annotations: { summary: "The node takes more memory than node.memory_bytes: see docs/sizing.md." }
       - alert: StarlingCompactionBehind
         expr: starling_compaction_backlog_ratio > 0.5
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "Writes are slowed down, because compactions are behind." }
+      - alert: StarlingMemoryExceeded
+        expr: process_resident_memory_bytes > starling_memory_limit_bytes
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "The node takes more memory than node.memory_bytes: see docs/sizing.md." }
       - alert: StarlingChangesLate
         expr: starling_log_delay_seconds > 10
         for: 1m
