@@ -171,6 +171,7 @@ fn message_mark(message: &PeerMessage) -> u64 {
         PeerMessage::Formats(formats) => formats.cluster.into(),
         PeerMessage::Ring(_) => 1 << 57,
         PeerMessage::Locks(_) => 1 << 56,
+        PeerMessage::Awaited { keyspaces } => 1 << 55 | keyspaces.len() as u64,
     }
 }
 

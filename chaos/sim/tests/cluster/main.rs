@@ -4,6 +4,7 @@
 //! `simulation.rs` tests random faults.
 
 mod appends;
+mod bystanders;
 mod clocks;
 mod conditional;
 mod counts;

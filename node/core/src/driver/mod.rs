@@ -222,9 +222,7 @@ impl Core {
     fn work(&mut self) -> bool {
         self.moves.review(&mut self.kernel);
         let has_worked = self.give_turns();
-        if self.subscriptions.are_logs_followed() || self.queues.are_logs_followed() {
-            self.cuts.pace.note_awaited(self.kernel.now.mono);
-        }
+        self.update_demand();
         has_worked
     }
 }

@@ -2,7 +2,7 @@
 
 use starling_clock::{NodeId, TimeReport};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::Mode;
+use starling_storage::{KeyspaceId, Mode};
 use starling_wire::codec::List;
 
 use crate::base::types::Output;
@@ -40,7 +40,7 @@ impl Core {
                 Reply::Read(ReplicaAnswer::from_wire(answer, |id, key| kernel.only_place(id, key))),
             ),
             PeerMessage::LogsDone { op, awaited, answers } => {
-                self.cuts.pace.note_peer(kernel.now.mono, awaited);
+                self.cuts.pace.demand.note_flag(kernel, awaited);
                 (op, Reply::Logs(answers.0))
             }
             PeerMessage::Judged { op, answer } => (op, Reply::Condition(answer)),
@@ -55,7 +55,10 @@ impl Core {
                 return self.erasing.serve(kernel, from, op, &erasures, hurry);
             }
             PeerMessage::Erased { op, report, time } => (op, Reply::Erased(report, time)),
-            PeerMessage::Queue { .. } | PeerMessage::QueueDone { .. } | PeerMessage::Locks(_)
+            PeerMessage::Queue { .. }
+            | PeerMessage::QueueDone { .. }
+            | PeerMessage::Locks(_)
+            | PeerMessage::Awaited { .. }
                 if !kernel.cluster.is_member(from) =>
             {
                 return;
@@ -68,6 +71,10 @@ impl Core {
             }
             PeerMessage::Locks(notice) => {
                 return self.transactions.handle_notice(kernel, &mut self.writes, from, notice);
+            }
+            PeerMessage::Awaited { keyspaces } => {
+                let keyspaces = keyspaces.0.into_iter().map(KeyspaceId);
+                return self.cuts.pace.demand.extend(kernel.now.mono, keyspaces);
             }
             PeerMessage::KeyspacesKept { op } => (op, Reply::KeyspacesKept),
             PeerMessage::Write { .. }
@@ -110,7 +117,7 @@ impl Core {
                 serving.serve_read(kernel, Sender { node, op, epoch, disks }, &query);
             }
             PeerMessage::Logs { op, epoch, disks, awaited, copies, requests } => {
-                cuts.pace.note_peer(kernel.now.mono, awaited);
+                cuts.pace.demand.note_flag(kernel, awaited);
                 let sender = Sender { node, op, epoch, disks: Some(disks) };
                 let hints = || super::future_hints(&self.handoff, writes, cuts);
                 serving_logs.serve(kernel, comparisons, hints, sender, &copies, requests);
@@ -221,7 +228,7 @@ impl Core {
         kernel.with_disks(|disks, now, voters| disks.handle_connected(now, peer, voters));
         if kernel.cluster.is_member(peer) {
             stamps::tell_time(kernel, peer);
-            self.cuts.handle_connected();
+            self.cuts.handle_connected(kernel, peer);
             self.erasing.spread.handle_connected(kernel, peer);
             self.comparisons.handle_peer(kernel, peer);
             if kernel.membership.is_reachable(peer) {

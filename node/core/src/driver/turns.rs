@@ -110,6 +110,26 @@ impl Core {
         }
     }
 
+    /// Tells the logs, on all nodes, which keyspaces this node's consumers and workers wait for.
+    pub(super) fn update_demand(&mut self) {
+        let Self { kernel, subscriptions, queues, cuts, .. } = self;
+        let demand = &mut cuts.pace.demand;
+        while let Some(keyspace) =
+            subscriptions.poll_newly_followed().or_else(|| queues.poll_newly_watched())
+        {
+            demand.note_local(kernel, keyspace);
+        }
+        if demand.is_round_due(kernel.now.mono) {
+            let followed = subscriptions.followed_logs().into_iter().map(|log| log.keyspace);
+            for keyspace in followed.chain(queues.watched_keyspaces()) {
+                demand.note_local(kernel, keyspace);
+            }
+            demand.begin_round(kernel);
+        } else {
+            demand.announce_new(kernel);
+        }
+    }
+
     pub(super) fn are_watermarks_due(&self) -> bool {
         self.subscriptions.poll_timeout().is_some_and(|at| at <= self.kernel.now.mono)
     }

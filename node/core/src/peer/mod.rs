@@ -173,7 +173,7 @@ pub enum PeerMessage {
         epoch: u64,
         /// Digest of the members' disks that the sender knows: votes of other disks do not count.
         disks: u64,
-        /// Somebody waits for changes at the sender: cuts should be frequent.
+        /// Somebody waits for changes at the sender. From data format 6 on, `Awaited` counts instead.
         awaited: bool,
         /// Encoded events that the receiver lacks, to apply first.
         copies: List<Blob>,
@@ -313,6 +313,11 @@ pub enum PeerMessage {
     },
     /// News about the locks of transactions.
     Locks(LockNotice),
+    /// Something at the sender waits for the cuts of these keyspaces. From data format 6 on.
+    Awaited {
+        /// The ids of the keyspaces.
+        keyspaces: List<u64>,
+    },
 }
 
 /// A member's disk.
@@ -366,6 +371,7 @@ impl PeerMessage {
             Self::Queue { request, .. } => request.size(),
             Self::QueueDone { answer, .. } => answer.size(),
             Self::Locks(notice) => notice.size(),
+            Self::Awaited { keyspaces } => keyspaces.len() * size_of::<u64>(),
             Self::LogsDone { answers, .. } => answers.iter().map(LogReply::size).sum(),
             Self::Disks { disks, .. } | Self::DisksKept { disks, .. } => {
                 disks.len() * MEMBER_DISK_SIZE
@@ -419,6 +425,7 @@ impl PeerMessage {
             Self::Written { .. }
             | Self::QueueDone { .. }
             | Self::Locks(_)
+            | Self::Awaited { .. }
             | Self::ReadDone { .. }
             | Self::Voted { .. }
             | Self::KeyspacesKept { .. }

@@ -116,6 +116,8 @@ impl Reads {
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     all: BTreeSet<(LogId, u64)>,
+    /// The keyspaces of the operations that have just begun to wait.
+    newly_followed: Vec<KeyspaceId>,
     /// The operations that need watermarks even if the log does not grow.
     watching: BTreeSet<(LogId, u64)>,
     /// When to ask for watermarks next.
@@ -134,6 +136,7 @@ impl Followers {
     fn add(&mut self, now: Instant, operation: u64, machine: &LogSubscription) {
         if machine.waits() {
             self.all.extend(machine.logs().map(|log| (log, operation)));
+            self.newly_followed.extend(machine.logs().next().map(|log| log.keyspace));
         }
         if machine.wants_watermarks() {
             self.watching.extend(machine.logs().map(|log| (log, operation)));
@@ -433,9 +436,9 @@ impl Subscriptions {
         (!self.followers.watching.is_empty()).then_some(self.followers.watch_at)
     }
 
-    /// Whether a consumer waits for the next event of any log.
-    pub(crate) fn are_logs_followed(&self) -> bool {
-        !self.followers.all.is_empty()
+    /// The next keyspace whose events a consumer has begun to wait for.
+    pub(crate) fn poll_newly_followed(&mut self) -> Option<KeyspaceId> {
+        self.followers.newly_followed.pop()
     }
 
     pub(super) fn drive_logs(

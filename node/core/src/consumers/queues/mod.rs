@@ -127,6 +127,8 @@ pub(crate) struct Queues {
     due: BTreeSet<QueueName>,
     /// The servers at which workers are waiting for new events.
     watched: BTreeSet<QueueName>,
+    /// The keyspaces of the servers that have just entered `watched`.
+    newly_watched: Vec<KeyspaceId>,
     /// The earliest timer of any server. It may be outdated, and then fires too early.
     wake_at: Option<Instant>,
     /// An upper bound on the size of the events that the servers cache, in bytes.
@@ -155,6 +157,7 @@ impl Queues {
             seed,
             due: BTreeSet::new(),
             watched: BTreeSet::new(),
+            newly_watched: Vec::new(),
             wake_at: None,
             event_bytes: 0,
         }
@@ -320,9 +323,14 @@ impl Queues {
         self.io.stops_at.take_if(|at| *at <= now || is_stored()).is_some()
     }
 
-    /// Whether any worker is waiting at this node for new events.
-    pub(crate) fn are_logs_followed(&self) -> bool {
-        !self.watched.is_empty()
+    /// The keyspaces whose new events workers are waiting for at this node.
+    pub(crate) fn watched_keyspaces(&self) -> impl Iterator<Item = KeyspaceId> {
+        self.watched.iter().map(|queue| KeyspaceId(queue.keyspace))
+    }
+
+    /// The next keyspace whose new events a worker has begun to wait for.
+    pub(crate) fn poll_newly_watched(&mut self) -> Option<KeyspaceId> {
+        self.newly_watched.pop()
     }
 
     pub(crate) fn has_work(&self) -> bool {
@@ -362,7 +370,10 @@ impl Queues {
         let is_open = server.advance(kernel, &mut self.io);
         self.wake_at = earlier(self.wake_at, server.wake_at.filter(|_| is_open));
         if is_open && server.is_watched() {
-            self.watched.insert(name);
+            let keyspace = KeyspaceId(name.keyspace);
+            if self.watched.insert(name) {
+                self.newly_watched.push(keyspace);
+            }
             return;
         }
         self.watched.remove(&name);

@@ -16,6 +16,7 @@
 pub mod attempt;
 mod backoff;
 pub mod catch_up;
+mod demand;
 mod lag;
 mod leads;
 mod log;
@@ -110,8 +111,8 @@ impl Cuts {
     pub(crate) fn queue(&mut self, kernel: &Kernel, operation: u64, stamped: StampedWrite) {
         let log = stamped.write.log();
         self.update(kernel, log, |state, _| state.queue.push(operation, stamped));
-        self.pace.note_queued(kernel.now.mono);
-        if !(self.pace.is_eager(kernel) && self.note_fresh(log)) {
+        self.pace.note_queued(kernel, log.keyspace);
+        if !(self.pace.is_eager(kernel, log.keyspace) && self.note_fresh(log)) {
             self.pace.hurry(kernel);
         }
     }
@@ -228,8 +229,9 @@ impl Cuts {
     /// Handles a member that has connected. It may have lost unsynced events in a power failure,
     /// and would then accept an offer that lacks them. So the next cuts use reports, which bring in
     /// those events from the other replicas.
-    pub(crate) fn handle_connected(&mut self) {
+    pub(crate) fn handle_connected(&mut self, kernel: &mut Kernel, peer: NodeId) {
         self.leads.require_reports();
+        self.pace.demand.handle_connected(kernel, peer);
     }
 
     /// Handles a node that is reachable again.
@@ -415,8 +417,15 @@ impl Cuts {
         {
             self.update(kernel, log, |state, _| state.backoff = None);
         }
+        // The next survey begins with the logs that this one has skipped, so a log that was passed
+        // over now might never have its turn.
+        let has_backlog = !skipped.is_empty();
         for report in reports {
-            self.consider(kernel, comparisons, report);
+            let keyspace = report.log.keyspace;
+            self.pace.note_unfinished(kernel, keyspace);
+            if has_backlog || self.pace.is_surveyed(kernel.now.mono, keyspace) {
+                self.consider(kernel, comparisons, report);
+            }
         }
     }
 
@@ -484,10 +493,10 @@ impl Cuts {
         change(state, &mut cx);
         state.invariants();
         if cx.has_news {
-            self.pace.look_again();
+            self.pace.note_unfinished(kernel, log.keyspace);
         }
         let is_fresh = state.is_idle() && std::mem::take(&mut state.is_fresh);
-        if (cx.is_urgent || is_fresh) && self.pace.is_eager(kernel) {
+        if (cx.is_urgent || is_fresh) && self.pace.is_eager(kernel, log.keyspace) {
             if cx.is_urgent {
                 self.pace.hurry(kernel);
             } else {

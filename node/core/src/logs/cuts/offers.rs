@@ -39,8 +39,11 @@ impl Cuts {
         comparisons: &Comparisons,
     ) {
         while let Some(log) = self.written.pop() {
-            self.pace.note_write(kernel.now.mono);
-            if self.pace.is_eager(kernel) && !self.note_fresh(log) && is_proposer(kernel, log) {
+            self.pace.note_write(kernel, log.keyspace);
+            if self.pace.is_eager(kernel, log.keyspace)
+                && !self.note_fresh(log)
+                && is_proposer(kernel, log)
+            {
                 self.pace.hurry(kernel);
             }
         }
@@ -70,7 +73,7 @@ impl Cuts {
 
     /// Tries to start an offer for a log, and returns whether it did.
     fn offer(&mut self, kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> bool {
-        let is_ready = kernel.is_sound() && self.pace.is_eager(kernel);
+        let is_ready = kernel.is_sound() && self.pace.is_eager(kernel, log.keyspace);
         let now_ms = kernel.time.cluster.now_ms(kernel.now.mono.0).filter(|_| is_ready);
         let Some((now_ms, replicas)) = now_ms.zip(replicas_of(kernel, comparisons, log)) else {
             return false;

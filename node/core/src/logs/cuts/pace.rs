@@ -1,13 +1,15 @@
 //! [`Pace`]: decides when this node *surveys* its storage for events that are in no cut yet, and up
 //! to which stamp it *closes*, that is, refuses further direct writes.
 //!
-//! The pace affects only speed. Cuts are frequent while a consumer or an ordered write waits for
-//! them, and rare otherwise. If in addition there are few writes, the node is *eager*: it offers a
-//! cut for each write at once.
+//! The pace affects only speed. Cuts are frequent for the keyspaces that are *awaited*, because a
+//! consumer or an ordered write waits for them. If in addition those keyspaces have few writes, the
+//! node is *eager* for them: it offers a cut for each write at once. All other keyspaces get their
+//! cuts from the *routine* surveys, which are rare.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::Outcome;
+use starling_storage::{KeyspaceId, Outcome};
 
+use super::demand::Demand;
 use super::lag::Lag;
 use super::traffic::Traffic;
 use crate::base::limits::Limits;
@@ -15,8 +17,6 @@ use crate::clock::instant::Instant;
 use crate::logs::log_link::Local;
 use crate::runtime::kernel::Kernel;
 
-/// How long cuts stay frequent after something has waited for one, in milliseconds.
-const AWAITED_MS: u64 = 10_000;
 /// The interval between awaited cuts grows this many times as fast as the [`Lag`].
 const LAG_TIMES: u64 = 4;
 /// That interval grows to at most one millisecond for each this many writes per second.
@@ -29,7 +29,9 @@ const HURRIED_MS: u64 = 50;
 /// The schedule of this node's surveys and offers.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
+    pub(crate) demand: Demand,
     lag: Lag,
+    /// The writes of awaited keyspaces.
     traffic: Traffic,
     /// The earliest time for the next offers.
     offers_at: Instant,
@@ -40,11 +42,13 @@ pub(crate) struct Pace {
     is_surveying: bool,
     /// The earliest time for the next survey.
     survey_at: Instant,
-    /// Until this time, something on this node counts as waiting for cuts.
-    awaited_until: Instant,
-    /// The same for other nodes. Peers are told only of `awaited_until`, or they would keep each
-    /// other's cuts frequent forever.
-    awaited_elsewhere_until: Instant,
+    /// The first survey from this time on is a routine survey.
+    routine_at: Instant,
+    /// The current survey is a routine survey.
+    is_routine: bool,
+    /// Until this time, an awaited keyspace may have events that are in no cut. Only then are there
+    /// surveys between the routine ones.
+    active_until: Instant,
 }
 
 impl Pace {
@@ -60,7 +64,7 @@ impl Pace {
 
     /// The local state that accompanies requests about logs at this moment.
     pub(crate) fn local(&self, kernel: &Kernel) -> Local {
-        Local { close: self.closing(kernel), is_awaited: kernel.now.mono < self.awaited_until }
+        Local { close: self.closing(kernel), is_awaited: self.demand.is_local(kernel.now.mono) }
     }
 
     /// The stamp up to which this node closes now. It lies a few milliseconds in the past, so that
@@ -83,7 +87,7 @@ impl Pace {
                 Outcome::Applied { .. } | Outcome::Replaced => applied += 1,
                 // An offer closed this log early, so a longer lag would not have helped.
                 Outcome::Closed { closed }
-                    if self.is_eager(kernel) && self.closing(kernel) < *closed =>
+                    if self.are_offers_cheap(kernel) && self.closing(kernel) < *closed =>
                 {
                     self.traffic.note_overtaken(now);
                 }
@@ -97,17 +101,23 @@ impl Pace {
         }
     }
 
-    /// Storage is asked to apply a plain write.
-    pub(super) fn note_write(&mut self, now: Instant) {
-        self.traffic.note_write(now);
+    /// Notes that storage is asked to apply a plain write of this keyspace.
+    pub(super) fn note_write(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
+        if self.demand.is_awaited(kernel.now.mono, keyspace) {
+            self.traffic.note_write(kernel.now.mono);
+            self.note_activity(kernel);
+        }
     }
 
-    /// Whether new events are offered at once.
-    pub(super) fn is_eager(&self, kernel: &Kernel) -> bool {
-        let now = kernel.now.mono;
-        now < self.awaited_until.max(self.awaited_elsewhere_until)
-            && kernel.features().has_cut_offers()
-            && self.traffic.is_light(now, kernel.limits.offer_writes_per_second)
+    /// Whether the new events of this keyspace are offered at once.
+    pub(super) fn is_eager(&self, kernel: &Kernel, keyspace: KeyspaceId) -> bool {
+        self.demand.is_awaited(kernel.now.mono, keyspace) && self.are_offers_cheap(kernel)
+    }
+
+    /// Whether the awaited keyspaces have so few writes that each can have an offer.
+    fn are_offers_cheap(&self, kernel: &Kernel) -> bool {
+        kernel.features().has_cut_offers()
+            && self.traffic.is_light(kernel.now.mono, kernel.limits.offer_writes_per_second)
     }
 
     /// When the next offers may begin.
@@ -136,23 +146,31 @@ impl Pace {
         }
     }
 
-    /// Notes that something on this node is waiting for cuts.
-    pub(crate) fn note_awaited(&mut self, now: Instant) {
-        self.awaited_until = now.plus_ms(AWAITED_MS);
-    }
-
-    /// Notes whether a peer says that something there is waiting for cuts.
-    pub(crate) fn note_peer(&mut self, now: Instant, is_awaited: bool) {
-        if is_awaited {
-            self.awaited_elsewhere_until = now.plus_ms(AWAITED_MS);
+    /// Notes that a log of this keyspace may need another cut.
+    pub(super) fn note_unfinished(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
+        self.has_news = true;
+        if self.demand.is_awaited(kernel.now.mono, keyspace) {
+            self.note_activity(kernel);
         }
     }
 
-    /// An ordered write waits for a cut.
-    pub(super) fn note_queued(&mut self, now: Instant) {
-        self.traffic.note_conditional(now);
-        self.note_awaited(now);
-        self.note_news(now);
+    /// Makes surveys frequent, because an awaited keyspace may have events that are in no cut.
+    fn note_activity(&mut self, kernel: &Kernel) {
+        let now = kernel.now.mono;
+        let was_active = now < self.active_until;
+        self.active_until = now.plus_ms(self.lag.ms() + kernel.limits.cut_interval_ms);
+        if !was_active {
+            let wait_ms = self.interval_ms(kernel, false).max(self.lag.ms() + 1);
+            self.survey_at = self.survey_at.min(now.plus_ms(wait_ms));
+        }
+    }
+
+    /// Notes that an ordered write waits for a cut of this keyspace.
+    pub(super) fn note_queued(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
+        self.traffic.note_conditional(kernel.now.mono);
+        self.demand.note_local(kernel, keyspace);
+        self.note_news(kernel.now.mono);
+        self.note_activity(kernel);
     }
 
     /// Brings the next survey forward, because something waits for a cut that no offer will make.
@@ -160,6 +178,7 @@ impl Pace {
         let now = kernel.now.mono;
         self.hurried_until = now.plus_ms(HURRIED_MS);
         self.has_news = true;
+        self.note_activity(kernel);
         let wait_ms = (self.lag.ms() + 1).max(kernel.limits.cut_awaited_ms);
         self.survey_at = self.survey_at.min(now.plus_ms(wait_ms));
     }
@@ -174,10 +193,23 @@ impl Pace {
         (self.has_news && !self.is_surveying).then_some(self.survey_at)
     }
 
-    /// Schedules the next survey one interval from now. `has_queued` says whether ordered writes
-    /// are waiting.
+    /// Notes that a survey is due, and schedules the one after it. `has_queued` says whether
+    /// ordered writes are waiting.
     pub(super) fn postpone(&mut self, kernel: &Kernel, has_queued: bool) {
-        self.survey_at = kernel.now.mono.plus_ms(self.interval_ms(kernel, has_queued));
+        let now = kernel.now.mono;
+        self.is_routine = self.routine_at <= now;
+        if self.is_routine {
+            self.routine_at = now.plus_ms(kernel.limits.cut_interval_ms);
+        }
+        if has_queued {
+            self.note_activity(kernel);
+        }
+        self.survey_at = now.plus_ms(self.interval_ms(kernel, has_queued)).min(self.routine_at);
+    }
+
+    /// Whether the current survey leads to cuts of this keyspace.
+    pub(super) fn is_surveyed(&self, now: Instant, keyspace: KeyspaceId) -> bool {
+        self.is_routine || self.demand.is_awaited(now, keyspace)
     }
 
     pub(super) fn begin_survey(&mut self) {
@@ -190,13 +222,13 @@ impl Pace {
         self.has_news |= has_more;
     }
 
-    /// The time between two cuts of a log, in milliseconds.
+    /// The time between two surveys, in milliseconds.
     fn interval_ms(&self, kernel: &Kernel, has_queued: bool) -> u64 {
         let Limits { cut_awaited_ms, cut_interval_ms, .. } = kernel.limits;
-        if self.awaited_until.max(self.awaited_elsewhere_until) <= kernel.now.mono {
+        if self.active_until <= kernel.now.mono {
             return cut_interval_ms;
         }
-        if self.hurried_until <= kernel.now.mono && self.is_eager(kernel) {
+        if self.hurried_until <= kernel.now.mono && self.are_offers_cheap(kernel) {
             return RELAXED_MS.min(cut_interval_ms).max(cut_awaited_ms);
         }
         if has_queued {

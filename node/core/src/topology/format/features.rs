@@ -242,6 +242,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// Nodes tell each other which keyspaces have consumers or ordered writes that wait for cuts.
+    pub const fn has_awaited_keyspaces(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's retries.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format
