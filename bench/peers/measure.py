@@ -43,6 +43,7 @@ TITLES = {
     Group.GETS: [f"gets per second, {WORKERS} workers", *COSTS],
     Group.SCANS: [f"scans of 10 rows in key order per second, {SCAN_WORKERS} workers", *COSTS],
     Group.JOBS: [f"jobs per second, {JOB_WORKERS} workers, batches of 100, acknowledgements confirmed", *COSTS],
+    Group.SINGLE_JOBS: [f"jobs per second, {JOB_WORKERS} workers, one by one, acknowledgements confirmed", *COSTS],
     Group.CONSUMER: [
         f"put to consumer at {RATE:,}/s: p50, ms",
         f"put to consumer at {RATE:,}/s: p99, ms",
@@ -157,6 +158,10 @@ class Bench:
         shape = ("--workload", workload, "--key-count", self.settings.keys, "--clients", workers)
         return rate_of(*self.warm(self.system.load, *shape))
 
+    def single_jobs(self) -> Result:
+        shape = ("--workload", "jobs", "--batch", 1, "--key-count", self.settings.keys, "--clients", JOB_WORKERS)
+        return rate_of(*self.warm(self.system.load, *shape))
+
     def consumer(self) -> Result:
         report, doubts = self.warm(self.system.load, "--key-count", self.settings.keys, "--rate", RATE, "--follow")
         change = report["change"]
@@ -194,6 +199,7 @@ CLUSTERS: list[Steps] = [
         Group.GETS: lambda bench: bench.throughput("get"),
         Group.SCANS: lambda bench: bench.throughput("scan", SCAN_WORKERS),
         Group.JOBS: lambda bench: bench.throughput("jobs", JOB_WORKERS),
+        Group.SINGLE_JOBS: Bench.single_jobs,
         Group.CONSUMER: Bench.consumer,
         Group.APPENDS: Bench.appends,
         Group.CONDITIONAL: Bench.conditional,
@@ -232,7 +238,7 @@ def measure(kind: type[System], settings: Settings) -> dict[Group, Result]:
     """A result for each chosen group that the system has."""
     results = {group: Result() for group in settings.groups if group not in kind.lacks}
     needed = set(results)
-    if needed & {Group.GETS, Group.SCANS, Group.JOBS, Group.CONSUMER}:
+    if needed & {Group.GETS, Group.SCANS, Group.JOBS, Group.SINGLE_JOBS, Group.CONSUMER}:
         needed.add(Group.BYTES)  # Its step writes the keys that these groups read.
     for steps in CLUSTERS:
         if groups := [group for group in steps if group in needed]:

@@ -2,6 +2,7 @@
 //! an open loop (at a fixed rate, so that a slow answer cannot hide the requests that would have
 //! followed it).
 
+mod bystanders;
 mod http;
 mod jobs;
 
@@ -94,6 +95,12 @@ pub(crate) struct LoadArgs {
     /// In the workload `jobs`, one job in this many always fails.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     failing: Option<u64>,
+    /// In the workload `jobs`, the most jobs in one request of a worker.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    batch: u32,
+    /// Keep an idle consumer and an idle worker of the keyspace `bench-idle` beside the load.
+    #[arg(long)]
+    bystanders: bool,
     /// Consumers of the changes that match no key.
     #[arg(long, default_value_t = 0)]
     idle: u16,
@@ -210,6 +217,9 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
     for (number, prefix) in args.follow.then_some("").into_iter().chain(idle).enumerate() {
         let client = clients[number % clients.len()].clone();
         consumers.spawn(follow(Arc::clone(&load), client, number, name.clone(), prefix));
+    }
+    if args.bystanders {
+        bystanders::spawn(&clients[0], &mut consumers).await?;
     }
     if args.work {
         let queue = load.new_queue(&[QueueSetting::FromLatest(true)]).await?;

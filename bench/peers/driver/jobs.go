@@ -14,16 +14,13 @@ type queuer interface {
 }
 
 type queue interface {
-	// finishBatch takes up to jobsPerBatch jobs, and returns their number once their acknowledgements are confirmed.
-	finishBatch(ctx context.Context) (int, error)
+	// finishBatch takes up to size jobs, and returns their number once their acknowledgements are confirmed.
+	finishBatch(ctx context.Context, size int) (int, error)
 	remove(ctx context.Context) error
 }
 
-const (
-	jobsPerBatch = 100
-	// How long a worker waits for jobs before it looks whether its pass is over.
-	jobsWait = 20 * time.Millisecond
-)
+// How long a worker waits for jobs before it looks whether its pass is over.
+const jobsWait = 20 * time.Millisecond
 
 // drainQueues works through the writes, over and over, each time with a new queue.
 func (l *load) drainQueues(end time.Time) {
@@ -50,7 +47,7 @@ func (l *load) drainQueue(end time.Time) error {
 	var done atomic.Int64
 	l.inWorkers(func(int, *rand.ChaCha8) {
 		for began := time.Now(); done.Load() < int64(l.keyCount) && began.Before(end); began = time.Now() {
-			count, err := jobs.finishBatch(ctx)
+			count, err := jobs.finishBatch(ctx, l.batch)
 			if err != nil {
 				l.gets.record(began, err)
 				return

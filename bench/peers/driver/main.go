@@ -9,6 +9,8 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"runtime"
+	"runtime/debug"
 	"strings"
 	"time"
 )
@@ -71,7 +73,7 @@ const (
 type settings struct {
 	system, connect, workload, keys, pids       string
 	keyCount, keySize, valueSize, clients, rate int
-	seconds, warmUp                             int
+	seconds, warmUp, batch                      int
 	follow                                      bool
 }
 
@@ -86,11 +88,16 @@ func main() {
 	flag.IntVar(&s.keySize, "key-size", 16, "size of a key, in bytes")
 	flag.IntVar(&s.valueSize, "value-size", 256, "size of a value, in bytes; at least 8")
 	flag.IntVar(&s.clients, "clients", 64, "number of workers, each with one request in flight")
+	flag.IntVar(&s.batch, "batch", 100, "most jobs in one request of a worker")
 	flag.IntVar(&s.rate, "rate", 0, "requests per second, instead of workers")
 	flag.IntVar(&s.seconds, "seconds", 10, "duration of the measurement")
 	flag.IntVar(&s.warmUp, "warm-up", 2, "seconds of load before it")
 	flag.BoolVar(&s.follow, "follow", false, "measure when each put arrives at a consumer")
 	flag.Parse()
+	// The generator shares the cores with the nodes. Further threads would spin while they look for work, and a small heap
+	// would be collected many times a second. Both would lower the rate that is measured.
+	runtime.GOMAXPROCS(1)
+	debug.SetGCPercent(400)
 	if err := run(s); err != nil {
 		fmt.Fprintf(os.Stderr, "%s: %v\n", s.system, err)
 		os.Exit(1)

@@ -120,8 +120,8 @@ func (s *natsStore) newQueue(ctx context.Context) (queue, error) {
 }
 
 // finishBatch awaits only the confirmation of the last acknowledgement: the server handles them in order.
-func (q *natsQueue) finishBatch(ctx context.Context) (int, error) {
-	batch, err := q.consumer.Fetch(jobsPerBatch, jetstream.FetchMaxWait(jobsWait))
+func (q *natsQueue) finishBatch(ctx context.Context, size int) (int, error) {
+	batch, err := q.consumer.Fetch(size, jetstream.FetchMaxWait(jobsWait))
 	if err != nil {
 		return 0, err
 	}

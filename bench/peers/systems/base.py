@@ -26,6 +26,7 @@ class Group(StrEnum):
     GETS = "gets"
     SCANS = "scans"
     JOBS = "jobs"
+    SINGLE_JOBS = "single-jobs"
     CONSUMER = "consumer"
     APPENDS = "appends"
     CONDITIONAL = "conditional"
@@ -42,7 +43,7 @@ class System(ABC):
     # What an acknowledged put has reached.
     promise: ClassVar[str]
     lacks: ClassVar[frozenset[Group]] = frozenset(
-        {Group.RECORD, Group.SCANS, Group.JOBS, Group.CONDITIONAL, Group.TRANSFERS}
+        {Group.RECORD, Group.SCANS, Group.JOBS, Group.SINGLE_JOBS, Group.CONDITIONAL, Group.TRANSFERS}
     )
     # Where it does other work than the rest.
     caveats: ClassVar[dict[Group, str]] = {}

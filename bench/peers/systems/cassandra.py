@@ -67,7 +67,9 @@ SETTINGS = {
 class Cassandra(Peer):
     name = "Cassandra"
     promise = "page cache of 2 of 3, synced every 10 s"
-    lacks = frozenset({Group.SCANS, Group.JOBS, Group.CONSUMER, Group.CONDITIONAL, Group.RECORD, Group.TRANSFERS})
+    lacks = frozenset(
+        {Group.SCANS, Group.JOBS, Group.SINGLE_JOBS, Group.CONSUMER, Group.CONDITIONAL, Group.RECORD, Group.TRANSFERS}
+    )
     caveats: ClassVar = {
         **dict.fromkeys((Group.PUTS, Group.BYTES, Group.LARGE), "It keeps no changes for consumers."),
         Group.APPENDS: "Lightweight transactions on one row, which keeps no earlier values.",

@@ -12,7 +12,7 @@ class Etcd(NativePeer):
     promise = "disk of 2 of 3, synced"
     program = "etcd"
     debian_package = "etcd-server"
-    lacks = frozenset({Group.RECORD, Group.JOBS, Group.CONDITIONAL})
+    lacks = frozenset({Group.RECORD, Group.JOBS, Group.SINGLE_JOBS, Group.CONDITIONAL})
     caveats: ClassVar = {
         **dict.fromkeys((Group.PUTS, Group.CONSUMER, Group.APPENDS), "It syncs before it answers."),
         Group.TRANSFERS: "One transaction reads both accounts, and another writes them if they are unchanged.",

@@ -15,7 +15,9 @@ CLUSTER_ID = "4L6g3nShT-eMCtK--X86sw"
 class Kafka(Peer):
     name = "Kafka"
     promise = "page cache of all replicas in sync, at least 2 of 3"
-    lacks = frozenset({Group.GETS, Group.SCANS, Group.JOBS, Group.APPENDS, Group.CONDITIONAL, Group.TRANSFERS})
+    lacks = frozenset(
+        {Group.GETS, Group.SCANS, Group.JOBS, Group.SINGLE_JOBS, Group.APPENDS, Group.CONDITIONAL, Group.TRANSFERS}
+    )
     caveats = dict.fromkeys(
         (Group.PUTS, Group.CONSUMER, Group.RECORD, Group.BYTES, Group.LARGE),
         "Only a log: records cannot be found by their keys. The producer does not linger, so batches are small.",

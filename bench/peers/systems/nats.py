@@ -20,7 +20,7 @@ class Nats(NativePeer):
     caveats: ClassVar = {
         Group.GETS: "One replica answers, which may be behind.",
         Group.CONDITIONAL: "The leader alone decides, and does not sync by default. Starling syncs.",
-        Group.JOBS: "A pull consumer. It keeps no order for each key.",
+        **dict.fromkeys((Group.JOBS, Group.SINGLE_JOBS), "A pull consumer. It keeps no order for each key."),
     }
 
     @classmethod

@@ -60,7 +60,7 @@ class Starling(System):
 
     def load(self, *arguments: object) -> Report:
         # So that it does not fill again.
-        return self.bench("--filled", 1 << 62, *arguments)
+        return self.bench("--filled", 1 << 62, "--bystanders", *arguments)
 
     def brokers(self) -> str:
         return ",".join(self.of_nodes("kafka"))

@@ -10,8 +10,6 @@ use starling_client::{ClientError, Job, Queue, QueueSetting};
 
 use super::{Load, now};
 
-/// The most jobs in one request of a worker.
-const BATCH: u32 = 100;
 /// How long a worker waits for jobs before it looks whether its pass is over.
 const WAIT: Duration = Duration::from_millis(20);
 /// The jobs that the following worker runs at a time.
@@ -44,7 +42,7 @@ impl Load {
             let queue = self.keyspace(worker).queue(name.as_str());
             while attempted.get() < self.args.key_count && now() < end {
                 let began = now();
-                let jobs = queue.receive().max(BATCH).wait(WAIT).await?;
+                let jobs = queue.receive().max(self.args.batch).wait(WAIT).await?;
                 attempted
                     .update(|sum| sum + jobs.iter().filter(|it| it.attempt() == 1).count() as u64);
                 self.finish(&queue, jobs, began).await?;
