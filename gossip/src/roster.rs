@@ -86,7 +86,7 @@ impl Roster {
 
     /// Adds a new member, if necessary in place of one that left. `false` if there is no room.
     pub(crate) fn insert(&mut self, member: Member, rng: &mut ChaCha8Rng) -> bool {
-        assert!(member.node != self.own.node);
+        assert_ne!(member.node, self.own.node);
         if self.len() >= MEMBERS_MAX && !self.evict_left() {
             return false;
         }
@@ -117,7 +117,7 @@ impl Roster {
         incarnation: u64,
         rng: &mut ChaCha8Rng,
     ) {
-        assert!(node != self.own.node);
+        assert_ne!(node, self.own.node);
         let member = self.others.get_mut(&node).expect("only of known members");
         assert!((member.incarnation, member.status) < (incarnation, status));
         let before = member.status;
@@ -134,7 +134,7 @@ impl Roster {
     /// # Panics
     /// If it is unknown, or the node itself.
     pub(crate) fn set_state(&mut self, node: NodeId, state: NodeState, state_incarnation: u64) {
-        assert!(node != self.own.node);
+        assert_ne!(node, self.own.node);
         let member = self.others.get_mut(&node).expect("only of known members");
         assert!(member.state_incarnation < state_incarnation);
         (member.state, member.state_incarnation) = (Arc::new(state), state_incarnation);

@@ -182,7 +182,7 @@ impl Erasures {
             return T::default();
         }
         let all = self.0.keyspaces.read().unwrap_or_else(PoisonError::into_inner);
-        all.get(&keyspace).map(|known| look(known, &all)).unwrap_or_default()
+        all.get(&keyspace).map_or_default(|known| look(known, &all))
     }
 
     /// The stamp before which the key's events are erased. The locks of a key are erased with it.

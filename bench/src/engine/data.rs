@@ -115,7 +115,7 @@ impl Permutation {
     /// If `count` is 0 or above 2^60.
     pub(super) fn new(count: u64, seed: u64) -> Self {
         assert!(0 < count && count <= 1 << 60);
-        let bits = u64::BITS - (count - 1).leading_zeros();
+        let bits = (count - 1).bit_width();
         Self { count, half_bits: bits.div_ceil(2).max(1), seed }
     }
 

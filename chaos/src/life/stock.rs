@@ -63,7 +63,7 @@ impl Space {
         let last = self.records.iter().rfind(|it| it.key.as_ref() == Some(key));
         let count = last.and_then(|it| number(it.live_value()?, "count")).unwrap_or(0) + 1;
         let text: String = noise.iter().map(|byte| char::from(b'0' + byte % 43)).collect();
-        let mut tags = last.and_then(Record::live_value).map(|it| tags(it)).unwrap_or_default();
+        let mut tags = last.and_then(Record::live_value).map_or_default(|it| tags(it));
         let (removed, included) = tag_changes(serial);
         tags.retain(|tag| *tag != removed);
         for tag in included {

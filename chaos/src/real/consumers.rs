@@ -128,7 +128,7 @@ impl Follower {
     /// Follows until aborted, after this many crashes.
     async fn run(&mut self, crashes: u64) {
         let mut last = String::new();
-        for crash in 0.. {
+        for crash in 0..u64::MAX {
             let life = if crash < crashes { LIFE } else { Duration::MAX };
             let ended = tokio::time::timeout(life, self.follow()).await;
             if let Ok(Err(error)) = ended {
@@ -192,7 +192,7 @@ impl Follower {
 
     /// Removes what a crash makes the consumer forget.
     fn forget(&self) {
-        let offsets = self.cursor().map(|cursor| cursor.offsets).unwrap_or_default();
+        let offsets = self.cursor().map_or_default(|cursor| cursor.offsets);
         let consumer = &mut self.recorder.history.borrow_mut().consumers[self.index];
         for (partition, log) in &mut consumer.logs {
             let next = offsets.get(partition).copied().unwrap_or(0);

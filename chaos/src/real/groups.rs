@@ -105,7 +105,7 @@ impl Member {
     async fn run(self, life: Duration, duration: Duration) {
         let crashes = duration.as_secs() / life.as_secs();
         let mut last = String::new();
-        for crash in 0.. {
+        for crash in 0..u64::MAX {
             let life = if crash < crashes { life } else { Duration::MAX };
             if let Ok(Err(error)) = tokio::time::timeout(life, self.process()).await {
                 let error = error.to_string();

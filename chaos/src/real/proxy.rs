@@ -144,8 +144,8 @@ impl Proxy {
     pub(super) fn cut(&self, is_cut: impl Fn(usize, usize) -> bool) {
         let mut weather = self.weather();
         let nodes = weather.nodes;
-        for link in 0..nodes * nodes {
-            weather.blocked[link] = is_cut(link / nodes, link % nodes);
+        for (link, is_blocked) in weather.blocked.iter_mut().enumerate() {
+            *is_blocked = is_cut(link / nodes, link % nodes);
         }
     }
 
@@ -153,8 +153,8 @@ impl Proxy {
     pub(super) fn shape(&self, quality: impl Fn(usize, usize) -> Quality) {
         let mut weather = self.weather();
         let nodes = weather.nodes;
-        for link in 0..nodes * nodes {
-            weather.quality[link] = quality(link / nodes, link % nodes);
+        for (link, current) in weather.quality.iter_mut().enumerate() {
+            *current = quality(link / nodes, link % nodes);
         }
     }
 }

@@ -21,7 +21,10 @@ pub(crate) fn compile(processes: &ProcessCluster) -> Result<String, HarnessError
     let library = source.with_extension("so");
     fs::write(&source, include_str!("syncs.c")).map_err(io_error(WHAT))?;
     let mut compiler = Command::new("cc");
-    run_program(WHAT, compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source))?;
+    run_program(
+        WHAT,
+        compiler.args(["-std=gnu23", "-shared", "-fPIC", "-o"]).arg(&library).arg(&source),
+    )?;
 
     // A program that ignores the library would pass every test, with sound disks.
     let proof = source.with_extension("loaded");

@@ -296,9 +296,8 @@ mod tests {
     }
 
     fn read_to(mirror: &mut Mirror, asked_us: u64, end: u64) {
-        for node in 0..3 {
-            mirror.ends[node] =
-                Some((asked_us + node as u64, ChangesCursor { log: 7, sequence: end }));
+        for (node, known_end) in (0..3).zip(&mut mirror.ends) {
+            *known_end = Some((asked_us + node, ChangesCursor { log: 7, sequence: end }));
         }
     }
 

@@ -370,7 +370,7 @@ async fn follow(
 fn keyspace_of(recorder: &Recorder, id: KeyspaceId) -> String {
     let history = recorder.history.borrow();
     let found = history.keyspaces.iter().find(|(_, facts)| facts.id == id);
-    found.map(|(name, _)| name.clone()).unwrap_or_default()
+    found.map_or_default(|(name, _)| name.clone())
 }
 
 /// The event of a change, in a keyspace with this partitioning.

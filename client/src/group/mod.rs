@@ -340,13 +340,13 @@ impl GroupStream {
 
     /// Returns details of the last change that was returned: see [`ChangeStream::info`].
     pub fn info(&self) -> EventInfo {
-        self.changes.as_ref().map(ChangeStream::info).unwrap_or_default()
+        self.changes.as_ref().map_or_default(ChangeStream::info)
     }
 
     /// The partitions that this member processes now.
     pub fn partitions(&self) -> Vec<u32> {
         let changes = self.changes.as_ref();
-        changes.map(ChangeStream::partitions).unwrap_or_default()
+        changes.map_or_default(ChangeStream::partitions)
     }
 
     /// Commits what was processed, and leaves the group.

@@ -32,7 +32,7 @@ impl Rejection {
         let step = step.and_then(|at| steps.get(usize::from(at))).filter(|it| !it.field.is_empty());
         let field = step.map(|it| it.field.0.clone());
         let subject = field.as_ref().map_or("the value".to_owned(), |it| format!("field {it:?}"));
-        let operand = step.map(|it| excerpt(&it.operand)).unwrap_or_default();
+        let operand = step.map_or_default(|it| excerpt(&it.operand));
         let is_negated = step.is_some_and(|it| it.operator == Operator::IfNotEqual);
         let problem = match reason {
             RejectionReason::NoValue => "the key has no value".to_owned(),

@@ -368,12 +368,22 @@ pub fn is_other_protocol(error: &quinn::ConnectionError) -> bool {
     code == quinn::TransportErrorCode::crypto(ALERT)
 }
 
-/// *ring* with AES-128 first: it is as fast as the others everywhere, and QUIC's first packets need
+/// The cryptography of every TLS connection, from the library *ring*.
+#[expect(
+    deprecated,
+    reason = "*ring* lacks post-quantum key exchange, but the other provider of rustls brings a \
+              large C library into every program that uses this client"
+)]
+pub fn cryptography() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// For QUIC, with AES-128 first: it is as fast as the others everywhere, and QUIC's first packets need
 /// it.
 fn provider() -> Arc<CryptoProvider> {
     let suites =
         [TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = cryptography();
     provider.cipher_suites = suites.to_vec();
     Arc::new(provider)
 }

@@ -83,7 +83,7 @@ impl<'a> Rumour<'a> {
                 state.encode(out);
             }
             Self::Doubt { node, status, incarnation, by } => {
-                assert!(status != Status::Alive);
+                assert_ne!(status, Status::Alive);
                 out.push(status as u8);
                 put_u64(node.0, out);
                 put_u64(incarnation, out);

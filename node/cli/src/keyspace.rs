@@ -503,7 +503,7 @@ fn layout_text(keyspace: &KeyspaceDefinition) -> String {
         (keyspace.has_compacted_log(), ", compacted"),
     ];
     let topic = words.iter().filter(|(holds, _)| *holds).map(|(_, words)| *words);
-    topic.collect::<String>() + &keyspace.key_separator().map(separator).unwrap_or_default()
+    topic.collect::<String>() + &keyspace.key_separator().map_or_default(separator)
 }
 
 fn line(keyspace: &KeyspaceDefinition) -> String {
@@ -529,7 +529,7 @@ fn line(keyspace: &KeyspaceDefinition) -> String {
         LogRetention::Forever => ", all changes".to_owned(),
     };
     let bound = |bytes| format!(", {} of changes per partition", size(bytes));
-    let log = log + &settings.log_bytes.map(bound).unwrap_or_default();
+    let log = log + &settings.log_bytes.map_or_default(bound);
     format!(
         "{}  {}, {}, writes {} ({}), reads {}, {history}{log}{only}{ttl}{layout}\n",
         settings.name.as_str(),
@@ -547,7 +547,7 @@ fn kept_text(kept: &Kept) -> String {
     for (node, usage) in &kept.nodes {
         let tables = size(usage.table_bytes);
         let log = size(log_bytes(usage));
-        let oldest = usage.oldest_ms.map(|ms| format!(" since {}", utc(ms))).unwrap_or_default();
+        let oldest = usage.oldest_ms.map_or_default(|ms| format!(" since {}", utc(ms)));
         let bounds = bounds_text(usage);
         text += &format!("  node {node}: tables {tables}, log {log}{oldest}, keeps {bounds}\n");
         if usage.lacking_logs > 0 {

@@ -14,12 +14,8 @@ const _: () =
 static ALLOCATOR: Counting<mimalloc::MiMalloc> = Counting(mimalloc::MiMalloc);
 
 /// By itself, mimalloc keeps freed memory for a second, and for good if the process then idles.
-#[expect(unsafe_code, reason = "the crate mimalloc does not wrap this function of its C library")]
 fn trim() {
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
-    mi_collect(true);
+    mimalloc::collect(true);
 }
 
 fn main() -> ExitCode {

@@ -5,6 +5,7 @@
 //! source, and a *reverse entry* maps that key back to its indexed value.
 
 use std::collections::BTreeSet;
+use std::iter;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -258,8 +259,7 @@ impl Value {
             Self::Number(number) => [&b"n"[..], &number.sort_key(bytes_max)].concat(),
             // UTF-8 never has the byte 255, so adding 1 to each byte frees 0 for use as the
             // terminator.
-            Self::String(text) => [b's']
-                .into_iter()
+            Self::String(text) => iter::once(b's')
                 .chain(text.bytes().take(bytes_max).map(|byte| byte + 1))
                 .chain([0])
                 .collect(),

@@ -32,7 +32,7 @@ pub(crate) fn keyspace_of(request: &Request, keyspaces: &Keyspaces) -> Option<Ke
 
 /// Empty if the keyspace was dropped meanwhile.
 pub(crate) fn name_of(keyspaces: &Keyspaces, id: KeyspaceId) -> String {
-    keyspaces.get_id(id).map(|it| it.settings.name.0.clone()).unwrap_or_default()
+    keyspaces.get_id(id).map_or_default(|it| it.settings.name.0.clone())
 }
 
 /// Logs a request if it was slow. Only then `keyspace` is asked for its name.

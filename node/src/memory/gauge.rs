@@ -121,7 +121,7 @@ impl MemoryGauge {
         // Answers to reads are counted when they arrive, often many at once, so their times add up.
         // While there is room, only the latest value counts.
         let is_short = self.is_short();
-        _ = self.next_value_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| {
+        _ = self.next_value_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| {
             let from_us = if is_short { next_us.max(now_us) } else { now_us };
             Some(from_us.saturating_add(cost_us))
         });

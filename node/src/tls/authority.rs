@@ -10,7 +10,7 @@ use rcgen::{
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use starling_client::transport::tls::{NODE_NAME, client_name, node_name};
+use starling_client::transport::tls::{NODE_NAME, client_name, cryptography, node_name};
 use starling_clock::NodeId;
 
 use super::error::{TlsError, unreadable};
@@ -101,7 +101,7 @@ impl Authority {
         if certificates.is_empty() {
             return Err(unreadable(&cert_path, &"there is no certificate in it"));
         }
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = cryptography();
         let key_der = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes())
             .map_err(|error| unreadable(&key_path, &error))?;
         // While an authority is being replaced the file has several certificates: the one that

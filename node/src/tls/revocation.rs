@@ -17,7 +17,7 @@ use rustls::{CertificateError, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use starling_client::transport::PeerIdentity;
-use starling_client::transport::tls::REVOKED;
+use starling_client::transport::tls::{REVOKED, cryptography};
 use webpki::{BorrowedCertRevocationList, CertRevocationList, EndEntityCert};
 
 use super::authority::{VALID_FOR_S, since_epoch};
@@ -89,7 +89,7 @@ fn check_issuer(
 ) -> Result<(), rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(authority.own.clone())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(cryptography());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let verifier = verifier.expect("it has a root, and no lists");
     let now = UnixTime::since_unix_epoch(since_epoch(now_s));

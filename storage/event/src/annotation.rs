@@ -78,7 +78,7 @@ impl Annotation {
     /// The annotation in an event's attributes; the default if there is none, or it is malformed.
     #[inline]
     pub fn of(attributes: &[u8]) -> Self {
-        Self::split(attributes).map(|(annotation, _)| annotation).unwrap_or_default()
+        Self::split(attributes).map_or_default(|(annotation, _)| annotation)
     }
 
     /// Whether an event's attributes begin with an annotation.

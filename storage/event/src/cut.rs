@@ -15,7 +15,7 @@ use std::fmt;
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 
-use crate::{DecodeError, Event, EventRef, KeyspaceId, Reader, array, varint};
+use crate::{DecodeError, Event, EventRef, KeyspaceId, Reader, varint};
 
 /// Most events in a cut.
 pub const CUT_EVENTS_MAX: usize = 4096;
@@ -170,9 +170,8 @@ impl Cut {
         let from = &mut Reader(bytes);
         let up_to = from.stamp()?;
         let count = number(from, CUT_EVENTS_MAX, BAD_NODES)?;
-        let nodes = from.take(count * size_of::<u64>())?;
-        let nodes: Vec<NodeId> =
-            nodes.chunks_exact(8).map(|id| NodeId(u64::from_le_bytes(array(id, 0)))).collect();
+        let (ids, _) = from.take(count * size_of::<u64>())?.as_chunks();
+        let nodes: Vec<NodeId> = ids.iter().map(|id| NodeId(u64::from_le_bytes(*id))).collect();
         let count = number(from, CUT_EVENTS_MAX, DecodeError::Corrupt("size of a cut"))?;
         // An event takes at least two bytes.
         let mut events = Vec::with_capacity(count.min(from.0.len()));

@@ -143,7 +143,7 @@ impl Lock {
             repeated: false,
             action: Action::Delete,
             attributes: Bytes::new(),
-            payload: decision.map(|it| Bytes::copy_from_slice(&it.to_bytes())).unwrap_or_default(),
+            payload: decision.map_or_default(|it| Bytes::copy_from_slice(&it.to_bytes())),
         }
     }
 

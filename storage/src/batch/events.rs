@@ -194,7 +194,7 @@ fn visit(
             repeated: false,
             action: if record.value.is_some() { Action::Put } else { Action::Delete },
             attributes: attributes.clone(),
-            payload: record.value.map(|value| batch.share(value)).unwrap_or_default(),
+            payload: record.value.map_or_default(|value| batch.share(value)),
         };
         take(place, record);
     }

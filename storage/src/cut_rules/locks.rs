@@ -104,7 +104,7 @@ impl CutBuilder<'_> {
             Some((event, _)) => Some(event.clone()),
             None => self.replica.version_at(self.log, &key, lock.stamp)?,
         };
-        let payload = event.map(|it| it.payload).unwrap_or_default();
+        let payload = event.map_or_default(|it| it.payload);
         taken.updated_bytes += payload.len();
         let held = Lock::held_in(&payload).unwrap_or_default().into_iter();
         let (keyspace, partition) = (self.log.keyspace, self.log.partition);

@@ -311,8 +311,11 @@ impl Storage {
             // For a batch or an expiry, a `previous` stamp tells recovery to check which of the
             // index entries are in the tree already.
             let previous = match role {
-                Role::Batch { .. } => Some(event.first_stamp())
-                    .filter(|_| self.retries.batches.may_have_records(event))
+                Role::Batch { .. } => self
+                    .retries
+                    .batches
+                    .may_have_records(event)
+                    .then_some(event.first_stamp())
                     .into(),
                 Role::Expiry { of } => Previous::Known(of),
                 Role::Plain | Role::Record | Role::Expired { .. } | Role::Lock => previous,

@@ -340,7 +340,7 @@ pub(super) fn take_places(from: &mut Reader<'_>) -> Result<Vec<Place>, DecodeErr
 
 pub(super) fn take_stamps(from: &mut Reader<'_>) -> Result<Vec<Stamp>, DecodeError> {
     let cut = take_cut(from)?;
-    let up_to = cut.events.last().map(|event| event.0).unwrap_or_default();
+    let up_to = cut.events.last().map_or_default(|event| event.0);
     if cut.up_to != up_to || cut.events.iter().any(|event| event.1 != Marks::NONE) {
         return Err(DecodeError::Corrupt("list of stamps"));
     }

@@ -350,12 +350,12 @@ impl PartitionLogs {
 
     /// The position at which a log ends at this replica.
     pub(crate) fn position(&self, log: LogId) -> LogPosition {
-        self.replicas.get(&log).map(|replica| replica.position).unwrap_or_default()
+        self.replicas.get(&log).map_or_default(|replica| replica.position)
     }
 
     /// The stamp up to which this replica may have missed events of a log; zero if it has not.
     pub(crate) fn gap_end(&self, log: LogId) -> Stamp {
-        self.replicas.get(&log).map(|replica| replica.settled).unwrap_or_default()
+        self.replicas.get(&log).map_or_default(|replica| replica.settled)
     }
 
     /// Whether this replica may vote on a cut.
@@ -368,7 +368,7 @@ impl PartitionLogs {
 
     /// The highest ballot that this replica has promised.
     pub(crate) fn promised(&self, log: LogId) -> Ballot {
-        self.replicas.get(&log).map(|replica| replica.votes.promised).unwrap_or_default()
+        self.replicas.get(&log).map_or_default(|replica| replica.votes.promised)
     }
 
     /// The number of the first cut that this disk may vote on.

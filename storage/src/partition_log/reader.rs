@@ -106,7 +106,7 @@ impl LogsReader {
         // Where the page begins if a batch covers all offsets from there: a repair may have split its records.
         let wanted = from;
         loop {
-            let end = read(&self.indexes).get(&log).map(Index::served_end).unwrap_or_default();
+            let end = read(&self.indexes).get(&log).map_or_default(Index::served_end);
             if let Some(segment) = self.archived(log, from).filter(|it| it.start == from) {
                 let mut events = self.archive.read(log, from, limit, bytes_max)?;
                 events.retain(|logged| logged.offset < end.next);
@@ -188,7 +188,7 @@ impl LogsReader {
 
     /// Where a log ends here.
     pub(crate) fn end(&self, log: LogId) -> LogPosition {
-        read(&self.indexes).get(&log).map(|index| index.end).unwrap_or_default()
+        read(&self.indexes).get(&log).map_or_default(|index| index.end)
     }
 
     /// Where each log ends here.

@@ -65,7 +65,7 @@ impl Tree {
             doomed: BTreeSet::new(),
             needs_index_merge: false,
         };
-        self.purge = Some(purge).filter(|_| !mutation::is(Mutation::PurgeSkipsTables));
+        self.purge = (!mutation::is(Mutation::PurgeSkipsTables)).then_some(purge);
     }
 
     pub(crate) fn is_purging(&self) -> bool {

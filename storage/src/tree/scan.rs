@@ -85,7 +85,7 @@ pub(super) fn start_of(scan: &Scan<'_>) -> Vec<u8> {
     let after = scan.after.map(|key| internal_key::prefix(scan.partition, scan.keyspace, key));
     match scan.order {
         Order::Ascending => {
-            let after = after.map(|after| past_key(&after)).unwrap_or_default();
+            let after = after.map_or_default(|after| past_key(&after));
             after.max(bound(scan.prefix.max(scan.from)))
         }
         Order::Descending => {

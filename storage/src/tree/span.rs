@@ -36,7 +36,7 @@ impl TreeView {
         step: u32,
     ) -> Result<SpanPage, Error> {
         assert!(step > 0);
-        assert!(scan.order == Order::Ascending);
+        assert_eq!(scan.order, Order::Ascending);
         assert_eq!(scan.partition, *partitions.start());
         let cursor = MergeCursor::new(self.sources_of(&partitions));
         let mut walk = Walk::new(scan, cursor);

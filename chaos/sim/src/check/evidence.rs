@@ -60,8 +60,7 @@ impl Facts<'_> {
     pub(crate) fn holders(&self, keyspace: KeyspaceId, key: &Bytes, stamp: Stamp) -> String {
         let holders = self.held.get(&(keyspace, key)).and_then(|of_key| of_key.get(&stamp));
         let nodes: Vec<String> = holders
-            .map(|holders| holders.iter().map(|(node, _)| node.to_string()).collect())
-            .unwrap_or_default();
+            .map_or_default(|holders| holders.iter().map(|(node, _)| node.to_string()).collect());
         format!(
             "{stamp} of {} is held at the end by nodes [{}]",
             key.escape_ascii(),

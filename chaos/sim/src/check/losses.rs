@@ -164,7 +164,7 @@ impl Losses {
     pub(crate) fn of_stages(&self, stages: &[Stage]) -> Vec<RangeInclusive<u64>> {
         let mut periods = Vec::new();
         for stage in stages {
-            let sides = [Some(&stage.sides.old), Some(&stage.sides.new).filter(|_| stage.is_joint)];
+            let sides = [Some(&stage.sides.old), stage.is_joint.then_some(&stage.sides.new)];
             let all = sides.into_iter().flatten().flat_map(|side| self.of_log(side));
             periods.extend(all.filter(|period| overlap(period, &stage.during_us)));
         }
@@ -344,6 +344,7 @@ mod tests {
 
     /// The simulator compares the replicas and replaces the next disk in the same microsecond.
     #[test]
+    #[expect(clippy::single_range_in_vec_init, reason = "these are lists of periods")]
     fn a_log_is_lost_only_with_disks_that_are_replaced_at_once() {
         let mut builder = Builder::new();
         let of_log = |builder: &Builder, homes| Losses::new(&builder.history).of_log(homes);
@@ -375,6 +376,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::single_range_in_vec_init, reason = "this is a list of periods")]
     fn a_dead_node_loses_what_it_took_until_it_exited_and_half_of_them_lose_no_log() {
         let mut builder = Builder::new();
         builder.incident(500, 1, IncidentKind::GivenUp { is_running: true });

@@ -81,7 +81,7 @@ impl Judge<'_, '_> {
         let QueueHistory { keyspace, name, settings, jobs, progress, .. } = self.queue;
         let mut evidence = vec![format!("{settings:?}")];
         for place in places {
-            evidence.extend(jobs.get(place).map(|job| story(*place, job)).unwrap_or_default());
+            evidence.extend(jobs.get(place).map_or_default(|job| story(*place, job)));
         }
         evidence.extend(progress.iter().map(|it| format!("at the end: {it:?}")));
         evidence.extend(self.facts.incidents(&self.facts.history.nodes, at_us));
@@ -391,7 +391,7 @@ mod tests {
         let queuing =
             Queuing { queues: vec![queue], written: "", writes: vec![write], calm_until_us: 100 };
         let found = check(&Facts::new(&History { queuing, ..History::default() }));
-        found.first().map(|it| it.what.clone()).unwrap_or_default()
+        found.first().map_or_default(|it| it.what.clone())
     }
 
     #[test]

@@ -190,7 +190,7 @@ pub(super) fn summarize(history: &History, from_us: u64, to_us: u64) -> (Totals,
         let count = usize::try_from(length_us / bin_us + 1).expect("at most BINS_MAX + 1");
         let mut resolution = Resolution::new(bin_us, count);
         for samples in samples.chunk_by(|a, b| index(a) == index(b)) {
-            let index = usize::try_from(index(&samples[0])).map_or(count, |index| index);
+            let index = usize::try_from(index(&samples[0])).unwrap_or(count);
             resolution.set(index.min(count - 1), Totals::of(samples, &mut latencies));
         }
         resolution

@@ -11,7 +11,7 @@ use crate::world::World;
 const ATTEMPTS_MAX: usize = 4;
 
 pub(crate) fn value_of(version: Option<&Version>) -> ListValue {
-    version.map(|it| ListValue::parse(&it.payload)).unwrap_or_default()
+    version.map_or_default(|it| ListValue::parse(&it.payload))
 }
 
 /// The list after a step, if the step's outcome tells it.

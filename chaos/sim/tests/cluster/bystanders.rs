@@ -26,7 +26,7 @@ fn with_keyspaces(mut world: Script) -> Script {
 }
 
 fn follow_orders(world: &mut Script, node: u64) -> SubscriptionId {
-    let keyspace = world.core(node).keyspaces().get("orders").unwrap().clone();
+    let keyspace = world.core(node).keyspaces().get("orders").expect("it was created").clone();
     let request = LogRequest {
         keyspace: keyspace.id.0,
         partitions: (0..keyspace.partitions()).map(|it| (it, LogFrom::Latest)).collect(),

@@ -93,7 +93,7 @@ fn a_scan_at_a_past_time_has_the_keys_of_that_time_whatever_has_happened_since()
         |key: u8, value| written(world.ask(1, write("default", &[key], value, Level::All)));
     let at = (0..120).map(|key| put(key, Some(b"old"))).last().unwrap().0;
     for key in 40..160 {
-        put(key, Some(&b"new"[..]).filter(|_| key % 3 != 0));
+        put(key, (key % 3 != 0).then_some(b"new"));
     }
     // A page then runs out of time before it has read all keys that have changed.
     world.set_round_trip_ms(60);

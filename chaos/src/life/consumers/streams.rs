@@ -67,10 +67,7 @@ pub(super) async fn by_library(
 fn logs(stream: &[Value]) -> Outcome<Logs> {
     let last = stream.last();
     ensure(last.is_some_and(|it| it.get("end").is_some()), || {
-        format!(
-            "the stream breaks off after {:.300}",
-            last.map(Value::to_string).unwrap_or_default()
-        )
+        format!("the stream breaks off after {:.300}", last.map_or_default(Value::to_string))
     })?;
     let mut logs = Logs::new();
     for line in stream {

@@ -134,7 +134,7 @@ impl Kafka {
 
     async fn produce(self: Rc<Self>) {
         let mut clients = BTreeMap::new();
-        for number in 0_u32.. {
+        for number in 0..u32::MAX {
             tokio::time::sleep(PACE).await;
             let partition = partitions().nth((number % PARTITIONS) as usize).expect("in range");
             let client = match clients.remove(&partition) {

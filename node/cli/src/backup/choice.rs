@@ -186,7 +186,7 @@ impl Choice {
     }
 
     fn miss(&mut self, of: &str, at_ms: Option<u64>) {
-        let reaches = at_ms.map(|ms| format!(" that reaches {}", utc(ms))).unwrap_or_default();
+        let reaches = at_ms.map_or_default(|ms| format!(" that reaches {}", utc(ms)));
         (self.lack, self.is_open) = (Some(format!("complete backup{of}{reaches}")), true);
     }
 

@@ -24,7 +24,7 @@ impl Progress {
     pub(super) fn add(&self, events: u64, bytes: u64) {
         let before = self.done.get();
         self.done.set((before.0 + events, before.1 + bytes));
-        let of_all = self.all.map(|all| format!(" of {}", size(all))).unwrap_or_default();
+        let of_all = self.all.map_or_default(|all| format!(" of {}", size(all)));
         self.bar.set_message(self.text() + &of_all);
         self.bar.tick();
     }

@@ -42,7 +42,7 @@ fn grown(earlier: &Keyspace, later: &Keyspace, last_used: u32) -> Option<Keyspac
 
 /// Where the logs of a keyspace begin because records were deleted.
 pub(super) fn starts(keyspace: &Keyspace) -> Starts {
-    KeyspaceSpec::decode(&keyspace.settings.0).map(|(_, starts)| starts).unwrap_or_default()
+    KeyspaceSpec::decode(&keyspace.settings.0).map_or_default(|(_, starts)| starts)
 }
 
 #[cfg(test)]

@@ -138,7 +138,7 @@ fn recovered(status: &RingStatus) -> String {
     let line = |epoch| {
         format!("the cluster was recovered in epoch {epoch}: writes before it may be lost\n")
     };
-    status.recovered.map(line).unwrap_or_default()
+    status.recovered.map_or_default(line)
 }
 
 /// What `starling status` adds to its lines of the nodes that store data.

@@ -230,7 +230,7 @@ impl<R: BufRead> Parser<'_, R> {
     }
 
     fn escaped_by_cqlsh(&mut self) -> Result<u8, Flaw> {
-        for byte in [b'"', b'\\'] {
+        for byte in *b"\"\\" {
             if self.skip(byte)? {
                 return Ok(byte);
             }

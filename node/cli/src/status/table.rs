@@ -51,7 +51,7 @@ pub(super) fn render(seen: &Seen) -> String {
     for (remark, nodes) in notes {
         out += &wrap(&format!("{}: {remark}", release::nodes(&nodes)));
     }
-    let ring = seen.ring.as_ref().map(crate::ring::summary).unwrap_or_default();
+    let ring = seen.ring.as_ref().map_or_default(crate::ring::summary);
     out.extend(ring.lines().map(|line| wrap(line.trim_start())));
     out.extend(text::imbalances(seen).map(|line| wrap(&line)));
     out

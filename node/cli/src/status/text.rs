@@ -29,7 +29,7 @@ pub(super) fn render(seen: &Seen) -> String {
             text += &format!("    it {remark}\n");
         }
     }
-    text += &ring.as_ref().map(crate::ring::summary).unwrap_or_default();
+    text += &ring.as_ref().map_or_default(crate::ring::summary);
     for node in seen.spares() {
         for remark in health_remarks(seen, node) {
             text += &format!("node {node} {remark}\n");

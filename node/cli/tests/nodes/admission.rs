@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{Connection, ConnectionError, VarInt};
+use starling_client::transport::tls::cryptography;
 use starling_client::transport::{Credentials, FrameKind, FrameReader, TlsError, TlsFiles};
 use starling_client::{Client, ClientConfig, ClientError};
 use starling_clock::NodeId;
@@ -46,7 +47,7 @@ async fn strangers_do_not_get_past_the_handshake() {
     let pem = read(node.tls().join(tls::AUTHORITY_CERT));
     let authority = rustls_pki_types::pem::PemObject::from_pem_slice(&pem).unwrap();
     roots.add(authority).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(cryptography());
     let mut crypto = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use rustls::{ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use starling_client::transport::tls::cryptography;
 use starling_client::transport::{Credentials, TlsFiles};
 use starling_client::{Client, ClientConfig, ClientError, KeyspaceSettings, TlsError};
 use starling_node::access::{Password, USERS, User};
@@ -45,7 +46,10 @@ fn dial_with(port: u16, tls: &Path) -> StreamOwned<ClientConnection, TcpStream> 
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(files.authority).unwrap()).unwrap();
     let chain = vec![CertificateDer::from_pem_file(files.certificate).unwrap()];
-    let config = rustls::ClientConfig::builder().with_root_certificates(roots);
+    let config = rustls::ClientConfig::builder_with_provider(Arc::new(cryptography()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
     let config =
         config.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(files.key).unwrap());
     let name = "127.0.0.1".try_into().unwrap();

@@ -51,7 +51,7 @@ impl Voter {
         } else {
             let stored =
                 find(VOTE).map(|value| decode(value).ok_or_else(|| bad(VOTE))).transpose()?;
-            stored.filter(|it| it.epoch == epoch).map(|it| it.acceptor).unwrap_or_default()
+            stored.filter(|it| it.epoch == epoch).map_or_default(|it| it.acceptor)
         };
         Ok(Self { epoch, acceptor })
     }

@@ -14,7 +14,7 @@ use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 
 /// Most keyspaces have three replicas: these fit inline.
-type Nodes = SmallVec<[NodeId; 4]>;
+type Nodes = SmallVec<NodeId, 4>;
 
 /// The home replicas of a key, or the voters on something.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

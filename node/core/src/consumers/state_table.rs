@@ -132,7 +132,7 @@ pub(crate) fn range(prefix: &str, after: Option<&[u8]>, limit: u32) -> Request {
     Request::Range {
         keyspace: GROUPS.into(),
         prefix: prefix.as_bytes().to_vec().into(),
-        from: after.map(|key| [key, &[0]].concat()).unwrap_or_default().into(),
+        from: after.map_or_default(|key| [key, &[0]].concat()).into(),
         before: None,
         descending: false,
         limit,

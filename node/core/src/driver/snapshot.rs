@@ -176,7 +176,7 @@ impl Health for Snapshot {
     }
 
     fn health_of(&self, node: NodeId) -> MemberHealth {
-        self.member(node).map(|member| member.state.health).unwrap_or_default()
+        self.member(node).map_or_default(|member| member.state.health)
     }
 
     fn is_cut_off(&self) -> bool {

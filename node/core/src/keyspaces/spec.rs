@@ -204,9 +204,7 @@ impl KeyspaceSpec {
                 "a topic of {} partitions{}{}",
                 self.partitions,
                 if has_key_index { "" } else { " without a key index" },
-                compaction_lag_ms
-                    .map(|ms| format!(", compacted after {ms} ms"))
-                    .unwrap_or_default(),
+                compaction_lag_ms.map_or_default(|ms| format!(", compacted after {ms} ms")),
             ),
             Kind::Keyed { separator: Some(separator) } => {
                 format!("placed by what precedes {:?}", char::from(separator))

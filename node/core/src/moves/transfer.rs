@@ -393,7 +393,7 @@ impl Transfer {
         Some(match (&self.step, answer) {
             (&Step::Digest(up_to, theirs), ReplicaAnswer::KeyspaceDigests(digests)) => {
                 let digest = digests.iter().find(|it| it.keyspace == self.follower.log.keyspace);
-                let digest = digest.map(|it| it.settled).unwrap_or_default();
+                let digest = digest.map_or_default(|it| it.settled);
                 match theirs {
                     None => Step::Digest(up_to, Some(digest)),
                     Some(theirs) if theirs == digest => Step::ListFloors,

@@ -25,7 +25,7 @@ impl KeyRange {
     /// The keys with this prefix that are greater than `after`.
     #[must_use]
     pub fn after(prefix: Bytes, after: Option<&[u8]>) -> Self {
-        let from = after.map(|key| [key, &[0]].concat()).unwrap_or_default();
+        let from = after.map_or_default(|key| [key, &[0]].concat());
         Self { prefix: prefix.into(), from: from.into(), before: None, descending: false }
     }
 

@@ -15,6 +15,7 @@ use rustls::ServerConfig;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use starling_client::Credentials;
+use starling_client::transport::tls::cryptography;
 use tokio::sync::watch;
 
 use crate::config::HttpConfig;
@@ -126,7 +127,7 @@ fn of_files(cert: &Path, key: &Path) -> Result<(ServerConfig, Validity), String>
     let key = PrivateKeyDer::from_pem_file(key)
         .map_err(|error| format!("cannot read http.tls_key, {key_name}: {error}"))?;
     let validity = chain_start(&chain).unwrap_or(0)..=chain_end(&chain).unwrap_or(u64::MAX);
-    ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ServerConfig::builder_with_provider(Arc::new(cryptography()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map(|server| (server, validity))

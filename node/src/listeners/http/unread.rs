@@ -98,7 +98,7 @@ impl Body for Watched {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map(Incoming::size_hint).unwrap_or_default()
+        self.body.as_ref().map_or_default(Incoming::size_hint)
     }
 }
 

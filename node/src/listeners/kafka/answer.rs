@@ -222,7 +222,7 @@ async fn metadata(
     if request.topics.as_ref().is_none_or(|names| version == 0 && names.is_empty()) {
         // A consumer may share its host and id with the client that has tried to create a topic, as
         // librdkafka's do by default. But it then declines to create topics.
-        let client = Some(client).filter(|_| topics::may_create(&request, version));
+        let client = topics::may_create(&request, version).then_some(client);
         with_envelopes = Box::pin(kafka.listing.shown_to(kafka, client)).await;
     }
     let make = || {

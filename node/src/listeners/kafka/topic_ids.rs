@@ -47,7 +47,7 @@ impl Kafka {
     /// The id of a topic; none if there is no such topic.
     pub(super) fn topic_id(&self, topic: &str) -> TopicId {
         let form = if self.table_of(topic).is_some() { ENVELOPES } else { OWN };
-        self.id_of(topic).map(|keyspace| TopicId { form, keyspace }).unwrap_or_default()
+        self.id_of(topic).map_or_default(|keyspace| TopicId { form, keyspace })
     }
 
     /// The name of the topic that a request means, which has either a name or an id.

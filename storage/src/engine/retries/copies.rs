@@ -54,7 +54,7 @@ impl Copies {
         };
         let saved = file.and_then(|bytes| Self::decode(&bytes).ok());
         let saved = saved.filter(|(saved_by, saved_to, _)| *saved_by == id && *saved_to <= end);
-        let (saved_to, mut copies) = saved.map(|(_, to, copies)| (to, copies)).unwrap_or_default();
+        let (saved_to, mut copies) = saved.map_or_default(|(_, to, copies)| (to, copies));
         let first = first.max(saved_to).max(end.saturating_sub(COPIES_MAX as u64));
         let (mut start, mut bytes) = (end, 0);
         while first < start && bytes < RECALL_BYTES_MAX {

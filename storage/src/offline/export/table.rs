@@ -27,7 +27,7 @@ pub(super) struct TableEntries {
 pub(super) fn first_key(disk: &dyn Disk, number: u64, size: u64) -> Vec<u8> {
     let block = Salvage::open(disk, DIR, (number, size)).ok().and_then(|mut it| it.next_block());
     let first = block.and_then(|block| block.entries?.into_iter().next());
-    first.map(|(key, _)| key).unwrap_or_default()
+    first.map_or_default(|(key, _)| key)
 }
 
 impl TableEntries {

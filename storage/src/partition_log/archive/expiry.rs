@@ -93,7 +93,7 @@ impl Expiry {
             let all: &Vec<_> = keyspaces.entry(log.keyspace).or_insert_with(|| {
                 let starts = |bytes| surplus(holdings, log.keyspace, bytes);
                 let bounds = bounds_of(log.keyspace).into_iter();
-                bounds.map(|it| (it, it.keyspace_bytes.map(starts).unwrap_or_default())).collect()
+                bounds.map(|it| (it, it.keyspace_bytes.map_or_default(starts))).collect()
             });
             let released = all.iter().map(|(bounds, starts)| {
                 let position = bounds.log.bytes.and_then(|bytes| holding.before_last(bytes));

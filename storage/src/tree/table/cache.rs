@@ -113,7 +113,7 @@ impl BlockCache {
     /// Notes a use of a data block of this size that is not cached, and returns whether to insert it.
     pub(super) fn admits(&self, table: u64, offset: u64, size: usize) -> bool {
         let take = |room: u64| room.checked_sub(size as u64);
-        if self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        if self.room.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return true;
         }
         let hash = BuildHasherDefault::<BlockHasher>::default().hash_one((table, offset));

@@ -39,8 +39,8 @@ impl PartitionSummary {
     fn encode(&self) -> [u8; Self::SIZE] {
         let fields = [self.digest.events, self.deletes, self.keys, self.bytes, self.digest.hash];
         let mut bytes = [0; Self::SIZE];
-        for (field, bytes) in fields.iter().zip(bytes.chunks_exact_mut(8)) {
-            bytes.copy_from_slice(&field.to_le_bytes());
+        for (field, bytes) in fields.iter().zip(bytes.as_chunks_mut().0) {
+            *bytes = field.to_le_bytes();
         }
         bytes
     }

@@ -14,6 +14,7 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
+use starling_client::transport::tls::cryptography;
 
 use super::retry::explain;
 
@@ -55,7 +56,7 @@ impl Settings {
             return Err(text.to_owned());
         }
         // It fails only if one is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = cryptography().install_default();
         let mut builder = AmazonS3Builder::new()
             .with_client_options(self.options(silence)?)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });

@@ -55,7 +55,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
 /// The text of an error with its first cause, which that of a connection leaves out.
 pub(super) fn explain(error: &Error) -> String {
     let text = error.to_string();
-    let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
+    let cause = causes(error).last().map_or_default(ToString::to_string);
     if text.contains(&cause) { text } else { format!("{text}: {cause}") }
 }
 

@@ -19,6 +19,7 @@ pub(super) async fn list(mut cx: Context) -> Response {
 
 /// Appends the names of all groups, in no order. If a page cannot be read, returns the response to
 /// that request, and `names` has the earlier pages.
+#[expect(clippy::result_large_err, reason = "the caller sends the response on as it is")]
 pub(super) async fn read_names(cx: &mut Context, names: &mut Vec<String>) -> Result<(), Response> {
     let mut cursor = None;
     loop {

@@ -170,7 +170,7 @@ async fn settle(cx: &mut Context, verdicts: Vec<(JobReceipt, Verdict)>) -> Handl
 
 /// Returns sorted pairs of a keyspace's name and a queue's name.
 async fn list(cx: &mut Context, scope: &QueueName) -> Result<Vec<(Text, Text)>, WireError> {
-    let prefix = records::queues_prefix(Some(scope.keyspace).filter(|_| !scope.name.is_empty()));
+    let prefix = records::queues_prefix((!scope.name.is_empty()).then_some(scope.keyspace));
     let mut listed = Vec::new();
     let mut page = cx.read_page(&prefix, None, LIST_ROWS).await?;
     loop {

@@ -171,7 +171,7 @@ impl QueueOperation {
 
     fn timeout(&mut self) -> WireError {
         let failure = self.server_requests.take().and_then(|calls| calls.failure);
-        let cause = failure.map(|error| format!(": {error}")).unwrap_or_default();
+        let cause = failure.map_or_default(|error| format!(": {error}"));
         let message = format!("the replicas of the queue did not answer in time{cause}");
         WireError::new(self.timeout_code, message)
     }

@@ -219,7 +219,7 @@ impl Plan for ScanPlan {
                 let partition = plan.partitioning.partition_at(place).expect("homes alone tell");
                 Some((partition, Some(key).filter(|key| !key.is_empty())))
             }
-            None => Some((next, None)).filter(|_| next < plan.partitioning.count()),
+            None => (next < plan.partitioning.count()).then_some((next, None)),
         };
         let rows = newest.into_iter().filter(|event| plan.shows(event)).collect();
         scan.answer(Ok(ReadValue::Page { rows, cursor }));

@@ -167,7 +167,7 @@ pub struct StatusKey {
 impl StatusKey {
     /// Encodes the key under which the status is stored.
     pub fn encode(self) -> Bytes {
-        let restored = self.restored.map(|id| format!("/{:016x}", id.0)).unwrap_or_default();
+        let restored = self.restored.map_or_default(|id| format!("/{:016x}", id.0));
         format!("{PREFIX}{}{restored}", self.transaction.to_text()).into()
     }
 

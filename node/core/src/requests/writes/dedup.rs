@@ -133,12 +133,12 @@ impl Dedup {
         let state = State::InFlight { waiting: Vec::new() };
         let before = self.entries.insert(request, Entry { token, subject, content, state });
         self.order.push_back((request, token));
-        let mut orphans = before.map(|it| it.state.into_waiting()).unwrap_or_default();
+        let mut orphans = before.map_or_default(|it| it.state.into_waiting());
         while self.order.len() > REMEMBERED_REQUESTS_MAX {
             let Some((oldest, token)) = self.order.pop_front() else { break };
             if self.entries.get(&oldest).is_some_and(|entry| entry.token == token) {
                 let entry = self.entries.remove(&oldest);
-                orphans.extend(entry.map(|it| it.state.into_waiting()).unwrap_or_default());
+                orphans.extend(entry.map_or_default(|it| it.state.into_waiting()));
             }
         }
         (token, orphans.into_iter().map(|it| it.client).collect())
@@ -178,7 +178,7 @@ impl Dedup {
             Some(written) => Some(std::mem::replace(&mut entry.state, State::Done(written))),
             None => self.entries.remove(&request).map(|it| it.state),
         };
-        let waiting = ended.map(State::into_waiting).unwrap_or_default();
+        let waiting = ended.map_or_default(State::into_waiting);
         waiting.iter().map(|it| (it.client, known_to_differ(content, it.content))).collect()
     }
 }

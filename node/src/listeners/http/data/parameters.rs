@@ -75,8 +75,8 @@ pub(super) struct Parameters(Vec<(Bytes, Bytes)>);
 impl<S: Sync> FromRequestParts<S> for Parameters {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        Ok(Self::parse(parts.uri.query().unwrap_or_default()))
+    fn from_request_parts(parts: &mut Parts, _: &S) -> impl Future<Output = Result<Self, Problem>> {
+        std::future::ready(Ok(Self::parse(parts.uri.query().unwrap_or_default())))
     }
 }
 

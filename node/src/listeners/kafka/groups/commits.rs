@@ -173,7 +173,7 @@ async fn of_group(
                 partition,
                 offset: offset.as_ref().map_or(-1, |it| it.offset.cast_signed()),
                 leader_epoch: -1,
-                note: Some(offset.map(|it| it.note.0).unwrap_or_default()),
+                note: Some(offset.map_or_default(|it| it.note.0)),
                 error,
             }
         });

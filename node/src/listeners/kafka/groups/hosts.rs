@@ -34,7 +34,7 @@ impl Hosts {
     pub(super) fn text(&self, member: &str) -> String {
         let known = self.lock();
         let host = known.recent.get(member).or_else(|| known.older.get(member));
-        host.map(|host| format!("/{}", host.to_canonical())).unwrap_or_default()
+        host.map_or_default(|host| format!("/{}", host.to_canonical()))
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {

@@ -111,7 +111,7 @@ impl Place {
             key: record.key.map_or_else(|| self.key_for(request), share),
             action: if record.value.is_some() { Action::Put } else { Action::Delete },
             attributes: attributes.encode().map_err(|_| Code::MessageTooLarge)?,
-            payload: record.value.map(share).unwrap_or_default(),
+            payload: record.value.map_or_default(share),
         })
     }
 
