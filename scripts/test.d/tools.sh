@@ -11,25 +11,32 @@ python_libraries='httpx==0.29.0 pytest==9.2.0'
 declare -A pinned=(
   [python-linters]="ruff==0.17.8 mypy==2.5.0 $python_libraries"
   [openapi-tools]="schemathesis==4.32.5 openapi-python-client==0.29.1"
-  [javascript-linters]="eslint@10.17.0 @eslint/js@10.0.1 globals@17.15.1 typescript@7.1.2 @types/node@20.19.0 $playwright"
+  [javascript-linters]="eslint@10.17.0 @eslint/js@10.0.1 globals@17.16.0 typescript@7.1.2 @types/node@26.6.13 $playwright"
   [playwright]=$playwright
   # Apart, because typescript-eslint needs the compiler's interface of version 6.
-  [typescript-linters]="eslint@10.17.0 @eslint/js@10.0.1 typescript@6.0.3 typescript-eslint@8.79.0"
+  [typescript-linters]="eslint@10.17.0 @eslint/js@10.0.1 typescript@6.0.3 typescript-eslint@8.80.0"
 )
 semver_checks_version=0.51.0
+
+# The oldest version of each language's tool. Debian's packages are older, so the user installs these.
+declare -A version_min=([python3]=3.15 [node]=26 [go]=1.27 [javac]=25 [mvn]=3.10)
+
+is_new_enough() {
+  local option=--version version
+  [ "$1" != go ] || option=version
+  version=$("$1" "$option" | grep -oE '[0-9]+(\.[0-9]+)*' | sed -n 1p)
+  printf '%s\n' "${version_min[$1]}" "$version" | sort --version-sort --check
+}
 
 # Prints the Debian package of a tool. Fails for those that `install_tool` gets elsewhere.
 debian_package() {
   case $1 in
     cargo | cargo-* | rustfmt | clippy | nightly | prometheus | minio | kafka-clients | git-history) return 1 ;;
+    python3 | python3-venv | node | npm | go | gofmt | javac | mvn) return 1 ;;
     cc | c++ | make) echo build-essential ;;
-    go | gofmt) echo golang-go ;;
     ip) echo iproute2 ;;
-    javac) echo default-jdk-headless ;;
     mkfs.ext4) echo e2fsprogs ;;
-    mvn) echo maven ;;
     nft) echo nftables ;;
-    node) echo nodejs ;;
     readelf) echo binutils ;;
     systemd-analyze) echo systemd ;;
     *) [ -z "${pinned[$1]:-}" ] && echo "$1" ;;
@@ -42,6 +49,7 @@ has_tool() {
     clippy) cargo clippy --version ;;
     nightly) RUSTUP_AUTO_INSTALL=0 cargo +nightly --version ;;
     cargo-semver-checks) [ "$(cargo semver-checks --version)" = "$1 $semver_checks_version" ] ;;
+    python3 | node | go | javac | mvn) is_new_enough "$1" ;;
     python3-venv) python3 -c 'import ensurepip, venv' ;;
     prometheus) command -v prometheus && command -v promtool ;;
     kafka-clients) [ -f "$target/clients/installed" ] ;;
@@ -61,6 +69,8 @@ need() {
   for tool in $(missing_tools "$@"); do
     case $tool in
       cargo) source="install Rust from https://rustup.rs" ;;
+      python3 | node | go | javac | mvn) source="install version ${version_min[$tool]} or later" ;;
+      python3-venv | npm | gofmt) source="it comes with its language" ;;
       git-history) source="use a full clone; a shallow one needs 'git fetch --unshallow'" ;;
       minio) source="put it on the PATH, or install micromamba and run '${install_command:-scripts/test --install clients}'" ;;
       *) source="apt-get install $(debian_package "$tool")" || source=${install_command:-scripts/test --install --no-run all} ;;
@@ -127,5 +137,5 @@ install_clients() {
   "$root/scripts/package" --clients --out "$1" >/dev/null
   python3 -m venv "$1/venv"
   "$1/venv/bin/pip" install --quiet --disable-pip-version-check "$1"/*.whl "${libraries[@]}"
-  npm install --prefix "$1" --silent --no-audit --no-fund "$1"/*.tgz tsx@4.23.18 "$playwright"
+  npm install --prefix "$1" --silent --no-audit --no-fund "$1"/*.tgz "$playwright"
 }

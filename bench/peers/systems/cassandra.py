@@ -1,6 +1,7 @@
 """Apache Cassandra with heaps of 1 GiB like Kafka's, and the memtables, tables and Paxos of version 5."""
 
 import json
+from pathlib import Path
 from typing import ClassVar
 
 from machine import HOST, PEERS, ROOT, free_ports
@@ -10,6 +11,9 @@ from .base import NODES, Group, Peer, on_host, version_of_jar
 
 # conda-forge's package `cassandra` is an unrelated program, and Debian has none.
 JARS = PEERS / "cassandra"
+
+# Cassandra 5.0 runs on no later Java than 17.
+JAVA = next(Path("/usr/lib/jvm").glob("*-17-*/bin/java"), None)
 
 # What Cassandra reaches into on Java 17.
 OPENED_PACKAGES = [
@@ -74,11 +78,11 @@ class Cassandra(Peer):
         **dict.fromkeys((Group.PUTS, Group.BYTES, Group.LARGE), "It keeps no changes for consumers."),
         Group.APPENDS: "Lightweight transactions on one row, which keeps no earlier values.",
     }
-    needs = "JDK 17 and Maven"
+    needs = "Maven, and Java 17 in /usr/lib/jvm (apt-get install openjdk-17-jre-headless)"
 
     @classmethod
     def version(cls) -> str | None:
-        return version_of_jar(JARS, "cassandra-all")
+        return version_of_jar(JARS, "cassandra-all") if JAVA else None
 
     @classmethod
     def install(cls) -> None:
@@ -104,7 +108,7 @@ class Cassandra(Peer):
             settings.write_text(json.dumps(SETTINGS | own))
             self.spawn(
                 node,
-                *("java", "-cp", f"{JARS}/*", *JAVA_OPTIONS),
+                *(JAVA, "-cp", f"{JARS}/*", *JAVA_OPTIONS),
                 *(f"-javaagent:{agent}" for agent in JARS.glob("jamm-*.jar")),
                 f"-Dcassandra.config={settings.as_uri()}",
                 f"-Dcassandra.storagedir={self.data(node)}",

@@ -132,7 +132,7 @@ def test_a_client_stays_with_its_proxy_and_repeats_a_write_whose_answer_is_lost(
         proxy.shutdown()
 
 
-@pytest.mark.parametrize("command", [[sys.executable, "shop.py"], ["node", "--import", "tsx", "shop.mts"]])
+@pytest.mark.parametrize("command", [[sys.executable, "shop.py"], ["node", "shop.mts"]])
 def test_the_shop_is_exact_after_a_kill_and_a_freeze(cluster, command):
     assert len(Path(command[-1]).read_text().splitlines()) < 60
     products = starling.Client(cluster.url(3), discover=False).keyspace("shop-products")

@@ -1,5 +1,5 @@
 // The tutorial's shop: it sells lamps, ships them through a queue, finds orders by city, and forgets a customer.
-// Run it while a node is up: npx tsx shop.mts http://127.0.0.1:7400 [LAMPS]
+// Run it while a node is up: node shop.mts http://127.0.0.1:7400 [LAMPS]
 
 import { type Change, Client } from "starling-client";
 

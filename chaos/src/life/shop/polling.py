@@ -2,11 +2,8 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 import starling
-
-T = TypeVar("T")
 
 # In seconds. The shop works beside the steps of a life, so this must outlast a restart of all nodes.
 TIMEOUT = 120
@@ -24,7 +21,7 @@ def is_final(error: starling.Error) -> bool:
     return isinstance(error, starling.Refused) and error.code not in NOT_YET_KNOWN
 
 
-def insist(what: str, request: Callable[[], T]) -> T:
+def insist[T](what: str, request: Callable[[], T]) -> T:
     """Repeats a request through outages, and raises its refusal. A write must be safe to repeat."""
     deadline = time.monotonic() + TIMEOUT
     while True:

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import closing
 from functools import wraps
 from types import TracebackType
-from typing import Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import Concatenate, Self, Unpack
 
 from ._client import DEFAULT_ADDRESS, AsyncClient, Options
 from ._group import AsyncMember
@@ -17,18 +17,13 @@ from ._runtime import Threads, complete
 from ._serving import Worker
 from ._transaction import BaseTransaction
 
-Inner = TypeVar("Inner")
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-class Wrapper(Generic[Inner]):
+class Wrapper[Inner]:
     def __init__(self, inner: Inner) -> None:
         self._inner = inner
 
 
-def adapted(
+def adapted[Inner, **P, T, R](
     method: Callable[Concatenate[Inner, P], T], convert: Callable[[T], R]
 ) -> Callable[Concatenate[Wrapper[Inner], P], R]:
     @wraps(method)
@@ -38,17 +33,19 @@ def adapted(
     return call
 
 
-def blocking(method: Callable[Concatenate[Inner, P], Awaitable[T]]) -> Callable[Concatenate[Wrapper[Inner], P], T]:
+def blocking[Inner, **P, T](
+    method: Callable[Concatenate[Inner, P], Awaitable[T]],
+) -> Callable[Concatenate[Wrapper[Inner], P], T]:
     return adapted(method, complete)
 
 
-def iterating(
-    method: Callable[Concatenate[Inner, P], AsyncGenerator[T, None]],
-) -> Callable[Concatenate[Wrapper[Inner], P], Generator[T, None, None]]:
+def iterating[Inner, **P, T](
+    method: Callable[Concatenate[Inner, P], AsyncGenerator[T]],
+) -> Callable[Concatenate[Wrapper[Inner], P], Generator[T]]:
     return adapted(method, iterate_and_close)
 
 
-def iterate(items: AsyncIterator[T]) -> Iterator[T]:
+def iterate[T](items: AsyncIterator[T]) -> Iterator[T]:
     while True:
         try:
             yield complete(anext(items))
@@ -56,7 +53,7 @@ def iterate(items: AsyncIterator[T]) -> Iterator[T]:
             return
 
 
-def iterate_and_close(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+def iterate_and_close[T](items: AsyncGenerator[T]) -> Generator[T]:
     try:
         yield from iterate(items)
     finally:

@@ -50,7 +50,7 @@ class Call:
     # The monotonic time before which an address does not want to be asked again.
     not_before: dict[str, float] = field(default_factory=dict)
 
-    def named(self, request_id: str | None = None) -> "Call":
+    def named(self, request_id: str | None = None) -> Call:
         """Makes this a write with the program's id, or else with a new one."""
         self.scope = "data"
         self.request_id = named(request_id)

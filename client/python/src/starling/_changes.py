@@ -49,7 +49,7 @@ def parse(pending: bytearray, chunk: bytes) -> list[Json]:
     return lines
 
 
-async def read(cluster: Cluster, keyspace: str, query: Json, once: bool) -> AsyncGenerator[list[Json], None]:
+async def read(cluster: Cluster, keyspace: str, query: Json, once: bool) -> AsyncGenerator[list[Json]]:
     """Yields lists of lines as they arrive, and an empty list after each failure.
 
     With `follow`, the stream keeps reconnecting however long an outage lasts.

@@ -4,7 +4,6 @@ import math
 import os
 from collections.abc import Callable, Sequence
 from time import monotonic
-from typing import TypeVar
 
 from ._call import Call
 from ._cluster import Cluster, log
@@ -12,8 +11,6 @@ from ._encoding import Json, dumps, milliseconds
 from ._errors import Error, Refused
 from ._lease import TRUSTED
 from ._stalls import Stalls
-
-T = TypeVar("T")
 
 # The most jobs, verdicts or dead letters in one request.
 BATCH_MAX = 1000
@@ -28,7 +25,7 @@ STALLED = 0.25
 RELEASE: Json = {"verdict": "release"}
 
 
-def batches(items: Sequence[T]) -> list[Sequence[T]]:
+def batches[T](items: Sequence[T]) -> list[Sequence[T]]:
     return [items[start : start + BATCH_MAX] for start in range(0, len(items), BATCH_MAX)]
 
 
@@ -40,7 +37,7 @@ def failure(verdict: str, error: str) -> Json:
 class Claim:
     """One attempt at a job."""
 
-    def __init__(self, keeper: "Keeper", receipt: str, lease: float, job_timeout: float) -> None:
+    def __init__(self, keeper: Keeper, receipt: str, lease: float, job_timeout: float) -> None:
         self.keeper = keeper
         self.receipt = receipt
         self.lease = lease
@@ -67,7 +64,7 @@ class Claim:
     def is_open(self) -> bool:
         return not (self.has_verdict or self.is_lost or self.is_inherited())
 
-    def take_over(self, later: "Claim") -> None:
+    def take_over(self, later: Claim) -> None:
         """Goes on under the lease of a later attempt at the same job, so that the job does not run twice at once."""
         later.lose()
         self.receipt = later.receipt

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from operator import itemgetter
 from time import monotonic
-from typing import Self, TypeVar
+from typing import Self
 
 from . import _changes
 from ._call import Call
@@ -17,8 +17,6 @@ from ._errors import Unavailable, Unreachable
 from ._generation import Generation, leave
 from ._records import Change
 from ._serving import Worker
-
-T = TypeVar("T")
 
 # The longest rebalance time and the longest session that a node accepts, in seconds.
 REBALANCE_MAX = 1800
@@ -53,7 +51,7 @@ class AsyncMember:
         self._generation: Generation | None = None
         self._id: str | None = None
         self._pid = os.getpid()
-        self._loop: AsyncGenerator[Change, None] | None = None
+        self._loop: AsyncGenerator[Change] | None = None
         self._is_stopping = False
         self._has_handler = False
         self._wants_commit = False
@@ -125,10 +123,10 @@ class AsyncMember:
     def __aiter__(self) -> AsyncIterator[Change]:
         return self._loop or self._changes()
 
-    def _changes(self) -> AsyncGenerator[Change, None]:
+    def _changes(self) -> AsyncGenerator[Change]:
         return self._consume(1, itemgetter(0))
 
-    async def _consume(self, size: int, shape: Callable[[list[Change]], T]) -> AsyncGenerator[T, None]:
+    async def _consume[T](self, size: int, shape: Callable[[list[Change]], T]) -> AsyncGenerator[T]:
         """Yields up to `size` events at a time, in this shape. They count as processed when the next are asked for."""
         if self._pid != os.getpid():
             self._pid, self._id, self._generation = os.getpid(), None, None
@@ -228,7 +226,7 @@ class AsyncMember:
             await self._cluster.pause()
         return False
 
-    async def _read(self, generation: Generation, size: int) -> AsyncGenerator[list[Change], None]:
+    async def _read(self, generation: Generation, size: int) -> AsyncGenerator[list[Change]]:
         if not await self._may_read(generation):
             return
         query = {"from": generation.delivered, "partition": ",".join(map(str, generation.partitions)), "follow": True}

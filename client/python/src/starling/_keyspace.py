@@ -233,7 +233,7 @@ class AsyncKeyspace:
         page_size: int | None = None,
         cursor: str | None = None,
         timeout: float | None = None,
-    ) -> AsyncGenerator[Record, None]:
+    ) -> AsyncGenerator[Record]:
         """Yields the events of a key, including deletes, oldest first unless `descending` is set.
 
         `after` starts after the event with that stamp. `since` and `until` are inclusive, and each may be a stamp, a
@@ -258,7 +258,7 @@ class AsyncKeyspace:
         cursor: str | None = None,
         timeout: float | None = None,
         at: When | None = None,
-    ) -> AsyncGenerator[Record, None]:
+    ) -> AsyncGenerator[Record]:
         """Yields the current value of each key with this prefix.
 
         `gte` is an inclusive lower bound on the keys, and `lt` an exclusive upper bound. The keys come in key order if
@@ -287,7 +287,7 @@ class AsyncKeyspace:
         page_size: int | None = None,
         cursor: str | None = None,
         timeout: float | None = None,
-    ) -> AsyncGenerator[Record, None]:
+    ) -> AsyncGenerator[Record]:
         """Yields the records whose indexed field equals a value or lies within bounds, in the order of that field.
 
         In an index of several fields, the values are those of the first fields, and the bounds are about the next one.
@@ -313,7 +313,7 @@ class AsyncKeyspace:
         once: bool = False,
         on_caught_up: Callable[[], object] | None = None,
         on_gap: _changes.OnGap | None = None,
-    ) -> AsyncGenerator[Change, None]:
+    ) -> AsyncGenerator[Change]:
         """Yields the events of all keys, each once, in the order of its partition's log.
 
         `start` is "earliest", "latest", "snapshot", a time, or the `cursor` of a change. With `follow=False`, the

@@ -57,7 +57,7 @@ class Listing:
     shared: Json = field(default_factory=dict)
     index: str | None = None
 
-    async def records(self, cluster: Cluster, keyspace: str) -> AsyncGenerator[Record, None]:
+    async def records(self, cluster: Cluster, keyspace: str) -> AsyncGenerator[Record]:
         while True:
             page = await self.page(cluster, keyspace)
             for record in page.records:

@@ -31,7 +31,7 @@ class AsyncQueue:
         self._path = f"{keyspace}/queues/{segment(name)}"
         self._source = Source(Verdicts(cluster, self._path), job_timeout)
 
-    async def __aiter__(self) -> AsyncGenerator[AsyncJob, None]:
+    async def __aiter__(self) -> AsyncGenerator[AsyncJob]:
         async with Intake(self._source) as intake:
             while job := await intake.next_job():
                 claim = intake.current = job._claim
@@ -120,7 +120,7 @@ class AsyncQueue:
                 raise
         self._source.is_seen = True
 
-    async def dead_letters(self) -> AsyncGenerator[DeadLetter, None]:
+    async def dead_letters(self) -> AsyncGenerator[DeadLetter]:
         """Yields the jobs that have failed for good, by partition and offset."""
         cursor = None
         while True:

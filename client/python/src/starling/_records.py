@@ -144,7 +144,7 @@ class Written:
     late: bool = False
 
     @classmethod
-    def of(cls, fields: Json) -> "Written":
+    def of(cls, fields: Json) -> Written:
         return cls(fields["stamp"], fields["acks"], fields["superseded"], fields["late"])
 
 
@@ -237,7 +237,7 @@ class DeadLetter:
     event: Record | None
 
     @classmethod
-    def of(cls, fields: Json) -> "DeadLetter":
+    def of(cls, fields: Json) -> DeadLetter:
         plain = {name: fields[name] for name in ("partition", "offset", "stamp", "attempts", "error", "in_log")}
         event = fields["event"] and Record(fields["event"] | {"key": fields["key"]})
         return cls(**plain, key=key_text(fields["key"]), died=datetime.fromisoformat(fields["died"]), event=event)

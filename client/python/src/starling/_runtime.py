@@ -13,14 +13,12 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from concurrent import futures
 from contextlib import suppress
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import httpx
 
 from ._turns import AsyncTurns, ThreadTurns
 
-T = TypeVar("T")
-Turns = TypeVar("Turns")
 Job = Coroutine[Any, Any, None]
 # A function that raises an error if a pending request should be abandoned.
 Watch = Callable[[], Awaitable[None]]
@@ -41,7 +39,7 @@ if hasattr(os, "register_at_fork"):
 INHERITED: list[object] = []
 
 
-class Local(Generic[T, Turns]):
+class Local[T, Turns]:
     """The part of a client that belongs to one process and, with asyncio, to one event loop."""
 
     def __init__(self, turns: Callable[[], Turns]) -> None:
@@ -50,13 +48,13 @@ class Local(Generic[T, Turns]):
         self.transports: dict[str | None, T] = {}
         self.turns: dict[str, Turns] = {kind: turns() for kind in ("quick", "pages", "slow changes")}
         self.tasks: set[asyncio.Task[None]] = set()
-        self.closer: AsyncGenerator[None, None] | None = None
+        self.closer: AsyncGenerator[None] | None = None
         # For each group member and worker, a function that makes it leave. Closing the client calls them, because after
         # a `break` asyncio finalizes the loop's generator only some time later.
         self.farewells: set[Callable[[], Awaitable[None]]] = set()
 
 
-def complete(work: Awaitable[T]) -> T:
+def complete[T](work: Awaitable[T]) -> T:
     try:
         next(work.__await__())
     except StopIteration as end:
@@ -85,7 +83,7 @@ class ThreadSemaphore(threading.Semaphore):
         self.release()
 
 
-async def close_with_loop(transports: dict[str | None, httpx.AsyncHTTPTransport]) -> AsyncGenerator[None, None]:
+async def close_with_loop(transports: dict[str | None, httpx.AsyncHTTPTransport]) -> AsyncGenerator[None]:
     """Closes the connections of an event loop at its end, when `asyncio.run` closes all its asynchronous generators."""
     try:
         yield

@@ -1,7 +1,7 @@
 """Steps on several keys, of which all happen or none."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, Protocol, Self, TypeVar, Unpack
+from typing import Any, Protocol, Self, Unpack
 
 from ._call import Call
 from ._cluster import Cluster
@@ -10,8 +10,6 @@ from ._errors import Refused
 from ._records import Committed, Record, Updated
 from ._updates import Amounts, FieldOptions, changes_of
 from ._writes import Event, Events, Part, Tombstone
-
-T = TypeVar("T")
 
 # The seconds by which a transaction may take longer than a write: a dead coordinator holds its keys up that long.
 LOCK_WAIT = 1
@@ -24,7 +22,7 @@ class Named(Protocol):
     def name(self) -> str: ...
 
 
-class Step(Generic[T]):
+class Step[T]:
     """A step of a transaction. It has its `result` once the transaction's block has ended."""
 
     def __init__(self, answers: list[Json | None], place: int, decode: Callable[[Any], T]) -> None:
@@ -146,7 +144,9 @@ class BaseTransaction:
         """Reads the value of a key. The result is None if the key has no value."""
         return self._add("read", keyspace, Part(key), lambda answer: Record(answer) if answer else None)
 
-    def _add(self, action: str, keyspace: Named | str, part: Part, decode: Callable[[Any], T], **more: Any) -> Step[T]:
+    def _add[T](
+        self, action: str, keyspace: Named | str, part: Part, decode: Callable[[Any], T], **more: Any
+    ) -> Step[T]:
         if not self._is_open:
             raise RuntimeError("add the steps of a transaction inside its `with` block")
         name = keyspace if isinstance(keyspace, str) else keyspace.name
