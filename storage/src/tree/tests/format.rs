@@ -146,7 +146,7 @@ fn a_manifest_is_as_documented() {
 fn files_of_version_1_are_read() {
     let examples = examples(section("Example of a tree"));
     let (trees, []) = examples.as_chunks::<2>() else { panic!("each a manifest and a table") };
-    assert_eq!(trees.len(), 2);
+    assert_eq!(trees.len(), 3);
     for [manifest, table] in trees {
         let disk = Arc::new(SimDisk::new(1));
         disk.create_dir("tables").unwrap();
@@ -170,7 +170,7 @@ fn a_tree_is_as_documented() {
     }
     tree.rotate(Lsn(3));
     settle(&mut tree, 0, &Retentions::default());
-    for (index, file) in [(2, "tables/MANIFEST"), (3, "tables/0000000000000001.table")] {
+    for (index, file) in [(4, "tables/MANIFEST"), (5, "tables/0000000000000001.table")] {
         assert_example("Example of a tree", index, &disk.contents(file).unwrap());
     }
 }
