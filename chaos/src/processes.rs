@@ -493,10 +493,10 @@ fn binary() -> Result<PathBuf, HarnessError> {
         let path = PathBuf::from(path);
         return if path.is_file() { Ok(path) } else { Err(HarnessError::NoBinary(path)) };
     }
-    // target/<profile>/starling-chaos or target/<profile>/deps/<test> -> target/<profile>/starling
+    // Cargo puts programs into target/<profile>, and tests into its build/<package>/<hash>/out.
     let own = std::env::current_exe().map_err(io_error("path of this program"))?;
     let built: Vec<PathBuf> =
-        own.ancestors().skip(1).take(2).map(|dir| dir.join("starling")).collect();
+        own.ancestors().skip(1).take(5).map(|dir| dir.join("starling")).collect();
     let found = built.iter().find(|path| path.is_file()).cloned();
     found.ok_or_else(|| HarnessError::NoBinary(built[0].clone()))
 }
