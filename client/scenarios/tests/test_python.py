@@ -18,7 +18,14 @@ def run(cluster, create):
     def run(program):
         name = create(starling.Client(cluster.url()), partitions=1).name
         start = f"import asyncio, multiprocessing, os, sys, threading, starling\nurl, name = {cluster.url(), name}\n"
-        command = [sys.executable, "-c", start + textwrap.dedent(program)]
+        # These programs fork on purpose while the client's threads run, and Python warns of any such fork.
+        command = [
+            sys.executable,
+            "-W",
+            "ignore:This process (pid=:DeprecationWarning",
+            "-c",
+            start + textwrap.dedent(program),
+        ]
         return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=120)
 
     return run
