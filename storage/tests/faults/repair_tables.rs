@@ -161,6 +161,13 @@ fn a_cut_loses_what_was_behind_it() {
         copy.replace(&table, &bytes[..length]);
         let done = mend(&copy);
         let (kept, lost) = left(&copy, &was);
+        if lost.is_empty() && done.losses.is_empty() {
+            assert!(
+                bytes.len() - length < 200,
+                "only a cut in the footer can be known to be harmless"
+            );
+            continue;
+        }
         let [loss] = &done.losses[..] else { panic!("cut at {length}: {:?}", done.losses) };
         assert_eq!((loss.events, loss.deletes, loss.stamps), (None, None, None), "nobody knows");
         if kept == 0 {
