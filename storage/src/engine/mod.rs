@@ -399,6 +399,12 @@ impl Storage {
         self.logs.archive.may_store_tails = true;
     }
 
+    /// Lets the progress of each log's compaction outlast a restart; must be called after each start.
+    /// Releases before data format 6 would not withdraw that note when they fill a hole in the log.
+    pub fn allow_marking_compactions(&mut self) {
+        self.logs.archive.may_mark_compactions = true;
+    }
+
     /// The offsets that the caller should fetch from other replicas and pass to
     /// [`crate::LogRequest::Fill`].
     pub fn take_lacks(&mut self, now_ms: u64) -> Vec<Lack> {

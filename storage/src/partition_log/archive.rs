@@ -14,6 +14,7 @@
 //!   to have it.
 //! - After a start, nothing is removed until the retention policies are known.
 
+mod compacted_marker;
 mod compaction;
 mod expiry;
 mod handover;
@@ -77,6 +78,8 @@ pub(crate) struct Archive {
     has_new_starts: bool,
     /// Whether the data format allows storing each log's [`RemovedTail`] with its start.
     pub(crate) may_store_tails: bool,
+    /// Whether the data format allows the files that say how far each log is compacted.
+    pub(crate) may_mark_compactions: bool,
     /// The logs that may have erased values in their files.
     purges: BTreeMap<LogId, purge::Progress>,
 }
@@ -114,6 +117,7 @@ impl Archive {
             untidy: BTreeSet::new(),
             has_new_starts: false,
             may_store_tails: false,
+            may_mark_compactions: false,
             purges: BTreeMap::new(),
         }
     }

@@ -85,7 +85,8 @@ fn restart(world: &mut Script) {
     world.stop(3);
     put_all(world, "large", (0..HOT_KEYS).map(|number| (number, 50)));
     world.start(3);
-    world.run_ms(20_000);
+    // Some work is due only once a minute.
+    world.run_ms(80_000);
 }
 
 /// The new disk never gets the versions that the others have dropped, so its digests differ.
@@ -139,6 +140,7 @@ fn work_does_not_grow_with_the_data() {
     judge(&mut worlds, "an idle minute", |world| world.run_ms(60_000));
     judge(&mut worlds, "overwrites", overwrite);
     judge(&mut worlds, "a restart", restart);
+    judge(&mut worlds, "another restart", restart);
     judge(&mut worlds, "an erasure", erase);
     worlds.iter_mut().for_each(replace_disk);
     judge(&mut worlds, "a restart of a new disk", restart);

@@ -347,6 +347,9 @@ impl Writer {
         if features.has_removed_tails() {
             self.storage.allow_storing_removed_tails();
         }
+        if features.has_compaction_markers() {
+            self.storage.allow_marking_compactions();
+        }
         let given_way: u64 = self.storage.given_way().values().sum();
         if let files @ 1.. = given_way - std::mem::replace(&mut self.given_way, given_way) {
             tracing::warn!(

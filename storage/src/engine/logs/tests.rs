@@ -2,6 +2,7 @@
 
 mod archive;
 mod batches;
+mod compaction_restarts;
 mod compaction_work;
 mod counts;
 mod expiries;

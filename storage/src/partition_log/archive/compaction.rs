@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::holding::{Holding, Postponed};
 use super::segment::{SegmentWriter, Stored};
-use super::store::Store;
+use super::store::{Files, Store};
 use super::{COPY, dir_of, remove_if_there};
 use crate::Error;
 use crate::batch::{self, Batch, RecordKeys, SIZE_LIMIT, Writer};
@@ -58,9 +58,8 @@ pub(super) struct Compaction {
     last: BTreeMap<u128, u64>,
     /// By the offset of a repeat in `last`, its request.
     repeats: BTreeMap<u64, RequestId>,
-    /// `last` covers the offsets from `from` to `mapped`, and should grow to cover those up to
-    /// `until`.
-    from: u64,
+    /// `last` covers the offsets from the end of the compacted part to `mapped`, and should grow to
+    /// cover those up to `until`.
     mapped: u64,
     until: u64,
     /// The pass is done with the segments before this offset.
@@ -68,6 +67,8 @@ pub(super) struct Compaction {
     /// Those of earlier passes, and what this one has added and removed so far.
     postponed: Postponed,
     segment: Option<SegmentWork>,
+    /// Whether the data format lets the pass note its result on the disk.
+    may_mark: bool,
 }
 
 /// What a pass is doing with a segment.
@@ -116,8 +117,8 @@ fn for_each_record(log: LogId, logged: &Logged, mut visit: impl FnMut(&[u8], u64
 }
 
 impl Compaction {
-    pub(super) fn new(log: LogId, holding: &Holding, ripe: AgeCutoffs) -> Self {
-        let from = holding.compacted;
+    pub(super) fn new(log: LogId, holding: &mut Holding, ripe: AgeCutoffs, may_mark: bool) -> Self {
+        holding.archived_from = u64::MAX;
         let last = BTreeMap::new();
         let until = holding.segments.last().map_or(0, |it| it.offsets.end);
         let repeats = BTreeMap::new();
@@ -125,8 +126,8 @@ impl Compaction {
         if postponed.offsets.is_empty() {
             postponed.until = until;
         }
-        let (mapped, done, segment) = (from, 0, None);
-        Self { log, ripe, last, repeats, from, mapped, until, done, postponed, segment }
+        let (mapped, done, segment) = (holding.compacted, 0, None);
+        Self { log, ripe, last, repeats, mapped, until, done, postponed, segment, may_mark }
     }
 
     /// Whether the pass is in the middle of a segment. That segment must not grow meanwhile.
@@ -158,7 +159,7 @@ impl Compaction {
             return self.map(reader).map(|()| true);
         }
         match self.segment.take() {
-            None => Ok(self.begin_survey(store)),
+            None => self.begin_survey(store),
             Some(SegmentWork::Survey(survey)) => self.survey(store, survey),
             Some(SegmentWork::Rewrite(rewrite)) => self.rewrite(store, rewrite).map(|()| true),
         }
@@ -276,33 +277,40 @@ impl Compaction {
     }
 
     /// Begins the survey of the next segment; returns whether there is one.
-    fn begin_survey(&mut self, store: &Store) -> bool {
-        let Some(_files) = store.files_for_job(self.log) else { return false };
+    fn begin_survey(&mut self, store: &Store) -> Result<bool, Error> {
+        let Some(mut files) = store.files_for_job(self.log) else { return Ok(false) };
         let next =
             store.look(self.log, |holding| holding.segments_from(self.done).first().cloned());
         let may_remove = !self.last.is_empty() || !self.postponed.offsets.is_empty();
         let Some(segment) = next.filter(|next| may_remove && next.offsets.start < self.mapped)
         else {
-            self.record_progress(store);
-            return false;
+            self.record_progress(&mut files)?;
+            return Ok(false);
         };
         let next = segment.offsets.start;
         self.segment = Some(SegmentWork::Survey(Survey { segment, next, records: 0, replaced: 0 }));
-        true
+        Ok(true)
     }
 
-    /// Records the end of the pass, unless earlier records were fetched from another replica
-    /// meanwhile.
-    fn record_progress(&mut self, store: &Store) {
+    /// Records the end of the pass. If records were fetched from another replica meanwhile, the next
+    /// pass begins with those.
+    fn record_progress(&mut self, files: &mut Files<'_>) -> Result<(), Error> {
         if !self.is_partial() || self.mapped >= self.postponed.until {
             // What is left are offsets whose segments retention or a purge has changed.
             self.postponed.offsets.remove(0..self.mapped);
         }
-        if store.look(self.log, |holding| holding.compacted == self.from) {
-            let postponed = std::mem::take(&mut self.postponed);
-            store.change(self.log, |holding| {
-                (holding.compacted, holding.postponed) = (self.mapped, postponed);
-            });
+        // A restart forgets the postponed removals, and must then find them again.
+        let is_settled = self.postponed.offsets.is_empty();
+        let advanced_to = files.store.change(self.log, |holding| {
+            let compacted = self.mapped.min(holding.archived_from);
+            let has_advanced = holding.compacted < compacted;
+            holding.compacted = compacted;
+            holding.postponed = std::mem::take(&mut self.postponed);
+            has_advanced.then_some(compacted)
+        });
+        match advanced_to {
+            Some(offset) if self.may_mark && is_settled => files.mark_compacted(self.log, offset),
+            _ => Ok(()),
         }
     }
 
@@ -420,7 +428,7 @@ mod tests {
         };
         let mut events: Vec<Logged> = (0..).zip(events).map(put).collect();
         let ripe = AgeCutoffs { before_ms: u64::MAX, spared_ms: u64::MAX };
-        let mut pass = Compaction::new(log, &Holding::default(), ripe);
+        let mut pass = Compaction::new(log, &mut Holding::default(), ripe, false);
         for logged in &events {
             pass.note_keys(logged);
         }

@@ -275,7 +275,10 @@ impl Archive {
             let later = to_compact.range(*compacted..).filter(|log| *log != compacted);
             let log = *later.chain(&*to_compact).find(|log| !urgent.contains(log))?;
             to_compact.remove(&log);
-            let begin = |ripe| Box::new(self.store.look(log, |it| Compaction::new(log, it, ripe)));
+            let may_mark = self.may_mark_compactions;
+            let begin = |ripe| {
+                Box::new(self.store.change(log, |it| Compaction::new(log, it, ripe, may_mark)))
+            };
             self.schedule.paused = self.ripe(log, now_ms).map(begin);
             self.schedule.compacted = log;
             self.schedule.compacting = Some(log);

@@ -9,7 +9,7 @@ use starling_event::{KeyspaceId, LogId};
 
 use super::segment::Stored;
 use super::store::Files;
-use super::{COPY, DIR, dir_of, remove_if_there};
+use super::{COPY, DIR, compacted_marker, dir_of, remove_if_there};
 use crate::log::{LogKind, Segment, parse_segment_name, remove_durably, spare_path, write_failed};
 use crate::partition_log::archive_index;
 use crate::partition_log::reader::LogsReader;
@@ -49,6 +49,9 @@ impl Files<'_> {
             let path = format!("{dir}/{name}");
             if name.starts_with(COPY) || path == spare_path(&dir) {
                 remove_if_there(&*store.disk, &path)?;
+            }
+            if let Some(offset) = compacted_marker::offset_in(&name) {
+                store.change(log, |holding| holding.compacted = holding.compacted.max(offset));
             }
             let Some(first @ 1..) = parse_segment_name(&name) else { continue };
             match Stored::open(&*store.disk, &dir, first, &store.damage) {

@@ -223,6 +223,13 @@ impl Files<'_> {
         if events.iter().any(|it| it.change.event.first_stamp() < latest) {
             erasures.redact_all(events.to_mut().iter_mut().map(|it| &mut it.change.event));
         }
+        if self.store.look(log, |holding| free.start < holding.compacted) {
+            self.unmark_compacted(log)?;
+        }
+        self.store.change(log, |holding| {
+            holding.compacted = holding.compacted.min(free.start);
+            holding.archived_from = holding.archived_from.min(free.start);
+        });
         let dir = dir_of(log);
         let most = config.change_segment_bytes_max;
         let before = self.store.look(log, |holding| {
@@ -246,9 +253,7 @@ impl Files<'_> {
             SegmentWriter::create(&**disk, spare_path(&dir), config.log_salt, free.start)?
         };
         writer.write(&events)?;
-        self.install(log, writer, free.end)?;
-        self.store.change(log, |holding| holding.compacted = holding.compacted.min(free.start));
-        Ok(())
+        self.install(log, writer, free.end)
     }
 
     /// Syncs a segment, gives it its final name, and makes its offsets before `until` visible to

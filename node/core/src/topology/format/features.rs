@@ -196,6 +196,11 @@ impl Features {
         5 <= self.format
     }
 
+    /// Storage keeps how far each log is compacted.
+    pub const fn has_compaction_markers(self) -> bool {
+        6 <= self.format
+    }
+
     /// Storage keeps which of the last offsets that retention has removed from a log had no events.
     pub const fn has_removed_tails(self) -> bool {
         6 <= self.format
