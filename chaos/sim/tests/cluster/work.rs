@@ -46,8 +46,10 @@ fn put_all(world: &mut Script, keyspace: &str, puts: impl Iterator<Item = (u64, 
 fn cluster(keys: u64) -> Script {
     let tree = TreeConfig {
         block_bytes: 1 << 10,
-        // A quarter as much caches the change log, and must hold one of its segments.
-        block_cache_bytes: 256 << 10,
+        // A quarter as much caches the change log, and must hold all of it. Otherwise the samples that
+        // each log takes of its recent events cost more or less by chance. The larger cluster's
+        // tables are still several times as large as this.
+        block_cache_bytes: 1 << 20,
         table_bytes_max: 64 << 10,
         ..TreeConfig::default()
     };

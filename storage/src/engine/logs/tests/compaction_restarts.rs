@@ -3,7 +3,7 @@
 use super::archive::{open_small, work_all};
 use super::batches::{KEPT, batch, produce, records};
 use super::*;
-use crate::{CrashMode, Disk, Fault, LogTrim, Progress};
+use crate::{CrashMode, Disk, Fault, LogTrim, Progress, Work};
 
 /// Five times what a pass holds in these tests.
 const KEYS: u64 = 40;
@@ -75,11 +75,16 @@ fn a_compacted_log_is_not_read_again_after_a_restart() {
     let disk = SimDisk::new(1);
     let mut storage = restart(write_twice(&disk), &disk);
     work_all(&mut storage, LATER_MS);
-    let mut storage = restart(storage, &disk);
-    let before = disk.traffic(crate::Work::Archive);
-    work_all(&mut storage, 2 * LATER_MS);
-    assert_eq!(disk.traffic(crate::Work::Archive), before);
     assert_compacted(&storage);
+    drop(storage);
+    disk.restart(CrashMode::LoseUnsynced);
+    let bytes_read = |open: fn(&SimDisk) -> Storage| {
+        let disk = disk.fork();
+        work_all(&mut open(&disk), 2 * LATER_MS);
+        // Without other threads, all background work counts as upkeep.
+        disk.traffic(Work::Upkeep).read
+    };
+    assert_eq!(bytes_read(open_compacting), bytes_read(|disk| open_small(disk, &KEPT)));
 }
 
 #[test]
