@@ -400,7 +400,7 @@ impl Storage {
     }
 
     /// Lets the progress of each log's compaction outlast a restart; must be called after each start.
-    /// Releases before data format 6 would not withdraw that note when they fill a hole in the log.
+    /// Releases before data format 6 would not remove its marker file when they fill a hole in the log.
     pub fn allow_marking_compactions(&mut self) {
         self.logs.archive.may_mark_compactions = true;
     }

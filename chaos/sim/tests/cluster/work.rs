@@ -87,7 +87,7 @@ fn restart(world: &mut Script) {
     world.stop(3);
     put_all(world, "large", (0..HOT_KEYS).map(|number| (number, 50)));
     world.start(3);
-    // Some work is due only once a minute.
+    // Logs are reviewed for compaction only once a minute.
     world.run_ms(80_000);
 }
 

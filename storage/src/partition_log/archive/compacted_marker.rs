@@ -2,11 +2,17 @@
 //!
 //! Without the marker, the first compaction after each start would read the whole archive.
 //!
-//! Invariant: no marker on the disk names an offset beyond
-//! [`Holding::compacted`](super::holding::Holding::compacted). A missing marker only costs a pass.
+//! Invariants:
+//!
+//! - No marker on the disk names an offset beyond [`Holding::compacted`].
+//! - A new marker does not reach past a hole in the archive. A repair may fill that hole while the
+//!   node is stopped, and knows nothing of markers.
+
+use std::ops::Range;
 
 use starling_event::LogId;
 
+use super::holding::Holding;
 use super::store::Files;
 use super::{dir_of, remove_if_there};
 use crate::Error;
@@ -19,19 +25,29 @@ pub(super) fn offset_in(name: &str) -> Option<u64> {
     name.strip_prefix(PREFIX)?.parse().ok()
 }
 
+/// Where the first hole in the archive begins, or else where the archive ends.
+fn first_hole(holding: &Holding) -> u64 {
+    let start = holding.start();
+    let adjoin = |reached, offsets: &Range<u64>| {
+        if offsets.start <= reached { offsets.end } else { reached }
+    };
+    holding.segments_from(start).iter().map(|segment| &segment.offsets).fold(start, adjoin)
+}
+
 impl Files<'_> {
-    /// Notes on the disk that each key has one record before `offset`.
-    pub(super) fn mark_compacted(&mut self, log: LogId, offset: u64) -> Result<(), Error> {
+    /// Replaces the log's marker by one for the part that is compacted now.
+    pub(super) fn mark_compacted(&mut self, log: LogId) -> Result<(), Error> {
+        let offset = self.store.look(log, |holding| holding.compacted.min(first_hole(holding)));
         self.remove_markers(log)?;
         let path = format!("{}/{PREFIX}{offset:020}", dir_of(log));
         self.store.disk.create(&path).map_err(Error::io("create", &path))?;
-        self.sync_markers(log)
+        self.sync_dir_of(log)
     }
 
-    /// Withdraws that note. Must be called before records are added to the compacted part.
+    /// Removes the marker durably. Must be called before records are added to the compacted part.
     pub(super) fn unmark_compacted(&mut self, log: LogId) -> Result<(), Error> {
         self.remove_markers(log)?;
-        self.sync_markers(log)
+        self.sync_dir_of(log)
     }
 
     fn remove_markers(&self, log: LogId) -> Result<(), Error> {
@@ -41,7 +57,7 @@ impl Files<'_> {
         markers.try_for_each(|name| remove_if_there(disk, &format!("{dir}/{name}")))
     }
 
-    fn sync_markers(&self, log: LogId) -> Result<(), Error> {
+    fn sync_dir_of(&self, log: LogId) -> Result<(), Error> {
         let dir = dir_of(log);
         self.store.disk.sync_dir(&dir).map_err(write_failed("sync", &dir))
     }

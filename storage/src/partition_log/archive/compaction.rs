@@ -64,7 +64,7 @@ pub(super) struct Compaction {
     until: u64,
     /// The pass is done with the segments before this offset.
     done: u64,
-    /// Those of earlier passes, and what this one has added and removed so far.
+    /// The removals that earlier passes have postponed, as this pass has updated them so far.
     postponed: Postponed,
     segment: Option<SegmentWork>,
     /// Whether the data format lets the pass note its result on the disk.
@@ -117,8 +117,14 @@ fn for_each_record(log: LogId, logged: &Logged, mut visit: impl FnMut(&[u8], u64
 }
 
 impl Compaction {
-    pub(super) fn new(log: LogId, holding: &mut Holding, ripe: AgeCutoffs, may_mark: bool) -> Self {
-        holding.archived_from = u64::MAX;
+    /// Begins a pass, and has `holding` track which offsets are added during it.
+    pub(super) fn begin(
+        log: LogId,
+        holding: &mut Holding,
+        ripe: AgeCutoffs,
+        may_mark: bool,
+    ) -> Self {
+        holding.lowest_added = u64::MAX;
         let last = BTreeMap::new();
         let until = holding.segments.last().map_or(0, |it| it.offsets.end);
         let repeats = BTreeMap::new();
@@ -299,19 +305,14 @@ impl Compaction {
             // What is left are offsets whose segments retention or a purge has changed.
             self.postponed.offsets.remove(0..self.mapped);
         }
-        // A restart forgets the postponed removals, and must then find them again.
-        let is_settled = self.postponed.offsets.is_empty();
-        let advanced_to = files.store.change(self.log, |holding| {
-            let compacted = self.mapped.min(holding.archived_from);
-            let has_advanced = holding.compacted < compacted;
-            holding.compacted = compacted;
+        // Postponed removals are only in memory, so no marker is written while there are any.
+        let may_mark = self.may_mark && self.postponed.offsets.is_empty();
+        let has_advanced = files.store.change(self.log, |holding| {
+            let compacted = self.mapped.min(holding.lowest_added);
             holding.postponed = std::mem::take(&mut self.postponed);
-            has_advanced.then_some(compacted)
+            std::mem::replace(&mut holding.compacted, compacted) < compacted
         });
-        match advanced_to {
-            Some(offset) if self.may_mark && is_settled => files.mark_compacted(self.log, offset),
-            _ => Ok(()),
-        }
+        if may_mark && has_advanced { files.mark_compacted(self.log) } else { Ok(()) }
     }
 
     /// Begins the copy of a segment; returns whether the log is still there.
@@ -428,7 +429,7 @@ mod tests {
         };
         let mut events: Vec<Logged> = (0..).zip(events).map(put).collect();
         let ripe = AgeCutoffs { before_ms: u64::MAX, spared_ms: u64::MAX };
-        let mut pass = Compaction::new(log, &mut Holding::default(), ripe, false);
+        let mut pass = Compaction::begin(log, &mut Holding::default(), ripe, false);
         for logged in &events {
             pass.note_keys(logged);
         }

@@ -71,9 +71,9 @@ pub(super) struct Holding {
     /// postponed ones.
     pub(super) compacted: u64,
     pub(super) postponed: Postponed,
-    /// The lowest offset that was archived since the latest pass of compaction began. That pass may
-    /// have missed the records from there on.
-    pub(super) archived_from: u64,
+    /// The lowest offset that was archived since the latest pass of compaction began, or `u64::MAX`
+    /// if none was. That pass may have missed the records from there on.
+    pub(super) lowest_added: u64,
 }
 
 /// Replaced records that a compaction has found, and left for a later pass to remove.

@@ -277,7 +277,7 @@ impl Archive {
             to_compact.remove(&log);
             let may_mark = self.may_mark_compactions;
             let begin = |ripe| {
-                Box::new(self.store.change(log, |it| Compaction::new(log, it, ripe, may_mark)))
+                Box::new(self.store.change(log, |it| Compaction::begin(log, it, ripe, may_mark)))
             };
             self.schedule.paused = self.ripe(log, now_ms).map(begin);
             self.schedule.compacted = log;

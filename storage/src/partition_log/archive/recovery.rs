@@ -75,6 +75,11 @@ impl Files<'_> {
                 }),
             }
         }
+        // A repair has shortened the log, whose next records must be compacted in time.
+        if store.look(log, |holding| end < holding.compacted) {
+            self.unmark_compacted(log)?;
+            store.change(log, |holding| holding.compacted = 0);
+        }
         if end < reached { self.cut(log, end) } else { Ok(()) }
     }
 

@@ -228,7 +228,7 @@ impl Files<'_> {
         }
         self.store.change(log, |holding| {
             holding.compacted = holding.compacted.min(free.start);
-            holding.archived_from = holding.archived_from.min(free.start);
+            holding.lowest_added = holding.lowest_added.min(free.start);
         });
         let dir = dir_of(log);
         let most = config.change_segment_bytes_max;

@@ -196,7 +196,7 @@ impl Features {
         5 <= self.format
     }
 
-    /// Storage keeps how far each log is compacted.
+    /// Storage records on disk how far each log is compacted.
     pub const fn has_compaction_markers(self) -> bool {
         6 <= self.format
     }

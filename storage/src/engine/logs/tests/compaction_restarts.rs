@@ -5,14 +5,14 @@ use super::batches::{KEPT, batch, produce, records};
 use super::*;
 use crate::{CrashMode, Disk, Fault, LogTrim, Progress, Work};
 
-/// Five times what a pass holds in these tests.
+/// Five times as many as a pass of compaction holds in these tests.
 const KEYS: u64 = 40;
 /// Other keys, which push the records under test out of the change log.
 const PADDING: u64 = 100;
 /// Far beyond the stamps of the records, in milliseconds.
 const LATER_MS: u64 = 1 << 20;
 
-/// Opens a replica that compacts its whole log at once.
+/// Opens a replica that compacts records of any age.
 fn open_compacting(disk: &SimDisk) -> Storage {
     let mut storage = open_small(disk, &KEPT);
     storage.allow_marking_compactions();
@@ -45,16 +45,28 @@ fn assert_compacted(storage: &Storage) {
     assert_eq!(offsets, (KEYS..2 * KEYS + PADDING).collect::<Vec<_>>());
 }
 
-/// A disk whose archive lacks the segment with this offset.
-fn disk_without(offset: u64) -> SimDisk {
+fn archive_dir(disk: &SimDisk) -> String {
+    format!("archive/{}", disk.list("archive").unwrap()[0])
+}
+
+/// Removes the archive's segment with this offset, and returns its path and its contents.
+fn remove_segment(disk: &SimDisk, offset: u64) -> (String, Vec<u8>) {
+    let dir = archive_dir(disk);
+    // A segment is named by its first offset plus one.
+    let name_max = format!("{:020}.log", offset + 1);
+    let names = disk.list(&dir).unwrap().into_iter();
+    let name = names.filter(|name| name.contains(".log") && *name <= name_max).max().unwrap();
+    let path = format!("{dir}/{name}");
+    let contents = disk.contents(&path).unwrap();
+    disk.remove(&path).unwrap();
+    disk.sync_dir(&dir).unwrap();
+    (path, contents)
+}
+
+/// A disk with the records of [`write_twice`], not yet compacted.
+fn written_disk() -> SimDisk {
     let disk = SimDisk::new(1);
     drop(write_twice(&disk));
-    let dir = format!("archive/{}", disk.list("archive").unwrap()[0]);
-    let last_name = format!("{:020}.log", offset + 1);
-    let names = disk.list(&dir).unwrap().into_iter();
-    let segment = names.filter(|name| name.contains(".log") && *name <= last_name).max().unwrap();
-    disk.remove(&format!("{dir}/{segment}")).unwrap();
-    disk.sync_dir(&dir).unwrap();
     disk
 }
 
@@ -84,15 +96,36 @@ fn a_compacted_log_is_not_read_again_after_a_restart() {
         // Without other threads, all background work counts as upkeep.
         disk.traffic(Work::Upkeep).read
     };
+    // The replica reads no more than one that does not compact.
     assert_eq!(bytes_read(open_compacting), bytes_read(|disk| open_small(disk, &KEPT)));
 }
 
 #[test]
-fn records_that_are_fetched_into_the_compacted_part_count_after_a_restart() {
-    let disk = disk_without(KEYS + KEYS / 2);
+fn records_that_a_repair_puts_into_a_hole_are_compacted() {
+    let disk = written_disk();
+    let (path, contents) = remove_segment(&disk, KEYS + KEYS / 2);
+    work_all(&mut open_compacting(&disk), LATER_MS);
+    disk.replace(&path, &contents);
+    let mut storage = open_compacting(&disk);
+    work_all(&mut storage, 2 * LATER_MS);
+    assert_compacted(&storage);
+}
+
+#[test]
+fn a_marker_beyond_the_end_of_the_log_is_ignored() {
+    let disk = written_disk();
+    disk.replace(&format!("{}/compacted-{:020}", archive_dir(&disk), 1 << 30), &[]);
     let mut storage = open_compacting(&disk);
     work_all(&mut storage, LATER_MS);
-    let mut storage = restart(storage, &disk);
+    assert_compacted(&storage);
+}
+
+#[test]
+fn records_that_are_fetched_into_the_compacted_part_are_compacted_after_a_restart() {
+    let disk = written_disk();
+    work_all(&mut open_compacting(&disk), LATER_MS);
+    remove_segment(&disk, KEYS / 2);
+    let mut storage = open_compacting(&disk);
     fetch_missing(&mut storage, &mut write_twice(&SimDisk::new(2)));
     let mut storage = restart(storage, &disk);
     work_all(&mut storage, 2 * LATER_MS);
@@ -100,11 +133,12 @@ fn records_that_are_fetched_into_the_compacted_part_count_after_a_restart() {
 }
 
 #[test]
-fn records_that_are_fetched_during_a_pass_count() {
+fn records_that_are_fetched_during_a_pass_are_compacted() {
     let mut source = write_twice(&SimDisk::new(2));
     // The fetched records replace others, or are replaced themselves.
     for offset in [KEYS + KEYS / 2, KEYS / 2] {
-        let template = disk_without(offset);
+        let template = written_disk();
+        remove_segment(&template, offset);
         for steps in (0..).step_by(5) {
             let mut storage = open_compacting(&template.fork());
             let is_busy = (0..steps).all(|_| storage.work(LATER_MS).unwrap() == Progress::Did);
@@ -121,12 +155,12 @@ fn records_that_are_fetched_during_a_pass_count() {
 
 #[test]
 fn a_compaction_that_meets_a_fault_is_completed_after_a_restart() {
-    let template = SimDisk::new(1);
-    drop(write_twice(&template));
-    for call in (0..).step_by(97) {
+    let template = written_disk();
+    // Only every 97th call fails in turn, to keep the test short.
+    for calls_before_fault in (0..).step_by(97) {
         let disk = template.fork();
         let mut storage = open_compacting(&disk);
-        let faulty_call = disk.calls() + call;
+        let faulty_call = disk.calls() + calls_before_fault;
         disk.inject(faulty_call, Fault::Io);
         while storage.work(LATER_MS).is_ok_and(|progress| progress == Progress::Did) {}
         if disk.calls() <= faulty_call {
