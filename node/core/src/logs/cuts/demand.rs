@@ -1,14 +1,14 @@
 //! [`Demand`]: the keyspaces whose cuts somebody waits for, on this node or on another.
 //!
 //! A keyspace is *awaited* while a consumer, a worker or an ordered write waits for its logs. Such
-//! a keyspace gets its cuts quickly, which costs messages and syncs that the other keyspaces must
-//! not pay. Demand affects only speed, so a lost announcement does no harm.
+//! a keyspace gets its cuts quickly. That takes extra messages and syncs, so the other keyspaces get
+//! rare cuts. Demand affects only speed, so a lost announcement does no harm.
 //!
 //! A node announces a keyspace to its peers as soon as something waits for it, and repeats that in
-//! rounds. It announces only its own demand, or the nodes would keep each other's alive forever.
+//! rounds. It announces only its own demand: relaying a peer's demand would keep it alive forever.
 //!
-//! Before data format 6, messages about logs carry only a flag. All keyspaces are then awaited
-//! together.
+//! Before data format 6, messages about logs carry only one flag, which says that some keyspace is
+//! awaited. All keyspaces then count as awaited.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -381,7 +381,7 @@ impl Cuts {
 
     /// Asks storage which logs have pending events, that is, events that are in no cut yet.
     fn survey(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
-        self.pace.postpone(kernel, self.oldest_queued().is_some());
+        self.pace.schedule_next_survey(kernel, self.oldest_queued().is_some());
         if !kernel.is_sound() {
             return;
         }
@@ -423,7 +423,7 @@ impl Cuts {
         for report in reports {
             let keyspace = report.log.keyspace;
             self.pace.note_unfinished(kernel, keyspace);
-            if has_backlog || self.pace.is_surveyed(kernel.now.mono, keyspace) {
+            if has_backlog || self.pace.survey_covers(kernel.now.mono, keyspace) {
                 self.consider(kernel, comparisons, report);
             }
         }

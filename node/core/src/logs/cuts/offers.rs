@@ -47,7 +47,7 @@ impl Cuts {
                 self.pace.hurry(kernel);
             }
         }
-        if self.fresh.is_empty() || !self.pace.begin_offers(kernel.now.mono) {
+        if self.fresh.is_empty() || !self.pace.try_begin_offers(kernel.now.mono) {
             return;
         }
         stamps.renew_bound_if_due(kernel);

@@ -3,8 +3,8 @@
 //!
 //! The pace affects only speed. Cuts are frequent for the keyspaces that are *awaited*, because a
 //! consumer or an ordered write waits for them. If in addition those keyspaces have few writes, the
-//! node is *eager* for them: it offers a cut for each write at once. All other keyspaces get their
-//! cuts from the *routine* surveys, which are rare.
+//! node is *eager* for them: it offers the other replicas a cut for each write at once, without
+//! a survey. All other keyspaces get their cuts from the *routine* surveys, which are rare.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{KeyspaceId, Outcome};
@@ -17,9 +17,9 @@ use crate::clock::instant::Instant;
 use crate::logs::log_link::Local;
 use crate::runtime::kernel::Kernel;
 
-/// The interval between awaited cuts grows this many times as fast as the [`Lag`].
+/// Milliseconds between awaited cuts for each millisecond of [`Lag`] beyond their least interval.
 const LAG_TIMES: u64 = 4;
-/// That interval grows to at most one millisecond for each this many writes per second.
+/// That interval, in milliseconds, is at most the writes per second divided by this.
 const RATE_PER_MS: u64 = 200;
 /// The interval between surveys while offers make the cuts, in milliseconds.
 const RELAXED_MS: u64 = 25;
@@ -130,7 +130,7 @@ impl Pace {
     }
 
     /// Returns whether offers may begin now, and if so, schedules the pause before the next ones.
-    pub(super) fn begin_offers(&mut self, now: Instant) -> bool {
+    pub(super) fn try_begin_offers(&mut self, now: Instant) -> bool {
         let is_due = self.may_offer(now);
         if is_due {
             self.offers_at = now.plus_ms(self.traffic.pause_ms(now));
@@ -183,7 +183,7 @@ impl Pace {
         self.survey_at = self.survey_at.min(now.plus_ms(wait_ms));
     }
 
-    /// Some log may need another cut.
+    /// Requests another survey, because some log may need another cut.
     pub(super) fn look_again(&mut self) {
         self.has_news = true;
     }
@@ -193,9 +193,9 @@ impl Pace {
         (self.has_news && !self.is_surveying).then_some(self.survey_at)
     }
 
-    /// Notes that a survey is due, and schedules the one after it. `has_queued` says whether
-    /// ordered writes are waiting.
-    pub(super) fn postpone(&mut self, kernel: &Kernel, has_queued: bool) {
+    /// Decides whether the survey that is due is a routine one, and schedules the one after it.
+    /// `has_queued` says whether ordered writes are waiting.
+    pub(super) fn schedule_next_survey(&mut self, kernel: &Kernel, has_queued: bool) {
         let now = kernel.now.mono;
         self.is_routine = self.routine_at <= now;
         if self.is_routine {
@@ -208,7 +208,7 @@ impl Pace {
     }
 
     /// Whether the current survey leads to cuts of this keyspace.
-    pub(super) fn is_surveyed(&self, now: Instant, keyspace: KeyspaceId) -> bool {
+    pub(super) fn survey_covers(&self, now: Instant, keyspace: KeyspaceId) -> bool {
         self.is_routine || self.demand.is_awaited(now, keyspace)
     }
 
