@@ -21,6 +21,9 @@ use crate::io::{allocator, process};
 const FRESH_US: u64 = 2000;
 /// While memory is short, the allocator gives freed memory back this often, in microseconds.
 const TRIM_INTERVAL_US: u64 = 50_000;
+/// A shortage lasts this long beyond the last reading that showed it, in microseconds. Otherwise each
+/// short dip would let all waiting values in at once.
+const SHORTAGE_US: u64 = 500_000;
 /// How often the process is measured if nobody asks.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The rate of large values while memory is short: 32 MB a second.
@@ -42,6 +45,7 @@ pub(crate) struct MemoryGauge {
     resident_bytes: AtomicU64,
     fresh_until_us: AtomicU64,
     next_trim_us: AtomicU64,
+    short_until_us: AtomicU64,
     /// While memory is short, the next large value may come at this time.
     next_value_us: AtomicU64,
     /// Held by the first of those who wait.
@@ -57,6 +61,7 @@ impl MemoryGauge {
             resident_bytes: AtomicU64::new(0),
             fresh_until_us: AtomicU64::new(0),
             next_trim_us: AtomicU64::new(0),
+            short_until_us: AtomicU64::new(0),
             next_value_us: AtomicU64::new(0),
             queue: Mutex::default(),
         }
@@ -67,9 +72,16 @@ impl MemoryGauge {
         let now_us = self.clock.mono().0;
         if now_us >= self.fresh_until_us.load(Ordering::Relaxed) {
             self.fresh_until_us.store(now_us + FRESH_US, Ordering::Relaxed);
-            self.resident_bytes.store(self.measure(now_us), Ordering::Relaxed);
+            self.note_reading(now_us, self.measure(now_us));
         }
         self.resident_bytes.load(Ordering::Relaxed)
+    }
+
+    fn note_reading(&self, now_us: u64, bytes: u64) {
+        self.resident_bytes.store(bytes, Ordering::Relaxed);
+        if bytes >= self.short_from_bytes {
+            self.short_until_us.store(now_us + SHORTAGE_US, Ordering::Relaxed);
+        }
     }
 
     fn measure(&self, now_us: u64) -> u64 {
@@ -92,7 +104,11 @@ impl MemoryGauge {
 
     /// Whether large values are paced, and slow clients that hold some are disconnected.
     pub(crate) fn is_short(&self) -> bool {
-        self.resident_bytes() >= self.short_from_bytes
+        self.resident_bytes() >= self.short_from_bytes || self.was_just_short(self.clock.mono().0)
+    }
+
+    fn was_just_short(&self, now_us: u64) -> bool {
+        now_us < self.short_until_us.load(Ordering::Relaxed)
     }
 
     /// Whether a protocol that has `open` connections may take another.
@@ -179,6 +195,17 @@ mod tests {
             gauge.count(32_000_000);
         }
         assert!(gauge.next_value_us.load(Ordering::Relaxed) >= 1_000_000_000);
+    }
+
+    #[test]
+    fn a_shortage_outlasts_a_short_dip() {
+        let gauge = gauge(1 << 50, 1 << 50);
+        // So far ahead that the real clock does not reach the end of the shortage during the test.
+        let short_at_us = 1 << 40;
+        gauge.note_reading(short_at_us, 1 << 50);
+        gauge.note_reading(short_at_us + FRESH_US, 0);
+        assert!(gauge.is_short());
+        assert!(!gauge.was_just_short(short_at_us + SHORTAGE_US));
     }
 
     #[test]
