@@ -2,7 +2,7 @@
 //!
 //! Only the objects on the way to a field are taken apart, so everything else keeps its text.
 //!
-//! Invariant: whatever an update or an index asks for, the bytes that [`Parser`] passes over grow only
+//! Invariant: whatever an update or an index asks for, the bytes that `Parser` passes over grow only
 //! with the sizes of the value and the request, times their depth.
 
 mod array;

@@ -8,7 +8,7 @@
 //! A lock that has been held for too long is *overdue*, and is *resolved* (finished or released) if
 //! its holder is gone. `docs/internals/transactions.md` has the design.
 //!
-//! Each operation is an `async fn`, which runs as a [`Task`]. A client's retry of a transaction is another
+//! Each operation is an `async fn`, which runs as a `Task`. A client's retry of a transaction is another
 //! *attempt*.
 //!
 //! ```text
