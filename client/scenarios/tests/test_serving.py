@@ -191,10 +191,10 @@ def test_a_process_that_a_handler_forks_ends_on_sigterm(mock_node):
         def handle(job):
             reader, writer = os.pipe()
             if not (child := os.fork()):
-                os.write(writer, b"ready")
+                os.write(writer, str(signal.getsignal(signal.SIGTERM) is signal.SIG_DFL).encode())
                 time.sleep(10)
                 os._exit(0)
-            os.read(reader, 5)
+            print(os.read(reader, 5).decode())
             os.kill(child, signal.SIGTERM)
             print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
             queue.stop()
@@ -205,7 +205,7 @@ def test_a_process_that_a_handler_forks_ends_on_sigterm(mock_node):
         print(signal.getsignal(signal.SIGTERM).name)
     """
     mock_node.offer("work", "job")
-    assert output_of("python", program, mock_node.url, "work") == [str(-signal.SIGTERM), "SIG_DFL"]
+    assert output_of("python", program, mock_node.url, "work") == ["True", str(-signal.SIGTERM), "SIG_DFL"]
 
 
 def test_serve_takes_only_workers(connect, mock_node):

@@ -33,7 +33,7 @@ def install() -> None:
     def handle(number: int, _frame: object) -> None:
         restore()
         if os.getpid() != pid:
-            # A child of a handler has inherited this function, but has no workers to stop.
+            # A child that C code has forked still has this function, but no workers to stop.
             return signal.raise_signal(number)
         for callback in CALLBACKS:
             callback()
@@ -47,3 +47,9 @@ def install() -> None:
 def restore() -> None:
     while REPLACED:
         signal.signal(*REPLACED.popitem())
+
+
+# A child of a handler has no workers to stop. It gets the earlier handlers back at once, because a handler in Python
+# runs only between instructions, and so can miss a signal that comes just before a blocking call.
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=restore)
