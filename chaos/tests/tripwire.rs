@@ -11,6 +11,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::time::{Duration, Instant, SystemTime};
 
+use clap::ValueEnum;
 use starling_sim::Settings;
 use starling_sim::plan::Profile;
 
@@ -49,6 +50,24 @@ fn trips(listen: fn()) -> (u64, u64) {
 #[test]
 fn a_run_asks_the_system_for_nothing() {
     assert_eq!(trips(|| {}).0, 0);
+}
+
+#[test]
+fn no_profile_asks_the_system_for_anything() {
+    for &profile in Profile::value_variants() {
+        // A thread draws the keys of its hashers only once, so each profile gets a new one.
+        let run = std::thread::spawn(move || {
+            let settings = Settings {
+                duration_us: 2_000_000,
+                profile,
+                operations_per_second: 50,
+                ..Settings::new(1)
+            };
+            starling_sim::run(&settings, None);
+            tripwire::take()
+        });
+        assert_eq!(run.join().unwrap(), 0, "{profile}");
+    }
 }
 
 #[test]

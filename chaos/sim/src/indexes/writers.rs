@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rand::RngExt;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use starling_wire::codec::{Blob, WireAttributes};
 use starling_wire::{Action, ErrorKind, Level, PAGE_ROWS_MAX, Request, Response, Row};
 
@@ -18,11 +18,20 @@ const ACTIVE_KEYS: u64 = 10;
 /// leaves its key in doubt for good, so the checker needs new keys.
 const NEW_KEY_US: u64 = 400_000;
 
+/// A value of the keyspace. It is no `serde_json::Value`, whose maps ask the system for randomness.
+#[derive(Deserialize, Serialize)]
+struct Person {
+    age: u32,
+    tags: Vec<u32>,
+    /// The number in the history of the write that has put this value.
+    write: usize,
+}
+
 /// The number in the history of the write that has put a row's value.
 pub(super) fn write_of(row: &Row) -> usize {
-    let value: Value = serde_json::from_slice(&row.version.payload).expect("all values are JSON");
-    let number = value["write"].as_u64().expect("each value names its write");
-    usize::try_from(number).expect("it was a usize")
+    let person: Person =
+        serde_json::from_slice(&row.version.payload).expect("all values are persons");
+    person.write
 }
 
 impl World {
@@ -36,8 +45,9 @@ impl World {
         let (action, payload, fields) = if self.random.random_ratio(1, 10) {
             (Action::Delete, String::new(), [Vec::new(), Vec::new()])
         } else {
-            let value = json!({"age": age, "tags": tags, "write": write});
-            (Action::Put, value.to_string(), [vec![age], tags])
+            let person = Person { age, tags, write };
+            let value = serde_json::to_string(&person).expect("it has only numbers");
+            (Action::Put, value, [vec![age], person.tags])
         };
         let request = Request::Write {
             keyspace: PEOPLE.into(),
