@@ -35,9 +35,10 @@ def expired(cluster):
     """A cursor in the keyspace "brief", whose next event is gone."""
     with starling.Client(cluster.url()) as client:
         brief = client.create_keyspace("brief", partitions=1)
-        brief.put("read", "")
+        # An append takes exactly one offset. A put takes a second one if a slow replica makes it get a new stamp.
+        brief.append("read", [""])
         (read,) = brief.changes(follow=False)
-        brief.put("lost", "")
+        brief.append("lost", [""])
         for kind in ["python", "asyncio", "node", "browser"]:
             httpx.post(
                 f"{cluster.url()}/v1/groups/{kind}/reset?keyspace=brief&to={read.cursor}", timeout=30
