@@ -55,7 +55,8 @@ fn a_run_asks_the_system_for_nothing() {
 #[test]
 fn no_profile_asks_the_system_for_anything() {
     for &profile in Profile::value_variants() {
-        // A thread draws the keys of its hashers only once, so each profile gets a new one.
+        // Only a thread's first hash map reads the system's randomness, so each profile runs on a
+        // new thread.
         let run = std::thread::spawn(move || {
             let settings = Settings {
                 duration_us: 2_000_000,

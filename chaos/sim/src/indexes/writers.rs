@@ -18,12 +18,13 @@ const ACTIVE_KEYS: u64 = 10;
 /// leaves its key in doubt for good, so the checker needs new keys.
 const NEW_KEY_US: u64 = 400_000;
 
-/// A value of the keyspace. It is no `serde_json::Value`, whose maps ask the system for randomness.
+/// The JSON value of a key. A `serde_json::Value` would not do: its maps seed their hashers from the
+/// system's randomness, which a simulation must not read.
 #[derive(Deserialize, Serialize)]
 struct Person {
     age: u32,
     tags: Vec<u32>,
-    /// The number in the history of the write that has put this value.
+    /// Identifies the write that put this value: its index in the history's list of writes.
     write: usize,
 }
 

@@ -49,7 +49,7 @@ def restore() -> None:
         signal.signal(*REPLACED.popitem())
 
 
-# A child of a handler has no workers to stop. It gets the earlier handlers back at once, because a handler in Python
-# runs only between instructions, and so can miss a signal that comes just before a blocking call.
+# A forked child has no workers to stop, so it gets the original signal handlers back at once. `handle` alone is not
+# enough: Python runs it only between instructions, so it can miss a signal that comes just before a blocking call.
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=restore)
