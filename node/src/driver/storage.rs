@@ -312,8 +312,8 @@ impl WriteLane {
             laps.end(Stage::Sync);
             while steps > 0 && self.work_due <= self.clock.mono() {
                 self.work();
-                // It may have synced, or failed to.
-                self.answer();
+                // The step may have let a job begin. It may also have synced, or failed to.
+                self.exchange_jobs(Duration::ZERO);
                 steps -= 1;
             }
             self.retry_after_trim();
@@ -365,10 +365,12 @@ impl WriteLane {
                 self.tell_failure(&error);
             }
         }
+        let now = self.clock.mono();
         if view_is_old {
             self.writer.publish_view();
+            // The jobs may have left something to seal or to remove.
+            self.work_due = self.work_due.min(now).max(self.work_retry.due);
         }
-        let now = self.clock.mono();
         if self.job_retry.due <= now && (self.work_due <= now || view_is_old) {
             let age_ms = self.writer.age_ms();
             while let Some(job) = self.writer.storage_mut().begin_job(age_ms) {

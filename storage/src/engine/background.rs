@@ -7,6 +7,9 @@
 //!   once no such work is left.
 //! - The result of a job takes effect only in [`Storage::finish_job`]. Jobs on archives are the
 //!   exception: each of their steps takes effect at once.
+//! - Upkeep cannot seal or remove segments while a job writes the change log. If it finds such a job
+//!   running, it gets a full turn before the next one begins. Otherwise steady writes would keep it
+//!   waiting, and both the write-ahead log and the change log would grow without a bound.
 
 use super::Storage;
 use super::commit::FROZEN_MAX;
@@ -57,7 +60,8 @@ impl Storage {
     /// # Errors
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
-        let units: [Unit; 15] = [
+        self.is_upkeep_waiting |= self.changes.is_writing();
+        let units: [Unit; 16] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
@@ -72,6 +76,7 @@ impl Storage {
             |storage, now_ms| Ok(storage.give_way(now_ms)),
             Self::work_archive,
             Self::purge,
+            |storage, _| Ok(storage.end_turn_of_upkeep()),
             // This unit comes last, because every commit gives it more to do and it would starve
             // the others.
             |storage, _| storage.write_logs(),
@@ -109,7 +114,7 @@ impl Storage {
         {
             return Some(sync);
         }
-        if !self.reserve.is_whole() {
+        if !self.reserve.is_whole() || self.is_upkeep_waiting {
             return None;
         }
         // If the write cannot start, upkeep retries it and reports the error.
@@ -222,6 +227,12 @@ impl Storage {
             }
         }
         failed.map_or(Ok(Progress::Idle), Err)
+    }
+
+    /// Lets jobs write the change log again, now that the earlier units of upkeep have nothing left to
+    /// do. Returns whether upkeep had held those jobs back.
+    fn end_turn_of_upkeep(&mut self) -> bool {
+        !self.changes.is_writing() && std::mem::take(&mut self.is_upkeep_waiting)
     }
 
     /// Whether there is background work that frees more space than it takes.

@@ -120,6 +120,8 @@ pub struct Storage {
     /// Whether other threads run jobs. If so, a commit that finds no room is refused instead of
     /// doing the background work itself.
     has_background_workers: bool,
+    /// Whether upkeep has found a job writing the change log, and has had no full turn since.
+    is_upkeep_waiting: bool,
     /// See [`Self::allow_blind_writes`].
     allows_blind_writes: bool,
     /// Whether the last write of changes or hints failed for lack of space.
@@ -233,6 +235,7 @@ impl Storage {
             swept_last: LogId::default(),
             has_had_locks: BTreeMap::new(),
             has_background_workers: false,
+            is_upkeep_waiting: false,
             allows_blind_writes: false,
             are_logs_out_of_space: false,
             are_tables_out_of_space: false,

@@ -2,7 +2,9 @@
 //! what happens if jobs fail, are abandoned, or the power fails.
 
 use crate::support::{apply, config, event, open_with};
-use starling_storage::{CrashMode, Error, Fault, Job, Progress, SimDisk, Storage, Sync};
+use starling_storage::{
+    Config, CrashMode, Disk, Error, Fault, Job, Progress, SimDisk, Storage, Sync,
+};
 
 /// So small that several syncs fit a memtable.
 const LOG_BUFFER_BYTES: usize = 512;
@@ -271,4 +273,42 @@ fn a_failed_sync_of_a_new_segment_stops_the_writer() {
         }
     }
     assert!(poisoned > 0);
+}
+
+/// In a busy node, more changes are waiting whenever a write of the change log ends. Segments can be
+/// sealed and removed only between two such writes.
+#[test]
+fn both_logs_stay_short_while_one_write_of_the_change_log_follows_the_other() {
+    let disk = SimDisk::new(1);
+    let config = Config { log_buffer_bytes_max: LOG_BUFFER_BYTES, ..config() };
+    let segment_bytes_max = config.change_segment_bytes_max;
+    let mut storage = open_with(&disk, config).unwrap();
+    let (mut running_write, mut write_jobs) = (None, 0);
+    for n in 0..3000 {
+        put(&mut storage, n, Sync::Now).unwrap();
+        if n % 10 != 0 {
+            continue;
+        }
+        running_write.take().into_iter().for_each(|write| finish(&mut storage, write));
+        loop {
+            while let Some(job) = storage.begin_job(1) {
+                if job.rank() == CHANGES {
+                    running_write = Some(job);
+                    write_jobs += 1;
+                } else {
+                    finish(&mut storage, job);
+                }
+            }
+            if storage.upkeep(1).unwrap() == Progress::Idle {
+                break;
+            }
+        }
+    }
+    assert!(write_jobs > 200, "only {write_jobs} of 300 batches of changes were written by jobs");
+    let wal_segments = storage.status().wal_segments;
+    assert!(wal_segments <= 3, "the write-ahead log has {wal_segments} segments");
+    for name in disk.list("changes").unwrap() {
+        let bytes = disk.open(&format!("changes/{name}")).unwrap().len().unwrap();
+        assert!(bytes <= 2 * segment_bytes_max, "{name} has {bytes} bytes");
+    }
 }
