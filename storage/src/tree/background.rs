@@ -143,7 +143,8 @@ impl Tree {
         Ok(Progress::Did)
     }
 
-    pub(super) fn job(&self, task: Task) -> TreeJob {
+    pub(super) fn job(&mut self, task: Task) -> TreeJob {
+        self.jobs_with_all_tables += usize::from(task.keeps_all_tables_open());
         TreeJob::new(Arc::clone(&self.space), task, self.drops_count)
     }
 
@@ -172,6 +173,7 @@ impl Tree {
     fn take_back(&mut self, job: TreeJob) -> Result<(), Error> {
         let drops = job.drops;
         let (task, outcome) = job.end();
+        self.jobs_with_all_tables -= usize::from(task.keeps_all_tables_open());
         match (task, outcome) {
             (Task::Flush(flush), Some(Ok(written))) => {
                 let (removed, origin) = (Vec::new(), Origin::Flush(flush.up_to));

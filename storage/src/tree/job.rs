@@ -42,6 +42,18 @@ pub(super) enum Task {
     Notes(Vec<u8>),
 }
 
+impl Task {
+    /// Whether it may read every table that existed when it began. The space of such a table is not
+    /// free until the job ends, even if a merge has removed the table meanwhile.
+    pub(super) fn keeps_all_tables_open(&self) -> bool {
+        match self {
+            Self::Survey(_) => true,
+            Self::Merge(merge) => merge.searches_other_tables(),
+            Self::Flush(_) | Self::Remove(_) | Self::Notes(_) => false,
+        }
+    }
+}
+
 impl std::fmt::Debug for TreeJob {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let task = match self.task {

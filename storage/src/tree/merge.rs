@@ -86,6 +86,11 @@ impl Merge {
         self.tables.iter().map(|table| table.run()).collect()
     }
 
+    /// Whether it looks for versions of its keys in tables that are not its inputs.
+    pub(super) fn searches_other_tables(&self) -> bool {
+        self.elsewhere.is_some() || self.evaluator.is_some()
+    }
+
     /// Reads about `work_bytes` more; returns the tables once everything is written.
     pub(crate) fn step(&mut self, config: &TreeConfig) -> Result<Option<Written>, Error> {
         let cursor = match &mut self.cursor {

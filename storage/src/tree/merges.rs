@@ -62,9 +62,12 @@ impl Tree {
 
     /// Begins the next range of a merge, or a survey.
     pub(super) fn begin_merge(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob> {
-        // The next range needs the space of the last one's inputs.
-        let are_inputs_removed = self.obsolete.is_empty() && self.removals == 0;
-        if are_inputs_removed && let Some(plan) = self.unfinished.pop_front() {
+        if !self.unfinished.is_empty() {
+            // The next range needs the space of the last one's inputs. No other merge or survey begins
+            // before it, or a series of them could hold it up for ever.
+            let is_space_freed =
+                self.obsolete.is_empty() && self.removals == 0 && self.jobs_with_all_tables == 0;
+            let plan = self.unfinished.pop_front_if(|_| is_space_freed)?;
             return Some(self.begin_range(plan, now_ms, retentions));
         }
         let is_merging_all = self.merge_all.is_some_and(|up_to| up_to <= self.flushed());

@@ -181,6 +181,8 @@ pub(crate) struct Tree {
     obsolete: VecDeque<String>,
     /// Jobs in progress that remove such files.
     removals: usize,
+    /// Jobs in progress that [keep all tables open](job::Task::keeps_all_tables_open).
+    jobs_with_all_tables: usize,
     /// Runs with an unreadable table: not merged until they are repaired.
     unmergeable: BTreeSet<u64>,
     picker: Picker,
@@ -263,6 +265,7 @@ impl Tree {
             installs: VecDeque::new(),
             obsolete: VecDeque::new(),
             removals: 0,
+            jobs_with_all_tables: 0,
             unmergeable: BTreeSet::new(),
             picker: Picker::default(),
             notes: NoteKeeper::default(),

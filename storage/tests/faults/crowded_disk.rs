@@ -6,8 +6,8 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use starling_clock::Stamp;
 use starling_storage::{
-    Action, Config, CrashMode, Disk, Erasure, Event, Fault, HistoryRetention, KeyspaceId, Progress,
-    PurgeStage, Scope, SimDisk, Storage, Sync, TreeConfig,
+    Action, Config, CrashMode, Disk, Erasure, Event, Fault, HistoryRetention, Job, KeyspaceId,
+    Progress, PurgeStage, Scope, SimDisk, Storage, Sync, TreeConfig,
 };
 
 use crate::support::*;
@@ -151,6 +151,37 @@ fn a_merge_in_ranges_drops_all_it_may_and_survives_a_fault_at_every_call() {
         merge_everything(&mut storage).unwrap();
         assert!(is_merged(&storage) && live(&storage) == writer.live, "{fault:?} at call {call}");
     }
+}
+
+/// A removed table takes its space for as long as a job can read it.
+#[test]
+fn the_next_range_of_a_merge_waits_for_a_survey_that_keeps_the_inputs_of_the_last_one() {
+    let (disk, writer) = crowded();
+    let mut storage = open_small(&disk, 2 << 10);
+    storage.request_full_merge();
+    let is_survey = |job: &Job| format!("{job:?}").contains("survey");
+    let (mut survey, mut ranges) = (None, 0);
+    loop {
+        let jobs: Vec<Job> = std::iter::from_fn(|| storage.begin_job(1)).collect();
+        if jobs.is_empty() {
+            break;
+        }
+        for mut job in jobs {
+            if is_survey(&job) {
+                survey = Some(job);
+                continue;
+            }
+            ranges += u32::from(job.is_merge());
+            while job.step() == Progress::Did {}
+            storage.finish_job(job).unwrap();
+        }
+    }
+    assert_eq!(ranges, 1);
+
+    storage.finish_job(survey.expect("a survey began beside the first range")).unwrap();
+    let next_range = storage.begin_job(1).expect("the merge goes on");
+    assert!(next_range.is_merge());
+    assert_eq!(live(&storage), writer.live);
 }
 
 #[test]
