@@ -5,6 +5,7 @@
 mod bystanders;
 mod http;
 mod jobs;
+mod schedule;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -520,12 +521,10 @@ impl Load {
     }
 
     async fn open_loop(self: &Arc<Self>, time: Duration, rate: u32) {
-        let began = now();
         let mut tasks = JoinSet::new();
         let mut workload = self.args.workload_of(0);
-        for number in 0..time.as_secs() * u64::from(rate) {
-            let due = began + Duration::from_secs_f64(to_f64(number) / f64::from(rate));
-            tokio::time::sleep_until(due.into()).await;
+        let mut due_requests = schedule::at_rate(rate, time.as_secs() * u64::from(rate));
+        while let Some((number, due)) = due_requests.recv().await {
             while let Some(done) = tasks.try_join_next() {
                 done.expect("a request task does not panic");
             }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -137,10 +138,19 @@ func (l *load) openLoop(seconds int) {
 	began, random := time.Now(), newRandom()
 	for number := range seconds * l.rate {
 		due := began.Add(time.Duration(number) * time.Second / time.Duration(l.rate))
-		time.Sleep(time.Until(due))
+		sleepUntil(due)
 		requests.Go(l.next(random, due))
 	}
 	requests.Wait()
+}
+
+// sleepUntil sleeps in the kernel. Go's own timers are up to a millisecond late, which would count as the servers' latency.
+func sleepUntil(due time.Time) {
+	for left := time.Until(due); left > 0; left = time.Until(due) {
+		pause := syscall.NsecToTimespec(left.Nanoseconds())
+		// A signal ends the sleep early, and the loop then sleeps for the rest.
+		_ = syscall.Nanosleep(&pause, nil)
+	}
 }
 
 // next draws a request, and returns the function that sends and records it.
