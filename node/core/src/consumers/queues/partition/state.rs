@@ -280,6 +280,15 @@ impl State {
             .then(|| self.failed.get(&offset).map_or(1, |failed| failed.attempts.saturating_add(1)))
     }
 
+    /// One past the last job that is finished, failed, dying or leased.
+    pub(super) fn untouched_from(&self) -> u64 {
+        let last_failed = self.failed.keys().next_back();
+        let last_dying = self.dying.keys().next_back();
+        let last_leased = self.leased.keys().next_back();
+        let last = last_failed.max(last_dying).max(last_leased);
+        last.map_or(0, |offset| offset.saturating_add(1)).max(self.finished.end())
+    }
+
     /// Whether this attempt is the job's current one, and no other lease is stored for it.
     fn allows(&self, attempt: Attempt) -> bool {
         self.attempt(attempt.offset) == Some(attempt.number)

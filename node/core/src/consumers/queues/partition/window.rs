@@ -56,6 +56,9 @@ pub(crate) struct Window {
     ready: BTreeSet<u64>,
     /// The times at which retry delays and leases end, each with its job's offset.
     timers: BTreeSet<(Instant, u64)>,
+    /// The jobs from this offset on still wait for their first attempt. [`Self::follow`] skips them:
+    /// during a backlog they are most of the window.
+    untouched_from: u64,
 }
 
 impl Stage {
@@ -144,6 +147,9 @@ impl Window {
         let Some(job) = self.jobs.get_mut(&offset) else { return };
         let before = std::mem::replace(&mut job.stage, stage);
         let key = job.key;
+        if stage != Stage::Waiting {
+            self.untouched_from = self.untouched_from.max(offset.saturating_add(1));
+        }
         if let Some(at) = before.timer() {
             self.timers.remove(&(at, offset));
         }
@@ -185,7 +191,8 @@ impl Window {
     pub(crate) fn follow(&mut self, state: &State, settling: &Ranges, now: Times) -> Vec<u64> {
         let mut finished = Vec::new();
         let mut changed = Vec::new();
-        for (&offset, job) in &mut self.jobs {
+        self.untouched_from = self.untouched_from.max(state.untouched_from());
+        for (&offset, job) in self.jobs.range_mut(..self.untouched_from) {
             if state.finished.contains(offset) {
                 finished.push(offset);
                 continue;
