@@ -13,6 +13,7 @@ use starling_storage::{
 };
 use starling_wire::{Condition, ErrorKind, Request, Response, WireError};
 
+use super::finished::StatusWrite;
 use super::status::{Status, StatusKey};
 use crate::base::error::Refusal;
 use crate::consumers::state_table;
@@ -39,6 +40,8 @@ pub(super) enum TransactionCall {
     /// An ordinary database request, such as a read or write of a status. A write must be stamped
     /// after `seen`, and no later than `until`.
     Table { request: Request, seen: HybridTime, until: HybridTime },
+    /// The write that marks a status as finished. It may wait for others. Has no reply.
+    MarkFinished(StatusWrite),
     /// Responds to the client before the task ends. Only a deliberate bug does that. Has no reply.
     Respond(Response),
 }
@@ -111,8 +114,9 @@ impl Context {
         new: Status,
         times: (HybridTime, HybridTime),
     ) -> Put {
-        let write = self.status_write(key, old, &new, times);
-        match self.call(write).await {
+        let request = self.status_write(key, old, &new);
+        let (seen, until) = times;
+        match self.call(TransactionCall::Table { request, seen, until }).await {
             TransactionReply::Table(Response::Written { stamp, .. }) => {
                 Put::Written(Stored { status: new, stamp: stamp.0 })
             }
@@ -124,15 +128,9 @@ impl Context {
         }
     }
 
-    /// Builds the call of [`Self::write_status`]. The new status gets a time to live, unless it commits
+    /// Builds the request of [`Self::write_status`]. The new status gets a time to live, unless it commits
     /// locks that may still be held.
-    pub(super) fn status_write(
-        &self,
-        key: StatusKey,
-        old: Option<Stamp>,
-        new: &Status,
-        (seen, until): (HybridTime, HybridTime),
-    ) -> TransactionCall {
+    pub(super) fn status_write(&self, key: StatusKey, old: Option<Stamp>, new: &Status) -> Request {
         let mut attributes = Vec::new();
         if new.unfinished().is_none() || mutation::is(Mutation::ExpireUnfinished) {
             let ttl = Ttl::Ms(self.kernel(|kernel| kernel.limits.status_age_ms)).to_string();
@@ -143,13 +141,7 @@ impl Context {
             );
         }
         let condition = old.map_or(Condition::Absent, |stamp| Condition::Version(stamp.into()));
-        let request = state_table::write(
-            key.encode(),
-            Some(new.encode()),
-            attributes.into(),
-            Some(condition),
-        );
-        TransactionCall::Table { request, seen, until }
+        state_table::write(key.encode(), Some(new.encode()), attributes.into(), Some(condition))
     }
 }
 

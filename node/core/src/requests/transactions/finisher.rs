@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_clock::{HybridTime, Stamp};
+use starling_clock::Stamp;
 use starling_storage::{Committed, KeyspaceId, LogId, Phase};
 use starling_wire::StepOutcome;
 
@@ -70,7 +70,8 @@ pub(super) async fn finish(
     }
     if !commit.is_finished {
         let finished = Status::Committed(Commit { is_finished: true, ..commit.clone() });
-        cx.send(cx.status_write(key, Some(decision), &finished, (seen, HybridTime::MAX)));
+        let request = cx.status_write(key, Some(decision), &finished);
+        cx.send(TransactionCall::MarkFinished((request, seen)));
     }
     Ok(outcomes)
 }

@@ -23,6 +23,7 @@
 //! notices       asks the holders of locks to give way, and whether they are gone
 //! ages          keeps the age of a waiting transaction for its next attempt
 //! finisher      writes what locks hold, for a coordinator or a resolver
+//! finished      holds back the writes that mark statuses as finished
 //! cleanup       finds the statuses that were left unfinished
 //! status        the stored decision
 //! calls         how the tasks reach logs and statuses
@@ -40,6 +41,7 @@ mod attempt;
 mod calls;
 mod cleanup;
 mod coordinator;
+mod finished;
 mod finisher;
 mod locker;
 mod notices;
@@ -61,6 +63,7 @@ use starling_wire::{Header, Request, Response, StepOutcome, TransactionCounts, T
 
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant, OWN_TRANSACTIONS};
+use crate::clock::instant::earlier;
 use crate::consumers::state_table::StateTable;
 use crate::logs::cuts::Settled;
 use crate::peer::TransactionAnswer;
@@ -72,6 +75,7 @@ use ages::Ages;
 use attempt::Attempt;
 use calls::{Answer, TransactionCall, TransactionReply};
 use cleanup::Cleanup;
+use finished::FinishedStatuses;
 use past::PastRead;
 use plan::Plan;
 use status::StatusKey;
@@ -145,6 +149,7 @@ pub(crate) struct Transactions {
     writes: BTreeMap<u64, Recipient>,
     table: StateTable<Recipient>,
     resolving: BTreeSet<StatusKey>,
+    finished: FinishedStatuses,
     cleanup: Cleanup,
     /// The total size of the keys, attributes and payloads of all tasks, in bytes.
     bytes: usize,
@@ -165,6 +170,7 @@ impl Transactions {
             writes: BTreeMap::new(),
             table: StateTable::new(OWN_TRANSACTIONS, seed.rotate_left(21) ^ OWN_TRANSACTIONS.0),
             resolving: BTreeSet::new(),
+            finished: FinishedStatuses::default(),
             cleanup: Cleanup::default(),
             bytes: 0,
             totals: TransactionCounts::default(),
@@ -299,7 +305,15 @@ impl Transactions {
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let deadline = self.deadlines.first().map(|(at, _)| *at);
         let announcement = self.announcements.front().map(|(at, _)| *at);
-        deadline.into_iter().chain(announcement).chain(self.cleanup.poll_timeout()).min()
+        let background = earlier(self.finished.poll_timeout(), self.cleanup.poll_timeout());
+        earlier(earlier(deadline, announcement), background)
+    }
+
+    /// Sends the writes that mark statuses as finished, without waiting for more of them.
+    pub(crate) fn send_finished_statuses(&mut self) {
+        for (request, seen) in self.finished.take() {
+            self.table.send(Recipient::Nobody, request, seen.packed(), 0);
+        }
     }
 
     /// Refuses the requests whose deadlines have passed, and runs the other timers that are due.
@@ -321,6 +335,9 @@ impl Transactions {
         while let Some((_, id)) = self.announcements.pop_front_if(|(at, _)| *at <= kernel.now.mono)
         {
             self.announce_age(id, kernel);
+        }
+        if self.finished.poll_timeout().is_some_and(|at| at <= kernel.now.mono) {
+            self.send_finished_statuses();
         }
         if let Some(request) = self.cleanup.handle_timeout(kernel) {
             self.table.ask(Recipient::Cleanup, request);
@@ -442,6 +459,7 @@ impl Transactions {
                 let until = if until == HybridTime::MAX { 0 } else { until.packed() };
                 self.table.send(recipient, request, seen.packed(), until);
             }
+            TransactionCall::MarkFinished(write) => self.finished.hold(kernel.now.mono, write),
             TransactionCall::Respond(_) => unreachable!("`run` responds"),
         }
     }
