@@ -363,10 +363,12 @@ impl ChangeLog {
 
     fn find_by(&self, id: EventId<'_>, hash: u64, end: u64) -> Result<Option<u64>, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut candidates = open.find(id.stamp, hash);
+        let mut candidates = open.find(id.stamp, hash, end);
         drop(open);
-        for unindexed in self.unindexed.iter().filter(|it| it.head.bounds.contains(id.stamp)) {
-            candidates.extend(unindexed.ids.search(hash));
+        for Unindexed { head, ids, .. } in &self.unindexed {
+            if head.first < end && head.bounds.contains(id.stamp) {
+                candidates.extend(ids.search(hash));
+            }
         }
         for (_, sealed) in self.sealed.range(..end) {
             if sealed.head.bounds.contains(id.stamp) {

@@ -191,6 +191,10 @@ mutations! {
         "a proposer makes another cut in the ballot of an offer";
     OfferAfterRestart: "one log", "unsynced_write",
         "a proposer offers a cut although a replica has restarted since the last one";
+    VoteFirstAnywhere: "one log", "overlooked_by_condition",
+        "a proposer accepts its offer first although the log takes plain writes";
+    DecideAlone: "one log", "lone_vote",
+        "a replica adds a cut to its log with its vote, although that completes no majority";
     HideNothing: "one log", "partitions",
         "events that consumers must skip are not marked as hidden";
     JudgeByOwn: "conditional writes", "missed_version",

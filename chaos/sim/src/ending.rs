@@ -184,7 +184,11 @@ impl World {
         let own = self.topic_logs().into_iter().filter(|(_, homes)| homes.contains(&node));
         replica.read_logs(&storage.view(), own.map(|(log, _)| log).chain(self.expiring_logs(node)));
         if !self.history.topics.is_empty() {
-            let survey = self.running(node).writer.storage_mut().serve_logs(&[LogRequest::Survey]);
+            let survey = self.running(node).writer.storage_mut().serve_logs(
+                &[LogRequest::Survey],
+                0,
+                |_| {},
+            );
             if let Ok([LogAnswer::Open { reports, .. }]) = survey.as_deref() {
                 replica.waiting = reports.iter().map(|it| (it.log, it.pending.clone())).collect();
             }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use starling_core::storage::{Lane, StorageRequest};
 use starling_core::types::Ticket;
+use starling_storage::LogRequest;
 
 use super::storage::{StorageThreads, Ticketed};
 
@@ -86,6 +87,11 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
             events.iter().map(|event| BASE + event.encoded_len()).sum()
         }
         StorageRequest::Hint { event, .. } => BASE + event.encoded_len(),
+        StorageRequest::Logs { requests, .. } => {
+            let voted =
+                requests.iter().filter_map(LogRequest::cut).flat_map(|cut| &cut.conditional);
+            PAGE + voted.map(|event| BASE + event.encoded_len()).sum::<usize>()
+        }
         StorageRequest::Meta { value, .. } => BASE + value.len(),
         StorageRequest::Get { .. }
         | StorageRequest::GetAcross(..)
@@ -99,7 +105,6 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Records { .. }
         | StorageRequest::Changes { .. }
         | StorageRequest::Hints { .. }
-        | StorageRequest::Logs { .. }
         | StorageRequest::Log { .. }
         | StorageRequest::Count { .. }
         | StorageRequest::Hold { .. }

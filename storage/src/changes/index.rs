@@ -126,9 +126,11 @@ impl Ids {
         self.bounds.take(stamp);
     }
 
-    /// Changes whose event may have this stamp and hash.
-    pub(crate) fn find(&mut self, stamp: Stamp, hash: u64) -> Vec<u64> {
-        if self.bounds.contains(stamp) { self.candidates(hash) } else { Vec::new() }
+    /// Changes whose event may have this stamp and hash. Returns none if this index begins at or
+    /// after change `end`.
+    pub(crate) fn find(&mut self, stamp: Stamp, hash: u64, end: u64) -> Vec<u64> {
+        let may_have = self.first < end && self.bounds.contains(stamp);
+        if may_have { self.candidates(hash) } else { Vec::new() }
     }
 
     /// Changes that may have this hash.
@@ -480,16 +482,16 @@ mod tests {
             for (index, &hash) in hashes.iter().enumerate() {
                 ids.take(([hash, !hash], Stamp::ZERO), 100 + index as u64);
                 if index % 300 == 0 {
-                    prop_assert!(ids.find(Stamp::ZERO, hash).contains(&(100 + index as u64)));
+                    prop_assert!(ids.find(Stamp::ZERO, hash, u64::MAX).contains(&(100 + index as u64)));
                 }
             }
             for (index, &hash) in hashes.iter().enumerate().step_by(17) {
-                prop_assert!(ids.find(Stamp::ZERO, hash).contains(&(100 + index as u64)));
+                prop_assert!(ids.find(Stamp::ZERO, hash, u64::MAX).contains(&(100 + index as u64)));
             }
             for (index, &hash) in hashes.iter().enumerate().step_by(23) {
                 prop_assert!(ids.candidates(!hash).contains(&(100 + index as u64)));
             }
-            let absent = ids.find(Stamp::ZERO, (1 << 62) | 5);
+            let absent = ids.find(Stamp::ZERO, (1 << 62) | 5, u64::MAX);
             prop_assert!(absent.len() <= 2, "hardly ever");
 
             let mut rest = ids.split_off(100 + split.min(count) as u64);
@@ -498,7 +500,7 @@ mod tests {
             for (index, &hash) in hashes.iter().enumerate().step_by(31) {
                 let of = if index < kept { &mut ids } else { &mut rest };
                 of.bounds = head(1).bounds;
-                prop_assert!(of.find(Stamp::ZERO, hash).contains(&(100 + index as u64)));
+                prop_assert!(of.find(Stamp::ZERO, hash, u64::MAX).contains(&(100 + index as u64)));
             }
             if kept > 0 {
                 let marks = [Mark { number: 100, offset: 40 }];

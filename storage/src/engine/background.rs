@@ -7,9 +7,9 @@
 //!   once no such work is left.
 //! - The result of a job takes effect only in [`Storage::finish_job`]. Jobs on archives are the
 //!   exception: each of their steps takes effect at once.
-//! - Upkeep cannot seal or remove segments while a job writes the change log. If it finds such a job
-//!   running, it gets a full turn before the next one begins. Otherwise steady writes would keep it
-//!   waiting, and both the write-ahead log and the change log would grow without a bound.
+//! - Upkeep cannot seal or remove segments while a job writes the change log. If upkeep finds such a
+//!   job running, no further one starts until upkeep has caught up. Otherwise steady writes would keep
+//!   upkeep waiting, and both the write-ahead log and the change log would grow without a bound.
 
 use super::Storage;
 use super::commit::FROZEN_MAX;

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_mutation::{self as mutation, Mutation};
@@ -56,15 +57,27 @@ impl Storage {
     /// Serves requests about logs, in order; [`LogRequest`] describes them. If [`Self::owes_sync`]
     /// is true afterwards, the answers may be sent only after a [`Self::sync`].
     ///
+    /// A decision may [commit](Self::commit) events, as of `now_ms`. `publish_view` is called after
+    /// that commit, and before the cut enters its log. It must give readers a current view, because a
+    /// reader that sees a cut must also see the cut's events.
+    ///
     /// # Errors
     /// [`Error::Full`], [`Error::Poisoned`], [`Error::WriteFailed`]: some of the requests may have
     /// been served.
     ///
     /// # Panics
     /// If the events of a proposal are out of order or too many.
-    pub fn serve_logs(&mut self, requests: &[LogRequest]) -> Result<Vec<LogAnswer>, Error> {
+    pub fn serve_logs(
+        &mut self,
+        requests: &[LogRequest],
+        now_ms: u64,
+        mut publish_view: impl FnMut(&Self),
+    ) -> Result<Vec<LogAnswer>, Error> {
         self.check_poison()?;
-        let events_max = (REPORTED_MAX / requests.len().max(1)).clamp(REPORTED_MIN, CUT_EVENTS_MAX);
+        let is_report =
+            |it: &&LogRequest| matches!(it, LogRequest::Prepare { .. } | LogRequest::Report { .. });
+        let reports = requests.iter().filter(is_report).count();
+        let events_max = (REPORTED_MAX / reports.max(1)).clamp(REPORTED_MIN, CUT_EVENTS_MAX);
         let mut answers = Vec::with_capacity(requests.len());
         let mut rest = requests;
         while let Some(first) = rest.first() {
@@ -82,7 +95,10 @@ impl Storage {
             let (batch, others) = rest.split_at(rest.iter().take_while(is_new).count());
             rest = others;
             let result = self.record_logs(batch);
-            for reply in self.poison_on(result)? {
+            let mut replies = self.poison_on(result)?;
+            let result = self.finish_decisions(batch, &mut replies, now_ms, &mut publish_view);
+            self.poison_on(result)?;
+            for reply in replies {
                 answers.push(self.complete(reply, events_max));
             }
         }
@@ -121,7 +137,7 @@ impl Storage {
 
     /// Decides requests that are about different logs, writes their records, and then applies those
     /// records.
-    fn record_logs(&mut self, requests: &[LogRequest]) -> Result<Vec<Reply>, Error> {
+    pub(super) fn record_logs(&mut self, requests: &[LogRequest]) -> Result<Vec<Reply>, Error> {
         loop {
             let mut records = Vec::new();
             let mut replies = Vec::with_capacity(requests.len());
@@ -210,20 +226,25 @@ impl Storage {
                 let slot = Slot { log, ballot, number };
                 self.propose(slot, Proposal { up_to, events, writes, compared }, records)
             }
-            LogRequest::Accept { log, ballot, number, ref cut } => {
+            LogRequest::Draft { log, ballot, number, up_to_max, ref writes, compared } => {
+                let slot = Slot { log, ballot, number };
+                self.draft(slot, up_to_max, writes, compared, &mut Vec::new())
+            }
+            LogRequest::DraftAndAccept { log, ballot, number, up_to_max, ref writes } => {
+                self.draft(Slot { log, ballot, number }, up_to_max, writes, true, records)
+            }
+            LogRequest::AcceptAndDecide { log, has_predecessor: true, .. }
+            | LogRequest::Offer { log, has_predecessor: true, .. }
+                if self.logs.votes_from(log) == 0 =>
+            {
+                Ok(Reply::At(log))
+            }
+            LogRequest::Accept { log, ballot, number, ref cut }
+            | LogRequest::AcceptAndDecide { log, ballot, number, ref cut, .. } => {
                 Ok(self.accept(Slot { log, ballot, number }, cut, records))
             }
-            LogRequest::Draft { log, ballot, number, up_to_max, ref writes, compared } => {
-                self.draft(Slot { log, ballot, number }, up_to_max, writes, compared)
-            }
-            LogRequest::Offer { log, ballot, number, ref cut, ref newest, has_predecessor } => {
-                let slot = Slot { log, ballot, number };
-                let may_vote = !has_predecessor || self.logs.votes_from(log) > 0;
-                Ok(if may_vote && CutBuilder::new(self, log).adds_nothing(cut, newest)? {
-                    self.accept(slot, cut, records)
-                } else {
-                    Reply::At(log)
-                })
+            LogRequest::Offer { log, ballot, number, ref cut, ref newest, .. } => {
+                self.consider_offer(Slot { log, ballot, number }, cut, newest, records)
             }
             LogRequest::Decide { log, number, ballot } => {
                 if self.logs.has_accepted(log, (number, ballot)) {
@@ -242,12 +263,7 @@ impl Storage {
                 records.extend(stamps.iter().map(|&stamp| without_change(log, stamp)));
                 Ok(Reply::At(log))
             }
-            LogRequest::Newest { log, ref keys } => {
-                let view = self.tree.view();
-                let newest = |key| view.newest_stamp(log.partition, log.keyspace, key);
-                let newest = keys.iter().map(|key| newest(key)).collect::<Result<_, _>>()?;
-                Ok(Reply::Ready(LogAnswer::Newest(newest)))
-            }
+            LogRequest::Newest { log, ref keys } => self.newest_stamps(log, keys),
             LogRequest::Report { log } => Ok(Reply::Report(log)),
             LogRequest::Advance { log, .. } => Ok(Reply::At(log)),
             LogRequest::Floor(_) => unreachable!("it was served before"),
@@ -260,6 +276,14 @@ impl Storage {
                 Ok(Reply::At(log))
             }
         }
+    }
+
+    /// See [`LogRequest::Newest`].
+    fn newest_stamps(&self, log: LogId, keys: &[Bytes]) -> Result<Reply, Error> {
+        let view = self.tree.view();
+        let newest = |key| view.newest_stamp(log.partition, log.keyspace, key);
+        let newest = keys.iter().map(|key| newest(key)).collect::<Result<_, _>>()?;
+        Ok(Reply::Ready(LogAnswer::Newest(newest)))
     }
 
     /// See [`LogRequest::Events`].

@@ -19,6 +19,7 @@
 mod background;
 mod blind;
 mod commit;
+mod decisions;
 mod expiries;
 pub(crate) mod floors;
 mod following;
@@ -218,7 +219,9 @@ impl Storage {
             disk,
             disk_id,
             config,
-            recovered,
+            // The clock must also start above accepted cuts, whose events are applied later without a
+            // check of their stamps.
+            recovered: recovered.max(logs.greatest_accepted()),
             tree,
             wal,
             changes,

@@ -392,11 +392,22 @@ impl PartitionLogs {
         self.replicas.get(&log)?.votes.cut_of(ballot)
     }
 
+    /// The cut that this replica has accepted, if that is cut `number` in `ballot`.
+    pub(crate) fn accepted(&self, log: LogId, (number, ballot): (u64, Ballot)) -> Option<&Cut> {
+        let replica = self.replicas.get(&log)?;
+        replica.votes.cut_of(ballot).filter(|_| replica.has_accepted(number))
+    }
+
+    /// The greatest stamp of an ordered write in any accepted cut.
+    pub(crate) fn greatest_accepted(&self) -> Stamp {
+        let cuts = self.replicas.values().filter_map(|replica| replica.votes.accepted.as_ref());
+        let last_events = cuts.filter_map(|(_, cut)| cut.conditional.last());
+        last_events.map(|event| event.stamp).max().unwrap_or(Stamp::ZERO)
+    }
+
     /// Whether this replica has accepted cut `number` in `ballot`, and has all events of that cut.
     pub(crate) fn has_accepted(&mut self, log: LogId, (number, ballot): (u64, Ballot)) -> bool {
-        let Some(replica) = self.replicas.get(&log) else { return false };
-        let cut = replica.votes.cut_of(ballot).filter(|_| replica.has_accepted(number));
-        let Some(cut) = cut else { return false };
+        let Some(cut) = self.accepted(log, (number, ballot)) else { return false };
         let conditional: Vec<Stamp> = cut.conditional.iter().map(|event| event.stamp).collect();
         conditional.is_empty() || !self.find(log, &conditional).contains(&None)
     }

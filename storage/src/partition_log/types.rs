@@ -108,6 +108,35 @@ pub enum LogRequest {
         /// See `Propose`.
         compared: bool,
     },
+    /// As `Draft`, but also accept the cut. No other replica has checked it yet, so this is only for
+    /// a log that takes no direct writes.
+    DraftAndAccept {
+        /// The log.
+        log: LogId,
+        /// The ballot.
+        ballot: Ballot,
+        /// The number of the cut.
+        number: u64,
+        /// Later events wait for another cut.
+        up_to_max: Stamp,
+        /// In stamp order, at or below `up_to_max`.
+        writes: Vec<StampedWrite>,
+    },
+    /// As `Accept`, for a replica whose vote completes a majority. Its vote then decides the cut, so
+    /// the cut also enters the log, as by `Decide`. Answer: `Decided`; `Accepted` if there was room
+    /// only for the vote; or a refusal as to `Accept`.
+    AcceptAndDecide {
+        /// The log.
+        log: LogId,
+        /// The ballot.
+        ballot: Ballot,
+        /// The number of the cut.
+        number: u64,
+        /// The cut.
+        cut: Cut,
+        /// See `Offer`.
+        has_predecessor: bool,
+    },
     /// As `Accept`, but only if a report of this replica would have added nothing to the cut.
     Offer {
         /// The log.
@@ -123,8 +152,8 @@ pub enum LogRequest {
         /// This disk replaces a lost one, so it votes only from [`LogReport::votes_from`] on.
         has_predecessor: bool,
     },
-    /// Cut `number` was decided in `ballot`: if it is the accepted one, it enters the log. Answer:
-    /// `At`.
+    /// Cut `number` was decided in `ballot`. If it is the accepted one, the events of its ordered
+    /// writes are applied and synced, and the cut enters the log. Answer: `At`.
     Decide {
         /// The log.
         log: LogId,
@@ -270,6 +299,8 @@ impl LogRequest {
             | Self::Propose { log, .. }
             | Self::Accept { log, .. }
             | Self::Draft { log, .. }
+            | Self::DraftAndAccept { log, .. }
+            | Self::AcceptAndDecide { log, .. }
             | Self::Offer { log, .. }
             | Self::Decide { log, .. }
             | Self::Events { log, .. }
@@ -282,6 +313,16 @@ impl LogRequest {
             | Self::Oldest { log }
             | Self::Fill { log, .. }
             | Self::CatchUp { log, .. } => Some(*log),
+        }
+    }
+
+    /// The cut on which the request asks for a vote, if it carries one.
+    pub fn cut(&self) -> Option<&Cut> {
+        match self {
+            Self::Accept { cut, .. }
+            | Self::AcceptAndDecide { cut, .. }
+            | Self::Offer { cut, .. } => Some(cut),
+            _ => None,
         }
     }
 }
@@ -359,12 +400,14 @@ pub enum LogAnswer {
         /// One per ordered write, unless the cut had been made before.
         outcomes: Vec<ConditionOutcome>,
     },
-    /// To `Draft`; `None` if there is nothing to cut.
+    /// To `Draft` and `DraftAndAccept`; `None` if there is nothing to cut.
     Drafted(Option<Box<Draft>>),
     /// To `Newest`: for each key that has an event, the newest one's stamp.
     Newest(Vec<Option<Stamp>>),
     /// To `Accept`: it is accepted.
     Accepted,
+    /// To `AcceptAndDecide`: the cut is in the log, which now ends here.
+    Decided(LogPosition),
     /// Refused, as the replica does not have these events as pending ones.
     Lacks(Vec<Stamp>),
     /// Refused, as its log has these events already.

@@ -96,7 +96,9 @@ fn keep_one_version(storage: &mut Storage) {
 fn collect(storage: &mut Storage) {
     keep_one_version(storage);
     let floor = TombstoneFloor { partition: 1, settled: stamp(10), collected: stamp(10) };
-    storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
+    storage
+        .serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })], 0, |_| {})
+        .unwrap();
     compact(storage);
 }
 

@@ -123,7 +123,7 @@ fn settle(storage: &mut Storage, ms: u64) -> Vec<u32> {
         partitions: vec![1, 2],
         compared: true,
     });
-    let answers = storage.serve_logs(&[request]).unwrap();
+    let answers = storage.serve_logs(&[request], 0, |_| {}).unwrap();
     storage.sync().unwrap();
     let [LogAnswer::Settled { partitions, .. }] = &answers[..] else { panic!("{answers:?}") };
     partitions.clone()
@@ -159,7 +159,9 @@ fn what_is_settled_comes_only_from_replicas_and_what_is_collected_not_at_all() {
     let applied = commit(&mut storage, copy_by(&event(b"log", 6, b"v"), Provenance::Log));
     assert!(matches!(applied, Outcome::Applied { .. }), "{applied:?}");
     let floor = TombstoneFloor { partition: 1, settled: stamp(10), collected: stamp(10) };
-    storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
+    storage
+        .serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })], 0, |_| {})
+        .unwrap();
     storage.sync().unwrap();
     drop(storage);
     disk.restart(CrashMode::LoseUnsynced);
@@ -190,7 +192,9 @@ fn commit_all(storage: &mut Storage, events: impl Iterator<Item = Event>) {
 
 fn raise(storage: &mut Storage, ms: u64) {
     let floor = TombstoneFloor { partition: 1, settled: stamp(ms), collected: stamp(ms) };
-    storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
+    storage
+        .serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })], 0, |_| {})
+        .unwrap();
     work_all(storage, 1);
 }
 

@@ -227,11 +227,7 @@ fn jobs_sync_the_change_log_now_and_then_and_a_failure_stops_the_writer() {
 fn a_backlog_of_changes_is_bounded() {
     let disk = SimDisk::new(1);
     // Large enough that no flush is due first.
-    let large = starling_storage::Config {
-        memtable_bytes_max: 1 << 20,
-        wal_segment_bytes_max: 1 << 20,
-        ..config()
-    };
+    let large = Config { memtable_bytes_max: 1 << 20, wal_segment_bytes_max: 1 << 20, ..config() };
     let mut storage = open_with(&disk, large).unwrap();
     let (write, mut n) = until_job(&mut storage, CHANGES, 0);
     let mut before = 0;

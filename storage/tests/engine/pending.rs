@@ -16,11 +16,14 @@ fn a_late_event_that_the_change_log_has_dropped_is_no_longer_reported() {
     let mut storage = open_with(&SimDisk::new(1), config).unwrap();
     let cut = Cut { up_to: stamp(500), ..Cut::default() };
     let accept = LogRequest::Accept { log, ballot, number: 1, cut };
-    storage.serve_logs(&[accept, LogRequest::Decide { log, number: 1, ballot }]).unwrap();
+    storage
+        .serve_logs(&[accept, LogRequest::Decide { log, number: 1, ballot }], 0, |_| {})
+        .unwrap();
     let late = Event { partition: 2, ..event(b"late", 400, b"v") };
     storage.commit(vec![copy(&late)], Sync::Now, 1).unwrap();
     let pending = |storage: &mut Storage| {
-        let asked = storage.serve_logs(&[LogRequest::Survey, LogRequest::Report { log }]);
+        let asked =
+            storage.serve_logs(&[LogRequest::Survey, LogRequest::Report { log }], 0, |_| {});
         let Some(LogAnswer::Report(report)) = asked.unwrap().pop() else { panic!("a report") };
         report.pending
     };
@@ -44,7 +47,9 @@ fn only_the_short_end_of_a_log_is_read_without_waiting() {
         let events = vec![(new.stamp, starling_storage::Marks::NONE)];
         let cut = Cut { up_to: new.stamp, events, conditional: Vec::new() };
         let accept = LogRequest::Accept { log, ballot, number, cut };
-        storage.serve_logs(&[accept, LogRequest::Decide { log, number, ballot }]).unwrap();
+        storage
+            .serve_logs(&[accept, LogRequest::Decide { log, number, ballot }], 0, |_| {})
+            .unwrap();
     }
     let view = storage.view();
     for from in 0..=50 {

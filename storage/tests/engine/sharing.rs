@@ -100,9 +100,11 @@ fn a_payload_is_stored_once_for_its_vote_and_its_event() {
         let stamps = events.iter().map(|event| (event.stamp, Marks::NONE)).collect();
         let cut = Cut { up_to: events[2].stamp, events: stamps, conditional: events.to_vec() };
         let accept = LogRequest::Accept { log: LOG, ballot: BALLOT, number, cut };
-        assert_eq!(storage.serve_logs(&[accept]).unwrap(), [LogAnswer::Accepted]);
+        assert_eq!(storage.serve_logs(&[accept], 0, |_| {}).unwrap(), [LogAnswer::Accepted]);
         storage.commit(events.iter().map(copy).collect(), Sync::Now, 1).unwrap();
-        storage.serve_logs(&[LogRequest::Decide { log: LOG, number, ballot: BALLOT }]).unwrap();
+        storage
+            .serve_logs(&[LogRequest::Decide { log: LOG, number, ballot: BALLOT }], 0, |_| {})
+            .unwrap();
         work_all(&mut storage, 1);
     }
     storage.sync().unwrap();

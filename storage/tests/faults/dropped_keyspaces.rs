@@ -134,7 +134,7 @@ fn a_full_disk_has_room_again_once_a_keyspace_is_dropped() {
                 (LogId { keyspace: KEYSPACE, partition: 0 }, Ballot { round, node: NodeId(1) });
             LogRequest::Prepare { log, ballot, decided: (0, Ballot::default()) }
         };
-        let mut votes = (1..10_000).map(|round| storage.serve_logs(&[vote(round)]));
+        let mut votes = (1..10_000).map(|round| storage.serve_logs(&[vote(round)], 0, |_| {}));
         assert!(votes.any(|vote| vote.is_err()));
 
         // The record that the node writes when a keyspace is dropped.

@@ -38,9 +38,11 @@ fn append(storage: &mut Storage, events: &[Event]) {
         let events = vec![(event.stamp, Marks::NONE)];
         let cut = Cut { up_to: event.stamp, events, conditional: Vec::new() };
         storage
-            .serve_logs(&[LogRequest::Accept { log: LOG, ballot: BALLOT, number, cut }])
+            .serve_logs(&[LogRequest::Accept { log: LOG, ballot: BALLOT, number, cut }], 0, |_| {})
             .unwrap();
-        storage.serve_logs(&[LogRequest::Decide { log: LOG, number, ballot: BALLOT }]).unwrap();
+        storage
+            .serve_logs(&[LogRequest::Decide { log: LOG, number, ballot: BALLOT }], 0, |_| {})
+            .unwrap();
         work_all(storage, 1);
     }
     storage.sync().unwrap();

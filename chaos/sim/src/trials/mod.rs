@@ -102,6 +102,8 @@ pub const TRIALS: &[Trial] = trials![
     scripts::decided_alone,
     scripts::lost_ack,
     offers::overlooked_write,
+    offers::overlooked_by_condition,
+    offers::lone_vote,
     offers::write_behind_draft,
     offers::lost_offer,
     offers::unsynced_write,

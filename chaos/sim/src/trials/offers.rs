@@ -13,11 +13,21 @@ use crate::history::{Command, History};
 fn led(seed: u64) -> (Script, [u64; 3], String) {
     let mut script = Script::recorded(seed, 3);
     let [proposer, voter, third] = script.homes("k")[..] else { unreachable!("there are three") };
-    script.call(proposer, write("k", Action::Put, Level::Quorum, Some(Condition::Absent)));
+    script.call(proposer, put_if_absent("k"));
     script.run_ms(100 + seed % 25);
-    let mut keys = (0..u16::MAX).map(|number| format!("k{number}"));
-    let other = keys.find(|key| script.partition(key) == script.partition("k"));
-    (script, [proposer, voter, third], other.expect("partitions are few"))
+    let other = key_beside_k(&script, 0);
+    (script, [proposer, voter, third], other)
+}
+
+/// Another key of the log of `k`. Each `index` gives a different one.
+fn key_beside_k(script: &Script, index: usize) -> String {
+    let keys = (0..u16::MAX).map(|number| format!("k{number}"));
+    let mut beside = keys.filter(|key| script.partition(key) == script.partition("k"));
+    beside.nth(index).expect("partitions are few")
+}
+
+fn put_if_absent(key: &str) -> Command {
+    write(key, Action::Put, Level::Quorum, Some(Condition::Absent))
 }
 
 /// The proposer offers a cut while it lacks an older write that the others have acknowledged.
@@ -28,6 +38,38 @@ pub(super) fn overlooked_write(seed: u64) -> History {
     script.run_ms(2);
     script.call(proposer, put("k", Level::Quorum));
     script.run_ms(100);
+    script.finish()
+}
+
+/// As [`overlooked_write`], but the offered cut has a conditional write.
+pub(super) fn overlooked_by_condition(seed: u64) -> History {
+    let (mut script, [proposer, _, third], other) = led(seed);
+    // No proposer votes first until it has compared its data with the others.
+    script.run_ms(NOTICED_MS);
+    script.stall(move |_, to, it| to == proposer && matches!(it, Some(PeerMessage::Write { .. })));
+    script.call(third, put(&other, Level::Quorum));
+    script.run_ms(2);
+    let absent = key_beside_k(&script, 1);
+    script.call(proposer, put_if_absent(&absent));
+    script.run_ms(100);
+    script.finish()
+}
+
+/// Only one replica gets the offer of a conditional write. The proposer loses power before it hears of
+/// that vote, and goes on with the replica that knows nothing of the offer.
+pub(super) fn lone_vote(seed: u64) -> History {
+    let (mut script, [proposer, voter, third], other) = led(seed);
+    script.stall(move |_, to, it| to == third && matches!(it, Some(PeerMessage::Logs { .. })));
+    let votes = script.stall(|_, _, it| matches!(it, Some(PeerMessage::LogsDone { .. })));
+    script.send_recorded(proposer, put_if_absent(&other), HybridTime::ZERO);
+    script.run_until_held(votes);
+    script.crash(proposer);
+    script.isolate(voter);
+    script.lose_stalled();
+    script.start(proposer);
+    script.run_ms(NOTICED_MS);
+    script.call_until_answered(&[proposer, third], &put_if_absent(&other));
+    script.run_ms(NOTICED_MS);
     script.finish()
 }
 
@@ -84,7 +126,7 @@ pub(super) fn unsynced_write(seed: u64) -> History {
     script.crash(voter);
     script.start(voter);
     script.run_ms(2 * NOTICED_MS);
-    script.call(proposer, write("k", Action::Put, Level::Quorum, Some(Condition::Absent)));
+    script.call(proposer, put_if_absent("k"));
     script.run_ms(100);
     script.finish()
 }

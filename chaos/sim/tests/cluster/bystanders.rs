@@ -25,7 +25,7 @@ fn with_keyspaces(mut world: Script) -> Script {
     world
 }
 
-fn follow_orders(world: &mut Script, node: u64) -> SubscriptionId {
+pub(crate) fn follow_orders(world: &mut Script, node: u64) -> SubscriptionId {
     let keyspace = world.core(node).keyspaces().get("orders").expect("it was created").clone();
     let request = LogRequest {
         keyspace: keyspace.id.0,

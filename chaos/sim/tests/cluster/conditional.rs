@@ -181,9 +181,14 @@ fn a_replica_that_steps_in_with_a_conditional_write_is_not_outbid() {
     let accepts = world.stall(move |from, _, message| {
         let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
         from == second
-            && requests
-                .iter()
-                .any(|it| matches!(it, LogQuery::Accept { .. } | LogQuery::Offer { .. }))
+            && requests.iter().any(|it| {
+                matches!(
+                    it,
+                    LogQuery::Accept { .. }
+                        | LogQuery::AcceptAndDecide { .. }
+                        | LogQuery::Offer { .. }
+                )
+            })
     });
     let pending = world.send(second, world.header(3_000), write_if(b"k", b"v", Condition::Absent));
     world.run_ms(1_100);

@@ -2,9 +2,14 @@
 
 use starling_sim::Script;
 use starling_wire::codec::Blob;
-use starling_wire::{Condition, KeyspaceSettings, Layout, Level, Request, Response, Topic};
+use starling_wire::{
+    Condition, Durability, KeyspaceSettings, Layout, Level, Request, Response, Topic, Verdict,
+};
 
-use crate::support::{write, write_if, written};
+use crate::bystanders::follow_orders;
+use crate::queues::{KNOWN_MS, ask, counted, create, jobs, of_queue, receive, settle};
+use crate::support::{proposer_of, settings, write, write_in_if, written};
+use crate::transactions::{add_one, bank, in_both};
 
 /// Messages between nodes, and syncs of all nodes. Each is the median of several tries, some of which meet timers.
 fn counts(world: &mut Script, request: impl Fn(u8) -> Request) -> [u64; 2] {
@@ -62,17 +67,108 @@ fn a_put_takes_one_round_and_one_sync_at_each_replica() {
     assert_eq!(counts(&mut Script::new(1, 3), put), [4, 3]);
 }
 
-#[test]
-fn a_conditional_write_takes_two_rounds_and_two_syncs_at_each_replica() {
+/// Three nodes with the keyspace `orders`. Returns them with the proposer of the key `key`.
+fn with_orders(conditional_only: bool) -> (Script, u64) {
     let mut world = Script::new(1, 3);
-    let mut stamp = written(world.ask(1, write_if(b"key", b"value", Condition::Absent))).0;
-    let before = (world.messages().0, world.syncs());
-    for _ in 0..200 {
-        stamp =
-            written(world.ask(1, write_if(b"key", b"value", Condition::Version(stamp.into())))).0;
+    let settings = KeyspaceSettings { conditional_only, ..settings("orders", 3) };
+    world.ask(1, Request::KeyspaceCreate { settings });
+    world.run_ms(KNOWN_MS);
+    let proposer = proposer_of(&world, "orders", b"key");
+    (world, proposer)
+}
+
+/// The mean number of messages and syncs of an operation. Timers add a little, which the rounding drops.
+fn mean_counts(world: &mut Script, mut operation: impl FnMut(&mut Script)) -> [u64; 2] {
+    const TIMES: u64 = 200;
+    // The first cut of each log needs reports.
+    (0..TIMES).for_each(|_| operation(world));
+    let before = [world.messages().0, world.syncs()];
+    (0..TIMES).for_each(|_| operation(world));
+    [world.messages().0 - before[0], world.syncs() - before[1]].map(|total| total / TIMES)
+}
+
+fn counts_of_a_conditional_write(conditional_only: bool) -> [u64; 2] {
+    let (mut world, proposer) = with_orders(conditional_only);
+    let mut condition = Condition::Absent;
+    mean_counts(&mut world, |world| {
+        let (stamp, ..) =
+            written(world.ask(proposer, write_in_if("orders", b"key", b"v", condition)));
+        condition = Condition::Version(stamp.into());
+        world.run_ms(2);
+    })
+}
+
+#[test]
+fn a_conditional_write_takes_one_round_in_a_conditional_only_keyspace() {
+    assert_eq!(counts_of_a_conditional_write(true), [4, 4]);
+}
+
+#[test]
+fn a_conditional_write_takes_two_rounds_beside_plain_writes() {
+    assert_eq!(counts_of_a_conditional_write(false), [8, 5]);
+}
+
+#[test]
+fn a_put_reaches_its_consumer_with_one_sync_at_each_replica() {
+    let (mut world, proposer) = with_orders(false);
+    follow_orders(&mut world, proposer);
+    let tries = (0..40).map(|_| {
+        let before = [world.messages().0, world.syncs()];
+        let mut put = write("orders", b"key", Some(b"v"), Level::Quorum);
+        let Request::Write { durability, .. } = &mut put else { unreachable!() };
+        *durability = Some(Durability::Interval);
+        written(world.ask(proposer, put));
+        world.run_ms(3);
+        [world.messages().0 - before[0], world.syncs() - before[1]]
+    });
+    // The first cut needs reports. And in the simulator, an offer often overtakes its put, which costs more.
+    assert_eq!(tries.skip(20).min(), Some([10, 3]));
+}
+
+#[test]
+fn a_job_takes_few_messages_from_its_put_to_its_acknowledgement() {
+    let (mut world, proposer) = with_orders(false);
+    create(&mut world, &[]);
+    let [messages, syncs] = mean_counts(&mut world, |world| {
+        let waiting = world.send(proposer, world.header(2_000), of_queue(receive(1_000)));
+        written(world.ask(proposer, write("orders", b"key", Some(b"v"), Level::Quorum)));
+        let [job] = &jobs(world.wait(waiting))[..] else { panic!("there is one job") };
+        assert_eq!(ask(world, proposer, settle(job, Verdict::Done)), counted());
+        world.run_ms(2);
+    });
+    assert!(messages <= 31 && syncs <= 11, "{messages} messages, {syncs} syncs");
+}
+
+#[test]
+fn a_transfer_across_two_logs_takes_few_messages() {
+    let mut world = bank(1);
+    world.set_round_trip_ms(0);
+    let [messages, syncs] = mean_counts(&mut world, |world| {
+        assert!(matches!(world.ask(1, in_both(&add_one())), Response::Transacted { .. }));
+        world.run_ms(4);
+    });
+    assert!(messages <= 40 && syncs <= 24, "{messages} messages, {syncs} syncs");
+}
+
+/// Each of 64 clients writes again as soon as it is answered.
+#[test]
+fn the_logs_of_a_busy_proposer_share_their_rounds() {
+    const WRITES: u64 = 6_400;
+    let (mut world, _) = with_orders(true);
+    let send = |world: &mut Script, number: u64| {
+        let key = number.to_le_bytes();
+        let write = write_in_if("orders", &key, b"v", Condition::Absent);
+        world.send(proposer_of(world, "orders", &key), world.header(2_000), write)
+    };
+    let before = [world.messages().0, world.syncs()];
+    let mut clients: Vec<_> = (0..64).map(|number| send(&mut world, number)).collect();
+    for number in 64..WRITES {
+        let answered = |world: &Script| clients.iter().position(|it| world.answer(*it).is_some());
+        world.run_until(|world| answered(world).is_some());
+        let client = answered(&world).expect("one was answered");
+        written(world.wait(clients[client]));
+        clients[client] = send(&mut world, number);
     }
-    let (messages, syncs) =
-        ((world.messages().0 - before.0) / 200, (world.syncs() - before.1) / 200);
-    // Two of the messages pass it to its proposer and back.
-    assert!(messages <= 10 && syncs <= 6, "{messages} messages, {syncs} syncs");
+    let [messages, syncs] = [world.messages().0 - before[0], world.syncs() - before[1]];
+    assert!(messages < WRITES / 2 && syncs < WRITES / 2, "{messages} messages, {syncs} syncs");
 }

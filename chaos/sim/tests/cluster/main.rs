@@ -8,6 +8,7 @@ mod bystanders;
 mod clocks;
 mod conditional;
 mod counts;
+mod deciding_votes;
 mod deletes;
 mod expiry;
 mod groups;

@@ -30,10 +30,31 @@ pub(crate) fn write(keyspace: &str, key: &[u8], payload: Option<&[u8]>, level: L
 
 /// At QUORUM.
 pub(crate) fn write_if(key: &[u8], payload: &[u8], wanted: Condition) -> Request {
-    let mut request = write("default", key, Some(payload), Level::Quorum);
+    write_in_if("default", key, payload, wanted)
+}
+
+pub(crate) fn write_in_if(
+    keyspace: &str,
+    key: &[u8],
+    payload: &[u8],
+    wanted: Condition,
+) -> Request {
+    let mut request = write(keyspace, key, Some(payload), Level::Quorum);
     let Request::Write { condition, .. } = &mut request else { unreachable!() };
     *condition = Some(wanted);
     request
+}
+
+/// The home replicas of a key, in the order in which they propose cuts.
+pub(crate) fn homes_of(world: &Script, keyspace: &str, key: &[u8]) -> Vec<u64> {
+    let core = world.core(1);
+    let keyspace = core.keyspaces().get(keyspace).expect("it was created");
+    let homes = core.cluster().homes_of(keyspace, keyspace.settings.partition_of(key));
+    homes.iter().map(|node| node.0).collect()
+}
+
+pub(crate) fn proposer_of(world: &Script, keyspace: &str, key: &[u8]) -> u64 {
+    homes_of(world, keyspace, key)[0]
 }
 
 pub(crate) fn put(

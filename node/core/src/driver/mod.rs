@@ -163,6 +163,9 @@ impl Core {
     }
 
     fn handle_stop(&mut self) {
+        // A stopping node would refuse these writes.
+        self.transactions.send_finished_statuses();
+        self.drive_transactions();
         self.queues.begin_handover(self.kernel.now.mono);
         self.stop_if_handed_over();
     }

@@ -26,7 +26,8 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
     DamageLog, DamageStatus, Deadline, Earlier, Error, Event, FoundBy, HintPage, Horizon,
-    KeyspaceId, LogId, LogRequest, Mode, Outcome, RequestId, Storage, Sync, View, Work, Write,
+    KeyspaceId, LogAnswer, LogId, LogRequest, Mode, Outcome, RequestId, Storage, Sync, View, Work,
+    Write,
 };
 use starling_wire::{self as wire, StorageStatus};
 
@@ -157,20 +158,38 @@ impl Writer {
     /// Gives readers a current view. An outdated view would keep the files that a job has replaced
     /// on disk.
     pub fn publish_view(&self) {
-        let mut view = lock(&self.view);
-        if !self.storage.is_current(&view) {
-            *view = self.storage.view();
+        publish_view(&self.view, &self.storage);
+    }
+
+    /// Serves all requests about logs in one call, so that they share writes and syncs. Their answers
+    /// may be sent only once the votes are synced.
+    fn serve_logs(&mut self, batch: &mut [Pending]) {
+        let mut all_requests = Vec::new();
+        let mut askers = Vec::new();
+        for Pending { request, answer, .. } in batch {
+            let StorageRequest::Logs { close, requests } = request else { continue };
+            self.storage.close(*close);
+            askers.push((answer, all_requests.len()..all_requests.len() + requests.len()));
+            all_requests.append(requests);
+        }
+        if 1 < askers.len()
+            && let Ok(answers) = self.serve_together(&all_requests)
+        {
+            let mut answers = answers.into_iter();
+            for (answer, places) in askers {
+                *answer = Some(StorageAnswer::Logs(answers.by_ref().take(places.len()).collect()));
+            }
+            return;
+        }
+        // After a failure, only the asker that has caused it must fail. Any request may be repeated.
+        for (answer, places) in askers {
+            let served = self.serve_together(&all_requests[places]);
+            *answer = Some(self.answer(served, StorageAnswer::Logs));
         }
     }
 
-    /// Serves the requests about logs. Their answers may be sent only once the votes are synced.
-    fn serve_logs(&mut self, batch: &mut [Pending]) {
-        for pending in batch {
-            let StorageRequest::Logs { close, requests } = &pending.request else { continue };
-            self.storage.close(*close);
-            let served = self.storage.serve_logs(requests);
-            pending.answer = Some(self.answer(served, StorageAnswer::Logs));
-        }
+    fn serve_together(&mut self, requests: &[LogRequest]) -> Result<Vec<LogAnswer>, Error> {
+        self.storage.serve_logs(requests, self.age_ms, |storage| publish_view(&self.view, storage))
     }
 
     /// Makes the votes durable, unless the batch's commit has already synced them.
@@ -496,9 +515,14 @@ impl Pending {
         match &self.request {
             StorageRequest::Apply { mode, .. } => *mode == Mode::Copy,
             StorageRequest::Hint { .. } => true,
-            StorageRequest::Logs { requests, .. } => requests
-                .iter()
-                .any(|it| matches!(it, LogRequest::Draft { .. } | LogRequest::Offer { .. })),
+            StorageRequest::Logs { requests, .. } => requests.iter().any(|request| {
+                matches!(
+                    request,
+                    LogRequest::Draft { .. }
+                        | LogRequest::DraftAndAccept { .. }
+                        | LogRequest::Offer { .. }
+                )
+            }),
             _ => false,
         }
     }
@@ -571,6 +595,14 @@ impl Reader {
             request => read(&view, request, deadline),
         });
         answer.unwrap_or_else(|error| StorageAnswer::Failed(failure(&self.damage, &error)))
+    }
+}
+
+/// Replaces the view that readers share, unless it is current.
+fn publish_view(shared: &Mutex<View>, storage: &Storage) {
+    let mut view = lock(shared);
+    if !storage.is_current(&view) {
+        *view = storage.view();
     }
 }
 

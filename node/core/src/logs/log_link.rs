@@ -5,14 +5,16 @@
 //!
 //! - Requests that leave at the same time share one message for each node, however many logs they
 //!   concern. They are split only to respect the limits of a message.
-//! - Each request gets one answer, which is `None` if the replica refused or stayed silent.
+//! - Each request gets one answer, which is `None` if the replica refused or stayed silent. The
+//!   exception is a message to a peer whose answers would all be ignored: it asks for none.
 //! - Events that accompany a request are applied before it. The events of a decided cut become
 //!   hints if the replica does not confirm them.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Cut, Event, LogAnswer, LogRequest, Mode, Provenance};
+use starling_storage::{Event, LogAnswer, LogRequest, Mode, Provenance};
+use starling_wire::codec::List;
 
 use crate::base::limits::{
     LOG_MESSAGE_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_REQUESTS_MAX, LOG_STEP_TIMEOUT_MS,
@@ -27,6 +29,9 @@ use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
+
+/// The `op` of a message that needs no answer. An answer does no harm, because no request has this number.
+pub(crate) const NO_ANSWER_WANTED: u64 = 0;
 
 /// A request about logs to a replica, which may be this node.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,10 +61,7 @@ impl ReplicaRequest {
 
     /// The size of the events in the request, in bytes.
     pub fn size(&self) -> usize {
-        let in_cut = match &self.body {
-            LogRequest::Accept { cut, .. } | LogRequest::Offer { cut, .. } => &cut.conditional[..],
-            _ => &[],
-        };
+        let in_cut = self.body.cut().into_iter().flat_map(|cut| &cut.conditional);
         self.copies.iter().chain(in_cut).map(Event::data_size).sum()
     }
 }
@@ -192,6 +194,10 @@ impl LogLink {
             return Next::Done;
         }
         if message.deadline.is_none() {
+            if from != context.kernel.node() && message.needs_no_answer() {
+                message.tell(context.kernel, local);
+                return Next::Done;
+            }
             message.send(context, local);
         }
         if message.hint_at <= now {
@@ -206,17 +212,31 @@ impl LogLink {
 }
 
 impl Message {
+    fn needs_no_answer(&self) -> bool {
+        self.copies.is_empty()
+            && self.decided.is_empty()
+            && self.requests.iter().all(|(requester, _)| *requester == Requester::Nobody)
+    }
+
+    /// Sends the requests to a peer, and asks for no answer.
+    fn tell(&self, kernel: &mut Kernel, local: Local) {
+        let message = PeerMessage::Logs {
+            op: NO_ANSWER_WANTED,
+            epoch: kernel.epoch(),
+            disks: kernel.named_disks(),
+            awaited: local.is_awaited,
+            copies: List::default(),
+            requests: self.requests.iter().map(|(_, request)| LogQuery::new(request)).collect(),
+        };
+        kernel.send(self.to, message);
+    }
+
     fn send(&mut self, context: &mut OperationContext<'_>, local: Local) {
         let now = context.kernel.now.mono;
         let copies = std::mem::take(&mut self.copies);
         self.sent_at = now;
         self.deadline = Some(now.plus_ms(LOG_MESSAGE_TIMEOUT_MS));
         let is_own = self.to == context.kernel.node();
-        if is_own {
-            // A decision waits for its vote to be synced. With the decisions last, all votes share
-            // one sync.
-            self.requests.sort_by_key(|(_, request)| matches!(request, LogRequest::Decide { .. }));
-        }
         let requests = self.requests.iter().map(|(_, request)| request);
         if is_own {
             return ask_storage(context, local.close, copies, requests.cloned().collect());
@@ -323,12 +343,6 @@ pub(crate) fn ask_storage(
 ) {
     ask_copies(context, copies, true);
     context.ask_storage(RequestPurpose::Local, StorageRequest::Logs { close, requests });
-}
-
-/// Whether a replica that has accepted this cut applies its events by itself once the cut is
-/// decided. That halves the network cost of batches.
-pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
-    cut.conditional.iter().any(|event| !event.role().gets_hints())
 }
 
 /// Makes storage apply the events that the next request about a log needs.

@@ -131,6 +131,17 @@ pub enum LogQuery {
         /// The log.
         log: WireLog,
     },
+    /// See `LogRequest::AcceptAndDecide`. From data format 6 on.
+    AcceptAndDecide {
+        /// The log.
+        log: WireLog,
+        /// The ballot.
+        ballot: WireBallot,
+        /// The number of the cut.
+        number: u64,
+        /// The encoded cut.
+        cut: Blob,
+    },
 }
 
 /// What the receiver of a [`LogQuery`] knows about its own disk.
@@ -221,6 +232,8 @@ pub enum LogReply {
         /// See `LogPage::removed_before`.
         removed_before: u64,
     },
+    /// To `AcceptAndDecide`: the cut is in its log, which ends here.
+    Decided(WirePosition),
 }
 
 /// The fields of [`LogReply::Page`].
@@ -281,7 +294,7 @@ impl LogReply {
                     + logs.len() * size_of::<(WireLog, LogPosition)>()
             }
             Self::Floors(floors) => floors.len() * size_of::<WireFloor>(),
-            Self::Refused | Self::Newer(_) | Self::Accepted | Self::At(_) => 0,
+            Self::Refused | Self::Newer(_) | Self::Accepted | Self::At(_) | Self::Decided(_) => 0,
         }
     }
 
@@ -299,6 +312,7 @@ impl LogReply {
             }
             Some(LogAnswer::Newer(ballot)) => Self::Newer(ballot_to_wire(ballot)),
             Some(LogAnswer::Accepted) => Self::Accepted,
+            Some(LogAnswer::Decided(position)) => Self::Decided(position_to_wire(&position)),
             Some(LogAnswer::Lacks(stamps)) => Self::Lacks(encode_stamps(Stamp::MAX, &stamps)),
             // Earlier releases ignore the end, and see a refusal all the same.
             Some(LogAnswer::Logged(stamps)) => {
@@ -362,6 +376,7 @@ impl LogReply {
             }
             Self::Newer(ballot) => LogAnswer::Newer(ballot_of(ballot)),
             Self::Accepted => LogAnswer::Accepted,
+            Self::Decided(position) => LogAnswer::Decided(position_of(position)),
             Self::Lacks(stamps) => match decode_cut(&stamps)? {
                 Cut { up_to: Stamp::MAX, events, .. } => LogAnswer::Lacks(stamps_of(events)),
                 Cut { events, .. } => LogAnswer::Logged(stamps_of(events)),
@@ -393,7 +408,7 @@ impl LogQuery {
     /// The approximate size on the wire.
     pub fn size(&self) -> usize {
         match self {
-            Self::Accept { cut, .. } => cut.len(),
+            Self::Accept { cut, .. } | Self::AcceptAndDecide { cut, .. } => cut.len(),
             Self::Offer { cut, newest, .. } => {
                 cut.len() + newest.iter().map(|(key, _)| key.len() + Stamp::SIZE).sum::<usize>()
             }
@@ -424,6 +439,12 @@ impl LogQuery {
                 decided: (*number, ballot_to_wire(*of)),
             },
             LogRequest::Accept { log, ballot, number, cut } => Self::Accept {
+                log: log_to_wire(*log),
+                ballot: ballot_to_wire(*ballot),
+                number: *number,
+                cut: encode_cut(cut),
+            },
+            LogRequest::AcceptAndDecide { log, ballot, number, cut, .. } => Self::AcceptAndDecide {
                 log: log_to_wire(*log),
                 ballot: ballot_to_wire(*ballot),
                 number: *number,
@@ -472,6 +493,7 @@ impl LogQuery {
             LogRequest::Survey
             | LogRequest::Propose { .. }
             | LogRequest::Draft { .. }
+            | LogRequest::DraftAndAccept { .. }
             | LogRequest::Withdraw { .. }
             | LogRequest::Forgo { .. }
             | LogRequest::Fill { .. }
@@ -504,6 +526,13 @@ impl LogQuery {
                 ballot: ballot_of(ballot),
                 number,
                 cut: decode_cut(&cut)?,
+            },
+            Self::AcceptAndDecide { log, ballot, number, cut } => LogRequest::AcceptAndDecide {
+                log: log_of(log),
+                ballot: ballot_of(ballot),
+                number,
+                cut: decode_cut(&cut)?,
+                has_predecessor,
             },
             Self::Offer { log, ballot, number, cut, newest } => LogRequest::Offer {
                 log: log_of(log),

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::{Clock, ClusterTime, HybridTime, NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Event, HistoryRetention, KeyspaceId, LogId};
+use starling_storage::{Cut, Event, HistoryRetention, KeyspaceId, LogId};
 use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, Header, KEY_SIZE_MAX, Response, RingPhase, WireError};
 
@@ -495,6 +495,18 @@ impl Kernel {
             return Err(WriteOutcome::Overloaded);
         }
         self.take_stamp(event.stamp)
+    }
+
+    /// Validates the events within another node's cut of `log`, and advances the clock past their stamps.
+    /// Returns whether all are valid. This must precede the vote, from which storage applies the events.
+    pub(crate) fn admit_cut(&mut self, log: LogId, cut: &Cut) -> bool {
+        cut.conditional.iter().all(|event| {
+            let place = self.only_place(event.keyspace, &event.key);
+            event.log() == log
+                && place.is_none_or(|partition| partition == log.partition)
+                && event.payload.len() <= self.limits.payload_size_max
+                && self.take_stamp(event.stamp).is_ok()
+        })
     }
 
     /// The disks that requests name if their answers count.

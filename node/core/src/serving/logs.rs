@@ -4,17 +4,17 @@
 //!
 //! - A node takes part in a partition's log only if it is a home replica and its disk is complete.
 //! - Events that accompany a request are validated like all events from peers, and are applied
-//!   before the request is served.
+//!   before the request is served. The events within a cut are validated before the vote on it.
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Ballot, Event, FloorRequest, LogAnswer, LogId, LogRequest};
+use starling_storage::{Event, FloorRequest, LogAnswer, LogRequest};
 use starling_wire::codec::{Blob, List};
 
 use super::Sender;
 use crate::base::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::logs::cuts::Cuts;
-use crate::logs::log_link::{ask_storage, is_kept_by_voters, log_answers};
+use crate::logs::log_link::{NO_ANSWER_WANTED, ask_storage, log_answers};
 use crate::logs::tombstones;
 use crate::peer::PeerMessage;
 use crate::peer::logs::{LogQuery, LogReply, Receiver};
@@ -23,16 +23,11 @@ use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, Phase};
 use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Work};
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 /// The requests of peers about logs that are in progress here.
 #[derive(Debug)]
 pub(crate) struct ServingLogs {
     pub(crate) operations: Operations<ServedLogs>,
-    /// For each log: the number, ballot and events of the last cut with batches or expiries that
-    /// this node was asked to accept. Storage holds the same bytes until the cut is decided.
-    voted: BTreeMap<LogId, (u64, Ballot, Vec<Event>)>,
 }
 
 /// A peer's requests about logs, in progress in this node's storage.
@@ -71,7 +66,7 @@ impl Work for ServedLogs {
 
 impl ServingLogs {
     pub(crate) fn new(ids: &mut OperationIds) -> Self {
-        Self { operations: Operations::new(ids), voted: BTreeMap::new() }
+        Self { operations: Operations::new(ids) }
     }
 
     /// Validates a peer's requests about logs, and starts an operation for them.
@@ -93,7 +88,9 @@ impl ServingLogs {
             && !kernel.storage_health.is_poisoned()
             && kernel.phase != Phase::Stopped
             && kernel.serve(from);
-        if !is_served {
+        if !is_served && op == NO_ANSWER_WANTED {
+            return;
+        } else if !is_served {
             let refusal = PeerMessage::LogsDone { op, awaited: false, answers: List::default() };
             return kernel.send(from, refusal);
         }
@@ -111,8 +108,7 @@ impl ServingLogs {
                 _ => Vec::new(),
             };
             let request = query.decode(receiver).filter(|it| may_serve(kernel, it, &hints));
-            if let Some(request) = &request {
-                copies.extend(self.decided_by(kernel, request));
+            if request.is_some() {
                 let checked = restored.iter().map(|(bytes, _)| kernel.check_event(from, bytes));
                 copies.extend(checked.filter_map(Result::ok));
             }
@@ -129,34 +125,6 @@ impl ServingLogs {
             is_outdated: false,
             answers: None,
         });
-    }
-
-    /// Remembers the events of a proposed cut with batches or expiries, and returns them once a
-    /// request says that this cut is decided, so that they can be applied. A node that has
-    /// restarted since its vote no longer has them here, and catches up instead.
-    fn decided_by(&mut self, kernel: &Kernel, request: &LogRequest) -> Vec<Event> {
-        match *request {
-            LogRequest::Accept { log, ballot, number, ref cut }
-            | LogRequest::Offer { log, ballot, number, ref cut, .. }
-                if is_kept_by_voters(cut) =>
-            {
-                self.voted.retain(|log, _| kernel.keyspaces.get_id(log.keyspace).is_some());
-                if self.voted.get(&log).is_none_or(|it| (it.0, it.1) < (number, ballot)) {
-                    self.voted.insert(log, (number, ballot, cut.conditional.clone()));
-                }
-                Vec::new()
-            }
-            LogRequest::Decide { log, number, ballot }
-            | LogRequest::Prepare { log, decided: (number, ballot), .. } => {
-                let Entry::Occupied(voted) = self.voted.entry(log) else { return Vec::new() };
-                if number < voted.get().0 {
-                    return Vec::new();
-                }
-                let (voted_on, voted_in, events) = voted.remove();
-                if (voted_on, voted_in) == (number, ballot) { events } else { Vec::new() }
-            }
-            _ => Vec::new(),
-        }
     }
 
     /// Drives the operations that are ready.
@@ -182,7 +150,10 @@ fn may_serve(
             let up_to = page.end.as_ref().map_or(Stamp::ZERO, |end| end.position.up_to);
             import.is_some_and(|it| up_to.time < it.began) && kernel.own_homes_of(*log).is_some()
         }
-        request => request.log().is_none_or(|log| kernel.own_homes_of(log).is_some()),
+        request => request.log().is_none_or(|log| {
+            kernel.own_homes_of(log).is_some()
+                && request.cut().is_none_or(|cut| kernel.admit_cut(log, cut))
+        }),
     }
 }
 
@@ -215,9 +186,10 @@ fn drive(context: &mut OperationContext<'_>, served: &mut ServedLogs, cuts: &mut
         let fits = bytes <= LOG_ANSWERS_BYTES_MAX;
         replies.push(if fits { reply } else { LogReply::Refused });
     }
-    let op = served.op;
-    let awaited = local.is_awaited;
-    kernel.send(served.from, PeerMessage::LogsDone { op, awaited, answers: replies.into() });
+    if served.op != NO_ANSWER_WANTED {
+        let (op, awaited) = (served.op, local.is_awaited);
+        kernel.send(served.from, PeerMessage::LogsDone { op, awaited, answers: replies.into() });
+    }
     kernel.served(served.from);
     Next::Done
 }

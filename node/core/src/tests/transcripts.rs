@@ -269,6 +269,10 @@ impl Network {
             LogQuery::Accept { ballot, number, cut, .. } => {
                 format!("accept {} cut {number} of {} events", self.ballot(*ballot), events(cut))
             }
+            LogQuery::AcceptAndDecide { ballot, number, cut, .. } => {
+                let ballot = self.ballot(*ballot);
+                format!("accept and decide {ballot} cut {number} of {} events", events(cut))
+            }
             LogQuery::Offer { ballot, number, cut, .. } => {
                 format!("offer {} cut {number} of {} events", self.ballot(*ballot), events(cut))
             }
@@ -294,6 +298,7 @@ impl Network {
             LogReply::Lacks(stamps) => format!("lacks {} events", events(stamps)),
             LogReply::Newest(stamps) => format!("has {} keys", stamps.iter().flatten().count()),
             LogReply::At(position) => format!("at cut {}", position.0),
+            LogReply::Decided(position) => format!("decided cut {}", position.0),
             LogReply::Events(events) => format!("{} events", events.len()),
             LogReply::Page { first, events, .. } => format!("{} events from {first}", events.len()),
             LogReply::Floors(floors) => format!("{} floors", floors.len()),

@@ -5,6 +5,7 @@ mod batches;
 mod compaction_restarts;
 mod compaction_work;
 mod counts;
+mod decisions;
 mod expiries;
 mod learning;
 mod marks;
@@ -76,7 +77,7 @@ fn copy(storage: &mut Storage, key: &str, ms: u64) -> Outcome {
 }
 
 fn ask(storage: &mut Storage, request: LogRequest) -> LogAnswer {
-    let answer = storage.serve_logs(&[request]).unwrap().remove(0);
+    let answer = storage.serve_logs(&[request], 0, |_| {}).unwrap().remove(0);
     if storage.owes_sync() {
         storage.sync().unwrap();
     }
@@ -221,13 +222,13 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
     assert_eq!(cut.conditional.len(), 2);
 
     // They are nowhere yet.
+    let has_new_key = |storage: &Storage| {
+        storage.view().get(LOG.partition, LOG.keyspace, b"new", Stamp::MAX).unwrap().is_some()
+    };
+    assert!(!has_new_key(&storage));
     let decide = LogRequest::Decide { log, number, ballot };
-    assert_eq!(ask(&mut storage, decide.clone()), LogAnswer::At(LogPosition::default()));
-    assert!(storage.view().get(LOG.partition, LOG.keyspace, b"new", Stamp::MAX).unwrap().is_none());
-    for event in &cut.conditional {
-        apply(&mut storage, Mode::Copy, event);
-    }
     assert!(matches!(ask(&mut storage, decide), LogAnswer::At(at) if at.cuts == 1));
+    assert!(has_new_key(&storage));
     let places: Vec<_> = self::log(&storage).into_iter().map(|it| (it.0, it.1)).collect();
     assert_eq!(places, [(0, 10), (1, 20), (2, 22)]);
 }

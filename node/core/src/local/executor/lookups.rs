@@ -23,7 +23,7 @@ impl Lookup {
         match request {
             StorageRequest::Apply { events, .. } => Self::of_events(events, storage),
             StorageRequest::Logs { requests, .. } => {
-                requests.iter().flat_map(Self::of_log).collect()
+                requests.iter().flat_map(|request| Self::of_log(request, storage)).collect()
             }
             _ => Vec::new(),
         }
@@ -39,12 +39,19 @@ impl Lookup {
         events.iter().filter(reads).map(lookup).collect()
     }
 
-    fn of_log(request: &LogRequest) -> Vec<Self> {
+    fn of_log(request: &LogRequest, storage: &Storage) -> Vec<Self> {
         let (log, keys): (LogId, Vec<Bytes>) = match request {
             LogRequest::Newest { log, keys } => (*log, keys.clone()),
             LogRequest::Draft { log, writes, compared, .. } => {
                 let keys = writes.iter().flat_map(|write| write.compared_keys(*compared));
                 (*log, keys.map(|(_, key)| key).collect())
+            }
+            LogRequest::DraftAndAccept { log, writes, .. } => {
+                let keys = writes.iter().flat_map(|write| write.compared_keys(true));
+                (*log, keys.map(|(_, key)| key).collect())
+            }
+            LogRequest::AcceptAndDecide { cut, .. } => {
+                return Self::of_events(&cut.conditional, storage);
             }
             LogRequest::Offer { log, newest, .. } => {
                 (*log, newest.iter().map(|(key, _)| key.clone()).collect())

@@ -1,6 +1,6 @@
 //! [`Leads`]: the ballots that this run of the node may go on using.
 //!
-//! An offer is on the disks of other replicas before it is on this node's. So storage cannot tell
+//! An offer may be on the disks of other replicas before it is on this node's. So storage cannot tell
 //! whether a ballot has named a cut already, and a ballot is used only while it is known here not to have.
 //!
 //! Invariants:

@@ -17,7 +17,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Ballot, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest};
 
-use super::attempt::{Attempt, AttemptPlan, End, OfferPlan, UndecidedCut};
+use super::attempt::{Attempt, AttemptPlan, End, GRACE_MS, OfferPlan, UndecidedCut};
 use super::backoff::{Backoff, Timeouts};
 use super::catch_up::CatchUp;
 use super::leads::Leads;
@@ -32,8 +32,6 @@ use crate::clock::instant::Instant;
 use crate::logs::log_link::{ReplicaRequest, Requester};
 use crate::runtime::health::Degradation;
 
-/// How long an attempt waits for the remaining reports when a majority would do, in milliseconds.
-const GRACE_MS: u64 = 20;
 /// Queued ordered writes fail after this many failed attempts in a row.
 const TRIES_MAX: u32 = 3;
 
@@ -66,6 +64,8 @@ pub(super) struct Context<'a> {
     pub(super) degraded: &'a BTreeMap<NodeId, Degradation>,
     /// This node is at one end of a cut link.
     pub(super) has_cut_link: bool,
+    /// See [`AttemptPlan::has_deciding_votes`].
+    pub(super) has_deciding_votes: bool,
     /// Set if the log may need another cut.
     pub(super) has_news: bool,
     /// Set if an attempt has left something that the next survey must find.
@@ -101,6 +101,8 @@ pub(super) struct Replicas {
     pub(super) turn: u64,
     /// See [`AttemptPlan::is_compared`].
     pub(super) is_compared: bool,
+    /// See [`OfferPlan::is_ordered_only`].
+    pub(super) is_ordered_only: bool,
     /// The lowest ballot that may be used in this ring epoch.
     pub(super) least: Ballot,
 }
@@ -186,7 +188,7 @@ impl LogState {
         closed: Stamp,
     ) {
         assert!(self.is_idle());
-        let Replicas { quorum, others, turn, is_compared, least } = replicas;
+        let Replicas { quorum, others, turn, is_compared, least, .. } = replicas;
         let own = cx.own;
         let now = cx.now;
         let position = report.position;
@@ -235,6 +237,7 @@ impl LogState {
             is_compared,
             stands_back: backoff.stands_back,
             undecided: self.undecided.clone(),
+            has_deciding_votes: cx.has_deciding_votes,
         });
         cx.leads.note_begun(cx.log, attempt.ballot());
         self.activity = Activity::Proposing(Box::new(attempt));
@@ -250,7 +253,7 @@ impl LogState {
         up_to_max: Stamp,
     ) {
         assert!(self.is_idle());
-        let Replicas { quorum, others, is_compared, .. } = replicas;
+        let Replicas { quorum, others, is_compared, is_ordered_only, .. } = replicas;
         self.queue.prune(position.up_to, cx.dequeued);
         let (writes, fits_to) = self.queue.closed_writes(up_to_max, cx.ttl_ms);
         self.activity = Activity::Proposing(Box::new(Attempt::offer(OfferPlan {
@@ -259,11 +262,12 @@ impl LogState {
             position,
             quorum,
             others,
-            grace: cx.now.plus_ms(GRACE_MS),
             deadline: cx.deadline(),
             writes,
             up_to_max: up_to_max.min(fits_to),
             is_compared,
+            is_ordered_only,
+            has_deciding_votes: cx.has_deciding_votes,
         })));
         self.drain_attempt(cx);
     }
@@ -487,18 +491,19 @@ impl LogState {
     fn drain_attempt(&mut self, cx: &mut Context<'_>) {
         let Activity::Proposing(attempt) = &mut self.activity else { return };
         while let Some(request) = attempt.poll_output() {
-            cx.ask(Requester::Proposer, request);
+            let is_awaited = attempt.awaits_answer(&request);
+            cx.ask(if is_awaited { Requester::Proposer } else { Requester::Nobody }, request);
         }
-        if attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided) {
+        if attempt.may_answer() || mutation::is(Mutation::AnswerUndecided) {
             self.queue.settle(attempt, cx.dequeued);
         }
         let Some(end) = attempt.end() else { return };
+        cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
+        for (node, cut) in attempt.unconfirmed() {
+            cx.reminders.note_owed(cx.now, node, cx.log, cut);
+        }
         if end == End::Decided {
             self.undecided = None;
-            cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
-            for (node, cut) in attempt.unconfirmed() {
-                cx.reminders.note_owed(cx.now, node, cx.log, cut);
-            }
         } else if let Some(undecided) = attempt.undecided() {
             self.undecided = Some(undecided);
         }
@@ -607,6 +612,7 @@ mod tests {
                 may_catch_up: true,
                 degraded: &BTreeMap::new(),
                 has_cut_link: false,
+                has_deciding_votes: true,
                 has_news: false,
                 is_urgent: false,
                 leads: &mut Leads::default(),
@@ -620,6 +626,7 @@ mod tests {
                 others: Vec::new(),
                 turn: 0,
                 is_compared: true,
+                is_ordered_only: false,
                 least: Ballot::default(),
             };
             let promised = Ballot { round: 1, node: own };

@@ -25,6 +25,7 @@ mod pace;
 mod queue;
 pub mod rejoin;
 mod reminders;
+mod rounds;
 mod traffic;
 mod transacted;
 mod undelivered;
@@ -52,6 +53,7 @@ use log::{Activity, Context, LogState, Replicas};
 use pace::Pace;
 pub(crate) use queue::{Dequeued, Settled, Verdict};
 use reminders::Reminders;
+use rounds::Rounds;
 use starling_event::cut::Ballot;
 use starling_mutation::{self as mutation, Mutation};
 
@@ -63,12 +65,15 @@ pub(crate) struct Cuts {
     logs: BTreeMap<LogId, LogState>,
     leads: Leads,
     reminders: Reminders,
-    /// Idle logs whose next cuts are to be offered.
+    rounds: Rounds,
+    /// Idle logs whose next cuts are to be offered in the next round.
     fresh: BTreeSet<LogId>,
     /// The logs of the direct writes that storage has just been asked to apply.
     written: Vec<LogId>,
     /// The timer of each log that is not idle.
     timers: BTreeSet<(Instant, LogId)>,
+    /// The number of ordered writes in the queues of all logs.
+    queued: usize,
     /// The number of logs that are catching up.
     catching_up: usize,
     /// How many of those have a turn to copy a further page.
@@ -195,7 +200,7 @@ impl Cuts {
 
     /// When to call [`Self::handle_timeout`] next.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let offers_at = (!self.fresh.is_empty()).then(|| self.pace.offers_at());
+        let offers_at = self.next_round_at();
         let first = earlier(self.pace.poll_timeout(), offers_at);
         let first = earlier(first, self.reminders.poll_timeout());
         earlier(first, self.timers.first().map(|(at, _)| *at))
@@ -275,34 +280,13 @@ impl Cuts {
             return self.handle_survey(kernel, comparisons, answer);
         };
         let is_own = from == kernel.node();
-        match (&request, &answer) {
-            (
-                LogRequest::Prepare { .. } | LogRequest::Report { .. },
-                Some(LogAnswer::Report(report)),
-            ) if is_own => {
-                self.outputs.push_back(CutsOutput::Grew(log, report.position));
-            }
-            (
-                LogRequest::Decide { .. } | LogRequest::CatchUp { .. },
-                Some(LogAnswer::At(position)),
-            ) if is_own => {
-                self.reported = self.reported.max(position.up_to);
-                self.outputs.push_back(CutsOutput::Grew(log, *position));
-            }
-            (LogRequest::Decide { .. }, Some(LogAnswer::At(position))) => {
-                self.reminders.note_reached(from, log, position.cuts);
-            }
-            (LogRequest::Read { from, .. }, Some(LogAnswer::Page(page))) if *from < page.first => {
-                self.outputs.push_back(CutsOutput::Gap);
-            }
-            (LogRequest::Events { stamps, .. }, Some(LogAnswer::Events(events)))
-                if !is_own && events.is_empty() =>
-            {
-                let has_compared = comparisons.has_all(kernel);
-                self.update(kernel, log, |state, cx| state.miss(cx, stamps, has_compared));
-            }
-            _ => {}
-        }
+        // Ignore a report whose accepted cut has invalid events: this node might adopt that cut and apply them.
+        answer.take_if(|answer| {
+            let LogAnswer::Report(report) = answer else { return false };
+            let adoptable = report.accepted.as_ref().filter(|_| requester == Requester::Proposer);
+            !is_own && adoptable.is_some_and(|(_, cut)| !kernel.admit_cut(log, cut))
+        });
+        self.learn_from_answer(kernel, comparisons, (from, log), &request, answer.as_ref());
         match (requester, &request) {
             (Requester::Survey, _) => {
                 if let Some(LogAnswer::Report(report)) = answer {
@@ -329,6 +313,57 @@ impl Cuts {
         }
     }
 
+    /// Notes what an answer of the replica `from` says about `log`, whichever activity has asked.
+    fn learn_from_answer(
+        &mut self,
+        kernel: &Kernel,
+        comparisons: &Comparisons,
+        (from, log): (NodeId, LogId),
+        request: &LogRequest,
+        answer: Option<&LogAnswer>,
+    ) {
+        let is_own = from == kernel.node();
+        match (request, answer) {
+            (
+                LogRequest::Prepare { .. } | LogRequest::Report { .. },
+                Some(LogAnswer::Report(report)),
+            ) if is_own => {
+                self.outputs.push_back(CutsOutput::Grew(log, report.position));
+            }
+            (
+                LogRequest::Decide { .. } | LogRequest::CatchUp { .. },
+                Some(LogAnswer::At(position)),
+            )
+            | (_, Some(LogAnswer::Decided(position)))
+                if is_own =>
+            {
+                self.reported = self.reported.max(position.up_to);
+                self.reminders.note_reached(from, log, position.cuts);
+                self.outputs.push_back(CutsOutput::Grew(log, *position));
+            }
+            (LogRequest::Decide { .. }, Some(LogAnswer::At(position)))
+            | (_, Some(LogAnswer::Decided(position))) => {
+                self.reminders.note_reached(from, log, position.cuts);
+            }
+            // The attempt may have ended meanwhile, without telling this replica of the decision.
+            (LogRequest::AcceptAndDecide { .. }, Some(_)) => {
+                if let Some(reminder) = self.reminders.reminder(from, log) {
+                    self.ask(Requester::Reminder, reminder);
+                }
+            }
+            (LogRequest::Read { from, .. }, Some(LogAnswer::Page(page))) if *from < page.first => {
+                self.outputs.push_back(CutsOutput::Gap);
+            }
+            (LogRequest::Events { stamps, .. }, Some(LogAnswer::Events(events)))
+                if !is_own && events.is_empty() =>
+            {
+                let has_compared = comparisons.has_all(kernel);
+                self.update(kernel, log, |state, cx| state.miss(cx, stamps, has_compared));
+            }
+            _ => {}
+        }
+    }
+
     /// Handles storage's answer to a peer's request, and returns the answer to send to the peer.
     pub(crate) fn handle_served(
         &mut self,
@@ -341,11 +376,14 @@ impl Cuts {
             (LogRequest::Prepare { decided, .. }, LogAnswer::Report(report)) => {
                 Some((decided.0, report.position))
             }
-            (LogRequest::Decide { number, .. }, LogAnswer::At(position)) => {
+            (LogRequest::Decide { number, .. }, LogAnswer::At(position))
+            | (LogRequest::AcceptAndDecide { number, .. }, LogAnswer::Decided(position)) => {
                 Some((*number, *position))
             }
             (
-                LogRequest::Accept { number, .. } | LogRequest::Offer { number, .. },
+                LogRequest::Accept { number, .. }
+                | LogRequest::AcceptAndDecide { number, .. }
+                | LogRequest::Offer { number, .. },
                 LogAnswer::At(position),
             ) => Some((number.saturating_sub(1), *position)),
             (LogRequest::Advance { log, number }, LogAnswer::At(position)) => {
@@ -439,6 +477,10 @@ impl Cuts {
             // The keyspace was purged, or is being restored and gets its offsets from the backup.
             return self.update(kernel, log, |state, _| *state = LogState::default());
         };
+        if self.fresh.contains(&log) && self.can_offer(kernel, log, &replicas) {
+            // The next round will offer this cut, which is cheaper than asking for reports.
+            return;
+        }
         if kernel.features().has_cut_offers() {
             replicas.least = replicas.least.max(self.leads.least(log, report.promised));
         }
@@ -471,6 +513,7 @@ impl Cuts {
         let state = self.logs.entry(log).or_default();
         let before = state.poll_timeout();
         let was_waiting = state.is_catching_up(CatchUp::is_waiting);
+        self.queued -= state.queue.len();
         self.with_turn -= usize::from(state.is_catching_up(CatchUp::has_turn));
         self.catching_up -= usize::from(matches!(state.activity, Activity::CatchingUp(_)));
         self.rejoining -= usize::from(matches!(state.activity, Activity::Rejoining(_)));
@@ -483,6 +526,7 @@ impl Cuts {
             may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
             degraded: &kernel.degraded,
             has_cut_link: kernel.cut_link_ends.contains(&kernel.node()),
+            has_deciding_votes: kernel.features().has_deciding_votes(),
             has_news: false,
             is_urgent: false,
             leads: &mut self.leads,
@@ -492,6 +536,10 @@ impl Cuts {
         };
         change(state, &mut cx);
         state.invariants();
+        self.queued += state.queue.len();
+        if !matches!(state.activity, Activity::Proposing(_)) {
+            self.rounds.note_ended(log);
+        }
         if cx.has_news {
             self.pace.note_unfinished(kernel, log.keyspace);
         }
@@ -546,7 +594,16 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
     let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
     // Comparing with a majority is enough: each cut was accepted by at least one of its members.
     let is_compared = comparisons.meets(kernel, &quorum);
-    Some(Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) })
+    let keyspace = kernel.keyspaces.get_id(log.keyspace)?;
+    let is_ordered_only = keyspace.settings.conditional_only && !keyspace.is_importing();
+    Some(Replicas {
+        quorum,
+        others,
+        turn,
+        is_compared,
+        is_ordered_only,
+        least: least_ballot(kernel),
+    })
 }
 
 /// How many available home replicas come before this node in the order of proposers.

@@ -1,4 +1,5 @@
-//! Offers a cut as soon as a log has new events, if this node made the log's previous cut.
+//! Offers a cut when a log has new events, if this node made the log's previous cut. `rounds.rs` decides
+//! how soon.
 //!
 //! Offers only reduce latency: the next periodic survey finds any event that was not offered.
 
@@ -6,8 +7,9 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Event, LogId, Mode};
 
 use super::attempt::OfferPlan;
-use super::log::Activity;
+use super::log::{Activity, LogState, Replicas};
 use super::{Cuts, least_ballot, proposers_before, replicas_of};
+use crate::clock::instant::Instant;
 use crate::clock::stamps::Stamps;
 use crate::local::storage::StorageRequest;
 use crate::repair::anti_entropy::comparing::Comparisons;
@@ -27,7 +29,16 @@ impl Cuts {
 
     /// Whether [`Self::make_offers`] has anything to do.
     pub(crate) fn may_offer(&self, kernel: &Kernel) -> bool {
-        !self.written.is_empty() || (!self.fresh.is_empty() && self.pace.may_offer(kernel.now.mono))
+        !self.written.is_empty() || self.is_round_due(kernel.now.mono)
+    }
+
+    /// When the next round of offers begins, if any log waits for it.
+    pub(super) fn next_round_at(&self) -> Option<Instant> {
+        (!self.fresh.is_empty()).then(|| self.rounds.next_at(self.queued))
+    }
+
+    fn is_round_due(&self, now: Instant) -> bool {
+        self.next_round_at().is_some_and(|at| at <= now)
     }
 
     /// Offers cuts for the writes that storage has just been asked to apply, and for the queued
@@ -47,15 +58,20 @@ impl Cuts {
                 self.pace.hurry(kernel);
             }
         }
-        if self.fresh.is_empty() || !self.pace.try_begin_offers(kernel.now.mono) {
+        let now = kernel.now.mono;
+        if !self.is_round_due(now) {
             return;
         }
         stamps.renew_bound_if_due(kernel);
-        for log in std::mem::take(&mut self.fresh) {
-            if !self.offer(kernel, comparisons, log) {
+        let mut logs = std::mem::take(&mut self.fresh);
+        logs.retain(|&log| {
+            let is_offered = self.offer(kernel, comparisons, log);
+            if !is_offered {
                 self.pace.hurry(kernel);
             }
-        }
+            is_offered
+        });
+        self.rounds.begin(now, logs, self.pace.offer_pause_ms(now));
     }
 
     /// Notes that a log has new events. Returns whether they can be offered, either now or after
@@ -71,19 +87,25 @@ impl Cuts {
         true
     }
 
+    /// Whether this node is in a position to offer the next cut of a log to these replicas.
+    pub(super) fn can_offer(&self, kernel: &Kernel, log: LogId, replicas: &Replicas) -> bool {
+        let own = kernel.node();
+        kernel.is_sound()
+            && self.pace.is_eager(kernel, log.keyspace)
+            && self.leads.may_offer(log)
+            && replicas.turn == 0
+            && OfferPlan::suits(own, &replicas.quorum)
+            && replicas.quorum.is_met(|node| node == own || replicas.others.contains(&node))
+    }
+
     /// Tries to start an offer for a log, and returns whether it did.
     fn offer(&mut self, kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> bool {
-        let is_ready = kernel.is_sound() && self.pace.is_eager(kernel, log.keyspace);
-        let now_ms = kernel.time.cluster.now_ms(kernel.now.mono.0).filter(|_| is_ready);
+        let now_ms = kernel.time.cluster.now_ms(kernel.now.mono.0);
         let Some((now_ms, replicas)) = now_ms.zip(replicas_of(kernel, comparisons, log)) else {
             return false;
         };
-        let own = kernel.node();
-        if self.logs.get(&log).is_some_and(|state| !state.is_idle())
-            || replicas.turn > 0
-            || !OfferPlan::suits(own, &replicas.quorum)
-            || !replicas.quorum.is_met(|node| node == own || replicas.others.contains(&node))
-        {
+        let is_idle = self.logs.get(&log).is_none_or(LogState::is_idle);
+        if !is_idle || !self.can_offer(kernel, log, &replicas) {
             return false;
         }
         let Some(position) = self.leads.take(log).filter(|it| least_ballot(kernel) <= it.ballot)

@@ -33,8 +33,6 @@ pub(crate) struct Pace {
     lag: Lag,
     /// The writes of awaited keyspaces.
     traffic: Traffic,
-    /// The earliest time for the next offers.
-    offers_at: Instant,
     /// Until this time, surveys stay frequent instead of relying on offers.
     hurried_until: Instant,
     /// There may be events that are in no cut.
@@ -120,22 +118,9 @@ impl Pace {
             && self.traffic.is_light(kernel.now.mono, kernel.limits.offer_writes_per_second)
     }
 
-    /// When the next offers may begin.
-    pub(super) fn offers_at(&self) -> Instant {
-        self.offers_at
-    }
-
-    pub(super) fn may_offer(&self, now: Instant) -> bool {
-        self.offers_at <= now
-    }
-
-    /// Returns whether offers may begin now, and if so, schedules the pause before the next ones.
-    pub(super) fn try_begin_offers(&mut self, now: Instant) -> bool {
-        let is_due = self.may_offer(now);
-        if is_due {
-            self.offers_at = now.plus_ms(self.traffic.pause_ms(now));
-        }
-        is_due
+    /// The least time between two rounds of offers, in milliseconds.
+    pub(super) fn offer_pause_ms(&self, now: Instant) -> u64 {
+        self.traffic.pause_ms(now)
     }
 
     /// Schedules a survey for when the stamp of a new event will have been closed.
@@ -167,7 +152,6 @@ impl Pace {
 
     /// Notes that an ordered write waits for a cut of this keyspace.
     pub(super) fn note_queued(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
-        self.traffic.note_conditional(kernel.now.mono);
         self.demand.note_local(kernel, keyspace);
         self.note_news(kernel.now.mono);
         self.note_activity(kernel);

@@ -135,6 +135,10 @@ impl Queue {
         self.0.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     /// The stamp of the first write.
     pub(super) fn oldest(&self) -> Option<Stamp> {
         self.0.first().map(|queued| queued.stamped.write.first())

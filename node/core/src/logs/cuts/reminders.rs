@@ -1,7 +1,7 @@
-//! [`Reminders`]: tells replicas of decided cuts with batches or expiries until they have them.
+//! [`Reminders`]: repeats the decision on a cut with ordered writes until every replica has the cut.
 //!
-//! Such events get no hints. Without this, a replica that has missed the last cut of an idle log would
-//! learn of it only from the next round of floors.
+//! The events of ordered writes reach a replica only with their cut. Without reminders, a replica that has
+//! missed the last cut of an idle log would learn of it only from the next round of floors.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +38,12 @@ impl Reminders {
         }
     }
 
+    /// The reminder for `node` about a log, if it is owed one.
+    pub(super) fn reminder(&self, node: NodeId, log: LogId) -> Option<ReplicaRequest> {
+        let &(number, ballot) = self.owed.get(&(node, log))?;
+        Some(ReplicaRequest::new(node, LogRequest::Decide { log, number, ballot }))
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.next_at
     }
@@ -51,10 +57,7 @@ impl Reminders {
         self.owed
             .retain(|&(node, log), _| kernel.own_homes_of(log).is_some_and(|it| it.contains(node)));
         self.next_at = (!self.owed.is_empty()).then(|| now.plus_ms(INTERVAL_MS));
-        let there = self.owed.iter().filter(|((node, _), _)| kernel.membership.is_reachable(*node));
-        let remind = |(&(node, log), &(number, ballot))| {
-            ReplicaRequest::new(node, LogRequest::Decide { log, number, ballot })
-        };
-        there.map(remind).collect()
+        let there = self.owed.keys().filter(|(node, _)| kernel.membership.is_reachable(*node));
+        there.filter_map(|&(node, log)| self.reminder(node, log)).collect()
     }
 }

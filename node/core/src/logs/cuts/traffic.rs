@@ -1,4 +1,4 @@
-//! [`Traffic`]: how many writes this replica has had lately, and whether offers get in their way.
+//! [`Traffic`]: how many plain writes this replica has had lately, and whether offers get in their way.
 //!
 //! It is only about speed. An offer for each write costs more than a cut for many, and it closes the
 //! log at once, so that a write with a smaller stamp that is still on its way has to get a new one.
@@ -19,7 +19,6 @@ const PAUSE_MS_MAX: u64 = 4;
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     plain: u64,
-    conditional: u64,
     overtaken: u64,
 }
 
@@ -38,10 +37,6 @@ impl Traffic {
         self.at(now).plain += 1;
     }
 
-    pub(super) fn note_conditional(&mut self, now: Instant) {
-        self.at(now).conditional += 1;
-    }
-
     /// A write has come after an offer had closed its log.
     pub(super) fn note_overtaken(&mut self, now: Instant) {
         self.at(now).overtaken += 1;
@@ -53,18 +48,18 @@ impl Traffic {
 
     /// Whether plain writes are below the rate `per_second`, and offers seldom overtake them.
     pub(super) fn is_light(&self, now: Instant, per_second: u64) -> bool {
-        self.contended_until <= now && self.rate(now, |it| it.plain) < per_second
+        self.contended_until <= now && self.rate(now) < per_second
     }
 
     /// How long offers wait for more writes, in milliseconds.
     pub(super) fn pause_ms(&self, now: Instant) -> u64 {
-        (self.rate(now, |it| it.plain + it.conditional) / RATE_PER_MS).min(PAUSE_MS_MAX)
+        (self.rate(now) / RATE_PER_MS).min(PAUSE_MS_MAX)
     }
 
     /// Per second, by the busier of the last two periods.
-    fn rate(&self, now: Instant, count: impl Fn(&Counts) -> u64) -> u64 {
+    fn rate(&self, now: Instant) -> u64 {
         let is_recent = now < self.until.plus_ms(PERIOD_MS);
-        if is_recent { count(&self.counts).max(count(&self.before)) * 1000 / PERIOD_MS } else { 0 }
+        if is_recent { self.counts.plain.max(self.before.plain) * 1000 / PERIOD_MS } else { 0 }
     }
 
     fn at(&mut self, now: Instant) -> &mut Counts {

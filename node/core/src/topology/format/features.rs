@@ -252,6 +252,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// A replica applies the events of any decided cut from its vote, and its vote can decide a cut.
+    pub const fn has_deciding_votes(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's retries.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format

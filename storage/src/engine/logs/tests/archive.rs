@@ -68,7 +68,7 @@ pub(super) fn cut_all(storage: &mut Storage, up_to: u64) -> Result<(), Error> {
     storage.close(up_to);
     loop {
         let join = LogRequest::Prepare { log, ballot, decided: Default::default() };
-        let answer = storage.serve_logs(&[join])?.remove(0);
+        let answer = storage.serve_logs(&[join], 0, |_| {})?.remove(0);
         let LogAnswer::Report(report) = answer else { panic!("{answer:?}") };
         if report.pending.is_empty() {
             return Ok(());
@@ -76,9 +76,9 @@ pub(super) fn cut_all(storage: &mut Storage, up_to: u64) -> Result<(), Error> {
         let (number, events, writes) = (report.position.cuts + 1, report.pending, Vec::new());
         let propose =
             LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
-        storage.serve_logs(&[propose])?;
+        storage.serve_logs(&[propose], 0, |_| {})?;
         storage.sync()?;
-        storage.serve_logs(&[LogRequest::Decide { log, number, ballot }])?;
+        storage.serve_logs(&[LogRequest::Decide { log, number, ballot }], 0, |_| {})?;
         storage.sync()?;
     }
 }

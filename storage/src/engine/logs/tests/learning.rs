@@ -90,7 +90,7 @@ fn follow(learner: &mut Storage, source: &mut Storage, first: u64) -> Result<(),
         }
         let copies = page.events.iter().map(|(event, _)| copy_of(event, Provenance::Log));
         learner.commit(copies.collect(), Sync::Later, HOUR_MS)?;
-        learner.serve_logs(&[LogRequest::CatchUp { log: LOG, page, votes_from: 0 }])?;
+        learner.serve_logs(&[LogRequest::CatchUp { log: LOG, page, votes_from: 0 }], 0, |_| {})?;
         while learner.work(HOUR_MS)? == Progress::Did {}
     }
 }

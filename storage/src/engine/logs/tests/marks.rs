@@ -45,7 +45,9 @@ fn a_write_with_a_new_stamp_is_not_hidden_if_a_merge_has_dropped_another_before_
     let (ballot, writes) = (Ballot { round: 1, node: NodeId(1) }, Vec::new());
     let propose =
         LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
-    let LogAnswer::Proposed { cut, .. } = storage.serve_logs(&[propose]).unwrap().remove(0) else {
+    let LogAnswer::Proposed { cut, .. } =
+        storage.serve_logs(&[propose], 0, |_| {}).unwrap().remove(0)
+    else {
         panic!("no cut is made")
     };
     assert_eq!(cut.events[2], (stamp(30), Marks::AGAIN));

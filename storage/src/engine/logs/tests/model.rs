@@ -247,7 +247,7 @@ impl Run {
     }
 
     fn ask(&mut self, request: LogRequest) -> Result<LogAnswer, Error> {
-        let answer = self.storage().serve_logs(&[request])?.remove(0);
+        let answer = self.storage().serve_logs(&[request], 0, |_| {})?.remove(0);
         // What cannot be read is refused.
         if self.disk.is_crashed() { Err(Error::Poisoned) } else { Ok(answer) }
     }

@@ -82,7 +82,7 @@ fn a_decision_that_comes_with_its_vote_shows_only_what_is_on_disk() {
         Write::Apply { event: event("a", 10), provenance: Provenance::Write, mode: Mode::Direct };
     storage.commit(vec![write], Sync::Later, 1).unwrap();
     let decide = LogRequest::Decide { log: LOG, number: 2, ballot: ballot(1) };
-    storage.serve_logs(&[offer(&[10], None, false), decide]).unwrap();
+    storage.serve_logs(&[offer(&[10], None, false), decide], 0, |_| {}).unwrap();
     assert!(!storage.owes_sync());
     assert_eq!(log(&storage), [(0, 10, Marks::NONE)]);
 }

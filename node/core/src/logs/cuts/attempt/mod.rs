@@ -58,6 +58,10 @@ use crate::logs::log_link::ReplicaRequest;
 use offer::Offer;
 pub use offer::OfferPlan;
 
+/// How long an attempt waits for the remaining answers, in milliseconds: for reports when a majority would
+/// do, and for an acceptance when one replica has declined an offer.
+pub const GRACE_MS: u64 = 20;
+
 /// The parameters of an attempt.
 #[derive(Clone, Debug)]
 pub struct AttemptPlan {
@@ -88,6 +92,8 @@ pub struct AttemptPlan {
     pub stands_back: bool,
     /// The latest cut that an earlier attempt of this node has put to the vote without success.
     pub undecided: Option<UndecidedCut>,
+    /// See [`Features::has_deciding_votes`](crate::format::Features::has_deciding_votes).
+    pub has_deciding_votes: bool,
 }
 
 /// The outcomes of the ordered writes in a cut that was put to the vote, but not seen to be decided.
@@ -159,8 +165,12 @@ struct Progress {
     /// The replica's next offset, if it has copied the start of this cut from a replica that knew
     /// the cut to be decided.
     copied_to: Option<u64>,
-    /// The replica has accepted the cut. After the decision: the replica has the cut in its log.
-    has_cut: bool,
+    /// The replica has accepted the cut.
+    has_accepted: bool,
+    /// The replica was asked for a vote that decides the cut, and has not answered yet.
+    is_deciding: bool,
+    /// The replica has the cut in its log.
+    has_logged: bool,
     /// The request to accept the cut, or to add it to the log, has failed.
     has_failed: bool,
     /// The events of the cut that the replica lacks, while this node reads them in order to send
@@ -197,6 +207,10 @@ pub struct Attempt {
     outcomes: Vec<(Stamp, ConditionOutcome)>,
     /// Set if the cut is offered.
     offer: Option<Offer>,
+    /// See [`AttemptPlan::has_deciding_votes`].
+    has_deciding_votes: bool,
+    /// A majority has accepted the cut. This stays true however the attempt ends.
+    has_majority: bool,
     /// See [`Attempt::is_undeliverable`].
     is_undeliverable: bool,
     /// See [`Attempt::repeated`].
@@ -267,6 +281,8 @@ impl Attempt {
             cut: Cut::default(),
             outcomes: Vec::new(),
             offer: None,
+            has_deciding_votes: plan.has_deciding_votes,
+            has_majority: false,
             is_undeliverable: false,
             repeated: Vec::new(),
             logged: None,
@@ -333,8 +349,8 @@ impl Attempt {
         self.number - 1
     }
 
-    /// The outcomes of the ordered writes, by stamp. They are valid only once the attempt has ended
-    /// with [`End::Decided`]. A write that is not listed was not evaluated.
+    /// The outcomes of the ordered writes, by stamp. They are valid only once [`Self::may_answer`]
+    /// holds. A write that is not listed was not evaluated.
     pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
         &self.outcomes
     }
@@ -368,20 +384,30 @@ impl Attempt {
             .then(|| (self.next + at as u64 + further, Annotation::of(&own[0].attributes).revision))
     }
 
-    /// The hints to store: each event of an ordered write in the cut, for each replica that was
-    /// unreachable.
+    /// The hints to store if the cut is decided: each event of an ordered write in the cut, for each
+    /// replica that was unreachable.
     pub fn missed(&self) -> impl Iterator<Item = (NodeId, &Event)> {
         let is_away = |node: &NodeId| *node != self.own && !self.is(*node, |it| it.is_asked);
-        let away = self.quorum.homes().iter().filter(is_away);
+        let away = self.quorum.homes().iter().filter(is_away).filter(|_| self.has_majority);
         away.flat_map(|node| self.cut.conditional.iter().map(move |event| (node, event)))
     }
 
-    /// For a decided cut whose events get no hints: the replicas that have not confirmed it, each
-    /// with the cut's number and ballot.
+    /// The replicas to remind of the cut if it is decided, each with the cut's number and ballot. These
+    /// are the replicas that have not confirmed its ordered writes, or have not been told of the decision.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (NodeId, (u64, Ballot))> {
-        let is_unhinted = crate::logs::log_link::is_kept_by_voters(&self.cut);
-        let unconfirmed = self.replicas.iter().filter(move |(_, it)| is_unhinted && !it.has_cut);
+        let has_writes = !self.cut.conditional.is_empty();
+        let is_owed = move |it: &Progress| !it.has_logged && (has_writes || it.is_deciding);
+        let unconfirmed =
+            self.replicas.iter().filter(move |(_, it)| self.has_majority && is_owed(it));
         unconfirmed.map(|(node, _)| (*node, (self.number, self.ballot)))
+    }
+
+    /// Whether the attempt needs the answer to one of its requests. The other replicas need not confirm
+    /// a cut without events of ordered writes, because no client waits for them.
+    pub fn awaits_answer(&self, request: &ReplicaRequest) -> bool {
+        request.to == self.own
+            || !matches!(request.body, LogRequest::Decide { .. })
+            || !self.cut.conditional.is_empty()
     }
 
     /// Lets the ordered writes be evaluated as of `ttl_ms`, unless storage has them already. Values
@@ -442,9 +468,12 @@ impl Attempt {
                     _ => self.handle_silence(now, from),
                 }
             }
-            (LogRequest::Draft { ballot, number, .. }, answer)
-                if (*ballot, *number) == (self.ballot, self.number)
-                    && self.phase == Phase::Drafting =>
+            (
+                LogRequest::Draft { ballot, number, .. }
+                | LogRequest::DraftAndAccept { ballot, number, .. },
+                answer,
+            ) if (*ballot, *number) == (self.ballot, self.number)
+                && self.phase == Phase::Drafting =>
             {
                 self.handle_draft(answer);
             }
@@ -455,12 +484,16 @@ impl Attempt {
             }
             (
                 LogRequest::Accept { ballot, number, .. }
+                | LogRequest::AcceptAndDecide { ballot, number, .. }
                 | LogRequest::Offer { ballot, number, .. },
                 answer,
-            ) if (*ballot, *number) == (self.ballot, self.number)
-                && self.phase == Phase::Voting =>
-            {
+            ) if (*ballot, *number) == (self.ballot, self.number) => {
+                let was_declined = self.is_declined();
                 self.handle_vote(from, answer);
+                if self.is_declined() && !was_declined {
+                    // A refusal needs no sync, so it usually overtakes the other replica's acceptance.
+                    self.grace = now.plus_ms(GRACE_MS);
+                }
             }
             (LogRequest::Events { stamps, .. }, answer) => {
                 let events = match answer {
@@ -477,14 +510,7 @@ impl Attempt {
             (LogRequest::Decide { number, .. }, answer)
                 if *number == self.number && self.phase == Phase::Deciding =>
             {
-                let position = match answer {
-                    Some(LogAnswer::At(at)) if *number <= at.cuts => Some(at),
-                    _ => None,
-                };
-                if is_own {
-                    self.logged = position;
-                }
-                self.handle_logged(from, position.is_some());
+                self.handle_decision(from, answer.as_ref());
             }
             _ => {}
         }
@@ -532,7 +558,9 @@ impl Attempt {
             Phase::AskingNewest { .. } | Phase::Making { .. } => {
                 assert!(self.has_quorum_of_reports());
             }
-            Phase::Voting => assert!(own.has_cut || self.is_offer(), "one ballot names one cut"),
+            Phase::Voting => {
+                assert!(own.has_accepted || self.is_offer(), "one ballot names one cut");
+            }
             Phase::Deciding => assert!(!own.has_failed),
         }
     }

@@ -5,17 +5,21 @@
 //! promised the ballot for this one, and had accepted nothing for this one. Instead of sending a
 //! report, each replica checks before it accepts that it has nothing to add to the cut.
 //!
+//! The replicas of a log that takes only ordered writes never have anything to add. In such a log this
+//! node *votes first*, so that the vote of any other replica decides the cut.
+//!
 //! Invariants:
 //!
 //! - This node and any one other replica form a majority. So a cut that any replica has accepted is
 //!   complete, and the next proposer can adopt it like any other cut.
-//! - This node accepts the cut only after another replica has.
+//! - If the log takes plain writes, this node accepts the cut only after another replica has.
 //! - The caller makes no other cut with this number in this ballot: see `leads.rs`.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Cut, Draft, LogAnswer, LogId, LogPosition, LogRequest, StampedWrite};
 
 use super::{Attempt, CutInputs, End, Phase, Progress};
@@ -35,9 +39,7 @@ pub struct OfferPlan {
     pub quorum: Quorum,
     /// The reachable home replicas, not including this node.
     pub others: Vec<NodeId>,
-    /// When the offer gives up if one replica has declined and none has accepted.
-    pub grace: Instant,
-    /// When the offer gives up in any case.
+    /// When the offer gives up.
     pub deadline: Instant,
     /// Ordered writes to be evaluated, in stamp order.
     pub writes: Vec<StampedWrite>,
@@ -45,6 +47,10 @@ pub struct OfferPlan {
     pub up_to_max: Stamp,
     /// This node has compared its data with a majority since it last found a gap in a log.
     pub is_compared: bool,
+    /// Every event of the log has come through a cut.
+    pub is_ordered_only: bool,
+    /// See [`AttemptPlan::has_deciding_votes`](super::AttemptPlan::has_deciding_votes).
+    pub has_deciding_votes: bool,
 }
 
 /// The state that an offer needs beyond that of an ordinary attempt.
@@ -65,6 +71,15 @@ impl OfferPlan {
         let mut others = quorum.homes().iter().filter(|&node| node != own);
         others.all(|other| quorum.is_met(|node| node == own || node == other))
     }
+
+    /// Whether this node accepts the cut before any other replica has checked it. It must then have
+    /// every event that the writes depend on, which is not certain after a gap in a log.
+    fn votes_first(&self) -> bool {
+        (self.is_ordered_only || mutation::is(Mutation::VoteFirstAnywhere))
+            && self.is_compared
+            && self.has_deciding_votes
+            && !self.writes.is_empty()
+    }
 }
 
 impl Attempt {
@@ -73,7 +88,8 @@ impl Attempt {
     /// # Panics
     /// If [`OfferPlan::suits`] does not hold for the plan.
     pub fn offer(plan: OfferPlan) -> Self {
-        let OfferPlan { own, log, position, quorum, others, grace, deadline, .. } = plan;
+        let votes_first = plan.votes_first();
+        let OfferPlan { own, log, position, quorum, others, deadline, .. } = plan;
         let OfferPlan { writes, up_to_max, is_compared: compared, .. } = plan;
         assert!(OfferPlan::suits(own, &quorum));
         let progress = |node| {
@@ -96,16 +112,23 @@ impl Attempt {
             inputs: CutInputs { writes: writes.clone(), ..CutInputs::default() },
             cut: Cut::default(),
             outcomes: Vec::new(),
-            offer: Some(Offer { after: position, ..Offer::default() }),
+            offer: Some(Offer { after: position, is_joined: votes_first, ..Offer::default() }),
+            has_deciding_votes: plan.has_deciding_votes,
+            has_majority: false,
             is_undeliverable: false,
             repeated: Vec::new(),
             logged: None,
-            grace,
+            grace: deadline,
             deadline,
             phase: Phase::Drafting,
             outputs: VecDeque::new(),
         };
-        attempt.ask(own, LogRequest::Draft { log, ballot, number, up_to_max, writes, compared });
+        let request = if votes_first {
+            LogRequest::DraftAndAccept { log, ballot, number, up_to_max, writes }
+        } else {
+            LogRequest::Draft { log, ballot, number, up_to_max, writes, compared }
+        };
+        attempt.ask(own, request);
         attempt
     }
 
@@ -128,11 +151,13 @@ impl Attempt {
         self.cut = cut;
         self.phase = Phase::Voting;
         self.offer = self.offer.take().map(|offer| Offer { newest, ..offer });
+        self.progress(self.own).has_accepted = self.offer.as_ref().is_some_and(|it| it.is_joined);
         for to in self.nodes(|it| it.is_asked) {
             self.send_cut(to, Vec::new());
         }
         if self.quorum.is_met(|node| node == self.own) {
             self.join_offer();
+            self.count();
         }
     }
 
@@ -141,24 +166,11 @@ impl Attempt {
         let Some(offer) = self.offer.as_mut().filter(|offer| !offer.is_joined) else { return };
         offer.is_joined = true;
         self.send_cut(self.own, Vec::new());
-        if self.decides_with_vote() {
-            let log = self.log;
-            let number = self.number;
-            let ballot = self.ballot;
-            self.ask(self.own, LogRequest::Decide { log, number, ballot });
-        }
-    }
-
-    /// Whether this node's storage gets the decision together with the cut, which is possible
-    /// because its vote completes the majority. A cut with conditional events cannot take that
-    /// shortcut: the events would be applied before the vote.
-    pub(super) fn decides_with_vote(&self) -> bool {
-        self.is_offer() && self.cut.conditional.is_empty()
     }
 
     /// Whether a replica has declined the offer, and none has accepted it.
     pub(super) fn is_declined(&self) -> bool {
-        self.offer.as_ref().is_some_and(|offer| !offer.is_joined)
-            && self.replicas.values().any(|it| it.is_asked && it.has_failed)
+        let others = || self.replicas.values().filter(|it| it.is_asked);
+        self.is_offer() && others().any(|it| it.has_failed) && !others().any(|it| it.has_accepted)
     }
 }

@@ -234,6 +234,7 @@ impl World {
             is_compared: true,
             stands_back: self.random.random_bool(0.2),
             undecided: None,
+            has_deciding_votes: true,
         };
         self.attempts[node] = Some(Attempt::new(plan));
     }
@@ -372,6 +373,7 @@ fn one_replica_needs_nobody() {
         is_compared: true,
         stands_back: false,
         undecided: None,
+        has_deciding_votes: true,
     };
     let mut replica = Replica { closed: up_to, pending: [stamp(3)].into(), ..Replica::default() };
     let mut end = |plan| {
@@ -416,6 +418,7 @@ fn with_conditional_write() -> Attempt {
         is_compared: true,
         stands_back: false,
         undecided: None,
+        has_deciding_votes: true,
     })
 }
 
@@ -501,6 +504,7 @@ fn a_cut_passes_an_event_that_nobody_can_deliver() {
             is_compared: true,
             stands_back,
             undecided: None,
+            has_deciding_votes: true,
         });
         let join = next(&mut attempt);
         for node in [1, 2] {
@@ -546,6 +550,7 @@ fn a_refused_replica_takes_a_higher_round() {
         is_compared: true,
         stands_back: false,
         undecided: None,
+        has_deciding_votes: true,
     });
     let asked = attempt.poll_output().unwrap().body;
     assert!(
@@ -573,6 +578,7 @@ fn a_report_for_a_watermark_does_not_end_an_attempt() {
         is_compared: true,
         stands_back: false,
         undecided: None,
+        has_deciding_votes: true,
     });
     let request = LogRequest::Prepare { log: LOG, ballot, decided: (0, Ballot::default()) };
     attempt.handle_answer(now, own, &request, Some(replica.serve(&request)));
@@ -617,6 +623,7 @@ fn cut_with_witness(answer: &LogAnswer, held: &[Stamp]) -> Vec<(Stamp, Marks)> {
         is_compared: true,
         stands_back: false,
         undecided: None,
+        has_deciding_votes: true,
     });
     let mut replicas = [voter.clone(), voter, witness];
     while let Some(ReplicaRequest { to, copies, body: request, .. }) = attempt.poll_output() {

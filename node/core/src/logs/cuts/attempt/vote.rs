@@ -1,22 +1,27 @@
 //! The second phase of an attempt: a majority accepts the cut, and then all add it to their logs.
+//!
+//! A vote that completes the majority is a *deciding vote*. The replica that casts it knows that the
+//! cut is decided, so it stores the vote and the cut's events with one sync. Peers are asked for such
+//! votes only on cuts with ordered writes. Every other replica is told of the decision afterwards.
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Cut, Event, LogAnswer, LogRequest};
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Cut, Event, LogAnswer, LogPosition, LogRequest};
 
-use super::{Attempt, End, Phase};
+use super::{Attempt, End, Phase, Progress};
 use crate::base::limits::LOG_BYTES_MAX;
-use crate::logs::log_link::{ReplicaRequest, is_kept_by_voters};
+use crate::logs::log_link::ReplicaRequest;
 
 impl Attempt {
     /// The cut is accepted here: asks those that have reported to accept it too.
     pub(super) fn propose(&mut self, cut: Cut) {
         self.phase = Phase::Voting;
         self.cut = cut;
-        self.progress(self.own).has_cut = true;
+        self.progress(self.own).has_accepted = true;
         for progress in self.replicas.values_mut() {
-            progress.has_cut |= progress.copied_to.is_some();
+            progress.has_accepted |= progress.copied_to.is_some();
         }
-        for to in self.nodes(|it| it.report.is_some() && !it.has_cut) {
+        for to in self.nodes(|it| it.report.is_some() && !it.has_accepted) {
             self.send_cut(to, Vec::new());
         }
         self.count();
@@ -24,21 +29,62 @@ impl Attempt {
 
     pub(super) fn send_cut(&mut self, to: NodeId, copies: Vec<Event>) {
         let (log, ballot, number, cut) = (self.log, self.ballot, self.number, self.cut.clone());
-        let request = match &self.offer {
-            Some(offer) if to != self.own => {
-                let newest = offer.newest.clone();
-                LogRequest::Offer { log, ballot, number, cut, newest, has_predecessor: false }
-            }
-            _ => LogRequest::Accept { log, ballot, number, cut },
+        // The receiver sets this field: only it knows whether its disk replaces a lost one.
+        let has_predecessor = false;
+        let request = if self.should_decide_with_vote(to) {
+            self.progress(to).is_deciding = true;
+            LogRequest::AcceptAndDecide { log, ballot, number, cut, has_predecessor }
+        } else if let Some(offer) = &self.offer {
+            let newest = offer.newest.clone();
+            LogRequest::Offer { log, ballot, number, cut, newest, has_predecessor }
+        } else {
+            LogRequest::Accept { log, ballot, number, cut }
         };
         self.outputs.push_back(ReplicaRequest::with(to, copies, request));
     }
 
+    /// Whether a replica is asked to add the cut to its log together with its vote.
+    fn should_decide_with_vote(&self, voter: NodeId) -> bool {
+        let completes_majority =
+            self.quorum.is_met(|node| node == voter || self.is(node, |it| it.has_accepted));
+        if voter == self.own {
+            return completes_majority;
+        }
+        // Until this node has voted, the other replicas must be able to decline an offer.
+        let is_decisive = completes_majority && self.is(self.own, |it| it.has_accepted);
+        // A deciding vote holds up the replica's writer until it is synced. That is worthwhile only
+        // if clients wait for the cut.
+        let has_ordered_writes = !self.outcomes.is_empty() || !self.cut.conditional.is_empty();
+        (is_decisive || mutation::is(Mutation::DecideAlone))
+            && has_ordered_writes
+            && self.has_deciding_votes
+    }
+
+    /// A replica has answered the request for its vote.
     pub(super) fn handle_vote(&mut self, from: NodeId, answer: Option<LogAnswer>) {
+        let was_deciding = std::mem::take(&mut self.progress(from).is_deciding);
+        match (&self.phase, answer) {
+            (Phase::Voting, Some(LogAnswer::Decided(position))) => {
+                self.note_logged(from, position);
+                self.progress(from).has_accepted = true;
+                self.count();
+            }
+            (Phase::Voting, answer) => self.handle_ordinary_vote(from, answer),
+            (Phase::Deciding, Some(LogAnswer::Decided(position))) => {
+                self.note_logged(from, position);
+                self.end_if_logged();
+            }
+            // The others have decided the cut without this vote.
+            (Phase::Deciding, _) if was_deciding => self.send_decision(from),
+            _ => {}
+        }
+    }
+
+    fn handle_ordinary_vote(&mut self, from: NodeId, answer: Option<LogAnswer>) {
         let is_being_sent = self.progress(from).lacking.is_some();
         match answer {
             Some(LogAnswer::Accepted) => {
-                self.progress(from).has_cut = true;
+                self.progress(from).has_accepted = true;
                 self.join_offer();
                 self.count();
             }
@@ -79,39 +125,74 @@ impl Attempt {
         }
     }
 
-    fn has_majority(&self) -> bool {
-        self.quorum.is_met(|node| self.is(node, |it| it.has_cut))
-    }
-
     /// Ends the vote once a majority has accepted the cut.
-    fn count(&mut self) {
-        if !self.has_majority() {
+    pub(super) fn count(&mut self) {
+        if !self.quorum.is_met(|node| self.is(node, |it| it.has_accepted)) {
             return;
         }
         self.phase = Phase::Deciding;
-        let (log, number, ballot) = (self.log, self.number, self.ballot);
-        let is_told = self.decides_with_vote();
-        for (&to, progress) in &mut self.replicas {
-            // A replica that has not accepted the cut may lack earlier ones, and gets it by catching up.
-            let has_copies = to != self.own && is_kept_by_voters(&self.cut);
-            (progress.has_cut, progress.has_failed) = (false, false);
-            if progress.is_asked || (to == self.own && !is_told) {
-                let copies = self.cut.conditional.clone();
-                let request = LogRequest::Decide { log, number, ballot };
-                self.outputs.push_back(ReplicaRequest { to, copies, has_copies, body: request });
+        self.has_majority = true;
+        for progress in self.replicas.values_mut() {
+            progress.has_failed = false;
+        }
+        for to in self.nodes(|it| !it.has_logged && !it.is_deciding) {
+            if to == self.own || self.is(to, |it| it.is_asked) {
+                self.send_decision(to);
             }
+        }
+        self.end_if_logged();
+    }
+
+    /// Tells a replica that the cut is decided. A replica that has not accepted the cut may lack
+    /// earlier ones too, and gets them all by catching up.
+    fn send_decision(&mut self, to: NodeId) {
+        let (log, number, ballot) = (self.log, self.number, self.ballot);
+        // This node applies the events with a separate write, so that it notices a full disk.
+        let has_copies = to != self.own && (self.has_deciding_votes || !self.gets_hints());
+        let copies = self.cut.conditional.clone();
+        let body = LogRequest::Decide { log, number, ballot };
+        self.outputs.push_back(ReplicaRequest { to, copies, has_copies, body });
+    }
+
+    /// Whether a replica that misses the cut gets its events as hints. Batches and expiries get none.
+    fn gets_hints(&self) -> bool {
+        self.cut.conditional.iter().all(|event| event.role().gets_hints())
+    }
+
+    /// A replica has answered [`LogRequest::Decide`].
+    pub(super) fn handle_decision(&mut self, from: NodeId, answer: Option<&LogAnswer>) {
+        match answer {
+            Some(&LogAnswer::At(position)) if self.number <= position.cuts => {
+                self.note_logged(from, position);
+                self.end_if_logged();
+            }
+            _ if from == self.own => self.finish(End::Failed),
+            _ => self.note_lost(from),
         }
     }
 
-    /// A replica has the decided cut in its log, or does not. The client of an ordered write is
-    /// told once a majority has its event, so that everybody reads it.
-    pub(super) fn handle_logged(&mut self, from: NodeId, is_there: bool) {
-        if !is_there {
-            return if from == self.own { self.finish(End::Failed) } else { self.note_lost(from) };
+    /// A replica has the cut in its log, which ends at `position`.
+    fn note_logged(&mut self, node: NodeId, position: LogPosition) {
+        self.progress(node).has_logged = true;
+        if node == self.own {
+            self.logged = Some(position);
         }
-        self.progress(from).has_cut = true;
-        let is_here = self.is(self.own, |it| it.has_cut);
-        if is_here && (self.cut.conditional.is_empty() || self.has_majority()) {
+    }
+
+    /// Whether the clients of the cut's ordered writes may be answered. A majority must have their
+    /// events first, so that every quorum read sees them. That majority need not include this node.
+    pub fn may_answer(&self) -> bool {
+        self.end() == Some(End::Decided) || self.is_logged_by_majority()
+    }
+
+    fn is_logged_by_majority(&self) -> bool {
+        self.quorum.is_met(|node| self.is(node, |it| it.has_logged))
+    }
+
+    /// Ends the attempt once this node has the cut in its log, and a majority has the cut's events.
+    fn end_if_logged(&mut self) {
+        let has_enough_copies = self.cut.conditional.is_empty() || self.is_logged_by_majority();
+        if has_enough_copies && self.is(self.own, |it| it.has_logged) {
             self.finish(End::Decided);
         }
     }
@@ -120,8 +201,10 @@ impl Attempt {
     /// others are too few.
     pub(super) fn note_lost(&mut self, node: NodeId) {
         self.progress(node).has_failed = true;
-        let needs_quorum = self.phase == Phase::Voting || !self.cut.conditional.is_empty();
-        let is_lost = |node| self.is(node, |it| it.has_failed && !it.has_cut);
+        let is_voting = self.phase == Phase::Voting;
+        let needs_quorum = is_voting || !self.cut.conditional.is_empty();
+        let counts = |it: &Progress| if is_voting { it.has_accepted } else { it.has_logged };
+        let is_lost = |node| self.is(node, |it| it.has_failed && !counts(it));
         if needs_quorum && !self.quorum.can_be_met(is_lost) {
             self.finish(End::Failed);
         }
