@@ -145,7 +145,8 @@ impl Seen {
             } else {
                 "This ends by itself. Keep all other nodes running until then."
             };
-            found.push((format!("the disk of node {node} is {}", self.disk_text(status)), advice));
+            let subject = if self.is_backfilling(status) { "node" } else { "the disk of node" };
+            found.push((format!("{subject} {node} is {}", self.disk_text(status)), advice));
         }
         if STANDSTILL_MS < status.log_delay_ms {
             let delay_s = status.log_delay_ms / 1000;

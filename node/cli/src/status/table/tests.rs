@@ -189,7 +189,7 @@ fn logs_that_lack_records_or_stand_still_are_serious_and_those_that_gave_way_are
     let findings = seen.findings(0);
     let found: Vec<_> = findings.iter().map(|it| (it.is_serious, it.problem.as_str())).collect();
     let expected = [
-        (true, "the disk of node 1 is fetching records that the logs of orders lack"),
+        (true, "node 1 is fetching records that the logs of orders lack"),
         (true, "a log of node 1 has stood still for 61 s"),
         (false, "node 1 has removed old records of orders early, because its disk was full"),
     ];
