@@ -16,7 +16,7 @@ fn led(mut world: Script) -> (Script, [u64; 3], Stamp) {
     let settings = KeyspaceSettings { conditional_only: true, ..settings("ledger", 3) };
     world.ask(1, Request::KeyspaceCreate { settings });
     world.run_ms(KNOWN_MS);
-    let homes: [u64; 3] = homes_of(&world, "ledger", b"k").try_into().unwrap();
+    let homes: [u64; 3] = homes_of(&world, "ledger", b"k").try_into().expect("three replicas");
     let first = write_in_if("ledger", b"k", b"first", Condition::Absent);
     let (version, ..) = written(world.ask(homes[0], first));
     world.run_ms(20);
@@ -36,7 +36,7 @@ fn read(world: &mut Script, node: u64, level: Level) -> Vec<u8> {
 }
 
 fn assert_logs_agree(world: &Script, events: u64) {
-    let keyspace = world.core(1).keyspaces().get("ledger").unwrap().id;
+    let keyspace = world.core(1).keyspaces().get("ledger").expect("the keyspace exists").id;
     for node in world.nodes() {
         let logs = world.replica(node).logs;
         let ours = logs.iter().filter(|(log, _)| log.keyspace == keyspace);
