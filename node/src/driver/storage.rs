@@ -368,7 +368,7 @@ impl WriteLane {
         let now = self.clock.mono();
         if view_is_old {
             self.writer.publish_view();
-            // The jobs may have left something to seal or to remove.
+            // The write-ahead log and the change log may now have segments to seal or to remove.
             self.work_due = self.work_due.min(now).max(self.work_retry.due);
         }
         if self.job_retry.due <= now && (self.work_due <= now || view_is_old) {

@@ -180,7 +180,11 @@ pub(super) fn storage_config(
     starling_storage::Config {
         payload_size_max: config.limits.payload_size_max,
         memtable_bytes_max: size(memory.memtable_bytes),
-        change_segment_bytes_max: change_segment_bytes(settings.changes_bytes_max, disk_bytes),
+        wal_segment_bytes_max: usual.wal_segment_bytes_max.min(segment_bytes_max(disk_bytes)),
+        change_segment_bytes_max: usual
+            .change_segment_bytes_max
+            .min((settings.changes_bytes_max / 4).max(1))
+            .min(segment_bytes_max(disk_bytes)),
         change_bytes_max: settings.changes_bytes_max,
         change_age_ms_max: settings.changes_age_ms_max,
         keeps_previous_stamps: settings.changes_keep_previous,
@@ -197,11 +201,11 @@ pub(super) fn storage_config(
     }
 }
 
-/// The size of a segment of the change log. Space is freed only by whole segments, and a segment can
-/// go only after its records were copied. So it must be a small part of the log and of the disk.
-fn change_segment_bytes(changes_bytes_max: u64, disk_bytes: u64) -> u64 {
-    let usual = starling_storage::Config::default().change_segment_bytes_max;
-    usual.min((changes_bytes_max / 4).max(1)).min((disk_bytes / 32).max(1 << 20))
+/// The largest segment of the change log on a disk of this size. Space is freed only by whole segments,
+/// and a segment can go only after its records were copied. The limit also applies to the write-ahead
+/// log, whose segments can become those of the change log.
+fn segment_bytes_max(disk_bytes: u64) -> u64 {
+    (disk_bytes / 32).max(1 << 20)
 }
 
 pub(super) fn memory(config: &Config) -> MemoryPlan {
@@ -243,8 +247,14 @@ mod tests {
 
     #[test]
     fn a_small_disk_holds_many_segments_of_the_change_log() {
-        assert_eq!(change_segment_bytes(4 << 30, 100 << 30), 64 << 20);
-        assert_eq!(change_segment_bytes(4 << 30, 96 << 20), 3 << 20);
-        assert_eq!(change_segment_bytes(2 << 20, 96 << 20), 512 << 10);
+        let segments = |changes_bytes_max: u64, disk_bytes: u64| {
+            let mut config = Config::default();
+            config.storage.changes_bytes_max = changes_bytes_max;
+            let storage = storage_config(&config, &MemoryPlan::of(&config), disk_bytes);
+            (storage.change_segment_bytes_max, storage.wal_segment_bytes_max)
+        };
+        assert_eq!(segments(4 << 30, 100 << 30), (64 << 20, 128 << 20));
+        assert_eq!(segments(4 << 30, 96 << 20), (3 << 20, 3 << 20));
+        assert_eq!(segments(2 << 20, 96 << 20), (512 << 10, 3 << 20));
     }
 }

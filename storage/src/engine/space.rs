@@ -7,7 +7,8 @@
 //! - A recent segment goes only once the traces of its requests are in a file.
 //! - Space comes back in this order: what is dead; the change log, if much of it is dead; keyspaces that wait for an
 //!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
-//!   If those keyspaces have no archives, their oldest events move there from the change log.
+//!   If those keyspaces have no archives, their oldest events move there from the change log, or are removed if the
+//!   disk has no room for that copy.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -242,11 +243,26 @@ impl Storage {
         keyspace.flatten().map(|it| *self.space.given_way.entry(it).or_default() += 1).is_some()
     }
 
+    /// Removes the events that may give way from the segment that ends at this change, if a copy of them
+    /// would not fit. Otherwise they would be copied in many small pieces, and each piece removed again.
+    fn give_way_without_copy(&mut self, end: u64) {
+        let is_too_full = self.space.room == Room::Exhausted
+            && self.free_bytes() < self.config.change_segment_bytes_max;
+        if is_too_full && !self.tree.is_sweeping() && !self.logs.archive.is_working() {
+            for keyspace in self.logs.archive.give_way_before(end) {
+                *self.space.given_way.entry(keyspace).or_default() += 1;
+            }
+        }
+    }
+
     pub(super) fn begin_archive_job(&mut self, now_ms: u64) -> Result<Option<ArchiveJob>, Error> {
         if let Some(job) = self.archive_job.take() {
             return Ok(Some(job));
         }
         let leaving = self.leaving(now_ms);
+        if let Some(end) = leaving {
+            self.give_way_without_copy(end);
+        }
         let job = self.logs.archive.begin_job(now_ms, leaving, self.reserve.is_whole());
         if job.as_ref().is_some_and(ArchiveJob::is_handover) {
             let sizes = self.space.behind_from.into_iter().chain([self.changes.bytes()]);

@@ -1,7 +1,7 @@
-//! Measures the space that the logs take, and chooses which log loses a segment when the disk is
+//! Measures the space that the logs take, and chooses which logs lose events when the disk is
 //! full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::Stamp;
 use starling_event::{KeyspaceId, LogId};
@@ -11,7 +11,8 @@ use super::Archive;
 use super::expiry::logs_of;
 use super::holding::Holding;
 use super::sample::offset_bytes;
-use crate::RetentionRule;
+use crate::partition_log::index::offsets;
+use crate::{LogPolicy, RetentionRule};
 
 impl Archive {
     /// The size of all archives.
@@ -27,12 +28,9 @@ impl Archive {
     /// The part of [`Self::recent_bytes`] that a full disk cannot get back by archiving it. Only archives
     /// give way or are cut to a size, so those that exist go first.
     pub(crate) fn lasting_recent_bytes(&self) -> u64 {
+        let can_give_way = self.has_archive_to_give_up();
         let holdings = self.store.holdings();
-        let rule_of = |log: &LogId| self.policy(log.keyspace).rule;
-        let can_give_way = holdings.iter().any(|(log, holding)| {
-            rule_of(log) == RetentionRule::Default && !holding.segments.is_empty()
-        });
-        let lasting = holdings.iter().map(|(log, holding)| match rule_of(log) {
+        let lasting = holdings.iter().map(|(log, holding)| match self.policy(log.keyspace).rule {
             RetentionRule::Default if !can_give_way => 0,
             RetentionRule::Default | RetentionRule::Topic => holding.recent_bytes(),
             RetentionRule::Own(own) | RetentionRule::Extended { enforced: own, .. } => {
@@ -40,6 +38,24 @@ impl Archive {
             }
         });
         lasting.sum()
+    }
+
+    /// Whether the log loses its oldest events on a full disk. That is so if its keyspace is not a
+    /// topic and has no retention of its own.
+    fn gives_way(&self, log: LogId) -> bool {
+        self.policy(log.keyspace).rule == RetentionRule::Default
+    }
+
+    fn has_archive_to_give_up(&self) -> bool {
+        let holdings = self.store.holdings();
+        holdings.iter().any(|(log, holding)| self.gives_way(*log) && !holding.segments.is_empty())
+    }
+
+    /// Whether space may come back without a loss of events: dead files are about to be removed, or the
+    /// node is about to purge a dropped keyspace.
+    fn has_other_space_to_free(&self) -> bool {
+        let has_dropped = |all: &BTreeMap<_, LogPolicy>| all.values().any(|it| it.is_dropped);
+        !self.untidy.is_empty() || self.policies.as_ref().is_none_or(has_dropped)
     }
 
     /// The logs that have an offset or a file.
@@ -71,7 +87,7 @@ impl Archive {
     /// of its own, and returns that keyspace. Does nothing while there is other space to free
     /// first.
     pub(crate) fn give_way(&mut self) -> Option<KeyspaceId> {
-        if !self.untidy.is_empty() || self.policies.as_ref()?.values().any(|it| it.is_dropped) {
+        if self.has_other_space_to_free() {
             return None;
         }
         let mut holdings = self.store.holdings_mut();
@@ -91,5 +107,38 @@ impl Archive {
         drop(holdings);
         self.note_starts();
         has_moved.then_some(keyspace)
+    }
+
+    /// Removes the events with sequence numbers below `end` from the logs that give way, so that the
+    /// change log can drop them without a copy. Returns the keyspaces that have lost events. Does
+    /// nothing while [`Self::give_way`] has an archive to remove, because archived events are older.
+    pub(crate) fn give_way_before(&mut self, end: u64) -> BTreeSet<KeyspaceId> {
+        let mut keyspaces = BTreeSet::new();
+        if self.has_other_space_to_free() || self.has_archive_to_give_up() {
+            return keyspaces;
+        }
+        for log in self.logs().into_iter().filter(|log| self.gives_way(*log)) {
+            if let Some(start) = self.offset_after_changes(log, end)
+                && self.store.change(log, |holding| holding.expire(start))
+            {
+                keyspaces.insert(log.keyspace);
+            }
+        }
+        if !keyspaces.is_empty() {
+            self.note_starts();
+        }
+        keyspaces
+    }
+
+    /// The offset after the log's last recent event with a sequence number below `end`. `None` if there
+    /// is no such event, or if the log's index cannot be read. The handover reports that damage.
+    fn offset_after_changes(&self, log: LogId, end: u64) -> Option<u64> {
+        let chunk = self.store.look(log, |holding| {
+            let chunk = holding.chunks.iter().rfind(|chunk| chunk.least < end)?;
+            Some(chunk.offsets.start.max(holding.start())..chunk.offsets.end)
+        })?;
+        let places = self.reader.as_ref()?.all_places(log, chunk.clone()).ok()?;
+        let kept_from = places.iter().rposition(|it| it.sequence() < end).map_or(0, |at| at + 1);
+        Some(chunk.end - offsets(&places[kept_from..]))
     }
 }

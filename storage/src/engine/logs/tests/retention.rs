@@ -37,6 +37,17 @@ fn flood(storage: &mut Storage, ms: Range<u64>) {
     }
 }
 
+/// Adds events to the log whose values do not compress.
+fn fill_with_noise(storage: &mut Storage, ms: Range<u64>) {
+    for ms in ms {
+        let noise =
+            (0..40).flat_map(|at| (ms * 40 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+        apply(storage, Mode::Direct, &Event { payload: noise.collect(), ..event("k", ms) });
+        cut_all(storage, ms).unwrap();
+        work_all(storage, ms);
+    }
+}
+
 /// Works as far as the disk allows.
 fn try_work(storage: &mut Storage, now_ms: u64) {
     (0..2000).for_each(|_| drop(storage.work(now_ms)));
@@ -195,18 +206,7 @@ fn a_disk_that_is_smaller_than_the_change_log_gets_back_what_may_go() {
         let disk = SimDisk::new(1);
         let config = Config { reserve_bytes: 16 << 10, ..roomy() };
         let mut storage = open_with(&disk, config, LogPolicy::default());
-        for ms in 1..201_u64 {
-            // A value that does not compress.
-            let noise = (0..40)
-                .flat_map(|at| (ms * 40 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
-            apply(
-                &mut storage,
-                Mode::Direct,
-                &Event { payload: noise.collect(), ..event("k", ms) },
-            );
-            cut_all(&mut storage, ms).unwrap();
-            work_all(&mut storage, ms);
-        }
+        fill_with_noise(&mut storage, 1..201);
         disk.set_capacity(Some(disk.used()));
         storage.set_log_retentions([(LOG.keyspace, policy)].into());
         (1..20).for_each(|minute| try_work(&mut storage, minute * 60_000));
@@ -214,6 +214,24 @@ fn a_disk_that_is_smaller_than_the_change_log_gets_back_what_may_go() {
         assert_eq!(storage.change_range().0 > 1, may_go, "{policy:?}");
         assert_eq!(disk.free().unwrap() > 4 << 10, may_go, "{policy:?}");
     }
+}
+
+/// A node pauses for a second after each failure, so copying a segment piece by piece takes minutes.
+#[test]
+fn a_segment_whose_copy_cannot_fit_gives_way_without_one() {
+    let disk = SimDisk::new(1);
+    let config = Config { reserve_bytes: 8 << 10, change_segment_bytes_max: 64 << 10, ..roomy() };
+    let mut storage = open_with(&disk, config, LogPolicy::default());
+    fill_with_noise(&mut storage, 1..601);
+    disk.set_capacity(Some(disk.used()));
+    while storage.work(60_000).unwrap() == Progress::Did {
+        assert_eq!(storage.logs.archive.bytes(), 0);
+    }
+    let (first_change, _) = storage.change_range();
+    assert!((100..300).contains(&first_change), "one segment is enough: {first_change}");
+    assert_eq!(stamps(&storage), (first_change..601).collect::<Vec<_>>());
+    assert!(storage.given_way().contains_key(&LOG.keyspace));
+    assert_eq!(storage.take_lacks(60_000), []);
 }
 
 #[test]
