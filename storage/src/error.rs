@@ -45,7 +45,7 @@ pub enum Error {
         target: NodeId,
         /// Bytes held now.
         bytes: u64,
-        /// [`crate::Config::hint_bytes_max`].
+        /// [`crate::Config::hint_bytes_max`], or the free space of the disk if that is less.
         limit: u64,
     },
     /// Bytes on disk are not what was written. They are not served: read from another replica.

@@ -125,15 +125,18 @@ impl Hints {
         Ok(())
     }
 
-    /// Checks that `target` may hold `count` more hints with `bytes` of encoded events.
+    /// Checks that `target` may hold `count` more hints with `bytes` of encoded events. Its hints take no
+    /// more of the disk than stays free. Otherwise hints could fill the disks of nodes that hold them for
+    /// each other, and none could be delivered.
     ///
     /// # Errors
     /// [`Error::HintsFull`].
     pub(crate) fn check_room(&self, target: NodeId, count: u64, bytes: u64) -> Result<(), Error> {
         let held = self.targets.get(&target).map_or(0, Target::bytes);
         let more = bytes + count * FRAME_HEADER_SIZE as u64;
-        if held.saturating_add(more) > self.bytes_max && target != HINTS_PARKED {
-            return Err(Error::HintsFull { target, bytes: held, limit: self.bytes_max });
+        let limit = self.bytes_max.min(self.disk.free().unwrap_or(u64::MAX));
+        if held.saturating_add(more) > limit && target != HINTS_PARKED {
+            return Err(Error::HintsFull { target, bytes: held, limit });
         }
         Ok(())
     }

@@ -59,6 +59,11 @@ impl Reserve {
         self.len == self.size
     }
 
+    /// How many bytes are lent.
+    pub(crate) fn lent(&self) -> u64 {
+        self.size - self.len
+    }
+
     /// Returns up to `bytes` of space to the disk; tells whether there was any.
     ///
     /// # Errors

@@ -24,7 +24,8 @@ const SHORT_PART: u64 = 4;
 const EXHAUSTED_PART: u64 = 16;
 /// The change log is shortened early only if this part of it is dead: copying the rest frees nothing.
 const DEAD_PART: u64 = 4;
-/// Even then it keeps a segment for this many `expire_interval_ms`, for its readers and for replicas that are behind.
+/// Unless the disk is exhausted, it keeps a segment for this many `expire_interval_ms` even then, for its readers and
+/// for replicas that are behind.
 const SPARED_INTERVALS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,8 +121,9 @@ impl Storage {
             _ => Room::Ample,
         };
         let spared_ms = SPARED_INTERVALS * config.logs.expire_interval_ms;
-        let oldest = self.changes.oldest().filter(|(_, ms)| ms.saturating_add(spared_ms) < now_ms);
         let is_exhausted = self.space.room == Room::Exhausted;
+        let may_go = |ms: u64| is_exhausted || ms.saturating_add(spared_ms) < now_ms;
+        let oldest = self.changes.oldest().filter(|(_, ms)| may_go(*ms));
         let kept_bytes =
             || if is_exhausted { archive.lasting_recent_bytes() } else { archive.recent_bytes() };
         // Finish with a segment once its copying has begun. Half a copy frees nothing.
@@ -246,9 +248,13 @@ impl Storage {
     /// Removes the events that may give way from the segment that ends at this change, if a copy of them
     /// would not fit. Otherwise they would be copied in many small pieces, and each piece removed again.
     fn give_way_without_copy(&mut self, end: u64) {
-        let is_too_full = self.space.room == Room::Exhausted
-            && self.free_bytes() < self.config.change_segment_bytes_max;
-        if is_too_full && !self.tree.is_sweeping() && !self.logs.archive.is_working() {
+        if self.space.room < Room::Exhausted || self.tree.is_sweeping() {
+            return;
+        }
+        // The disk counts as exhausted until the reserve is refilled, even if the last segment has freed enough.
+        let free = self.disk.free().unwrap_or(0).saturating_sub(self.reserve.lent());
+        let needed = self.config.change_segment_bytes_max.min(self.used_bytes() / EXHAUSTED_PART);
+        if free < needed && !self.logs.archive.is_working() {
             for keyspace in self.logs.archive.give_way_before(end) {
                 *self.space.given_way.entry(keyspace).or_default() += 1;
             }

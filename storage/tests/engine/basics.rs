@@ -231,6 +231,22 @@ fn a_hint_that_waits_for_a_sync_is_held_though_it_cannot_be_read() {
     assert_eq!(storage.hints(target, 1, usize::MAX).unwrap().held, 0);
 }
 
+/// Nodes whose disks are full of hints for each other could never deliver them.
+#[test]
+fn hints_leave_half_of_the_free_space() {
+    let disk = SimDisk::new(1);
+    let mut storage = open_with(&disk, config()).unwrap();
+    let room = 1 << 20;
+    disk.set_capacity(Some(disk.used() + room));
+    let error = (1..).find_map(|n| {
+        work_all(&mut storage, 1);
+        let hint = Write::Hint { target: NodeId(7), event: event(b"k", n, &[1; 4000]) };
+        storage.commit(vec![hint], Sync::Now, 1).err()
+    });
+    assert!(matches!(error, Some(Error::HintsFull { bytes, .. }) if bytes > room / 3), "{error:?}");
+    assert!(disk.free().unwrap() > room / 3);
+}
+
 #[test]
 fn hints_are_bounded_and_nothing_of_a_refused_commit_happens() {
     let disk = SimDisk::new(1);

@@ -7,6 +7,8 @@
 //!   has ended with an unknown outcome.
 //! - A write waits for a silent node for as long as its limit would hold up the next attempt.
 //! - The hedge of a write is stamped after the limit of the first attempt.
+//! - If the first attempt fails, the round waits for the hedge for as long as the hedge's limit would
+//!   hold up the next attempt.
 //! - A conflict counts only if no attempt that may be judged later is open.
 
 use std::time::Duration;
@@ -29,8 +31,8 @@ pub(super) struct Round {
     hedge_delay: Duration,
     progress: Progress,
     hedge: Hedge,
-    /// The answer to the first attempt, while the hedge may still overrule it.
-    held: Option<Response>,
+    /// The outcome of the first attempt, while the hedge may still overrule it.
+    held: Option<Outcome>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +62,16 @@ pub(super) enum Outcome {
     TimeUp {
         sent: bool,
     },
+}
+
+impl Outcome {
+    /// The node's answer, unless that is an error.
+    fn verdict(&self) -> Option<&Response> {
+        match self {
+            Self::Answer(_, response) if !matches!(response, Response::Error(_)) => Some(response),
+            _ => None,
+        }
+    }
 }
 
 /// What follows from an event.
@@ -109,14 +121,19 @@ impl Round {
         response: Response,
     ) -> Next {
         match (role, response) {
-            (Role::First, response) => self.first_answered(context, policy, response),
+            (Role::First, response) => {
+                self.first_ended(context, policy, Outcome::Answer(Role::First, response))
+            }
             (Role::Hedge, Response::Error(error)) => {
                 self.hedge_failed(context, policy, error.kind() == ErrorKind::Unknown)
             }
-            (Role::Hedge, response) => Next::End {
-                outcome: Outcome::Answer(Role::Hedge, response),
-                other: self.held.is_none().then_some(self.header.until),
-            },
+            (Role::Hedge, response) => {
+                let is_first_open = self.held.as_ref().and_then(Outcome::verdict).is_none();
+                Next::End {
+                    outcome: Outcome::Answer(Role::Hedge, response),
+                    other: is_first_open.then_some(self.header.until),
+                }
+            }
         }
     }
 
@@ -128,7 +145,7 @@ impl Round {
         sent: bool,
     ) -> Next {
         match role {
-            Role::First => self.end(unanswered(sent)),
+            Role::First => self.first_ended(context, policy, unanswered(sent)),
             Role::Hedge => self.hedge_failed(context, policy, sent),
         }
     }
@@ -190,20 +207,17 @@ impl Round {
         Next::Continue(Action::Hedge { node, header, wake_at: policy.after(now, policy.silence()) })
     }
 
-    fn first_answered(
-        &mut self,
-        context: Context<'_>,
-        policy: &RetryPolicy,
-        first: Response,
-    ) -> Next {
+    fn first_ended(&mut self, context: Context<'_>, policy: &RetryPolicy, first: Outcome) -> Next {
         let Hedge::Waiting { until } = self.hedge else { return self.end_with(first) };
-        let wait = if first.is_conflict() {
+        let held_up = wait_for_limit(context, until);
+        let wait = match first.verdict() {
             // The hedge is judged later, when the condition may hold.
-            policy.silence()
-        } else if policy.may_be_replaced(&first, until) {
-            context.session.time_until_past(context.now, until)
-        } else {
-            return self.end_with(first);
+            Some(answer) if answer.is_conflict() => policy.silence(),
+            Some(answer) if policy.may_be_replaced(answer, until) => {
+                context.session.time_until_past(context.now, until)
+            }
+            None if !held_up.is_zero() => held_up,
+            _ => return self.end_with(first),
         };
         self.held = Some(first);
         Next::Continue(Action::Wait(policy.after(context.now, wait)))
@@ -236,12 +250,12 @@ impl Round {
         Next::Continue(Action::Wait(policy.after(context.now, wait)))
     }
 
-    /// Ends with the answer to the first attempt, unless it is a conflict that may not last.
-    fn end_with(&self, first: Response) -> Next {
-        if first.is_conflict() && self.open_hedge().is_some() {
+    /// Ends with the outcome of the first attempt, unless it is a conflict that may not last.
+    fn end_with(&self, first: Outcome) -> Next {
+        if first.verdict().is_some_and(Response::is_conflict) && self.open_hedge().is_some() {
             return self.end(Outcome::NoAnswer);
         }
-        self.end(Outcome::Answer(Role::First, first))
+        self.end(first)
     }
 
     fn end(&self, outcome: Outcome) -> Next {

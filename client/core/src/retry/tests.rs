@@ -361,6 +361,35 @@ fn a_hedge_that_is_newer_than_the_first_limit_ends_the_write() {
     assert_eq!(rig.at(85, written(Role::Hedge, 83)), "answer from Hedge");
 }
 
+/// A put whose limits are a second apart, as those of a transaction are. Its hedge is on its way.
+fn slowly_hedged() -> Rig {
+    let mut rig = Rig::new(&put(Some(Condition::Absent)), |_| ());
+    rig.resume();
+    rig.tell(Event::Connected { usual_time: Duration::from_millis(100), progress: (0, 0) });
+    assert_eq!(rig.at(800, SILENT), "hedge at 2: attempt 1, stamped 801 to 1601; avoid 1");
+    rig
+}
+
+/// No retry could be stamped before the limit of the hedge, so the wait costs nothing.
+#[test]
+fn a_write_whose_first_attempt_fails_still_waits_for_its_hedge() {
+    let failures = || {
+        let errors = [ErrorCode::Overloaded, ErrorCode::Timeout].map(|it| error(Role::First, it));
+        errors.into_iter().chain([Event::Lost { role: Role::First, sent: true }])
+    };
+    for failure in failures() {
+        let mut rig = slowly_hedged();
+        assert_eq!(rig.at(900, failure), "wait until 1500");
+        assert_eq!(rig.at(950, written(Role::Hedge, 940)), "answer from Hedge");
+    }
+    for failure in failures() {
+        let mut rig = slowly_hedged();
+        rig.at(900, failure);
+        assert!(rig.at(1_500, SILENT).starts_with("pause"));
+        assert!(rig.round().contains("stamped 1601 to"));
+    }
+}
+
 #[test]
 fn a_write_succeeds_only_once_its_hedge_cannot_replace_it() {
     let mut rig = Rig::hedged(None, 5_000);
@@ -518,7 +547,7 @@ proptest! {
                 due[role] = Some(header.until);
             }
             let (fate, is_hedge) = fates.next().unwrap_or((0, false));
-            let which = usize::from(is_hedge && due[1].is_some());
+            let which = usize::from(due[0].is_none() || is_hedge && due[1].is_some());
             let role = [Role::First, Role::Hedge][which];
             if fate == 0 {
                 rig.now = wake_at;

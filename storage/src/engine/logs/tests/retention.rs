@@ -216,15 +216,29 @@ fn a_disk_that_is_smaller_than_the_change_log_gets_back_what_may_go() {
     }
 }
 
+#[test]
+fn writes_go_on_although_they_fill_the_disk_within_a_second() {
+    let disk = SimDisk::new(1);
+    let config = Config { reserve_bytes: 8 << 10, memtable_bytes_max: 8 << 10, ..roomy() };
+    let mut storage = open_with(&disk, config, LogPolicy::default());
+    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    storage.set_keyspaces([(LOG.keyspace, newest)].into());
+    disk.set_capacity(Some(256 << 10));
+    fill_with_noise(&mut storage, 1..1000);
+    assert!(storage.given_way().contains_key(&LOG.keyspace));
+    assert!(300 < stamps(&storage).len());
+}
+
 /// A node pauses for a second after each failure, so copying a segment piece by piece takes minutes.
 #[test]
 fn a_segment_whose_copy_cannot_fit_gives_way_without_one() {
     let disk = SimDisk::new(1);
-    let config = Config { reserve_bytes: 8 << 10, change_segment_bytes_max: 64 << 10, ..roomy() };
+    let config = Config { reserve_bytes: 32 << 10, change_segment_bytes_max: 64 << 10, ..roomy() };
     let mut storage = open_with(&disk, config, LogPolicy::default());
     fill_with_noise(&mut storage, 1..601);
     disk.set_capacity(Some(disk.used()));
-    while storage.work(60_000).unwrap() == Progress::Did {
+    for _ in 0..1000 {
+        storage.work(60_000).unwrap();
         assert_eq!(storage.logs.archive.bytes(), 0);
     }
     let (first_change, _) = storage.change_range();
