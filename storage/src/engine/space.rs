@@ -57,6 +57,8 @@ pub(super) struct Space {
     room: Room,
     shortens_early: bool,
     copying: Copying,
+    /// The last work on tables has failed for lack of room, and the reserve had nothing more to lend.
+    pub(super) are_tables_stuck: bool,
     /// The least size of the change log since it has been waiting for copies. It may have been far too large for
     /// other reasons, so only its growth slows writers down.
     behind_from: Option<u64>,
@@ -114,9 +116,10 @@ impl Storage {
         let free = self.free_bytes();
         let (used, config) = (self.used_bytes(), &self.config);
         let flushes = 2 * (config.change_segment_bytes_max + config.memtable_bytes_max as u64);
+        let is_stuck = self.space.copying == Copying::Stuck || self.space.are_tables_stuck;
         self.space.room = match free {
             _ if free <= (used / EXHAUSTED_PART).min(flushes) => Room::Exhausted,
-            _ if self.space.copying == Copying::Stuck && free <= flushes => Room::Exhausted,
+            _ if is_stuck && free <= flushes => Room::Exhausted,
             _ if free < (used / SHORT_PART).min(config.change_bytes_max) => Room::Short,
             _ => Room::Ample,
         };
@@ -230,11 +233,16 @@ impl Storage {
         Ok(has_tidied)
     }
 
+    /// Whether a rewrite of tables is about to free space. One that does not fit needs room from the logs first.
+    fn are_tables_freeing(&self) -> bool {
+        self.tree.is_sweeping() && !self.space.are_tables_stuck
+    }
+
     /// The last resort before writes are refused.
     pub(super) fn give_way(&mut self, now_ms: u64) -> bool {
         self.measure_room(now_ms);
         let is_freeing =
-            self.space.is_reclaiming() || self.space.is_borrowing() || self.tree.is_sweeping();
+            self.space.is_reclaiming() || self.space.is_borrowing() || self.are_tables_freeing();
         if self.space.room < Room::Exhausted || is_freeing {
             return false;
         }
@@ -248,7 +256,7 @@ impl Storage {
     /// Removes the events that may give way from the segment that ends at this change, if a copy of them
     /// would not fit. Otherwise they would be copied in many small pieces, and each piece removed again.
     fn give_way_without_copy(&mut self, end: u64) {
-        if self.space.room < Room::Exhausted || self.tree.is_sweeping() {
+        if self.space.room < Room::Exhausted || self.are_tables_freeing() {
             return;
         }
         // The disk counts as exhausted until the reserve is refilled, even if the last segment has freed enough.

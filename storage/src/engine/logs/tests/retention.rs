@@ -8,7 +8,10 @@ use super::archive::{
 use super::batches::{batch, produce};
 use super::*;
 use crate::offline::{self, RepairOptions};
-use crate::{CrashMode, Disk, Lack, LogPolicy, LogRetention, LogsConfig, Progress, RetentionRule};
+use crate::{
+    CrashMode, Disk, HistoryRetention, Lack, LogPolicy, LogRetention, LogsConfig, Progress,
+    RetentionRule,
+};
 
 fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
@@ -221,12 +224,31 @@ fn writes_go_on_although_they_fill_the_disk_within_a_second() {
     let disk = SimDisk::new(1);
     let config = Config { reserve_bytes: 8 << 10, memtable_bytes_max: 8 << 10, ..roomy() };
     let mut storage = open_with(&disk, config, LogPolicy::default());
-    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces([(LOG.keyspace, newest)].into());
     disk.set_capacity(Some(256 << 10));
     fill_with_noise(&mut storage, 1..1000);
     assert!(storage.given_way().contains_key(&LOG.keyspace));
     assert!(300 < stamps(&storage).len());
+}
+
+#[test]
+fn a_log_gives_way_to_a_rewrite_of_tables_that_does_not_fit() {
+    let disk = SimDisk::new(1);
+    let config = Config { reserve_bytes: 1 << 10, memtable_bytes_max: 1 << 20, ..roomy() };
+    let mut storage = open_with(&disk, config, LogPolicy::default());
+    storage.set_keyspaces([LOG.keyspace, OTHER].map(|it| (it, HistoryRetention::default())).into());
+    flood(&mut storage, 1..200);
+    fill_with_noise(&mut storage, 200..300);
+    storage.request_full_merge();
+    work_all(&mut storage, 300);
+    let table_bytes = storage.status().table_bytes;
+
+    disk.set_capacity(Some(disk.used()));
+    storage.set_keyspaces([(LOG.keyspace, HistoryRetention::default())].into());
+    (301..305).for_each(|ms| try_work(&mut storage, ms));
+    assert!(storage.given_way().contains_key(&LOG.keyspace));
+    assert!(storage.status().table_bytes < table_bytes);
 }
 
 /// A node pauses for a second after each failure, so copying a segment piece by piece takes minutes.
@@ -255,7 +277,7 @@ fn a_full_disk_gets_back_what_a_dropped_keyspace_has_in_the_change_log() {
     let mut storage = open_with(&disk, config, by(RetentionRule::Topic));
     fill(&mut storage, 1..21);
     // Its tables stay small, so that dropping them frees little.
-    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, newest)].into());
     flood(&mut storage, 21..2000);
     disk.set_capacity(Some(disk.used()));
@@ -270,7 +292,7 @@ fn retries_are_recognized_after_a_full_disk_has_shortened_the_change_log() {
     let disk = SimDisk::new(1);
     let config = Config { reserve_bytes: 32 << 10, change_segment_bytes_max: 4 << 10, ..roomy() };
     let mut storage = open_with(&disk, config.clone(), by(RetentionRule::Topic));
-    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
     storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, newest)].into());
     fill(&mut storage, 1..21);
     let send = |storage: &mut _, ms, sequence| produce(storage, batch(ms, sequence, &["b".into()]));
@@ -521,10 +543,8 @@ fn a_short_age_holds_while_the_time_of_ages_is_behind_the_stamps() {
 #[test]
 fn a_write_that_was_held_up_is_known_by_its_log_when_nothing_else_has_it() {
     let mut storage = open_small(&SimDisk::new(1), &[]);
-    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
-    storage.set_keyspaces(
-        [(LOG.keyspace, newest), (OTHER, crate::HistoryRetention::default())].into(),
-    );
+    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, HistoryRetention::default())].into());
     fill(&mut storage, 1001..1021);
     flood(&mut storage, 1..300);
     storage.request_full_merge();
@@ -632,7 +652,7 @@ fn a_size_holds_with_a_few_large_events_among_many_small_ones() {
 fn a_drop_frees_a_few_large_values_among_many_small_ones() {
     let config = Config { memtable_bytes_max: 4 << 20, ..Config::default() };
     let mut storage = open_with(&SimDisk::new(1), config, LogPolicy::default());
-    let all = crate::HistoryRetention::default();
+    let all = HistoryRetention::default();
     storage.set_keyspaces([(LOG.keyspace, all), (OTHER, all)].into());
     for ms in 1..=4000_u64 {
         let (keyspace, words) = if ms % 200 == 1 { (OTHER, 8000) } else { (LOG.keyspace, 128) };
@@ -673,8 +693,8 @@ fn with_versions_only_in_the_log(disk: &SimDisk) -> Storage {
 }
 
 fn keep_versions_only_in_the_log(mut storage: Storage) -> Storage {
-    let all = crate::HistoryRetention::default();
-    let newest = crate::HistoryRetention { versions_max: Some(1), ..all };
+    let all = HistoryRetention::default();
+    let newest = HistoryRetention { versions_max: Some(1), ..all };
     storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, all)].into());
     for ms in [10, 20, 15] {
         copy(&mut storage, "k", ms);
