@@ -45,8 +45,8 @@ pub struct Config {
     /// change log. Without that they are blind too, and a reader of the change log gets no previous
     /// stamp once the history has dropped both versions.
     pub keeps_previous_stamps: bool,
-    /// Hints for one node take at most this many bytes; a write that would exceed it fails with
-    /// `HintsFull`.
+    /// Hints for one node take at most this many bytes, and about half of the disk's room. A write that
+    /// would exceed that fails with `HintsFull`.
     pub hint_bytes_max: u64,
     /// A segment of hints is sealed at this size, in bytes; consumed hints are removed by whole
     /// segments.

@@ -125,9 +125,9 @@ impl Hints {
         Ok(())
     }
 
-    /// Checks that `target` may hold `count` more hints with `bytes` of encoded events. Its hints take no
-    /// more of the disk than stays free. Otherwise hints could fill the disks of nodes that hold them for
-    /// each other, and none could be delivered.
+    /// Checks that `target` may hold `count` more hints with `bytes` of encoded events. Its hints may not
+    /// exceed the disk's remaining free space, so they take at most about half of the room. Otherwise nodes
+    /// could fill their disks with hints for each other, and none could be delivered.
     ///
     /// # Errors
     /// [`Error::HintsFull`].

@@ -59,9 +59,9 @@ impl Reserve {
         self.len == self.size
     }
 
-    /// How many bytes are lent.
-    pub(crate) fn lent(&self) -> u64 {
-        self.size - self.len
+    /// How many bytes [`Self::lend_spare`] can still lend.
+    pub(crate) fn spare(&self) -> u64 {
+        self.len.saturating_sub(self.size / 2)
     }
 
     /// Returns up to `bytes` of space to the disk; tells whether there was any.
@@ -89,7 +89,7 @@ impl Reserve {
     /// # Errors
     /// As [`Self::lend`].
     pub(crate) fn lend_spare(&mut self) -> Result<bool, Error> {
-        match self.len.saturating_sub(self.size / 2) {
+        match self.spare() {
             0 => Ok(false),
             spare => self.lend(spare.min(PIECE)),
         }

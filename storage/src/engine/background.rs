@@ -44,7 +44,8 @@ impl Storage {
     /// more work is done until storage is reopened.
     pub fn work(&mut self, now_ms: u64) -> Result<Progress, Error> {
         let tree = self.run_units(&[|storage, now_ms| storage.work_tree(now_ms)], now_ms);
-        self.space.are_tables_stuck = matches!(tree, Err(Error::Full { .. }));
+        self.space.are_tables_stuck =
+            matches!(tree, Err(Error::Full { .. })) && self.tree.is_sweeping();
         match tree {
             Ok(Progress::Did) | Err(Error::WriteFailed { .. } | Error::Poisoned) => tree,
             Ok(Progress::Idle) => self.upkeep(now_ms),
@@ -170,8 +171,8 @@ impl Storage {
                 self.check_poison()?;
                 let result = self.tree.finish_job(*job);
                 self.are_tables_out_of_space = matches!(result, Err(Error::Full { .. }));
-                self.space.are_tables_stuck =
-                    self.are_tables_out_of_space && !self.lend_to_make_room()?;
+                let stays_full = self.are_tables_out_of_space && !self.lend_to_make_room()?;
+                self.space.are_tables_stuck = stays_full && self.tree.is_sweeping();
                 self.poison_on(result)
             }
         }

@@ -134,7 +134,10 @@ impl Storage {
         // perhaps far more than the change log holds. So it is served from an archive.
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
-        let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
+        let Some(events) = self.places(log, new, is_copy)? else {
+            self.space.refused_pages.insert(log, position.next);
+            return Ok(None);
+        };
         // This comes before the events, so that no reader gets them in between.
         self.logs.archive.adopt_start(log, page.removed_before.min(next));
         let kept = self.changes.reader().kept();

@@ -9,23 +9,26 @@
 //!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
 //!   If those keyspaces have no archives, their oldest events move there from the change log, or are removed if the
 //!   disk has no room for that copy.
+//! - Events that wait for a cut keep their segment. The exception is a *stranded* log on an exhausted disk: it may
+//!   give way, and has no room to catch up with a replica that is ahead. Its waiting events would keep that room
+//!   for ever, so it drops them, and gets them back from the other replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 use starling_mutation::{self as mutation, Mutation};
 
 use super::Storage;
 use crate::partition_log::ArchiveJob;
-use crate::{DamagedFiles, Disk, Error, KeyspaceId, Progress, Sync, Write};
+use crate::{DamagedFiles, Disk, Error, KeyspaceId, LogId, Progress, Sync, Write};
 
 /// A disk is short with less room than this part of its data, and exhausted with less than that part.
 const SHORT_PART: u64 = 4;
 const EXHAUSTED_PART: u64 = 16;
 /// The change log is shortened early only if this part of it is dead: copying the rest frees nothing.
 const DEAD_PART: u64 = 4;
-/// Unless the disk is exhausted, it keeps a segment for this many `expire_interval_ms` even then, for its readers and
-/// for replicas that are behind.
+/// A segment is not dropped early until it is this many `expire_interval_ms` old, so that readers and lagging
+/// replicas can catch up. An exhausted disk does not wait.
 const SPARED_INTERVALS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,12 +60,15 @@ pub(super) struct Space {
     room: Room,
     shortens_early: bool,
     copying: Copying,
-    /// The last work on tables has failed for lack of room, and the reserve had nothing more to lend.
+    /// Tables wait to be rewritten to free space, but the last work on tables has failed for lack of room, even
+    /// with the whole reserve.
     pub(super) are_tables_stuck: bool,
+    /// The logs that could not store a page of another replica's log, each with the offset at which it ended then.
+    pub(super) refused_pages: BTreeMap<LogId, u64>,
     /// The least size of the change log since it has been waiting for copies. It may have been far too large for
     /// other reasons, so only its growth slows writers down.
     behind_from: Option<u64>,
-    /// How many segments each keyspace has given up since the start.
+    /// How many segments each keyspace has given up since the start, of its archives or of the change log.
     pub(super) given_way: BTreeMap<KeyspaceId, u64>,
 }
 
@@ -139,8 +145,24 @@ impl Storage {
                     || kept_bytes() <= changes - changes / DEAD_PART)
         });
         let (first, _) = self.change_range();
+        let stranded = self.stranded_logs();
         self.space.shortens_early =
-            end.is_some_and(|end| !self.logs.awaits(first..end, |_, _| true));
+            end.is_some_and(|end| !self.logs.awaits(first..end, |log, _| !stranded.contains(&log)));
+    }
+
+    /// See the module documentation.
+    fn stranded_logs(&mut self) -> BTreeSet<LogId> {
+        let Self { space, logs, .. } = self;
+        space.refused_pages.retain(|log, next| logs.position(*log).next == *next);
+        let is_stranded =
+            |log: &LogId| space.room == Room::Exhausted && logs.archive.gives_way(*log);
+        space.refused_pages.keys().copied().filter(is_stranded).collect()
+    }
+
+    fn note_given_way(&mut self, keyspaces: impl IntoIterator<Item = KeyspaceId>) {
+        for keyspace in keyspaces {
+            *self.space.given_way.entry(keyspace).or_default() += 1;
+        }
     }
 
     /// Where the segment ends that the change log wants to drop.
@@ -179,11 +201,13 @@ impl Storage {
         let excess = self.changes.bytes().saturating_sub(self.config.change_bytes_max);
         let is_within = excess < self.config.logs.pending_bytes_max;
         let (first, _) = self.change_range();
+        let stranded = self.stranded_logs();
         // The copy of a tree gets its place in the log from another replica.
         let learning = self.retentions.tombstone_floors().learning();
         (excess == 0 || is_within || self.space.room < Room::Exhausted)
             && self.logs.awaits(first..end, |log, policy| {
-                !learning.contains(&log) && (is_within || policy.is_chosen())
+                let is_exempt = learning.contains(&log) || stranded.contains(&log);
+                !is_exempt && (is_within || policy.is_chosen())
             })
     }
 
@@ -199,6 +223,10 @@ impl Storage {
             self.space.behind_from = None;
             return Ok(false);
         }
+        let (first, _) = self.change_range();
+        let mut losers = self.stranded_logs();
+        losers.retain(|loser| self.logs.awaits(first..end, |log, _| log == *loser));
+        self.note_given_way(losers.iter().map(|log| log.keyspace).collect::<BTreeSet<_>>());
         self.space.measured_ms = None;
         let removed = self.changes.remove_oldest();
         self.retries.note_dropped(self.changes.reader().range().0);
@@ -233,7 +261,7 @@ impl Storage {
         Ok(has_tidied)
     }
 
-    /// Whether a rewrite of tables is about to free space. One that does not fit needs room from the logs first.
+    /// Whether a pending rewrite of tables will free space. False if the rewrite has failed for lack of room.
     fn are_tables_freeing(&self) -> bool {
         self.tree.is_sweeping() && !self.space.are_tables_stuck
     }
@@ -250,23 +278,26 @@ impl Storage {
         self.space.measured_ms = None;
         self.measure_room(now_ms);
         let keyspace = (self.space.room == Room::Exhausted).then(|| self.logs.archive.give_way());
-        keyspace.flatten().map(|it| *self.space.given_way.entry(it).or_default() += 1).is_some()
+        self.note_given_way(keyspace.flatten());
+        keyspace.flatten().is_some()
     }
 
     /// Removes the events that may give way from the segment that ends at this change, if a copy of them
     /// would not fit. Otherwise they would be copied in many small pieces, and each piece removed again.
     fn give_way_without_copy(&mut self, end: u64) {
-        if self.space.room < Room::Exhausted || self.are_tables_freeing() {
+        if self.space.room < Room::Exhausted || self.logs.archive.is_working() {
             return;
         }
-        // The disk counts as exhausted until the reserve is refilled, even if the last segment has freed enough.
-        let free = self.disk.free().unwrap_or(0).saturating_sub(self.reserve.lent());
-        let needed = self.config.change_segment_bytes_max.min(self.used_bytes() / EXHAUSTED_PART);
-        if free < needed && !self.logs.archive.is_working() {
-            for keyspace in self.logs.archive.give_way_before(end) {
-                *self.space.given_way.entry(keyspace).or_default() += 1;
-            }
+        let has_dead_files = (self.makes_room() && !self.space.are_tables_stuck)
+            || self.tree.has_files_to_remove()
+            || self.space.damaged(&*self.disk).bytes() > 0;
+        if has_dead_files {
+            return;
         }
+        // The copy may borrow the spare half of the reserve.
+        let room = self.disk.free().unwrap_or(u64::MAX).saturating_add(self.reserve.spare());
+        let keyspaces = self.logs.archive.give_way_before(end, room);
+        self.note_given_way(keyspaces);
     }
 
     pub(super) fn begin_archive_job(&mut self, now_ms: u64) -> Result<Option<ArchiveJob>, Error> {

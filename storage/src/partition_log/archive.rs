@@ -8,7 +8,7 @@
 //!
 //! - A log loses events only by the rules of its own keyspace: retention, compaction, deleting
 //!   records, or a drop. The exception is a full disk, on which logs without a retention of their
-//!   own lose their oldest segments.
+//!   own lose their oldest events.
 //! - Only decided events are copied, so a record changes only when it is compacted away or erased.
 //! - Any other missing offset is reported as *lacking*, until it is fetched or no replica turns out
 //!   to have it.

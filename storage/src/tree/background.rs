@@ -217,6 +217,11 @@ impl Tree {
         }
     }
 
+    /// Whether files that the tree no longer needs still take space.
+    pub(crate) fn has_files_to_remove(&self) -> bool {
+        !self.obsolete.is_empty() || self.removals > 0
+    }
+
     /// Keeps unreadable runs out of later merges.
     fn leave_alone(&mut self, error: &Error, runs: &[u64]) {
         if matches!(error, Error::Corrupt { .. } | Error::Missing { .. }) {

@@ -65,8 +65,7 @@ impl Tree {
         if !self.unfinished.is_empty() {
             // The next range needs the space of the last one's inputs. No other merge or survey begins
             // before it, or a series of them could hold it up for ever.
-            let is_space_freed =
-                self.obsolete.is_empty() && self.removals == 0 && self.jobs_with_all_tables == 0;
+            let is_space_freed = !self.has_files_to_remove() && self.jobs_with_all_tables == 0;
             let plan = self.unfinished.pop_front_if(|_| is_space_freed)?;
             return Some(self.begin_range(plan, now_ms, retentions));
         }

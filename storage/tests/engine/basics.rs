@@ -233,7 +233,7 @@ fn a_hint_that_waits_for_a_sync_is_held_though_it_cannot_be_read() {
 
 /// Nodes whose disks are full of hints for each other could never deliver them.
 #[test]
-fn hints_leave_half_of_the_free_space() {
+fn hints_leave_about_half_of_the_free_space() {
     let disk = SimDisk::new(1);
     let mut storage = open_with(&disk, config()).unwrap();
     let room = 1 << 20;

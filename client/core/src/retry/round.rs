@@ -7,8 +7,8 @@
 //!   has ended with an unknown outcome.
 //! - A write waits for a silent node for as long as its limit would hold up the next attempt.
 //! - The hedge of a write is stamped after the limit of the first attempt.
-//! - If the first attempt fails, the round waits for the hedge for as long as the hedge's limit would
-//!   hold up the next attempt.
+//! - If the first attempt fails, the round waits for the hedge until a retry could be stamped after
+//!   the hedge's limit.
 //! - A conflict counts only if no attempt that may be judged later is open.
 
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// The node's answer, unless that is an error.
-    fn verdict(&self) -> Option<&Response> {
+    fn non_error_answer(&self) -> Option<&Response> {
         match self {
             Self::Answer(_, response) if !matches!(response, Response::Error(_)) => Some(response),
             _ => None,
@@ -128,7 +128,9 @@ impl Round {
                 self.hedge_failed(context, policy, error.kind() == ErrorKind::Unknown)
             }
             (Role::Hedge, response) => {
-                let is_first_open = self.held.as_ref().and_then(Outcome::verdict).is_none();
+                // A first attempt that has failed counts as open, to be safe.
+                let is_first_open =
+                    self.held.as_ref().and_then(Outcome::non_error_answer).is_none();
                 Next::End {
                     outcome: Outcome::Answer(Role::Hedge, response),
                     other: is_first_open.then_some(self.header.until),
@@ -209,14 +211,14 @@ impl Round {
 
     fn first_ended(&mut self, context: Context<'_>, policy: &RetryPolicy, first: Outcome) -> Next {
         let Hedge::Waiting { until } = self.hedge else { return self.end_with(first) };
-        let held_up = wait_for_limit(context, until);
-        let wait = match first.verdict() {
+        let retry_delay = wait_for_limit(context, until);
+        let wait = match first.non_error_answer() {
             // The hedge is judged later, when the condition may hold.
             Some(answer) if answer.is_conflict() => policy.silence(),
             Some(answer) if policy.may_be_replaced(answer, until) => {
                 context.session.time_until_past(context.now, until)
             }
-            None if !held_up.is_zero() => held_up,
+            None if !retry_delay.is_zero() => retry_delay,
             _ => return self.end_with(first),
         };
         self.held = Some(first);
@@ -252,7 +254,9 @@ impl Round {
 
     /// Ends with the outcome of the first attempt, unless it is a conflict that may not last.
     fn end_with(&self, first: Outcome) -> Next {
-        if first.verdict().is_some_and(Response::is_conflict) && self.open_hedge().is_some() {
+        if first.non_error_answer().is_some_and(Response::is_conflict)
+            && self.open_hedge().is_some()
+        {
             return self.end(Outcome::NoAnswer);
         }
         self.end(first)

@@ -361,8 +361,8 @@ fn a_hedge_that_is_newer_than_the_first_limit_ends_the_write() {
     assert_eq!(rig.at(85, written(Role::Hedge, 83)), "answer from Hedge");
 }
 
-/// A put whose limits are a second apart, as those of a transaction are. Its hedge is on its way.
-fn slowly_hedged() -> Rig {
+/// A put whose limits are far apart, as those of a transaction are. Its hedge is on its way.
+fn hedged_with_long_limits() -> Rig {
     let mut rig = Rig::new(&put(Some(Condition::Absent)), |_| ());
     rig.resume();
     rig.tell(Event::Connected { usual_time: Duration::from_millis(100), progress: (0, 0) });
@@ -370,7 +370,7 @@ fn slowly_hedged() -> Rig {
     rig
 }
 
-/// No retry could be stamped before the limit of the hedge, so the wait costs nothing.
+/// No retry could be stamped before the limit of the hedge, so the wait delays none.
 #[test]
 fn a_write_whose_first_attempt_fails_still_waits_for_its_hedge() {
     let failures = || {
@@ -378,12 +378,12 @@ fn a_write_whose_first_attempt_fails_still_waits_for_its_hedge() {
         errors.into_iter().chain([Event::Lost { role: Role::First, sent: true }])
     };
     for failure in failures() {
-        let mut rig = slowly_hedged();
+        let mut rig = hedged_with_long_limits();
         assert_eq!(rig.at(900, failure), "wait until 1500");
         assert_eq!(rig.at(950, written(Role::Hedge, 940)), "answer from Hedge");
     }
     for failure in failures() {
-        let mut rig = slowly_hedged();
+        let mut rig = hedged_with_long_limits();
         rig.at(900, failure);
         assert!(rig.at(1_500, SILENT).starts_with("pause"));
         assert!(rig.round().contains("stamped 1601 to"));

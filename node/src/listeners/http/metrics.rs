@@ -124,7 +124,7 @@ fn keyspaces(out: &mut Exposition, usage: &NodeUsage) {
     });
     let help = "Logs that lack records at this node, which it is fetching from other replicas.";
     each("starling_keyspace_lacking_logs", Gauge, help, |it| Some(it.lacking_logs.to_string()));
-    let help = "Files of archives that were removed early, because the disk was full.";
+    let help = "Files of archives or of the change log whose records were removed early, because the disk was full.";
     each("starling_keyspace_files_given_up_total", Counter, help, |it| {
         Some(it.files_given_up.to_string())
     });

@@ -2,7 +2,7 @@
 //! no replica has. See FORMAT.md, "Starts of logs".
 //!
 //! The values are written soon after they change. If a crash comes first, retention removes the
-//! same events again.
+//! same events again. Events that have given way to a full disk are then fetched again.
 
 use std::collections::BTreeMap;
 

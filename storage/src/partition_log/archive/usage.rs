@@ -12,6 +12,7 @@ use super::expiry::logs_of;
 use super::holding::Holding;
 use super::sample::offset_bytes;
 use crate::partition_log::index::offsets;
+use crate::partition_log::reader::LogsReader;
 use crate::{LogPolicy, RetentionRule};
 
 impl Archive {
@@ -42,7 +43,7 @@ impl Archive {
 
     /// Whether the log loses its oldest events on a full disk. That is so if its keyspace is not a
     /// topic and has no retention of its own.
-    fn gives_way(&self, log: LogId) -> bool {
+    pub(crate) fn gives_way(&self, log: LogId) -> bool {
         self.policy(log.keyspace).rule == RetentionRule::Default
     }
 
@@ -109,36 +110,44 @@ impl Archive {
         has_moved.then_some(keyspace)
     }
 
-    /// Removes the events with sequence numbers below `end` from the logs that give way, so that the
-    /// change log can drop them without a copy. Returns the keyspaces that have lost events. Does
-    /// nothing while [`Self::give_way`] has an archive to remove, because archived events are older.
-    pub(crate) fn give_way_before(&mut self, end: u64) -> BTreeSet<KeyspaceId> {
-        let mut keyspaces = BTreeSet::new();
-        if self.has_other_space_to_free() || self.has_archive_to_give_up() {
-            return keyspaces;
-        }
+    /// Removes the events of each log that gives way, up to its last one with a sequence number below
+    /// `end`, so that the change log can drop them without a copy. Returns the keyspaces that have lost
+    /// events. Does nothing if their copy would fit in `room` bytes, or while [`Self::give_way`] has an
+    /// archive to remove, because archived events are older.
+    pub(crate) fn give_way_before(&mut self, end: u64, room: u64) -> BTreeSet<KeyspaceId> {
+        let can_wait = self.has_other_space_to_free() || self.has_archive_to_give_up();
+        let Some(reader) = self.reader.as_ref().filter(|_| !can_wait) else {
+            return BTreeSet::new();
+        };
+        let mut starts = BTreeMap::new();
+        let mut copy_bytes = 0;
         for log in self.logs().into_iter().filter(|log| self.gives_way(*log)) {
-            if let Some(start) = self.offset_after_changes(log, end)
-                && self.store.change(log, |holding| holding.expire(start))
+            let old_start = self.store.start(log);
+            if let Some(start) = first_offset_to_keep(reader, log, end).filter(|it| old_start < *it)
             {
-                keyspaces.insert(log.keyspace);
+                copy_bytes += (start - old_start) * offset_bytes(reader, log);
+                starts.insert(log, start);
             }
         }
-        if !keyspaces.is_empty() {
-            self.note_starts();
+        if copy_bytes <= room {
+            return BTreeSet::new();
         }
-        keyspaces
+        for (&log, &start) in &starts {
+            self.store.change(log, |holding| holding.expire(start));
+        }
+        self.note_starts();
+        starts.keys().map(|log| log.keyspace).collect()
     }
+}
 
-    /// The offset after the log's last recent event with a sequence number below `end`. `None` if there
-    /// is no such event, or if the log's index cannot be read. The handover reports that damage.
-    fn offset_after_changes(&self, log: LogId, end: u64) -> Option<u64> {
-        let chunk = self.store.look(log, |holding| {
-            let chunk = holding.chunks.iter().rfind(|chunk| chunk.least < end)?;
-            Some(chunk.offsets.start.max(holding.start())..chunk.offsets.end)
-        })?;
-        let places = self.reader.as_ref()?.all_places(log, chunk.clone()).ok()?;
-        let kept_from = places.iter().rposition(|it| it.sequence() < end).map_or(0, |at| at + 1);
-        Some(chunk.end - offsets(&places[kept_from..]))
-    }
+/// The offset that follows all recent events of the log with sequence numbers below `end`. `None` if the
+/// log has nothing to hand over there, or if its index cannot be read. The handover reports that damage.
+fn first_offset_to_keep(reader: &LogsReader, log: LogId, end: u64) -> Option<u64> {
+    let chunk = reader.archive.look(log, |holding| {
+        let chunk = holding.chunks.iter().rfind(|chunk| chunk.least < end)?;
+        Some(chunk.offsets.start.max(holding.start())..chunk.offsets.end)
+    })?;
+    let places = reader.all_places(log, chunk.clone()).ok()?;
+    let kept_from = places.iter().rposition(|it| it.sequence() < end).map_or(0, |at| at + 1);
+    Some(chunk.end - offsets(&places[kept_from..]))
 }

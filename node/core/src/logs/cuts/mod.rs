@@ -580,6 +580,7 @@ impl Cuts {
         assert!(self.with_turn == CATCH_UP_TURNS_MAX || self.waiting.is_empty());
         assert!(self.catching_up + self.rejoining <= self.timers.len());
         assert!(self.timers.len() <= self.logs.len());
+        assert!(self.queued == 0 || !self.logs.is_empty());
     }
 }
 

@@ -40,12 +40,16 @@ fn flood(storage: &mut Storage, ms: Range<u64>) {
     }
 }
 
-/// Adds events to the log whose values do not compress.
+/// An event whose value does not compress.
+fn noisy_event(ms: u64) -> Event {
+    let noise =
+        (0..40).flat_map(|at| (ms * 40 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+    Event { payload: noise.collect(), ..event("k", ms) }
+}
+
 fn fill_with_noise(storage: &mut Storage, ms: Range<u64>) {
     for ms in ms {
-        let noise =
-            (0..40).flat_map(|at| (ms * 40 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
-        apply(storage, Mode::Direct, &Event { payload: noise.collect(), ..event("k", ms) });
+        apply(storage, Mode::Direct, &noisy_event(ms));
         cut_all(storage, ms).unwrap();
         work_all(storage, ms);
     }
@@ -251,7 +255,33 @@ fn a_log_gives_way_to_a_rewrite_of_tables_that_does_not_fit() {
     assert!(storage.status().table_bytes < table_bytes);
 }
 
-/// A node pauses for a second after each failure, so copying a segment piece by piece takes minutes.
+/// The events that wait for the replica to catch up take the room that it needs for catching up.
+#[test]
+fn a_replica_that_is_behind_on_a_full_disk_gets_room_to_catch_up() {
+    for (policy, is_behind, gets_room) in [
+        (LogPolicy::default(), true, true),
+        (LogPolicy::default(), false, false),
+        (by(RetentionRule::Topic), true, false),
+    ] {
+        let disk = SimDisk::new(1);
+        let mut storage = open_with(&disk, Config { reserve_bytes: 16 << 10, ..roomy() }, policy);
+        for ms in 100..200 {
+            apply(&mut storage, Mode::Direct, &noisy_event(ms));
+            work_all(&mut storage, ms);
+        }
+        disk.set_capacity(Some(disk.used()));
+        if is_behind {
+            let page =
+                LogPage { events: vec![(noisy_event(1), Marks::NONE)], ..LogPage::default() };
+            ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
+        }
+        try_work(&mut storage, 200);
+        assert_eq!(storage.change_range().0 > 1, gets_room, "{policy:?}, {is_behind}");
+        assert_eq!(storage.given_way().contains_key(&LOG.keyspace), gets_room);
+    }
+}
+
+/// A node pauses after each failure, so copying a segment piece by piece takes minutes.
 #[test]
 fn a_segment_whose_copy_cannot_fit_gives_way_without_one() {
     let disk = SimDisk::new(1);
@@ -272,9 +302,16 @@ fn a_segment_whose_copy_cannot_fit_gives_way_without_one() {
 
 #[test]
 fn a_full_disk_gets_back_what_a_dropped_keyspace_has_in_the_change_log() {
+    [RetentionRule::Topic, RetentionRule::Default]
+        .map(by)
+        .into_iter()
+        .for_each(drop_neighbour_on_full_disk);
+}
+
+fn drop_neighbour_on_full_disk(policy: LogPolicy) {
     let disk = SimDisk::new(1);
     let config = Config { reserve_bytes: 8 << 10, ..roomy() };
-    let mut storage = open_with(&disk, config, by(RetentionRule::Topic));
+    let mut storage = open_with(&disk, config, policy);
     fill(&mut storage, 1..21);
     // Its tables stay small, so that dropping them frees little.
     let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
