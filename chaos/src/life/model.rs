@@ -38,6 +38,9 @@ pub(super) struct Record {
     pub(super) acked_ms: u64,
     /// The offsets of its events that were read: several if it was repeated.
     pub(super) events: BTreeSet<u64>,
+    /// The stamps of those events by offset, as far as a reader has told them. A repeated write may have
+    /// been acknowledged with the stamp of any of its events.
+    pub(super) event_stamps: BTreeMap<u64, u128>,
     /// The settings of its keyspace have at some time allowed the log to drop it.
     pub(super) may_go: bool,
     /// A node with a full disk has since warned that its keyspace gave way (G22). The others still store it.
@@ -82,6 +85,11 @@ impl Record {
     /// Its offset, or else the greatest one that it can have had.
     pub(super) fn place(&self) -> Option<u64> {
         self.offset.or(self.offset_max)
+    }
+
+    /// The stamp of its event at this offset, or else the stamp with which it was acknowledged.
+    pub(super) fn stamp_at(&self, offset: Option<u64>) -> u128 {
+        offset.and_then(|offset| self.event_stamps.get(&offset).copied()).unwrap_or(self.stamp)
     }
 
     /// Its value, unless that was erased.

@@ -37,6 +37,7 @@ pub(super) async fn logs(keyspace: &Keyspace) -> Outcome<BTreeMap<u32, Vec<Entry
 pub(super) fn entry(change: Change) -> Entry {
     Entry {
         offset: change.offset,
+        stamp: Some(change.version.stamp.to_bits()),
         is_hidden: change.hidden,
         is_again: change.again,
         event: of_version(change.key, &change.version),
@@ -88,6 +89,7 @@ pub(super) async fn fetch(
             let header = headers.get(SERIAL).map(Vec::as_slice);
             log.push(Entry {
                 offset: fetched.offset.cast_unsigned(),
+                stamp: None,
                 is_hidden: false,
                 is_again: headers.contains_key("starling.again"),
                 event: event(

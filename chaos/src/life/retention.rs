@@ -61,12 +61,16 @@ impl Space {
         for &(partition, offset) in &self.erased_offsets {
             repeats.entry(partition).or_default().insert(offset, OVERHEAD);
         }
+        let mut repeats_by_stamp = BTreeMap::<u128, usize>::new();
         for record in &self.records {
             repeats.entry(record.partition).or_default().extend(record.repeats());
+            for (offset, bytes) in record.repeats() {
+                *repeats_by_stamp.entry(record.stamp_at(Some(offset))).or_default() += bytes;
+            }
         }
         let mut records: Vec<&mut Record> = self.records.iter_mut().collect();
         if !self.definition.is_topic() {
-            records.sort_by_key(|it| it.stamp);
+            records.sort_by_key(|it| it.stamp_at(it.offset));
         }
         if matches!(self.retention, Retention::Bytes(_)) {
             records = in_log_order(records);
@@ -80,7 +84,8 @@ impl Space {
             let repeats = repeats.entry(record.partition).or_default();
             let later = repeats.split_off(&record.place().unwrap_or(u64::MAX));
             *most += record.own_bytes(self.kind) + later.values().sum::<usize>();
-            total += record.stored_bytes(self.kind);
+            let newer = repeats_by_stamp.split_off(&record.stamp_at(record.offset));
+            total += record.own_bytes(self.kind) + newer.values().sum::<usize>();
             let (may_go, must_go) = match self.retention {
                 Retention::Default => {
                     (!self.definition.is_topic() && change_log_bytes < total, false)

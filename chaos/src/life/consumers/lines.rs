@@ -53,5 +53,5 @@ pub(super) fn partition(line: &Value) -> Outcome<u32> {
 pub(super) fn entry(line: &Value, event: Event) -> Outcome<Entry> {
     let offset = line["offset"].as_u64();
     let offset = offset.ok_or_else(|| Problem::Broken("a line has no offset".to_owned()))?;
-    Ok(Entry { offset, is_hidden: false, is_again: false, event })
+    Ok(Entry { offset, stamp: None, is_hidden: false, is_again: false, event })
 }

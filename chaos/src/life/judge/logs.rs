@@ -30,6 +30,7 @@ pub(in crate::life) fn learn(space: &mut Space, partition: u32, entries: &[Entry
             record.offset_max = entries[0].offset.checked_sub(1);
         }
         record.events.insert(entry.offset);
+        record.event_stamps.extend(entry.stamp.map(|stamp| (entry.offset, stamp)));
         if !entry.is_hidden {
             record.offset.get_or_insert(entry.offset);
         }

@@ -42,6 +42,8 @@ pub(super) struct Event {
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) offset: u64,
+    /// The order of its stamp, if the reader tells it.
+    pub(super) stamp: Option<u128>,
     pub(super) is_hidden: bool,
     pub(super) is_again: bool,
     pub(super) event: Event,

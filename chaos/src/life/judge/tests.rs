@@ -31,7 +31,7 @@ fn entries(serials: impl IntoIterator<Item = usize>) -> Vec<Entry> {
     let entry = |serial: usize| {
         let Record { key, value, .. } = records[serial].clone();
         let event = Event { serial: Some(serial), key, value, is_erased: false };
-        Entry { offset: serial as u64, is_hidden: false, is_again: false, event }
+        Entry { offset: serial as u64, stamp: None, is_hidden: false, is_again: false, event }
     };
     serials.into_iter().map(entry).collect()
 }
@@ -213,6 +213,25 @@ fn a_repeated_write_takes_room_where_it_is_in_the_log() {
     assert!(accepts(&mut space, &all, 0));
     assert!(accepts(&mut space, &all[8..], 0));
     assert!(!accepts(&mut space, &all[9..], 0));
+}
+
+/// The answer to write 0 had the stamp of its hidden repeat, but consumers get its first event.
+#[test]
+fn by_default_each_event_of_a_repeated_write_goes_by_its_own_stamp() {
+    let kept = |change_log_bytes| {
+        let mut space = space(Kind::Metrics);
+        let mut all = entries((0..10).chain([0]));
+        (all[10].offset, all[10].is_hidden, all[10].is_again) = (10, true, true);
+        for entry in &mut all {
+            entry.stamp = Some(entry.offset.into());
+            space.records[entry.event.serial.unwrap()].stamp = entry.offset.into();
+        }
+        learn(&mut space, 0, &all);
+        space.apply_retention(0, change_log_bytes);
+        space.records.iter().filter(|it| !it.may_go).map(|it| it.serial).collect::<Vec<_>>()
+    };
+    assert_eq!(kept(3_000), [8, 9]);
+    assert_eq!(kept(11_000), (0..10).collect::<Vec<_>>());
 }
 
 #[test]
