@@ -87,7 +87,8 @@ impl Record {
         self.offset.or(self.offset_max)
     }
 
-    /// The stamp of its event at this offset, or else the stamp with which it was acknowledged.
+    /// The timestamp of this write's event at `offset`. If no consumer has reported that timestamp,
+    /// returns the one with which the write was acknowledged.
     pub(super) fn stamp_at(&self, offset: Option<u64>) -> u128 {
         offset.and_then(|offset| self.event_stamps.get(&offset).copied()).unwrap_or(self.stamp)
     }

@@ -7,11 +7,12 @@
 //! - A recent segment goes only once the traces of its requests are in a file.
 //! - Space comes back in this order: what is dead; the change log, if much of it is dead; keyspaces that wait for an
 //!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
-//!   If those keyspaces have no archives, their oldest events move there from the change log, or are removed if the
-//!   disk has no room for that copy.
-//! - Events that wait for a cut keep their segment. The exception is a *stranded* log on an exhausted disk: it may
-//!   give way, and has no room to catch up with a replica that is ahead. Its waiting events would keep that room
-//!   for ever, so it drops them, and gets them back from the other replica.
+//!   If those keyspaces have no archives, their oldest events move there from the change log, or are
+//!   removed if the disk has no room for that copy. A log that loses events like this *gives way*.
+//! - A segment stays while it has events that wait for their offsets, unless their log is *stranded*.
+//!   A stranded log is allowed to give way, is behind another replica, and cannot catch up because
+//!   the disk is exhausted. Its waiting events occupy the room that catching up needs. So they are
+//!   dropped, and fetched again from the other replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -27,8 +28,8 @@ const SHORT_PART: u64 = 4;
 const EXHAUSTED_PART: u64 = 16;
 /// The change log is shortened early only if this part of it is dead: copying the rest frees nothing.
 const DEAD_PART: u64 = 4;
-/// A segment is not dropped early until it is this many `expire_interval_ms` old, so that readers and lagging
-/// replicas can catch up. An exhausted disk does not wait.
+/// A segment is not dropped early until it is this many `expire_interval_ms` old, so that readers
+/// and lagging replicas can catch up. An exhausted disk does not wait.
 const SPARED_INTERVALS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,10 +61,11 @@ pub(super) struct Space {
     room: Room,
     shortens_early: bool,
     copying: Copying,
-    /// Tables wait to be rewritten to free space, but the last work on tables has failed for lack of room, even
-    /// with the whole reserve.
+    /// Tables wait to be rewritten to free space, but the last work on tables has failed for lack
+    /// of room, even with the whole reserve.
     pub(super) are_tables_stuck: bool,
-    /// The logs that could not store a page of another replica's log, each with the offset at which it ended then.
+    /// The logs that have failed to store a page while catching up with another replica, each with
+    /// its next offset at that time. An entry is outdated once the log has grown.
     pub(super) refused_pages: BTreeMap<LogId, u64>,
     /// The least size of the change log since it has been waiting for copies. It may have been far too large for
     /// other reasons, so only its growth slows writers down.
@@ -150,7 +152,7 @@ impl Storage {
             end.is_some_and(|end| !self.logs.awaits(first..end, |log, _| !stranded.contains(&log)));
     }
 
-    /// See the module documentation.
+    /// The logs that are stranded, as the module documentation defines it. Forgets outdated refusals.
     fn stranded_logs(&mut self) -> BTreeSet<LogId> {
         let Self { space, logs, .. } = self;
         space.refused_pages.retain(|log, next| logs.position(*log).next == *next);
@@ -261,7 +263,8 @@ impl Storage {
         Ok(has_tidied)
     }
 
-    /// Whether a pending rewrite of tables will free space. False if the rewrite has failed for lack of room.
+    /// Whether space is about to come back, because tables are being rewritten without their dead
+    /// data. False if that rewrite has itself failed for lack of room.
     fn are_tables_freeing(&self) -> bool {
         self.tree.is_sweeping() && !self.space.are_tables_stuck
     }

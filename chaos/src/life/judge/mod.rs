@@ -42,7 +42,7 @@ pub(super) struct Event {
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) offset: u64,
-    /// The order of its stamp, if the reader tells it.
+    /// The event's timestamp, as a number that sorts like it. Only the library's consumer provides it.
     pub(super) stamp: Option<u128>,
     pub(super) is_hidden: bool,
     pub(super) is_again: bool,

@@ -31,7 +31,7 @@ pub(super) struct Round {
     hedge_delay: Duration,
     progress: Progress,
     hedge: Hedge,
-    /// The outcome of the first attempt, while the hedge may still overrule it.
+    /// How the first attempt has ended. It is held back while the round waits for the hedge.
     held: Option<Outcome>,
 }
 
@@ -128,7 +128,8 @@ impl Round {
                 self.hedge_failed(context, policy, error.kind() == ErrorKind::Unknown)
             }
             (Role::Hedge, response) => {
-                // A first attempt that has failed counts as open, to be safe.
+                // An error or a lost connection may not mean that nothing happened, so assume that
+                // such a first attempt can still take effect.
                 let is_first_open =
                     self.held.as_ref().and_then(Outcome::non_error_answer).is_none();
                 Next::End {

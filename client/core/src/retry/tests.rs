@@ -361,7 +361,8 @@ fn a_hedge_that_is_newer_than_the_first_limit_ends_the_write() {
     assert_eq!(rig.at(85, written(Role::Hedge, 83)), "answer from Hedge");
 }
 
-/// A put whose limits are far apart, as those of a transaction are. Its hedge is on its way.
+/// A put whose first attempt has been silent, and whose hedge has just been sent. Each attempt may
+/// take 800 ms to get its timestamp, which is about as long as a transaction allows.
 fn hedged_with_long_limits() -> Rig {
     let mut rig = Rig::new(&put(Some(Condition::Absent)), |_| ());
     rig.resume();

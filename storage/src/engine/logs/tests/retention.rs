@@ -255,7 +255,8 @@ fn a_log_gives_way_to_a_rewrite_of_tables_that_does_not_fit() {
     assert!(storage.status().table_bytes < table_bytes);
 }
 
-/// The events that wait for the replica to catch up take the room that it needs for catching up.
+/// A lagging replica keeps its new events in the change log until it has caught up. If they fill the
+/// disk, the replica cannot store the older events that it lacks, and so never catches up.
 #[test]
 fn a_replica_that_is_behind_on_a_full_disk_gets_room_to_catch_up() {
     for (policy, is_behind, gets_room) in [
