@@ -63,7 +63,7 @@ impl Storage {
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
         self.is_upkeep_waiting |= self.changes.is_writing();
-        let units: [Unit; 16] = [
+        let units: [Unit; 17] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
@@ -77,6 +77,7 @@ impl Storage {
             |storage, _| storage.fill_reserve(),
             |storage, now_ms| Ok(storage.give_way(now_ms)),
             Self::work_archive,
+            |storage, _| storage.flush_to_make_room(),
             Self::purge,
             |storage, _| Ok(storage.end_turn_of_upkeep()),
             // This unit comes last, because every commit gives it more to do and it would starve

@@ -96,8 +96,8 @@ impl Storage {
             || self.has_outlived_its_change(event)?)
     }
 
-    /// What a page of another replica adds to the log here; `None` if nothing, or if one of its
-    /// events is not here.
+    /// What a page of another replica adds to the log here. Returns `None` if it adds nothing, if one
+    /// of its events is not here, or if the disk has no room to archive the page.
     pub(super) fn followed(
         &mut self,
         log: LogId,
@@ -134,10 +134,10 @@ impl Storage {
         // perhaps far more than the change log holds. So it is served from an archive.
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
-        let Some(events) = self.places(log, new, is_copy)? else {
-            self.space.refused_pages.insert(log, position.next);
-            return Ok(None);
-        };
+        if !new.is_empty() {
+            self.space.note_behind(log, position.next);
+        }
+        let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
         // This comes before the events, so that no reader gets them in between.
         self.logs.archive.adopt_start(log, page.removed_before.min(next));
         let kept = self.changes.reader().kept();
@@ -147,7 +147,11 @@ impl Storage {
             let placed = new.iter().zip(&events);
             let placed =
                 placed.map(|((event, marks), (_, at))| (event.clone(), *marks, at.sequence()));
-            self.logs.archive.add(log, &Logged::copies(first, placed))?;
+            match self.logs.archive.add(log, &Logged::copies(first, placed)) {
+                // An error would also fail the requests about other logs that came with the page.
+                Err(Error::Full { .. }) => return Ok(None),
+                result => result?,
+            }
         }
         Ok(Some(Followed { first, events, end: end.cloned(), votes_from }))
     }

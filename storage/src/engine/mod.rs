@@ -281,7 +281,7 @@ impl Storage {
         self.redact_writes(&mut writes);
         let is_small = !writes.iter().any(Write::grows);
         if !is_small {
-            self.reserve.check_whole()?;
+            self.check_room()?;
         }
         self.address(&writes);
         match self.make_room(now_ms) {
@@ -501,6 +501,7 @@ impl Storage {
         let (changes_first, changes_end) = self.change_range();
         let targets = self.hints.targets();
         let free_bytes = self.disk.free().unwrap_or(u64::MAX);
+        let unwritten = self.changes.pending_bytes() as u64;
         Status {
             memtable_bytes: tree.memtable_bytes,
             memtable_bytes_max: ((1 + commit::FROZEN_MAX) * self.config.memtable_bytes_max) as u64,
@@ -526,7 +527,7 @@ impl Storage {
             poisoned: self.wal.is_poisoned(),
             is_reclaiming: self.space.is_reclaiming(),
             free_bytes,
-            full: !self.reserve.is_whole() || free_bytes <= tree.memtable_bytes,
+            full: !self.reserve.is_whole() || free_bytes <= tree.memtable_bytes + unwritten,
         }
     }
 

@@ -4,6 +4,8 @@
 //!
 //! - A segment goes only once each log has a synced copy of what it keeps there. If the copying falls behind,
 //!   writers are slowed down.
+//! - A write is accepted only while the disk has room for all accepted writes, beside the reserve. So
+//!   flushes need no reserve, and the work that frees space always has it.
 //! - A recent segment goes only once the traces of its requests are in a file.
 //! - Space comes back in this order: what is dead; the change log, if much of it is dead; keyspaces that wait for an
 //!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
@@ -31,6 +33,8 @@ const DEAD_PART: u64 = 4;
 /// A segment is not dropped early until it is this many `expire_interval_ms` old, so that readers
 /// and lagging replicas can catch up. An exhausted disk does not wait.
 const SPARED_INTERVALS: u64 = 3;
+/// A memtable is assumed to take at least its size in memory, divided by this, on the disk.
+const COMPRESSION_MAX: u64 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Room {
@@ -64,9 +68,9 @@ pub(super) struct Space {
     /// Tables wait to be rewritten to free space, but the last work on tables has failed for lack
     /// of room, even with the whole reserve.
     pub(super) are_tables_stuck: bool,
-    /// The logs that have failed to store a page while catching up with another replica, each with
-    /// its next offset at that time. An entry is outdated once the log has grown.
-    pub(super) refused_pages: BTreeMap<LogId, u64>,
+    /// The logs for which another replica has sent further events, each with its next offset at that
+    /// time. Once the log has grown it is catching up, and its entry is outdated.
+    behind: BTreeMap<LogId, u64>,
     /// The least size of the change log since it has been waiting for copies. It may have been far too large for
     /// other reasons, so only its growth slows writers down.
     behind_from: Option<u64>,
@@ -83,6 +87,11 @@ impl Space {
     pub(super) fn remove_damaged(&mut self, disk: &dyn Disk) -> Result<bool, Error> {
         self.damaged(disk);
         self.damaged.get_mut().map_or(Ok(false), |files| files.remove_oldest(disk))
+    }
+
+    /// Notes that another replica has more of a log, whose next offset here is `next`.
+    pub(super) fn note_behind(&mut self, log: LogId, next: u64) {
+        self.behind.insert(log, next);
     }
 
     pub(super) fn is_borrowing(&self) -> bool {
@@ -103,9 +112,9 @@ impl Space {
 }
 
 impl Storage {
-    /// The room beside the reserve.
+    /// The room beside the reserve, and beside what the accepted writes will still take.
     fn free_bytes(&self) -> u64 {
-        let free = || self.disk.free().unwrap_or(u64::MAX);
+        let free = || self.disk.free().unwrap_or(u64::MAX).saturating_sub(self.owed_bytes());
         if self.reserve.is_whole() {
             free()
         } else if self.makes_room() {
@@ -113,6 +122,39 @@ impl Storage {
             free().saturating_sub(self.config.reserve_bytes)
         } else {
             0
+        }
+    }
+
+    /// The room that the accepted writes will still take, in tables and in the change log.
+    fn owed_bytes(&self) -> u64 {
+        self.tree.unflushed_bytes() + self.changes.pending_bytes() as u64
+    }
+
+    /// Refuses further writes while the disk has no room for the accepted ones. Otherwise their flushes
+    /// would use up the reserve, and leave no room for the work that frees space.
+    pub(super) fn check_room(&self) -> Result<(), Error> {
+        self.reserve.check_whole()?;
+        if self.lacks_room() { Err(Error::Full { file: "tables".to_owned() }) } else { Ok(()) }
+    }
+
+    fn lacks_room(&self) -> bool {
+        // Measure only a disk that is short, so that other commits make no system call for this.
+        self.space.room != Room::Ample && self.free_bytes() == 0
+    }
+
+    /// Freezes the memtable if writes are refused for its size in memory, although its tables may fit.
+    /// Nothing else would flush it, because it no longer grows.
+    pub(super) fn flush_to_make_room(&mut self) -> Result<bool, Error> {
+        let is_last_resort = self.reserve.is_whole()
+            && self.tree.frozen() == 0
+            && !self.space.is_reclaiming()
+            && self.lacks_room();
+        let bytes = self.tree.unflushed_bytes();
+        let may_fit = |free: u64| free < bytes && bytes / COMPRESSION_MAX < free;
+        if is_last_resort && self.disk.free().is_ok_and(may_fit) {
+            self.rotate_tree().map(|()| true)
+        } else {
+            Ok(false)
         }
     }
 
@@ -152,13 +194,13 @@ impl Storage {
             end.is_some_and(|end| !self.logs.awaits(first..end, |log, _| !stranded.contains(&log)));
     }
 
-    /// The logs that are stranded, as the module documentation defines it. Forgets outdated refusals.
+    /// The logs that are stranded, as the module documentation defines it. Forgets logs that have grown.
     fn stranded_logs(&mut self) -> BTreeSet<LogId> {
         let Self { space, logs, .. } = self;
-        space.refused_pages.retain(|log, next| logs.position(*log).next == *next);
+        space.behind.retain(|log, next| logs.position(*log).next == *next);
         let is_stranded =
             |log: &LogId| space.room == Room::Exhausted && logs.archive.gives_way(*log);
-        space.refused_pages.keys().copied().filter(is_stranded).collect()
+        space.behind.keys().copied().filter(is_stranded).collect()
     }
 
     fn note_given_way(&mut self, keyspaces: impl IntoIterator<Item = KeyspaceId>) {

@@ -371,6 +371,11 @@ impl Tree {
         Arc::ptr_eq(&self.snapshot, &view.snapshot)
     }
 
+    /// Memory of all memtables, in bytes.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.snapshot.memtables().map(|memtable| memtable.bytes() as u64).sum()
+    }
+
     /// Memtables waiting to be flushed.
     pub(crate) fn frozen(&self) -> usize {
         self.frozen.len()

@@ -7,10 +7,12 @@ mod compaction_work;
 mod counts;
 mod decisions;
 mod expiries;
+mod full_disk;
 mod learning;
 mod marks;
 mod model;
 mod offers;
+mod overload;
 mod retention;
 mod retries;
 

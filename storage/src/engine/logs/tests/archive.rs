@@ -64,7 +64,11 @@ pub(super) fn fill(storage: &mut Storage, ms: std::ops::Range<u64>) {
 
 /// Makes cuts of everything that is pending.
 pub(super) fn cut_all(storage: &mut Storage, up_to: u64) -> Result<(), Error> {
-    let (log, ballot, up_to) = (LOG, ballot(1), stamp(up_to));
+    cut_all_of(storage, LOG, up_to)
+}
+
+pub(super) fn cut_all_of(storage: &mut Storage, log: LogId, up_to: u64) -> Result<(), Error> {
+    let (ballot, up_to) = (ballot(1), stamp(up_to));
     storage.close(up_to);
     loop {
         let join = LogRequest::Prepare { log, ballot, decided: Default::default() };

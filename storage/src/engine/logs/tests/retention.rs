@@ -5,7 +5,6 @@ use std::ops::Range;
 use super::archive::{
     HOUR_MS, OTHER, archived, cut_all, fill, open_small, small, stamps, work_all,
 };
-use super::batches::{batch, produce};
 use super::*;
 use crate::offline::{self, RepairOptions};
 use crate::{
@@ -13,27 +12,27 @@ use crate::{
     RetentionRule,
 };
 
-fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage {
+pub(super) fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
     storage.set_log_retentions([(LOG.keyspace, policy)].into());
     storage
 }
 
-fn by(rule: RetentionRule) -> LogPolicy {
+pub(super) fn by(rule: RetentionRule) -> LogPolicy {
     LogPolicy { rule, ..LogPolicy::default() }
 }
 
-fn for_ms(age_ms: u64) -> LogRetention {
+pub(super) fn for_ms(age_ms: u64) -> LogRetention {
     LogRetention { age_ms: Some(age_ms), bytes: None }
 }
 
 /// The change log drops nothing for its size.
-fn roomy() -> Config {
+pub(super) fn roomy() -> Config {
     Config { change_bytes_max: 1 << 30, ..small() }
 }
 
-fn flood(storage: &mut Storage, ms: Range<u64>) {
+pub(super) fn flood(storage: &mut Storage, ms: Range<u64>) {
     for ms in ms {
         apply(storage, Mode::Copy, &Event { keyspace: OTHER, ..event("k", ms) });
         work_all(storage, ms);
@@ -41,23 +40,18 @@ fn flood(storage: &mut Storage, ms: Range<u64>) {
 }
 
 /// An event whose value does not compress.
-fn noisy_event(ms: u64) -> Event {
+pub(super) fn noisy_event(ms: u64) -> Event {
     let noise =
         (0..40).flat_map(|at| (ms * 40 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
     Event { payload: noise.collect(), ..event("k", ms) }
 }
 
-fn fill_with_noise(storage: &mut Storage, ms: Range<u64>) {
+pub(super) fn fill_with_noise(storage: &mut Storage, ms: Range<u64>) {
     for ms in ms {
         apply(storage, Mode::Direct, &noisy_event(ms));
         cut_all(storage, ms).unwrap();
         work_all(storage, ms);
     }
-}
-
-/// Works as far as the disk allows.
-fn try_work(storage: &mut Storage, now_ms: u64) {
-    (0..2000).for_each(|_| drop(storage.work(now_ms)));
 }
 
 #[test]
@@ -189,185 +183,6 @@ fn the_change_log_waits_for_a_cut_only_so_long() {
 }
 
 #[test]
-fn on_a_full_disk_only_a_log_without_a_retention_gives_way() {
-    let dropped = LogPolicy { is_dropped: true, ..LogPolicy::default() };
-    let others = [by(RetentionRule::Topic), for_ms(HOUR_MS).into(), dropped];
-    for policy in others.into_iter().chain([LogPolicy::default()]) {
-        let disk = SimDisk::new(1);
-        let mut storage = open_with(&disk, small(), policy);
-        fill(&mut storage, 1..101);
-        disk.set_capacity(Some(disk.used()));
-        try_work(&mut storage, 101);
-        let gives_way = policy == LogPolicy::default();
-        assert_eq!(stamps(&storage).len() < 100, gives_way, "{policy:?}");
-        assert_eq!(storage.given_way().contains_key(&LOG.keyspace), gives_way);
-    }
-}
-
-#[test]
-fn a_disk_that_is_smaller_than_the_change_log_gets_back_what_may_go() {
-    let capped = LogRetention { age_ms: None, bytes: Some(500) }.into();
-    for (policy, may_go) in
-        [(LogPolicy::default(), true), (capped, true), (by(RetentionRule::Topic), false)]
-    {
-        let disk = SimDisk::new(1);
-        let config = Config { reserve_bytes: 16 << 10, ..roomy() };
-        let mut storage = open_with(&disk, config, LogPolicy::default());
-        fill_with_noise(&mut storage, 1..201);
-        disk.set_capacity(Some(disk.used()));
-        storage.set_log_retentions([(LOG.keyspace, policy)].into());
-        (1..20).for_each(|minute| try_work(&mut storage, minute * 60_000));
-        assert_eq!(stamps(&storage).len() < 200, may_go, "{policy:?}");
-        assert_eq!(storage.change_range().0 > 1, may_go, "{policy:?}");
-        assert_eq!(disk.free().unwrap() > 4 << 10, may_go, "{policy:?}");
-    }
-}
-
-#[test]
-fn writes_go_on_although_they_fill_the_disk_within_a_second() {
-    let disk = SimDisk::new(1);
-    let config = Config { reserve_bytes: 8 << 10, memtable_bytes_max: 8 << 10, ..roomy() };
-    let mut storage = open_with(&disk, config, LogPolicy::default());
-    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
-    storage.set_keyspaces([(LOG.keyspace, newest)].into());
-    disk.set_capacity(Some(256 << 10));
-    fill_with_noise(&mut storage, 1..1000);
-    assert!(storage.given_way().contains_key(&LOG.keyspace));
-    assert!(300 < stamps(&storage).len());
-}
-
-#[test]
-fn a_log_gives_way_to_a_rewrite_of_tables_that_does_not_fit() {
-    let disk = SimDisk::new(1);
-    let config = Config { reserve_bytes: 1 << 10, memtable_bytes_max: 1 << 20, ..roomy() };
-    let mut storage = open_with(&disk, config, LogPolicy::default());
-    storage.set_keyspaces([LOG.keyspace, OTHER].map(|it| (it, HistoryRetention::default())).into());
-    flood(&mut storage, 1..200);
-    fill_with_noise(&mut storage, 200..300);
-    storage.request_full_merge();
-    work_all(&mut storage, 300);
-    let table_bytes = storage.status().table_bytes;
-
-    disk.set_capacity(Some(disk.used()));
-    storage.set_keyspaces([(LOG.keyspace, HistoryRetention::default())].into());
-    (301..305).for_each(|ms| try_work(&mut storage, ms));
-    assert!(storage.given_way().contains_key(&LOG.keyspace));
-    assert!(storage.status().table_bytes < table_bytes);
-}
-
-/// A lagging replica keeps its new events in the change log until it has caught up. If they fill the
-/// disk, the replica cannot store the older events that it lacks, and so never catches up.
-#[test]
-fn a_replica_that_is_behind_on_a_full_disk_gets_room_to_catch_up() {
-    for (policy, is_behind, gets_room) in [
-        (LogPolicy::default(), true, true),
-        (LogPolicy::default(), false, false),
-        (by(RetentionRule::Topic), true, false),
-    ] {
-        let disk = SimDisk::new(1);
-        let mut storage = open_with(&disk, Config { reserve_bytes: 16 << 10, ..roomy() }, policy);
-        for ms in 100..200 {
-            apply(&mut storage, Mode::Direct, &noisy_event(ms));
-            work_all(&mut storage, ms);
-        }
-        disk.set_capacity(Some(disk.used()));
-        if is_behind {
-            let page =
-                LogPage { events: vec![(noisy_event(1), Marks::NONE)], ..LogPage::default() };
-            ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
-        }
-        try_work(&mut storage, 200);
-        assert_eq!(storage.change_range().0 > 1, gets_room, "{policy:?}, {is_behind}");
-        assert_eq!(storage.given_way().contains_key(&LOG.keyspace), gets_room);
-    }
-}
-
-/// A node pauses after each failure, so copying a segment piece by piece takes minutes.
-#[test]
-fn a_segment_whose_copy_cannot_fit_gives_way_without_one() {
-    let disk = SimDisk::new(1);
-    let config = Config { reserve_bytes: 32 << 10, change_segment_bytes_max: 64 << 10, ..roomy() };
-    let mut storage = open_with(&disk, config, LogPolicy::default());
-    fill_with_noise(&mut storage, 1..601);
-    disk.set_capacity(Some(disk.used()));
-    for _ in 0..1000 {
-        storage.work(60_000).unwrap();
-        assert_eq!(storage.logs.archive.bytes(), 0);
-    }
-    let (first_change, _) = storage.change_range();
-    assert!((100..300).contains(&first_change), "one segment is enough: {first_change}");
-    assert_eq!(stamps(&storage), (first_change..601).collect::<Vec<_>>());
-    assert!(storage.given_way().contains_key(&LOG.keyspace));
-    assert_eq!(storage.take_lacks(60_000), []);
-}
-
-#[test]
-fn a_full_disk_gets_back_what_a_dropped_keyspace_has_in_the_change_log() {
-    [RetentionRule::Topic, RetentionRule::Default]
-        .map(by)
-        .into_iter()
-        .for_each(drop_neighbour_on_full_disk);
-}
-
-fn drop_neighbour_on_full_disk(policy: LogPolicy) {
-    let disk = SimDisk::new(1);
-    let config = Config { reserve_bytes: 8 << 10, ..roomy() };
-    let mut storage = open_with(&disk, config, policy);
-    fill(&mut storage, 1..21);
-    // Its tables stay small, so that dropping them frees little.
-    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
-    storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, newest)].into());
-    flood(&mut storage, 21..2000);
-    disk.set_capacity(Some(disk.used()));
-    storage.set_keyspaces([(LOG.keyspace, newest)].into());
-    try_work(&mut storage, HOUR_MS);
-    assert!(100 < storage.change_range().0 && !storage.status().full, "{:?}", storage.status());
-    assert_eq!(stamps(&storage), (1..21).collect::<Vec<_>>());
-}
-
-#[test]
-fn retries_are_recognized_after_a_full_disk_has_shortened_the_change_log() {
-    let disk = SimDisk::new(1);
-    let config = Config { reserve_bytes: 32 << 10, change_segment_bytes_max: 4 << 10, ..roomy() };
-    let mut storage = open_with(&disk, config.clone(), by(RetentionRule::Topic));
-    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
-    storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, newest)].into());
-    fill(&mut storage, 1..21);
-    let send = |storage: &mut _, ms, sequence| produce(storage, batch(ms, sequence, &["b".into()]));
-    (0..2).for_each(|n| _ = send(&mut storage, 21 + u64::from(n), u8::into(n)));
-    flood(&mut storage, 30..2000);
-    storage.request_full_merge();
-    work_all(&mut storage, 2000);
-    disk.set_capacity(Some(disk.used()));
-    storage.set_keyspaces([(LOG.keyspace, newest)].into());
-    try_work(&mut storage, HOUR_MS / 2);
-    drop(storage);
-    disk.set_capacity(None);
-    disk.restart(CrashMode::LoseUnsynced);
-
-    let mut storage = open_with(&disk, config, by(RetentionRule::Topic));
-    assert!(30 < storage.change_range().0);
-    let find = |ms| storage.find_request(LOG.partition, LOG.keyspace, b"k", event("k", ms).request);
-    assert_eq!(find(20).unwrap(), Some(crate::Earlier::Kept(event("k", 20))));
-    assert_eq!(
-        find(1).unwrap(),
-        Some(crate::Earlier::Dropped(stamp(1))),
-        "carrying it out again would undo the others"
-    );
-    assert_eq!(find(25).unwrap(), None);
-    assert_eq!(storage.reached(LOG.keyspace, event("k", 21).request, Stamp::ZERO).unwrap(), 21);
-    let repeated = send(&mut storage, 3000, 0);
-    assert!(
-        matches!(repeated, ConditionOutcome::Repeated { offset: Some(20), .. }),
-        "{repeated:?}"
-    );
-    assert_eq!(send(&mut storage, 3001, 3), ConditionOutcome::Conflict(None));
-    assert_eq!(send(&mut storage, 3002, 2), ConditionOutcome::Taken);
-    work_all(&mut storage, 2 * HOUR_MS);
-    assert_eq!(disk.list("requests").unwrap(), [""; 0]);
-}
-
-#[test]
 fn writers_are_slowed_down_while_the_copying_is_behind() {
     let disk = SimDisk::new(1);
     fill(&mut open_with(&disk, roomy(), by(RetentionRule::Topic)), 1..401);
@@ -391,7 +206,7 @@ fn writers_are_slowed_down_while_the_copying_is_behind() {
 }
 
 /// A replica of a log with 400 events that has lost its first and its third segment.
-fn with_holes(disk: &SimDisk) -> (Storage, Vec<Range<u64>>) {
+pub(super) fn with_holes(disk: &SimDisk) -> (Storage, Vec<Range<u64>>) {
     fill(&mut open_small(disk, &[]), 1..401);
     let dir = format!("archive/{}", disk.list("archive").unwrap()[0]);
     let names = disk.list(&dir).unwrap().into_iter().filter(|name| name.contains(".log"));
@@ -607,32 +422,6 @@ fn a_replica_keeps_what_it_has_before_a_gap() {
     disk.restart(CrashMode::LoseUnsynced);
     let lacks = open_with(&disk, roomy(), LogPolicy::default()).take_lacks(100);
     assert_eq!((lacks[0].offsets.len(), &lacks[0].offsets[0]), (1, &(20..50)));
-}
-
-#[test]
-fn no_log_gives_way_once_the_disk_has_room_again() {
-    let config = Config { reserve_bytes: 8 << 10, ..small() };
-    let mut storage = open_with(&SimDisk::new(1), config, LogPolicy::default());
-    fill(&mut storage, 1..101);
-    // The reserve is not refilled until the flush that it was lent to has ended.
-    storage.reserve.lend(u64::MAX).unwrap();
-    storage.drop.is_due = true;
-    (0..100).for_each(|_| drop(storage.upkeep(101)));
-    assert_eq!(stamps(&storage).len(), 100);
-}
-
-#[test]
-fn a_damaged_file_stays_on_a_short_disk_until_its_records_are_fetched() {
-    let disk = SimDisk::new(2);
-    drop(with_holes(&disk));
-    disk.replace("changes/1.log.damaged", b"the last copy");
-    let mut storage = open_small(&disk, &[]);
-    work_all(&mut storage, 400);
-    for (now_ms, free, stays) in [(401, 3500, true), (402, 0, false)] {
-        disk.set_capacity(Some(disk.used() + free));
-        try_work(&mut storage, now_ms);
-        assert_eq!(disk.exists("changes/1.log.damaged").unwrap(), stays);
-    }
 }
 
 #[test]
