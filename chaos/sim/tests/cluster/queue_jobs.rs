@@ -253,6 +253,29 @@ fn a_letter_is_retried_from_the_history_after_the_log_has_lost_its_event() {
 }
 
 #[test]
+fn giving_up_counts_only_if_the_job_gets_a_letter() {
+    for has_new_server in [false, true] {
+        let mut world = with_queue(9915, &[HOUR]);
+        let [first, second, _] = homes(&world)[..] else { panic!("three homes") };
+        order(&mut world, b"a");
+        let job = take(&mut world, second).remove(0);
+        trim_log(&mut world, 1);
+        if has_new_server {
+            // Only the first server still has the job's event, in memory.
+            world.stop(first);
+        }
+        let verdict = Verdict::GiveUp { error: "no address".into() };
+        let has_counted = counts(&mut world, second, &job, verdict);
+        if has_new_server {
+            world.start(first);
+            world.run_ms(3000);
+        }
+        assert_eq!(letters(&mut world).len(), usize::from(!has_new_server));
+        assert_eq!(has_counted, !has_new_server);
+    }
+}
+
+#[test]
 fn a_queue_that_begins_after_retention_says_how_much_it_has_missed() {
     for (from_latest, backlog, missed) in [(false, 1, 2), (true, 0, 0)] {
         let mut world = add_orders(Script::new(9909, 3), 3);

@@ -361,20 +361,27 @@ impl Partition {
         }
     }
 
-    /// Queues steps that finish these offsets. Leaves out revived jobs, and jobs that are leased or
-    /// whose verdict is being stored, because those may still succeed.
+    /// Queues steps that finish these offsets. Leaves out the jobs that can still end without the
+    /// log: revived jobs, jobs that are leased or whose verdict is being stored, and dying jobs whose
+    /// events are in memory.
     fn end_without_workers(&mut self, offsets: Range<u64>, step: fn(Range<u64>) -> Step) {
         let Range { mut start, end } = offsets;
+        let dying = self.stored.dying.range(start..end.max(start)).map(|(offset, _)| *offset);
+        let mut spared: BTreeSet<u64> =
+            dying.filter(|offset| self.events.contains_key(offset)).collect();
         let jobs: Vec<_> =
             self.window.stages(start).take_while(|(offset, _)| *offset < end).collect();
         for (offset, stage) in jobs {
             let is_revived = self.stored.revived.contains_key(&offset);
             if is_revived || matches!(stage, Stage::Leased(..) | Stage::Settling) {
-                self.push(step(start..offset));
-                start = offset + 1;
-            } else {
+                spared.insert(offset);
+            } else if !spared.contains(&offset) {
                 self.window.set(offset, Stage::Settling);
             }
+        }
+        for offset in spared {
+            self.push(step(start..offset));
+            start = offset + 1;
         }
         self.push(step(start..end));
     }

@@ -336,6 +336,23 @@ fn what_retention_has_taken_is_counted_unless_a_worker_has_it() {
 }
 
 #[test]
+fn a_dying_job_whose_event_is_in_memory_gets_its_letter_after_retention() {
+    for has_new_server in [false, true] {
+        let mut rig = Rig::new(b"ab", &[]);
+        let job = rig.take().unwrap();
+        rig.judge(job, Verdict::GiveUp { error: "no".into() });
+        rig.write(true);
+        if has_new_server {
+            rig.fail_over();
+            rig.take();
+        }
+        rig.first = 1;
+        assert_eq!(rig.progress().lost, 0);
+        assert_eq!(rig.write_dead_letters(), [0]);
+    }
+}
+
+#[test]
 fn locks_that_retention_has_taken_after_the_last_job_are_no_lost_jobs() {
     for is_described in [false, true] {
         let mut rig = Rig::new(b"a---b", &[]);

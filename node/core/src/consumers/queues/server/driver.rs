@@ -18,6 +18,8 @@
 //!
 //! - A verdict is answered only once it is stored, or once a read that began after its arrival has
 //!   shown that it changes nothing.
+//! - Giving up counts only if the job gets a dead letter. A job whose event the server cannot find
+//!   any more is lost instead.
 //! - At most one read of the log and one write of the state are in progress at a time.
 
 use std::collections::BTreeMap;
@@ -31,7 +33,7 @@ use starling_wire::{
 };
 
 use super::io::{Context, ReadKind, TablePurpose, Waiter};
-use super::letters::{Letters, SweepId};
+use super::letters::{LetterWrite, Letters, SweepId};
 use super::reopening::Reopener;
 use crate::base::error::Refusal;
 use crate::clock::instant::{Instant, Times};
@@ -86,6 +88,11 @@ struct LetterWait {
     /// those letters.
     acknowledged: Ranges,
     sweep: Option<SweepId>,
+    /// The jobs that were given up and whose letters this server has not written yet, each as
+    /// (index of its verdict, offset).
+    given_up: Vec<(usize, u64)>,
+    /// The partition's count of lost jobs when the verdicts arrived.
+    lost: u64,
 }
 
 /// A response whose steps are stored, but which may still wait for changes to dead letters.
@@ -265,6 +272,16 @@ impl PartitionDriver {
         self.writable_from = context.checks.want(self.number);
         if let Response::Error(error) = answer {
             context.checks.pause(context.now.mono, error);
+        }
+    }
+
+    /// Handles the response to a write for a dead letter.
+    pub(super) fn handle_letter(&mut self, now: Instant, write: LetterWrite, answer: &Response) {
+        let has_succeeded = self.letters.handle_write(now, &mut self.partition, write, answer);
+        if has_succeeded && let LetterWrite::Put { offset, .. } = write {
+            for PendingAnswer { wait, .. } in &mut self.awaiting_dead_letters {
+                wait.given_up.retain(|&(_, given_up)| given_up != offset);
+            }
         }
     }
 
@@ -459,7 +476,8 @@ impl PartitionDriver {
             let text = "the receipt is of an earlier queue of this name, which was dropped";
             return context.io.refuse(waiter, Refusal::OutOfBounds(text));
         }
-        let mut wait = LetterWait::default();
+        let lost = self.partition.stored().counts.lost;
+        let mut wait = LetterWait { lost, ..LetterWait::default() };
         let mut steps = Vec::with_capacity(verdicts.len());
         for (receipt, verdict) in verdicts {
             // The node that accepted the client's request has validated the receipts, so this
@@ -482,6 +500,7 @@ impl PartitionDriver {
                 wait.acknowledged.insert(offset..offset.saturating_add(1));
             } else if matches!(verdict, Verdict::GiveUp { .. }) {
                 wait.offsets.push(offset);
+                wait.given_up.push((steps.len(), offset));
             }
             let settings = &context.record.settings;
             steps.push(self.partition.judge(attempt, verdict, settings, context.now.mono));
@@ -552,12 +571,16 @@ impl PartitionDriver {
                 None => {}
             }
         }
-        let State { dying, leaving, .. } = self.partition.stored();
+        let State { dying, leaving, counts, .. } = self.partition.stored();
         let is_moving = |offset: &u64| dying.contains_key(offset) || leaving.contains_key(offset);
         let mut has_begun_sweep = false;
         self.awaiting_dead_letters.retain_mut(|PendingAnswer { waiter, outcomes, wait }| {
             if wait.offsets.iter().any(is_moving) {
                 return true;
+            }
+            // Unless jobs were lost meanwhile, another server has written the remaining letters.
+            if wait.lost < counts.lost {
+                wait.given_up.iter().for_each(|&(verdict, _)| outcomes[verdict] = false);
             }
             if wait.acknowledged.len() > 0 {
                 wait.sweep = Some(self.letters.sweep(std::mem::take(&mut wait.acknowledged)));

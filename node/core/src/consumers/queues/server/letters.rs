@@ -81,19 +81,20 @@ impl Letters {
         !self.sweeps.contains_key(&id)
     }
 
+    /// Handles the response to a write, and returns whether the write has succeeded.
     pub(super) fn handle_write(
         &mut self,
         now: Instant,
         partition: &mut Partition,
         write: LetterWrite,
         answer: &Response,
-    ) {
+    ) -> bool {
         // A conflict counts as success, because it means that an earlier attempt has already made
         // this write.
         if !matches!(answer, Response::Written { .. } | Response::Conflict { .. }) {
             self.writes.remove(&write);
             self.paused_until = now.plus_ms(PAUSE_MS);
-            return;
+            return false;
         }
         match write {
             LetterWrite::PutError { offset, .. } => {
@@ -108,6 +109,7 @@ impl Letters {
                 partition.push(Step::Removed { offset, stamp });
             }
         }
+        true
     }
 
     /// Handles a page of letters that a sweep has read: queues a step to drop each letter that the
