@@ -45,7 +45,7 @@ impl Storage {
     pub fn work(&mut self, now_ms: u64) -> Result<Progress, Error> {
         let tree = self.run_units(&[|storage, now_ms| storage.work_tree(now_ms)], now_ms);
         self.space.are_tables_stuck =
-            matches!(tree, Err(Error::Full { .. })) && self.tree.is_sweeping();
+            matches!(tree, Err(Error::Full { .. })) && self.has_urgent_table_work();
         match tree {
             Ok(Progress::Did) | Err(Error::WriteFailed { .. } | Error::Poisoned) => tree,
             Ok(Progress::Idle) => self.upkeep(now_ms),
@@ -77,7 +77,7 @@ impl Storage {
             |storage, _| storage.fill_reserve(),
             |storage, now_ms| Ok(storage.give_way(now_ms)),
             Self::work_archive,
-            |storage, _| storage.flush_to_make_room(),
+            |storage, _| storage.freeze_to_make_room(),
             Self::purge,
             |storage, _| Ok(storage.end_turn_of_upkeep()),
             // This unit comes last, because every commit gives it more to do and it would starve
@@ -173,7 +173,7 @@ impl Storage {
                 let result = self.tree.finish_job(*job);
                 self.are_tables_out_of_space = matches!(result, Err(Error::Full { .. }));
                 let stays_full = self.are_tables_out_of_space && !self.lend_to_make_room()?;
-                self.space.are_tables_stuck = stays_full && self.tree.is_sweeping();
+                self.space.are_tables_stuck = stays_full && self.has_urgent_table_work();
                 self.poison_on(result)
             }
         }
@@ -235,6 +235,11 @@ impl Storage {
     /// do. Returns whether upkeep had held those jobs back.
     fn end_turn_of_upkeep(&mut self) -> bool {
         !self.changes.is_writing() && std::mem::take(&mut self.is_upkeep_waiting)
+    }
+
+    /// Whether tables must be written before a short disk can take more writes.
+    fn has_urgent_table_work(&self) -> bool {
+        self.tree.is_sweeping() || self.tree.frozen() > 0
     }
 
     /// Whether there is background work that frees more space than it takes.

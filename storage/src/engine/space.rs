@@ -4,12 +4,12 @@
 //!
 //! - A segment goes only once each log has a synced copy of what it keeps there. If the copying falls behind,
 //!   writers are slowed down.
-//! - A write is accepted only while the disk has room for all accepted writes, beside the reserve. So
-//!   flushes need no reserve, and the work that frees space always has it.
+//! - Writes are refused once the free space, not counting the reserve, cannot hold the writes that are
+//!   still in memory. This keeps the reserve for the work that frees space.
 //! - A recent segment goes only once the traces of its requests are in a file.
 //! - Space comes back in this order: what is dead; the change log, if much of it is dead; keyspaces that wait for an
-//!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
-//!   If those keyspaces have no archives, their oldest events move there from the change log, or are
+//!   undrop, which the node purges; the archive of the largest keyspace that is no topic and has no retention of its own.
+//!   If that keyspace has no archive, its oldest events move there from the change log, or are
 //!   removed if the disk has no room for that copy. A log that loses events like this *gives way*.
 //! - A segment stays while it has events that wait for their offsets, unless their log is *stranded*.
 //!   A stranded log is allowed to give way, is behind another replica, and cannot catch up because
@@ -33,7 +33,8 @@ const DEAD_PART: u64 = 4;
 /// A segment is not dropped early until it is this many `expire_interval_ms` old, so that readers
 /// and lagging replicas can catch up. An exhausted disk does not wait.
 const SPARED_INTERVALS: u64 = 3;
-/// A memtable is assumed to take at least its size in memory, divided by this, on the disk.
+/// A flush is assumed to shrink a memtable by at most this factor. On a fuller disk it is not begun
+/// early, because its attempts would take the little room that is left.
 const COMPRESSION_MAX: u64 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,11 +66,11 @@ pub(super) struct Space {
     room: Room,
     shortens_early: bool,
     copying: Copying,
-    /// Tables wait to be rewritten to free space, but the last work on tables has failed for lack
-    /// of room, even with the whole reserve.
+    /// Tables wait to be flushed or to be rewritten to free space, but the last work on tables has
+    /// failed for lack of room.
     pub(super) are_tables_stuck: bool,
-    /// The logs for which another replica has sent further events, each with its next offset at that
-    /// time. Once the log has grown it is catching up, and its entry is outdated.
+    /// The logs that are behind another replica, each with its next offset when that was noticed. An
+    /// entry is outdated once the log grows.
     behind: BTreeMap<LogId, u64>,
     /// The least size of the change log since it has been waiting for copies. It may have been far too large for
     /// other reasons, so only its growth slows writers down.
@@ -112,9 +113,9 @@ impl Space {
 }
 
 impl Storage {
-    /// The room beside the reserve, and beside what the accepted writes will still take.
+    /// The room beside the reserve.
     fn free_bytes(&self) -> u64 {
-        let free = || self.disk.free().unwrap_or(u64::MAX).saturating_sub(self.owed_bytes());
+        let free = || self.disk.free().unwrap_or(u64::MAX);
         if self.reserve.is_whole() {
             free()
         } else if self.makes_room() {
@@ -125,11 +126,6 @@ impl Storage {
         }
     }
 
-    /// The room that the accepted writes will still take, in tables and in the change log.
-    fn owed_bytes(&self) -> u64 {
-        self.tree.unflushed_bytes() + self.changes.pending_bytes() as u64
-    }
-
     /// Refuses further writes while the disk has no room for the accepted ones. Otherwise their flushes
     /// would use up the reserve, and leave no room for the work that frees space.
     pub(super) fn check_room(&self) -> Result<(), Error> {
@@ -137,21 +133,22 @@ impl Storage {
         if self.lacks_room() { Err(Error::Full { file: "tables".to_owned() }) } else { Ok(()) }
     }
 
+    /// Whether the writes that are still in memory may not fit on the disk.
     fn lacks_room(&self) -> bool {
+        let unwritten_bytes = || self.tree.unflushed_bytes() + self.changes.pending_bytes() as u64;
         // Measure only a disk that is short, so that other commits make no system call for this.
-        self.space.room != Room::Ample && self.free_bytes() == 0
+        self.space.room != Room::Ample && self.free_bytes() <= unwritten_bytes()
     }
 
-    /// Freezes the memtable if writes are refused for its size in memory, although its tables may fit.
-    /// Nothing else would flush it, because it no longer grows.
-    pub(super) fn flush_to_make_room(&mut self) -> Result<bool, Error> {
+    /// Freezes the memtable if writes are refused because it looks too large for the disk, but may fit
+    /// once compressed. Nothing else would flush it, because it no longer grows.
+    pub(super) fn freeze_to_make_room(&mut self) -> Result<bool, Error> {
         let is_last_resort = self.reserve.is_whole()
             && self.tree.frozen() == 0
             && !self.space.is_reclaiming()
             && self.lacks_room();
-        let bytes = self.tree.unflushed_bytes();
-        let may_fit = |free: u64| free < bytes && bytes / COMPRESSION_MAX < free;
-        if is_last_resort && self.disk.free().is_ok_and(may_fit) {
+        let least_bytes = self.tree.memtable_bytes() as u64 / COMPRESSION_MAX;
+        if is_last_resort && (1..self.free_bytes()).contains(&least_bytes) {
             self.rotate_tree().map(|()| true)
         } else {
             Ok(false)

@@ -1,6 +1,7 @@
 //! Measures the space that the logs take, and chooses which logs lose events when the disk is
 //! full.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::Stamp;
@@ -26,13 +27,14 @@ impl Archive {
         self.store.holdings().values().map(Holding::recent_bytes).sum()
     }
 
-    /// The part of [`Self::recent_bytes`] that a full disk cannot get back by archiving it. Only archives
-    /// give way or are cut to a size, so those that exist go first.
+    /// The part of [`Self::recent_bytes`] that a full disk cannot get back by archiving it. If the keyspace
+    /// that is next to give way has an archive, that goes first, so its recent events count as lasting.
     pub(crate) fn lasting_recent_bytes(&self) -> u64 {
-        let can_give_way = self.has_archive_to_give_up();
+        let next = self.in_order_of_giving_way().first().copied();
+        let is_archive_next = next.is_some_and(|keyspace| self.has_archive(keyspace));
         let holdings = self.store.holdings();
         let lasting = holdings.iter().map(|(log, holding)| match self.policy(log.keyspace).rule {
-            RetentionRule::Default if !can_give_way => 0,
+            RetentionRule::Default if !is_archive_next => 0,
             RetentionRule::Default | RetentionRule::Topic => holding.recent_bytes(),
             RetentionRule::Own(own) | RetentionRule::Extended { enforced: own, .. } => {
                 holding.recent_bytes().min(own.bytes.unwrap_or(u64::MAX))
@@ -47,9 +49,23 @@ impl Archive {
         self.policy(log.keyspace).rule == RetentionRule::Default
     }
 
-    fn has_archive_to_give_up(&self) -> bool {
+    /// The keyspaces that give way on a full disk, those with the largest logs first.
+    fn in_order_of_giving_way(&self) -> Vec<KeyspaceId> {
+        let mut sizes: BTreeMap<KeyspaceId, u64> = BTreeMap::new();
+        for (log, holding) in self.store.holdings().iter() {
+            if self.gives_way(*log) || mutation::is(Mutation::AllGiveWay) {
+                *sizes.entry(log.keyspace).or_default() +=
+                    holding.archived_bytes() + holding.recent_bytes();
+            }
+        }
+        let mut keyspaces: Vec<KeyspaceId> = sizes.keys().copied().collect();
+        keyspaces.sort_by_key(|keyspace| Reverse(sizes[keyspace]));
+        keyspaces
+    }
+
+    fn has_archive(&self, keyspace: KeyspaceId) -> bool {
         let holdings = self.store.holdings();
-        holdings.iter().any(|(log, holding)| self.gives_way(*log) && !holding.segments.is_empty())
+        holdings.range(logs_of(keyspace)).any(|(_, holding)| !holding.segments.is_empty())
     }
 
     /// Whether space may come back without a loss of events: dead files are about to be removed, or the
@@ -84,23 +100,16 @@ impl Archive {
         })
     }
 
-    /// Removes the oldest segment of the largest keyspace that is not a topic and has no retention
-    /// of its own, and returns that keyspace. Does nothing while there is other space to free
+    /// Removes the oldest segment of the largest keyspace that gives way and has an
+    /// archive, and returns that keyspace. Does nothing while there is other space to free
     /// first.
     pub(crate) fn give_way(&mut self) -> Option<KeyspaceId> {
         if self.has_other_space_to_free() {
             return None;
         }
+        let keyspace =
+            self.in_order_of_giving_way().into_iter().find(|it| self.has_archive(*it))?;
         let mut holdings = self.store.holdings_mut();
-        let mut sizes: BTreeMap<KeyspaceId, u64> = BTreeMap::new();
-        for (log, holding) in holdings.iter() {
-            *sizes.entry(log.keyspace).or_default() += holding.archived_bytes();
-        }
-        sizes.retain(|keyspace, _| {
-            self.policy(*keyspace).rule == RetentionRule::Default
-                || mutation::is(Mutation::AllGiveWay)
-        });
-        let (keyspace, _) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes)?;
         let logs = holdings.range_mut(logs_of(keyspace)).map(|(_, holding)| holding);
         let oldest =
             logs.filter(|it| !it.segments.is_empty()).min_by_key(|it| it.segments[0].greatest)?;
@@ -110,33 +119,39 @@ impl Archive {
         has_moved.then_some(keyspace)
     }
 
-    /// Removes the events of each log that gives way, up to its last one with a sequence number below
-    /// `end`, so that the change log can drop them without a copy. Returns the keyspaces that have lost
-    /// events. Does nothing if their copy would fit in `room` bytes, or while [`Self::give_way`] has an
-    /// archive to remove, because archived events are older.
+    /// Removes events with sequence numbers below `end`, so that the change log can drop them without a
+    /// copy. Takes the keyspaces that give way, largest first, until the copy of the rest fits in `room`
+    /// bytes. Stops at a keyspace that has an archive, whose older events [`Self::give_way`] removes
+    /// first. Returns the keyspaces that have lost events.
     pub(crate) fn give_way_before(&mut self, end: u64, room: u64) -> BTreeSet<KeyspaceId> {
-        let can_wait = self.has_other_space_to_free() || self.has_archive_to_give_up();
-        let Some(reader) = self.reader.as_ref().filter(|_| !can_wait) else {
-            return BTreeSet::new();
+        let mut losers = BTreeSet::new();
+        let Some(reader) = self.reader.as_ref().filter(|_| !self.has_other_space_to_free()) else {
+            return losers;
         };
-        let mut starts = BTreeMap::new();
-        let mut copy_bytes = 0;
+        // For each log, its new start and the size of the copy that this saves.
+        let mut plans = BTreeMap::new();
         for log in self.logs().into_iter().filter(|log| self.gives_way(*log)) {
             let old_start = self.store.start(log);
             if let Some(start) = first_offset_to_keep(reader, log, end).filter(|it| old_start < *it)
             {
-                copy_bytes += (start - old_start) * offset_bytes(reader, log);
-                starts.insert(log, start);
+                plans.insert(log, (start, (start - old_start) * offset_bytes(reader, log)));
             }
         }
-        if copy_bytes <= room {
-            return BTreeSet::new();
+        let mut copy_bytes: u64 = plans.values().map(|(_, bytes)| bytes).sum();
+        for keyspace in self.in_order_of_giving_way() {
+            if copy_bytes <= room || self.has_archive(keyspace) {
+                break;
+            }
+            for (&log, &(start, bytes)) in plans.range(logs_of(keyspace)) {
+                self.store.change(log, |holding| holding.expire(start));
+                copy_bytes -= bytes;
+                losers.insert(keyspace);
+            }
         }
-        for (&log, &start) in &starts {
-            self.store.change(log, |holding| holding.expire(start));
+        if !losers.is_empty() {
+            self.note_starts();
         }
-        self.note_starts();
-        starts.keys().map(|log| log.keyspace).collect()
+        losers
     }
 }
 

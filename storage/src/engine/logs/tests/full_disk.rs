@@ -1,9 +1,9 @@
 //! Which logs give up events when the disk is full, and that the room comes back.
 
-use super::archive::{HOUR_MS, OTHER, fill, open_small, small, stamps, work_all};
+use super::archive::{HOUR_MS, OTHER, cut_all, fill, open_small, small, stamps, work_all};
 use super::batches::{batch, produce};
 use super::retention::{
-    by, fill_with_noise, flood, for_ms, noisy_event, open_with, roomy, with_holes,
+    by, fill_with_noise, flood, for_ms, noise, noisy_event, open_with, roomy, with_holes,
 };
 use super::*;
 use crate::{CrashMode, Disk, HistoryRetention, LogPolicy, LogRetention, RetentionRule};
@@ -61,19 +61,46 @@ fn writes_go_on_although_they_fill_the_disk_within_a_second() {
     assert!(300 < stamps(&storage).len());
 }
 
-#[test]
-fn a_memtable_that_fits_only_compressed_does_not_stop_writes() {
-    let disk = SimDisk::new(1);
-    let config = Config { memtable_bytes_max: 1 << 20, wal_segment_bytes_max: 1 << 20, ..roomy() };
-    let mut storage = open_with(&disk, config, by(RetentionRule::Topic));
-    let zeros = |ms| Event { payload: vec![0; 1000].into(), ..event("k", ms) };
+/// A storage whose events are in a large memtable, and in the archive of their log.
+fn with_large_memtable(disk: &SimDisk, event: impl Fn(u64) -> Event) -> Storage {
+    let config = Config { memtable_bytes_max: 1 << 20, wal_segment_bytes_max: 1 << 20, ..small() };
+    let mut storage = open_with(disk, config, LogPolicy::default());
+    // Much other data in tables, so that a disk with room for only the memtable counts as short.
+    let payload = noise(1, 128 << 10);
+    apply(&mut storage, Mode::Copy, &Event { keyspace: OTHER, payload, ..event(1) });
+    storage.rotate().unwrap();
     for ms in 1..200 {
-        apply(&mut storage, Mode::Direct, &zeros(ms));
+        apply(&mut storage, Mode::Direct, &event(ms));
+        cut_all(&mut storage, ms).unwrap();
         work_all(&mut storage, ms);
     }
-    disk.set_capacity(Some(disk.used() + (100 << 10)));
-    work_all(&mut storage, 200);
-    assert!(matches!(apply(&mut storage, Mode::Direct, &zeros(200)), Outcome::Applied { .. }));
+    // With the small limit, the disk would not count as short.
+    storage.config.change_bytes_max = 1 << 30;
+    storage
+}
+
+#[test]
+fn a_memtable_that_fits_only_compressed_neither_stops_writes_nor_costs_events() {
+    let zeros = |ms| Event { payload: vec![0; 1000].into(), ..event("k", ms) };
+    for percent in [50, 100] {
+        let disk = SimDisk::new(1);
+        let mut storage = with_large_memtable(&disk, zeros);
+        disk.set_capacity(Some(disk.used() + storage.tree.unflushed_bytes() * percent / 100));
+        work_all(&mut storage, 200);
+        assert_eq!(storage.tree.unflushed_bytes(), 0);
+        apply(&mut storage, Mode::Direct, &zeros(200));
+        assert_eq!(storage.given_way().len(), 0);
+    }
+}
+
+#[test]
+fn a_log_gives_way_to_a_flush_that_does_not_fit() {
+    let disk = SimDisk::new(1);
+    let large = |ms| Event { payload: noise(ms, 128), ..event("k", ms) };
+    let mut storage = with_large_memtable(&disk, large);
+    disk.set_capacity(Some(disk.used() + storage.tree.unflushed_bytes() / 2));
+    (200..204).for_each(|ms| try_work(&mut storage, ms));
+    assert!(storage.given_way().contains_key(&LOG.keyspace));
 }
 
 #[test]
@@ -247,8 +274,6 @@ fn a_damaged_file_stays_on_a_short_disk_until_its_records_are_fetched() {
     drop(with_holes(&disk));
     disk.replace("changes/1.log.damaged", b"the last copy");
     let mut storage = open_small(&disk, &[]);
-    // The room that a memtable still needs would not count as free.
-    storage.rotate().unwrap();
     work_all(&mut storage, 400);
     for (now_ms, free, stays) in [(401, 3500, true), (402, 0, false)] {
         disk.set_capacity(Some(disk.used() + free));

@@ -1,6 +1,8 @@
 //! Writes that outrun the background jobs on a small disk. The jobs run as they do in a node: side by
 //! side, and with a pause after each failure.
 
+use std::collections::BTreeMap;
+
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
@@ -13,6 +15,8 @@ const CAPACITY: u64 = 2400 << 10;
 const PAUSE_MS: u64 = 5000;
 const PAUSES_MAX: u32 = 4;
 const TOPIC: LogId = LogId { keyspace: OTHER, partition: 0 };
+/// A small keyspace that may give way, as the busy one may.
+const NEIGHBOUR: LogId = LogId { keyspace: KeyspaceId(9), partition: 0 };
 
 struct Node {
     storage: Storage,
@@ -21,7 +25,8 @@ struct Node {
     jobs: Vec<Job>,
     are_jobs_paused: bool,
     is_upkeep_paused: bool,
-    topic_events: u64,
+    /// The number of accepted writes in each log.
+    accepted: BTreeMap<LogId, u64>,
 }
 
 impl Node {
@@ -38,7 +43,7 @@ impl Node {
         };
         let mut storage = open_with(&disk, config, LogPolicy::default());
         let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
-        storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, newest)].into());
+        storage.set_keyspaces([LOG, TOPIC, NEIGHBOUR].map(|log| (log.keyspace, newest)).into());
         storage.set_log_retentions([(OTHER, by(RetentionRule::Topic))].into());
         disk.set_capacity(Some(CAPACITY));
         Self {
@@ -48,17 +53,20 @@ impl Node {
             jobs: Vec::new(),
             are_jobs_paused: false,
             is_upkeep_paused: false,
-            topic_events: 0,
+            accepted: BTreeMap::new(),
         }
     }
 
-    /// Writes a large value, or now and then a small record of the topic. Returns whether it was accepted.
+    /// Writes a large value, or now and then a small one of another keyspace. Returns whether it was accepted.
     fn write(&mut self) -> bool {
         while self.storage.pressure() == 100 && self.step() {}
         self.now_ms += 20;
         let key = self.random.next_u32() % 32;
-        let (log, size) =
-            if key < 30 { (LogId { partition: key % 8, ..LOG }, 4096) } else { (TOPIC, 32) };
+        let (log, size) = match key {
+            0 => (TOPIC, 32),
+            1 => (NEIGHBOUR, 32),
+            _ => (LogId { partition: key % 8, ..LOG }, 4096),
+        };
         let mut payload = vec![0; size];
         self.random.fill_bytes(&mut payload);
         let LogId { keyspace, partition } = log;
@@ -66,12 +74,12 @@ impl Node {
         let event = Event { keyspace, partition, payload: payload.into(), ..event };
         let write = Write::Apply { event, provenance: Provenance::Write, mode: Mode::Direct };
         let is_accepted = self.storage.commit(vec![write], Sync::Now, self.now_ms).is_ok();
-        self.topic_events += u64::from(is_accepted && log == TOPIC);
+        *self.accepted.entry(log).or_default() += u64::from(is_accepted);
         is_accepted
     }
 
     fn cut_logs(&mut self) {
-        for log in (0..8).map(|partition| LogId { partition, ..LOG }).chain([TOPIC]) {
+        for log in (0..8).map(|partition| LogId { partition, ..LOG }).chain([TOPIC, NEIGHBOUR]) {
             // A cut that finds no room is made later.
             drop(cut_all_of(&mut self.storage, log, self.now_ms));
         }
@@ -103,11 +111,11 @@ impl Node {
         has_worked
     }
 
-    /// The number of records that a reader gets from the topic.
-    fn read_topic(&self) -> u64 {
+    /// The number of events that a reader gets from a log.
+    fn count_events(&self, log: LogId) -> u64 {
         let (mut count, mut from) = (0, 0);
         loop {
-            let slice = self.storage.view().log(TOPIC, from, usize::MAX, usize::MAX).unwrap();
+            let slice = self.storage.view().log(log, from, usize::MAX, usize::MAX).unwrap();
             let Some(last) = slice.events.last() else { return count };
             (count, from) = (count + slice.events.len() as u64, last.next());
         }
@@ -122,6 +130,7 @@ impl Node {
 /// Flushes of accepted writes must not use up the reserve: the change log could never drop a segment again.
 #[test]
 fn a_full_disk_takes_writes_again_after_a_few_pauses() {
+    let mut spared_neighbours = 0;
     for seed in 0..12 {
         let mut node = Node::new(seed);
         for _ in 0..1500 {
@@ -145,6 +154,9 @@ fn a_full_disk_takes_writes_again_after_a_few_pauses() {
         }
         assert!(node.storage.given_way().contains_key(&LOG.keyspace), "the disk was never full");
         node.cut_logs();
-        assert_eq!(node.read_topic(), node.topic_events, "seed {seed}");
+        assert_eq!(node.count_events(TOPIC), node.accepted[&TOPIC], "seed {seed}");
+        spared_neighbours += u32::from(node.count_events(NEIGHBOUR) == node.accepted[&NEIGHBOUR]);
     }
+    // The neighbour gives way only if dropping a segment has failed even with the reserve.
+    assert!(10 <= spared_neighbours, "{spared_neighbours}");
 }

@@ -437,7 +437,7 @@ fn the_account_counts_the_unused_parts_of_the_write_ahead_log() {
 }
 
 /// Eight bytes a word, which do not compress.
-fn noise(seed: u64, words: u64) -> Bytes {
+pub(super) fn noise(seed: u64, words: u64) -> Bytes {
     (0..words)
         .flat_map(|sequence| RequestId { client: seed, sequence }.hash().to_le_bytes())
         .collect()
