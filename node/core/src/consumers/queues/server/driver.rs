@@ -91,8 +91,6 @@ struct LetterWait {
     /// The jobs that were given up and whose letters this server has not written yet, each as
     /// (index of its verdict, offset).
     given_up: Vec<(usize, u64)>,
-    /// The partition's count of lost jobs when the verdicts arrived.
-    lost: u64,
 }
 
 /// A response whose steps are stored, but which may still wait for changes to dead letters.
@@ -276,7 +274,12 @@ impl PartitionDriver {
     }
 
     /// Handles the response to a write for a dead letter.
-    pub(super) fn handle_letter(&mut self, now: Instant, write: LetterWrite, answer: &Response) {
+    pub(super) fn handle_letter_write(
+        &mut self,
+        now: Instant,
+        write: LetterWrite,
+        answer: &Response,
+    ) {
         let has_succeeded = self.letters.handle_write(now, &mut self.partition, write, answer);
         if has_succeeded && let LetterWrite::Put { offset, .. } = write {
             for PendingAnswer { wait, .. } in &mut self.awaiting_dead_letters {
@@ -476,8 +479,7 @@ impl PartitionDriver {
             let text = "the receipt is of an earlier queue of this name, which was dropped";
             return context.io.refuse(waiter, Refusal::OutOfBounds(text));
         }
-        let lost = self.partition.stored().counts.lost;
-        let mut wait = LetterWait { lost, ..LetterWait::default() };
+        let mut wait = LetterWait::default();
         let mut steps = Vec::with_capacity(verdicts.len());
         for (receipt, verdict) in verdicts {
             // The node that accepted the client's request has validated the receipts, so this
@@ -571,16 +573,16 @@ impl PartitionDriver {
                 None => {}
             }
         }
-        let State { dying, leaving, counts, .. } = self.partition.stored();
+        let State { dying, leaving, .. } = self.partition.stored();
         let is_moving = |offset: &u64| dying.contains_key(offset) || leaving.contains_key(offset);
         let mut has_begun_sweep = false;
         self.awaiting_dead_letters.retain_mut(|PendingAnswer { waiter, outcomes, wait }| {
             if wait.offsets.iter().any(is_moving) {
                 return true;
             }
-            // Unless jobs were lost meanwhile, another server has written the remaining letters.
-            if wait.lost < counts.lost {
-                wait.given_up.iter().for_each(|&(verdict, _)| outcomes[verdict] = false);
+            // These jobs have ended without a letter from this server, so none can be promised.
+            for (verdict, _) in wait.given_up.drain(..) {
+                outcomes[verdict] = false;
             }
             if wait.acknowledged.len() > 0 {
                 wait.sweep = Some(self.letters.sweep(std::mem::take(&mut wait.acknowledged)));

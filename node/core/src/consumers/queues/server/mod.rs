@@ -270,7 +270,7 @@ impl Server {
             }
             (TablePurpose::WriteLetter { partition, write }, answer) => {
                 return self.with_driver(kernel, io, partition, |_, driver| {
-                    driver.handle_letter(now, write, &answer);
+                    driver.handle_letter_write(now, write, &answer);
                 });
             }
             (TablePurpose::ListLetters { partition, sweep }, answer) => {
