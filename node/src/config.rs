@@ -368,8 +368,8 @@ pub struct StorageConfig {
     /// Writes with durability `interval` are on disk after at most this many milliseconds; a crash
     /// may lose newer ones.
     pub interval_ms: u64,
-    /// Largest size of the hints for one node that is away. They also take at most half of the free
-    /// space. What does not fit is left to anti-entropy.
+    /// Largest size of the hints for one node that is away. Hints are also limited to about half of
+    /// the free space. What does not fit is left to anti-entropy.
     pub hint_bytes_max: u64,
     /// Disk space reserved for dropping keyspaces when the disk is full, in bytes. Writes stop
     /// while it is in use.

@@ -175,7 +175,7 @@ export class Queue implements AsyncIterable<Job> {
     } while (cursor !== undefined);
   }
 
-  /** Makes jobs of dead letters again, and returns how many. Letters that are not `inLog` stay. */
+  /** Makes jobs of dead letters again, and returns how many. Letters without an `event` stay. */
   retryDead(letters: Iterable<Place> | AsyncIterable<Place>, options?: RequestOptions): Promise<number> {
     return this.#changeLetters("retry", letters, options);
   }

@@ -210,7 +210,7 @@ export interface Index {
 
 /**
  * A job that has failed for good, with its number of `attempts` and its last `error`. `event` is undefined once neither
- * the log nor the key's history has it. Only a letter that is `inLog` can be retried.
+ * the log nor the key's history has it. Such a letter cannot be retried.
  */
 export interface DeadLetter {
   partition: number;

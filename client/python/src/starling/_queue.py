@@ -131,7 +131,7 @@ class AsyncQueue:
                 return
 
     async def retry_dead(self, letters: Iterable[DeadLetter]) -> int:
-        """Makes jobs of dead letters again, and returns how many. Letters that are not `in_log` stay."""
+        """Makes jobs of dead letters again, and returns how many. Letters without an `event` stay."""
         return await self._change_letters("retry", letters)
 
     async def drop_dead(self, letters: Iterable[DeadLetter]) -> int:

@@ -223,7 +223,7 @@ class Index(TypedDict):
 class DeadLetter:
     """A job that has failed for good, with its number of `attempts` and its last `error`.
 
-    `event` is None once neither the log nor the key's history has it. Only a letter that is `in_log` can be retried.
+    `event` is None once neither the log nor the key's history has it. Such a letter cannot be retried.
     """
 
     partition: int
