@@ -3,11 +3,12 @@
 use starling_sim::Script;
 use starling_wire::codec::Blob;
 use starling_wire::{
-    Condition, Durability, KeyspaceSettings, Layout, Level, Request, Response, Topic, Verdict,
+    Condition, Durability, KeyspaceSettings, Layout, Level, QueueRequest, Request, Response, Topic,
+    Verdict,
 };
 
 use crate::bystanders::follow_orders;
-use crate::queues::{KNOWN_MS, ask, counted, create, jobs, of_queue, receive, settle};
+use crate::queues::{KNOWN_MS, ask, counted, create, jobs, of_queue, order, receive, settle};
 use crate::support::{proposer_of, settings, write, write_in_if, written};
 use crate::transactions::{add_one, bank, in_both};
 
@@ -137,6 +138,35 @@ fn a_job_takes_few_messages_from_its_put_to_its_acknowledgement() {
         world.run_ms(2);
     });
     assert!(messages <= 31 && syncs <= 11, "{messages} messages, {syncs} syncs");
+}
+
+/// Sixteen workers take the jobs of a backlog one by one, and wait for each acknowledgement.
+#[test]
+fn workers_that_take_single_jobs_share_their_reads_and_writes() {
+    const JOBS: u64 = 1_600;
+    let (mut world, _) = with_orders(false);
+    create(&mut world, &[]);
+    (0..2 * JOBS).for_each(|number| order(&mut world, &number.to_le_bytes()));
+    let send = |world: &mut Script, request| world.send(1, world.header(2_000), of_queue(request));
+    let one = QueueRequest::Receive { max: 1, wait_ms: 1_000 };
+    let before = [world.messages().0, world.syncs()];
+    let mut workers: Vec<_> = (0..16).map(|_| send(&mut world, one.clone())).collect();
+    let mut done = 0;
+    while done < JOBS {
+        let answered = |world: &Script| workers.iter().position(|it| world.answer(*it).is_some());
+        world.run_until(|world| answered(world).is_some());
+        let worker = answered(&world).expect("one was answered");
+        let request = match world.wait(workers[worker]) {
+            Response::Queue(answer) if answer == counted() => {
+                done += 1;
+                one.clone()
+            }
+            answer => settle(&jobs(answer)[0], Verdict::Done),
+        };
+        workers[worker] = send(&mut world, request);
+    }
+    let [messages, syncs] = [world.messages().0 - before[0], world.syncs() - before[1]];
+    assert!(messages < 8 * JOBS && 2 * syncs < 3 * JOBS, "{messages} messages, {syncs} syncs");
 }
 
 #[test]

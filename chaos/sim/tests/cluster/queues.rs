@@ -127,6 +127,29 @@ fn an_idle_queue_with_waiting_workers_writes_nothing() {
 }
 
 #[test]
+fn a_backlog_in_one_partition_does_not_hold_up_the_others() {
+    let mut world = with_orders(9120);
+    create(&mut world, &[QueueSetting::Unordered(true)]);
+    (0..400).for_each(|_| order(&mut world, b"busy"));
+    let mut waiting: BTreeSet<Vec<u8>> = (0..32).map(|key| vec![key]).collect();
+    waiting.iter().for_each(|key| order(&mut world, key));
+    world.run_ms(KNOWN_MS);
+    let mut busy_partition = None;
+    let mut others = 0;
+    for _ in 0..200 {
+        let taken = jobs(world.ask(1, of_queue(QueueRequest::Receive { max: 1, wait_ms: 900 })));
+        assert_eq!(ask(&mut world, 1, settle(&taken[0], Verdict::Done)), counted());
+        if waiting.remove(&taken[0].event.key[..]) {
+            others += 1;
+        } else {
+            busy_partition = Some(taken[0].receipt.partition);
+        }
+    }
+    // Some of the keys are behind the backlog, in its partition.
+    assert!(busy_partition.is_some() && 24 <= others, "{waiting:?}");
+}
+
+#[test]
 fn a_queue_from_latest_has_what_is_written_after_its_creation() {
     let mut world = with_orders(775);
     order(&mut world, b"before");

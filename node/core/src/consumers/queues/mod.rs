@@ -26,6 +26,7 @@ mod receive;
 pub mod records;
 mod requests;
 mod server;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -118,8 +119,6 @@ pub(crate) struct Queues {
     pub(crate) reads: Operations<StorageCall<LogRead>>,
     pub(crate) io: Io,
     link: Link,
-    /// Counts the requests for jobs, so that they take turns in which node they ask first.
-    turn: usize,
     servers: BTreeMap<QueueName, Server>,
     last_serial: u64,
     seed: u64,
@@ -151,7 +150,6 @@ impl Queues {
                 stops_at: None,
             },
             link: Link::default(),
-            turn: 0,
             servers: BTreeMap::new(),
             last_serial: 0,
             seed,

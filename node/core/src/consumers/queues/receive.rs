@@ -1,6 +1,6 @@
 //! [`Receive`]: gets jobs for a client from the nodes that serve a queue's partitions.
 //!
-//! It first asks one of those nodes for jobs, and successive requests begin at different nodes. If
+//! It first asks one of those nodes for jobs, and they take turns at being first. If
 //! that node has no jobs, it asks all nodes to *watch* their partitions, that is, to respond as
 //! soon as jobs are ready. It then takes jobs from the first node that has some.
 //!
@@ -16,6 +16,7 @@ use starling_storage::KeyspaceId;
 use starling_wire::codec::List;
 use starling_wire::{ErrorKind, QueueResponse, QueueSettings, Response, WireError};
 
+use super::turn::drawn_partition;
 use super::{Link, PAUSE_MS, WATCH_MS, server_of};
 use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
@@ -59,8 +60,6 @@ pub(crate) struct Receive {
     pub(super) client: Client,
     queue: QueueName,
     max: u32,
-    /// Selects the node that is asked first. It differs from request to request.
-    turn: usize,
     /// When the wait for jobs ends. `deadline` is the latest time for responding to the client.
     until: Instant,
     deadline: Instant,
@@ -78,14 +77,12 @@ impl Receive {
         client: Client,
         queue: QueueName,
         max: u32,
-        turn: usize,
         (until, deadline): (Instant, Instant),
     ) -> Self {
         Self {
             client,
             queue,
             max,
-            turn,
             until,
             deadline,
             sources: BTreeMap::new(),
@@ -157,10 +154,10 @@ impl Receive {
         }
         self.cancel(context, link);
         context.requests.forget_all();
-        // Rotate over partitions rather than nodes, so that a node with more partitions is asked
-        // first more often.
-        let first =
-            server_of(context.kernel, &keyspace, turn_partition(self.turn, keyspace.partitions()));
+        // Draw a partition rather than a node, so that a node with more partitions is asked first
+        // more often.
+        let drawn = drawn_partition(context.kernel.times().cluster_ms, keyspace.partitions());
+        let first = server_of(context.kernel, &keyspace, drawn);
         let now = context.kernel.now.mono;
         let source = |(node, partitions)| {
             let stage = if Some(node) == first { Stage::Ready } else { Stage::Due(now) };
@@ -227,11 +224,6 @@ impl Receive {
             source.stage = stage;
         }
     }
-}
-
-/// The partition whose server is asked first by the request with this `turn`.
-fn turn_partition(turn: usize, partitions: u32) -> u32 {
-    u32::try_from(turn % partitions.max(1) as usize).expect("it is less than a u32")
 }
 
 impl Work for Receive {

@@ -88,8 +88,7 @@ impl Queues {
         let timeout_ms = kernel.timeout_ms(&header);
         let wait_ms = u64::from(wait_ms).min(timeout_ms - ANSWER_MS.min(timeout_ms / 2));
         let times = (kernel.now.mono.plus_ms(wait_ms), kernel.deadline(&header));
-        self.turn = self.turn.wrapping_add(1);
-        self.receives.launch(Receive::new(client, queue, max, self.turn, times));
+        self.receives.launch(Receive::new(client, queue, max, times));
         Ok(())
     }
 }

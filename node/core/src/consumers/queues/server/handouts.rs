@@ -26,6 +26,7 @@ use super::io::{Context, Waiter};
 use crate::clock::instant::{Instant, earlier};
 use crate::consumers::queues::partition::{Attempt, Layout, Step};
 use crate::consumers::queues::records;
+use crate::consumers::queues::turn::Turn;
 use crate::peer::QueueAnswer;
 
 /// No more jobs are added to a response once it has reached this many bytes.
@@ -84,8 +85,7 @@ pub(super) struct Handouts {
     takes: VecDeque<JobRequest>,
     watches: VecDeque<JobRequest>,
     chosen: Vec<Chosen>,
-    /// Counts the takes that got jobs, so that each take starts at another partition.
-    turn: usize,
+    turn: Turn,
     /// The number of jobs that are reserved for watchers that have been woken. The reservation
     /// lapses at `reserved_until`.
     reserved: usize,
@@ -147,8 +147,9 @@ impl Handouts {
         let mut check = 0;
         let mut bytes = 0;
         let hands_out = context.hands_out();
+        let turn = self.turn.first(now);
         let (last, first) =
-            request.partitions.split_at(self.turn % request.partitions.len().max(1));
+            request.partitions.split_at(request.partitions.partition_point(|it| *it < turn));
         for &number in first.iter().chain(last).filter(|_| hands_out) {
             let Some(driver) = drivers.get_mut(&number) else { continue };
             let awaits_storage =
@@ -172,8 +173,8 @@ impl Handouts {
                 driver.advance(context);
             }
         }
-        if !jobs.is_empty() {
-            self.turn += 1;
+        if let Some(job) = jobs.first() {
+            self.turn.note_supplier(now, job.partition);
             let until = now.plus_ms(CHECK_MS);
             self.chosen.push(Chosen { waiter: request.waiter, jobs, is_lone, check, until });
         } else if hands_out && now < request.until && is_loading(context, drivers, &request) {
