@@ -237,7 +237,7 @@ impl Storage {
         !self.changes.is_writing() && std::mem::take(&mut self.is_upkeep_waiting)
     }
 
-    /// Whether tables must be written before a short disk can take more writes.
+    /// Whether a flush, or a rewrite that frees space, is waiting.
     fn has_urgent_table_work(&self) -> bool {
         self.tree.is_sweeping() || self.tree.frozen() > 0
     }

@@ -33,8 +33,8 @@ const DEAD_PART: u64 = 4;
 /// A segment is not dropped early until it is this many `expire_interval_ms` old, so that readers
 /// and lagging replicas can catch up. An exhausted disk does not wait.
 const SPARED_INTERVALS: u64 = 3;
-/// A flush is assumed to shrink a memtable by at most this factor. On a fuller disk it is not begun
-/// early, because its attempts would take the little room that is left.
+/// A flush is assumed to shrink a memtable by at most this factor. With less free space than that, logs
+/// give way first: attempts to flush would fail, and take the remaining room.
 const COMPRESSION_MAX: u64 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,7 +113,7 @@ impl Space {
 }
 
 impl Storage {
-    /// The room beside the reserve.
+    /// The free space, not counting the reserve.
     fn free_bytes(&self) -> u64 {
         let free = || self.disk.free().unwrap_or(u64::MAX);
         if self.reserve.is_whole() {
@@ -148,7 +148,7 @@ impl Storage {
             && !self.space.is_reclaiming()
             && self.lacks_room();
         let least_bytes = self.tree.memtable_bytes() as u64 / COMPRESSION_MAX;
-        if is_last_resort && (1..self.free_bytes()).contains(&least_bytes) {
+        if is_last_resort && 0 < least_bytes && least_bytes < self.free_bytes() {
             self.rotate_tree().map(|()| true)
         } else {
             Ok(false)
@@ -163,11 +163,16 @@ impl Storage {
         let free = self.free_bytes();
         let (used, config) = (self.used_bytes(), &self.config);
         let flushes = 2 * (config.change_segment_bytes_max + config.memtable_bytes_max as u64);
-        let is_stuck = self.space.copying == Copying::Stuck || self.space.are_tables_stuck;
+        let is_short = free < (used / SHORT_PART).min(config.change_bytes_max);
+        let is_freeing_stuck = self.space.copying == Copying::Stuck
+            || (self.space.are_tables_stuck && self.tree.is_sweeping());
+        let unflushed = self.tree.unflushed_bytes();
         self.space.room = match free {
             _ if free <= (used / EXHAUSTED_PART).min(flushes) => Room::Exhausted,
-            _ if is_stuck && free <= flushes => Room::Exhausted,
-            _ if free < (used / SHORT_PART).min(config.change_bytes_max) => Room::Short,
+            _ if is_freeing_stuck && free <= flushes => Room::Exhausted,
+            _ if self.space.are_tables_stuck && free <= unflushed => Room::Exhausted,
+            _ if is_short && free <= unflushed / COMPRESSION_MAX => Room::Exhausted,
+            _ if is_short => Room::Short,
             _ => Room::Ample,
         };
         let spared_ms = SPARED_INTERVALS * config.logs.expire_interval_ms;

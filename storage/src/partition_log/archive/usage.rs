@@ -27,8 +27,9 @@ impl Archive {
         self.store.holdings().values().map(Holding::recent_bytes).sum()
     }
 
-    /// The part of [`Self::recent_bytes`] that a full disk cannot get back by archiving it. If the keyspace
-    /// that is next to give way has an archive, that goes first, so its recent events count as lasting.
+    /// The part of [`Self::recent_bytes`] that a full disk cannot get back by archiving it. While the next
+    /// keyspace to give way has an archive, that archive goes first, and the recent events of all such
+    /// keyspaces count as lasting.
     pub(crate) fn lasting_recent_bytes(&self) -> u64 {
         let next = self.in_order_of_giving_way().first().copied();
         let is_archive_next = next.is_some_and(|keyspace| self.has_archive(keyspace));
@@ -120,9 +121,9 @@ impl Archive {
     }
 
     /// Removes events with sequence numbers below `end`, so that the change log can drop them without a
-    /// copy. Takes the keyspaces that give way, largest first, until the copy of the rest fits in `room`
-    /// bytes. Stops at a keyspace that has an archive, whose older events [`Self::give_way`] removes
-    /// first. Returns the keyspaces that have lost events.
+    /// copy. Takes the keyspaces that give way, largest first, until the copy of the remaining ones fits
+    /// in `room` bytes. Stops at a keyspace that has an archive, whose older events [`Self::give_way`]
+    /// removes first. Returns the keyspaces that have lost events.
     pub(crate) fn give_way_before(&mut self, end: u64, room: u64) -> BTreeSet<KeyspaceId> {
         let mut losers = BTreeSet::new();
         let Some(reader) = self.reader.as_ref().filter(|_| !self.has_other_space_to_free()) else {

@@ -6,7 +6,7 @@ use super::retention::{
     by, fill_with_noise, flood, for_ms, noise, noisy_event, open_with, roomy, with_holes,
 };
 use super::*;
-use crate::{CrashMode, Disk, HistoryRetention, LogPolicy, LogRetention, RetentionRule};
+use crate::{CrashMode, Disk, HistoryRetention, LogPolicy, LogRetention, Progress, RetentionRule};
 
 /// Works as far as the disk allows.
 fn try_work(storage: &mut Storage, now_ms: u64) {
@@ -101,6 +101,59 @@ fn a_log_gives_way_to_a_flush_that_does_not_fit() {
     disk.set_capacity(Some(disk.used() + storage.tree.unflushed_bytes() / 2));
     (200..204).for_each(|ms| try_work(&mut storage, ms));
     assert!(storage.given_way().contains_key(&LOG.keyspace));
+}
+
+/// A storage with 500 events of 1 KiB in an archive that may give way. The last of them, from the time
+/// `unflushed_from` on, are also in the memtable.
+fn with_large_archive(disk: &SimDisk, unflushed_from: u64) -> Storage {
+    let config = Config { memtable_bytes_max: 1 << 20, wal_segment_bytes_max: 1 << 20, ..small() };
+    let mut storage = open_with(disk, config.clone(), by(RetentionRule::Topic));
+    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    storage.set_keyspaces([(LOG.keyspace, newest)].into());
+    for ms in 1..=500 {
+        if ms == unflushed_from {
+            storage.rotate().unwrap();
+        }
+        apply(&mut storage, Mode::Direct, &Event { payload: noise(ms, 128), ..event("k", ms) });
+        cut_all(&mut storage, ms).unwrap();
+        work_all(&mut storage, ms);
+    }
+    drop(storage);
+    let config = Config { change_bytes_max: 1 << 30, ..config };
+    let mut storage = open_with(disk, config, LogPolicy::default());
+    storage.set_keyspaces([(LOG.keyspace, newest)].into());
+    work_all(&mut storage, 500);
+    storage
+}
+
+#[test]
+fn a_log_gives_way_to_a_memtable_that_is_too_large_to_try_a_flush() {
+    let disk = SimDisk::new(1);
+    let mut storage = with_large_archive(&disk, 1);
+    disk.set_capacity(Some(disk.used() + storage.tree.unflushed_bytes() / 14));
+    (501..505).for_each(|ms| try_work(&mut storage, ms));
+    apply(&mut storage, Mode::Direct, &event("k", 505));
+}
+
+/// A node pauses its jobs after a failure, but goes on with its upkeep.
+#[test]
+fn freeing_space_for_a_failed_flush_stops_once_the_flush_fits() {
+    let disk = SimDisk::new(1);
+    let mut storage = with_large_archive(&disk, 500);
+    for ms in 501..600 {
+        let payload = noise(ms, 128);
+        apply(&mut storage, Mode::Direct, &Event { payload, ..event(&ms.to_string(), ms) });
+    }
+    storage.rotate().unwrap();
+    disk.set_capacity(Some(disk.used() + (60 << 10)));
+    let mut flush = storage.begin_job(600).expect("a memtable is frozen");
+    while flush.step() == Progress::Did {}
+    assert!(matches!(storage.finish_job(flush), Err(Error::Full { .. })));
+    for (now_ms, free, is_freeing) in [(601, 60 << 10, true), (602, 300 << 10, false)] {
+        disk.set_capacity(Some(disk.used() + free));
+        (0..100).for_each(|_| drop(storage.upkeep(now_ms)));
+        assert_eq!(storage.status().is_reclaiming, is_freeing);
+    }
 }
 
 #[test]
