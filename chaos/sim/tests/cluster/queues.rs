@@ -132,7 +132,9 @@ fn a_backlog_in_one_partition_does_not_hold_up_the_others() {
     create(&mut world, &[QueueSetting::Unordered(true)]);
     (0..400).for_each(|_| order(&mut world, b"busy"));
     let mut waiting: BTreeSet<Vec<u8>> = (0..32).map(|key| vec![key]).collect();
-    waiting.iter().for_each(|key| order(&mut world, key));
+    for key in &waiting {
+        order(&mut world, key);
+    }
     world.run_ms(KNOWN_MS);
     let mut busy_partition = None;
     let mut others = 0;

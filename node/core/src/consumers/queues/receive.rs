@@ -1,6 +1,6 @@
 //! [`Receive`]: gets jobs for a client from the nodes that serve a queue's partitions.
 //!
-//! It first asks one of those nodes for jobs, and they take turns at being first. If
+//! It first asks one of those nodes for jobs, which is drawn anew for each short turn. If
 //! that node has no jobs, it asks all nodes to *watch* their partitions, that is, to respond as
 //! soon as jobs are ready. It then takes jobs from the first node that has some.
 //!

@@ -31,12 +31,13 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// The partition at which the search for jobs begins. It may be past the last partition.
+    /// The partition at which the search for jobs begins. It may be past the last partition, and the search
+    /// then wraps around.
     pub(super) fn first(self, now: Instant) -> u32 {
         if now < self.ends_at { self.partition } else { self.partition.saturating_add(1) }
     }
 
-    /// Notes that a partition has supplied jobs. It gets the turn if the last one has ended.
+    /// Notes that a partition has supplied jobs. It gets the turn if the previous turn has ended.
     pub(super) fn note_supplier(&mut self, now: Instant, partition: u32) {
         if self.ends_at <= now {
             *self = Self { partition, ends_at: now.plus_ms(TURN_MS) };
