@@ -71,6 +71,11 @@ impl Retry {
             let crossing = quorum.crossing(is_awaited);
             (KeyQuery::Attempt { request: plan.event.request }, crossing)
         };
+        // After a change of the ring, the search may need none of the reachable nodes. Their
+        // answers would prove nothing.
+        if quorum.is_met(|_| false) {
+            return None;
+        }
         let Event { keyspace, ref key, partition, .. } = plan.event;
         let is_elsewhere = kernel.place(keyspace, key) != Some(partition);
         let read = ReadPlan::new(keyspace, key.clone(), query, quorum)
