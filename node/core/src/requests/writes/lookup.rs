@@ -49,7 +49,7 @@ impl Receiver for Retry {
 
 impl Retry {
     /// Looks for the event of an earlier attempt on a quorum that overlaps with every write at this
-    /// level, as far as replicas are reachable. `None` if none is.
+    /// level, as far as replicas are reachable. `None` if no replica can be asked.
     fn reader(&self, kernel: &Kernel) -> Option<Reader> {
         let plan = &self.plan;
         let reachable = plan.replicas.iter().filter(|(_, reachable)| *reachable);
@@ -71,8 +71,8 @@ impl Retry {
             let crossing = quorum.crossing(is_awaited);
             (KeyQuery::Attempt { request: plan.event.request }, crossing)
         };
-        // After a change of the ring, the search may need none of the reachable nodes. Their
-        // answers would prove nothing.
+        // If the replication factor was lowered below the write's level, no set of replicas can meet
+        // that level. The quorum of the search is then empty, and would prove nothing.
         if quorum.is_met(|_| false) {
             return None;
         }
