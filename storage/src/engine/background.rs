@@ -237,7 +237,7 @@ impl Storage {
         !self.changes.is_writing() && std::mem::take(&mut self.is_upkeep_waiting)
     }
 
-    /// Whether a flush, or a rewrite that frees space, is waiting.
+    /// Whether a memtable waits to be flushed, or tables wait to be rewritten to free space.
     fn has_urgent_table_work(&self) -> bool {
         self.tree.is_sweeping() || self.tree.frozen() > 0
     }

@@ -148,7 +148,7 @@ impl Storage {
             && !self.space.is_reclaiming()
             && self.lacks_room();
         let least_bytes = self.tree.memtable_bytes() as u64 / COMPRESSION_MAX;
-        if is_last_resort && 0 < least_bytes && least_bytes < self.free_bytes() {
+        if is_last_resort && least_bytes > 0 && least_bytes < self.free_bytes() {
             self.rotate_tree().map(|()| true)
         } else {
             Ok(false)

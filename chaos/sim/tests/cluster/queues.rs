@@ -147,7 +147,7 @@ fn a_backlog_in_one_partition_does_not_hold_up_the_others() {
             busy_partition = Some(taken[0].receipt.partition);
         }
     }
-    // Some of the keys are behind the backlog, in its partition.
+    // Not all 32 keys get through: those that share the partition of "busy" wait behind its jobs.
     assert!(busy_partition.is_some() && 24 <= others, "{waiting:?}");
 }
 

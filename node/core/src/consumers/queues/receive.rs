@@ -1,8 +1,8 @@
 //! [`Receive`]: gets jobs for a client from the nodes that serve a queue's partitions.
 //!
-//! It first asks one of those nodes for jobs, which is drawn anew for each short turn. If
-//! that node has no jobs, it asks all nodes to *watch* their partitions, that is, to respond as
-//! soon as jobs are ready. It then takes jobs from the first node that has some.
+//! It first asks one of those nodes for jobs. Which one is drawn at random, and changes many times a
+//! second. If that node has no jobs, it asks all nodes to *watch* their partitions, that is, to
+//! respond as soon as jobs are ready. It then takes jobs from the first node that has some.
 //!
 //! Invariants:
 //!

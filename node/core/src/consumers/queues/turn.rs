@@ -23,7 +23,7 @@ pub(super) fn drawn_partition(cluster_ms: u64, partitions: u32) -> u32 {
     u32::try_from(random % u64::from(partitions.max(1))).expect("it is less than a u32")
 }
 
-/// The partition of one server whose turn it is.
+/// Which of a server's partitions has the turn, and until when.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
     partition: u32,
@@ -37,7 +37,8 @@ impl Turn {
         if now < self.ends_at { self.partition } else { self.partition.saturating_add(1) }
     }
 
-    /// Notes that a partition has supplied jobs. It gets the turn if the previous turn has ended.
+    /// Notes that a partition has supplied jobs. If the previous turn has ended, that partition begins
+    /// a new one.
     pub(super) fn note_supplier(&mut self, now: Instant, partition: u32) {
         if self.ends_at <= now {
             *self = Self { partition, ends_at: now.plus_ms(TURN_MS) };

@@ -135,7 +135,8 @@ fn a_log_gives_way_to_a_memtable_that_is_too_large_to_try_a_flush() {
     apply(&mut storage, Mode::Direct, &event("k", 505));
 }
 
-/// A node pauses its jobs after a failure, but goes on with its upkeep.
+/// After a failure, a node waits before it tries the flush again. Its upkeep goes on meanwhile, and
+/// must not free more space than the flush needs.
 #[test]
 fn freeing_space_for_a_failed_flush_stops_once_the_flush_fits() {
     let disk = SimDisk::new(1);

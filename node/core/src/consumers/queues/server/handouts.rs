@@ -148,8 +148,9 @@ impl Handouts {
         let mut bytes = 0;
         let hands_out = context.hands_out();
         let turn = self.turn.first(now);
-        let (last, first) =
-            request.partitions.split_at(request.partitions.partition_point(|it| *it < turn));
+        let (last, first) = request
+            .partitions
+            .split_at(request.partitions.partition_point(|&number| number < turn));
         for &number in first.iter().chain(last).filter(|_| hands_out) {
             let Some(driver) = drivers.get_mut(&number) else { continue };
             let awaits_storage =
